@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from flobc.numerics.kernels import Float32s, Float64s, Int64s, checked, kernel, row_at
+from flobc.numerics.kernels import Float32s, Float64s, Int64s, checked, exact_kernel, kernel, row_at
 from flobc.numerics.vectors import LARGEST, SMALLEST, Addresses, Target, UpdateRows, find_units
 
 # Number of coordinates that are summed at a time. Their working memory (20 KiB) fits into the first-level cache.
@@ -74,14 +74,14 @@ def make_tile(count: int) -> Tile:
 @kernel
 def add_step(target: Target, at: int, step: float, unit: float) -> None:
     """Write the new value of coordinate ``at``: the model's value plus ``step`` times ``unit``, rounded (AGG-20)."""
-    value = min(max(float(target.model[at]) + step * unit, -LARGEST), LARGEST)
-    target.out[at] = np.float32(value) if abs(value) >= SMALLEST else np.float32(0)
+    place = np.uint64(at)  # numba checks whether a signed index is negative, so its loops would not be vectorised
+    value = min(max(float(target.model[place]) + step * unit, -LARGEST), LARGEST)
+    target.out[place] = np.float32(value) if abs(value) >= SMALLEST else np.float32(0)
 
 
 @kernel
 def _add_weighted_mean(addresses: Int64s, scales: tuple[Float64s, Float64s, int], target: Target, tile: Tile) -> None:
     """Add the weighted mean to the model."""
-    weights, discounts, undiscounted = scales
     peaks, factors, units, sums = tile
     for start in range(target.start, target.stop, _TILE):
         count = min(_TILE, target.stop - start)
@@ -89,18 +89,28 @@ def _add_weighted_mean(addresses: Int64s, scales: tuple[Float64s, Float64s, int]
         find_units(peaks, factors, units)
         for j in range(count):
             sums[j] = _HALF
-        for i in range(len(addresses)):
-            row = row_at(addresses[i], start, count)
-            weight, discount = weights[i], discounts[i]
-            if i < undiscounted:
-                for j in range(count):
-                    sums[j] += weight * np.float64(np.rint(row[j] * factors[j]))
-            else:
-                for j in range(count):
-                    value = np.float64(np.rint(row[j] * factors[j]))
-                    sums[j] += weight * np.floor((value * discount + 32768.0) * _DISCOUNT_UNIT)
+        _add_rows(addresses, scales, start, factors, sums[:count])
         for j in range(count):
             add_step(target, start + j, np.floor(sums[j] * _WEIGHT_UNIT), units[j])
+
+
+@exact_kernel
+def _add_rows(
+    addresses: Int64s, scales: tuple[Float64s, Float64s, int], start: int, factors: Float32s, sums: Float64s
+) -> None:
+    """Add the weighted integers of all rows to ``sums``, for the coordinates from ``start`` on."""
+    (weights, discounts, undiscounted), count = scales, len(sums)
+    for i in range(0, undiscounted, 2):  # two rows at a time, so that the sums are read and written half as often
+        other = min(i + 1, undiscounted - 1)
+        first, second = row_at(addresses[i], start, count), row_at(addresses[other], start, count)
+        a, b = weights[i], weights[other] if other > i else 0.0
+        for j in range(count):
+            sums[j] += a * np.float64(np.rint(first[j] * factors[j])) + b * np.float64(np.rint(second[j] * factors[j]))
+    for i in range(undiscounted, len(addresses)):
+        row, weight, discount = row_at(addresses[i], start, count), weights[i], discounts[i]
+        for j in range(count):
+            value = np.float64(np.rint(row[j] * factors[j]))
+            sums[j] += weight * np.floor((value * discount + 32768.0) * _DISCOUNT_UNIT)
 
 
 @kernel

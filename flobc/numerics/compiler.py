@@ -51,7 +51,7 @@ def _translate(kernel: Callable[..., Any], kinds: tuple[Kind, ...]) -> tuple[str
     It takes the numbers that stand for the kernel's arguments (``kernels._flatten``), and returns an integer.
     """
     names = (f"n{place}" for place in count())
-    scope: dict[str, Any] = {"carray": carray, "kernel": kernel, "read": _read}
+    scope: dict[str, Any] = {"carray": carray, "kernel": kernel, "point": _point, "read": _read}
     signature: list[Any] = []
     arguments = ", ".join([_rebuild(kind, names, signature, scope) for kind in kinds])
     parameters = ", ".join(f"n{place}" for place in range(len(signature)))
@@ -69,10 +69,10 @@ def _rebuild(kind: Kind, names: Iterator[str], signature: list[Any], scope: dict
     first, second = kind
     if isinstance(first, str):
         signature.append(types.int64)
-        scope[f"point_{first}"] = _make_pointer(from_dtype(np.dtype(first)))
+        scope[f"dtype_{first}"] = np.dtype(first)
         place = next(names)
         shape = "".join(f"read(read({place}, 2), {axis})," for axis in range(second))
-        return f"carray(point_{first}(read({place}, 0)), ({shape}))"
+        return f"carray(point(read({place}, 0)), ({shape}), dtype_{first})"
     parts = ", ".join([_rebuild(part, names, signature, scope) for part in second])
     if first is tuple:
         return f"({parts},)"
@@ -91,32 +91,25 @@ def _prepare(function: Callable[..., Any], reorders: bool) -> Any:
     return njit(error_model="numpy", fastmath={"reassoc", "contract"} if reorders else False)(function)
 
 
-@cache
-def _make_pointer(item: Any) -> Any:
-    """Return a function for kernels that turns an address into a pointer to numbers of this type."""
+def _describe_point(_context: Any, _address: Any) -> Any:
+    """Turn an address into a pointer."""
 
-    @intrinsic
-    def point(_context: Any, _address: Any) -> Any:
-        signature = types.CPointer(item)(types.int64)  # type: ignore[no-untyped-call]
+    def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        return builder.inttoptr(arguments[0], context.get_value_type(signature.return_type))
 
-        def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-            return builder.inttoptr(arguments[0], context.get_value_type(signature.return_type))
-
-        return signature, generate
-
-    return point
+    return types.voidptr(types.int64), generate
 
 
-_point_float32, _point_int64 = _make_pointer(types.float32), _make_pointer(types.int64)
+_point: Any = intrinsic(_describe_point)
 
 
 @njit
 def _read(address: int, index: int) -> int:
     """Return the integer with this index in the array of int64 at ``address``."""
-    number: int = carray(_point_int64(address), (index + 1,))[index]
+    number: int = carray(_point(address), (index + 1,), np.int64)[index]
     return number
 
 
-def read_row(address: int, first: int, count: int) -> Any:
-    """See ``kernels.row_at``."""
-    return carray(_point_float32(address + 4 * first), (count,))
+def read_array(address: int, count: int, dtype: Any) -> Any:
+    """See ``kernels.array_at``."""
+    return carray(_point(address), (count,), dtype)

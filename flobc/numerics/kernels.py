@@ -10,6 +10,7 @@ kernel cannot raise an error, and it cannot create an array. Its caller passes a
 
 from __future__ import annotations
 
+import ctypes
 import functools
 import threading
 from collections.abc import Callable
@@ -110,25 +111,61 @@ def _flatten(argument: Any, numbers: list[Any]) -> Kind:
     return _NUMBERS[type(argument)]
 
 
-class _RowReader:
-    """The function ``row_at``, which only kernels can call."""
+class _ArrayReader:
+    """The function ``array_at``, which only kernels can call."""
 
-    def __call__(self, address: int, first: int, count: int) -> Float32s:
-        """Return ``count`` float32 numbers from index ``first`` of the row whose data starts at ``address``.
+    def __call__(self, address: int, count: int, dtype: npt.DTypeLike) -> npt.NDArray[Any]:
+        """Return the ``count`` numbers of this type that start at ``address``.
 
-        This lets kernels read many separate arrays, which need not be copied into a matrix. The caller must keep the
-        arrays alive (see ``UpdateRows``).
+        This lets kernels use many separate arrays or bytes, which need not be copied into a matrix. The caller must
+        keep them alive (see ``UpdateRows``).
         """
-        raise NotImplementedError("only kernels can call row_at")
+        raise NotImplementedError("only kernels can call array_at")
 
     @functools.cached_property
     def _numba_type_(self) -> Any:
-        from flobc.numerics.compiler import make_callable, read_row  # noqa: PLC0415 - numba itself asks for it
+        from flobc.numerics.compiler import make_callable, read_array  # noqa: PLC0415 - numba itself asks for it
 
-        return make_callable(read_row)
+        return make_callable(read_array)
 
 
-row_at = _RowReader()
+array_at = _ArrayReader()
+
+
+@kernel
+def row_at(address: int, first: int, count: int) -> Float32s:
+    """Return ``count`` float32 numbers from index ``first`` of the row whose data starts at ``address``."""
+    return array_at(address + 4 * first, count, np.float32)
+
+
+@kernel
+def view_part(array: npt.NDArray[Any], first: int, count: int) -> npt.NDArray[Any]:
+    """Return ``array[first : first + count]``, which must be within the array, unless the array is empty.
+
+    A slice would check its bounds. For 256 numbers, that takes as long as computing with them.
+    """
+    return array_at(np.int64(array.ctypes.data) + array.itemsize * first, count if len(array) else 0, array.dtype)  # type: ignore[arg-type]
+
+
+_new_bytes = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t)(
+    ("PyBytes_FromStringAndSize", ctypes.pythonapi)
+)
+_find_bytes = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.py_object)(("PyBytes_AsString", ctypes.pythonapi))
+
+
+def allocate_bytes(size_bytes: int) -> bytes:
+    """Return uninitialised bytes. A kernel must fill all of them before any other code sees them.
+
+    Python's C interface allows this for new bytes. It saves a copy, during which no other thread could run.
+    """
+    data: bytes = _new_bytes(None, size_bytes)
+    return data
+
+
+def get_address(data: bytes) -> int:
+    """Return the address of the first byte, for ``array_at``. It is a multiple of 8."""
+    address: int = _find_bytes(data)
+    return address
 
 
 def read_only(array: npt.NDArray[Scalar]) -> npt.NDArray[Scalar]:

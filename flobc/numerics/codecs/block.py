@@ -7,7 +7,7 @@ values always have the same encoding, and receivers reject all other bytes.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from dataclasses import dataclass
 from math import isqrt
 from typing import Any, NamedTuple, TypeAlias
@@ -15,12 +15,14 @@ from typing import Any, NamedTuple, TypeAlias
 import numpy as np
 import numpy.typing as npt
 
-from flobc.errors import PayloadFault, UsageError
-from flobc.numerics.kernels import Float32s, kernel
+from flobc.errors import LocalProtocolError, PayloadFault, UsageError
+from flobc.numerics.kernels import Float32s, Int64s, allocate_bytes, array_at, get_address, kernel, view_part
 from flobc.numerics.vectors import MAX_NORM, NO_MODEL, NO_SUM, NORM_BITS, NOTHING, SMALLEST, Sum, find_fault
 
 Squares: TypeAlias = npt.NDArray[np.uint64]
-"""Sums of squared 15-bit mantissas, uint64[256]. Item e is the sum over all blocks with the exponent e."""
+"""Sums of squared 15-bit mantissas, uint64[chunks, 256]. Column e is the sum over all blocks with the exponent e."""
+Ranges: TypeAlias = Sequence[tuple[int, int]]
+"""The coordinates ``[start, stop)`` of each chunk."""
 
 LEAST_EXPONENT, LARGEST_EXPONENT = 33, 254
 """Allowed exponents of a block, unless all its values are 0.
@@ -29,20 +31,21 @@ In this range, the unit is a normal number and no value is too large.
 """
 _LARGEST_PATTERN, _LEAST_PATTERN = np.int32(LARGEST_EXPONENT << 23), np.int32((LEAST_EXPONENT - 1) << 23)
 """2^127 and 2^-95 as the bits of a float32. A block with a number outside is rejected, or encoded as 0."""
-_DTYPES: dict[int, npt.DTypeLike] = {8: np.dtype("<i1"), 16: np.dtype("<i2")}
+_MANTISSAS = {8: np.empty(0, "<i1"), 16: np.empty(0, "<i2")}
+"""Empty arrays, from which kernels learn the type of the mantissas."""
 
 
-def make_squares() -> Squares:
-    """Return an array for sums of squares, filled with 0."""
-    return np.zeros(256, np.uint64)
+def make_squares(chunks: int) -> Squares:
+    """Return an array for the sums of squares of this number of chunks, filled with 0."""
+    return np.zeros((chunks, 256), np.uint64)
 
 
-def compute_norm(parts: Iterable[Squares]) -> int:
+def compute_norm(parts: Squares) -> int:
     """Return the norm of an update from the squares of its chunks (AGG-8).
 
     **Raises** PayloadFault (``out_of_range``) if the norm does not fit into a header.
     """
-    squares = sum(parts, make_squares())
+    squares = parts.sum(axis=0)
     total = sum(int(squares[exponent]) << (2 * exponent) for exponent in squares.nonzero()[0].tolist())
     # A mantissa's unit is 2^(e - 142).
     norm = isqrt(total) >> (142 - NORM_BITS)
@@ -81,7 +84,8 @@ class BlockCodec:
 
     An encoded chunk contains all mantissas, and then one exponent byte per block.
 
-    The codec encodes only the trained coordinates of a chunk. Each chunk is encoded independently of the others.
+    The codec encodes only the trained coordinates of a chunk. Each chunk is encoded independently of the others. One
+    call handles several chunks, because a thread waits for the interpreter's lock after each call of a kernel.
 
     ``encode`` and ``decode`` both add the decoded numbers to ``decoded``, and their squares to ``squares``. So the
     candidate and the norm can be computed without reading the update again. With ``error_feedback``, a sender by
@@ -97,46 +101,57 @@ class BlockCodec:
         """Return the size of ``count`` encoded coordinates in bytes, exponents included."""
         return count * self.mantissa_bits // 8 + -(-count // self.block)
 
-    def encode(self, wanted: Wanted, decoded: Sum, squares: Squares) -> bytes:
-        """Encode the ``wanted`` numbers, and add the numbers that receivers will decode to ``decoded``.
+    def encode(self, wanted: Wanted, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
+        """Encode each range of the ``wanted`` numbers, and add the numbers that receivers will decode to ``decoded``.
 
         **Raises** PayloadFault: ``non_finite`` or ``out_of_range``.
         """
-        count = len(wanted.vector)
-        mantissas = np.empty(count, _DTYPES[self.mantissa_bits])
-        exponents = np.empty(-(-count // self.block), np.uint8)
-        values = np.empty(self.block, np.float32)
-        if _encode_blocks(wanted, (mantissas, exponents), decoded, squares, self._shape, values):
-            fault = find_fault(wanted.compute())
+        chunks = [allocate_bytes(self.count_bytes(stop - start)) for start, stop in ranges]
+        located = self._locate(chunks, ranges, (*wanted, decoded.out, decoded.model))
+        bad = _encode_chunks(wanted, located, decoded, squares, np.empty(self.block, np.float32))
+        if bad >= 0:
+            fault = find_fault(wanted.cut(*ranges[bad]).compute())
             assert fault is not None
             raise fault
-        return b"".join((mantissas.data, exponents.data))
+        return chunks
 
-    def decode(self, data: memoryview, decoded: Sum, squares: Squares) -> None:
-        """Decode ``data``, whose length the caller has checked, and add the numbers to ``decoded``.
+    def decode(self, chunks: Sequence[bytes], ranges: Ranges, decoded: Sum, squares: Squares) -> None:
+        """Decode the start of each chunk, whose length the caller has checked, and add it to its range of ``decoded``.
 
-        **Raises** PayloadFault: ``bad_encoding``, ``non_finite`` or ``out_of_range``.
+        **Raises** PayloadFault: ``bad_encoding``.
         """
-        count = len(decoded.out)
-        mantissas = np.frombuffer(data, _DTYPES[self.mantissa_bits], count)
-        exponents = np.frombuffer(data, np.uint8, offset=mantissas.nbytes)
-        if not mantissas.flags.aligned:
-            mantissas = mantissas.copy()
-        bad = _decode_blocks((mantissas, exponents), decoded, squares, self._shape)
+        chunks = [bytes(data) for data in chunks]  # this copies only views, which may not be aligned
+        bad = _decode_chunks(self._locate(chunks, ranges, (decoded.out, decoded.model)), decoded, squares)
         if bad >= 0:
+            block, exponent = divmod(bad, 256)
             raise PayloadFault(
                 "bad_encoding",
-                f"block {bad} of an {self.name} chunk, with exponent {exponents[bad]}, is not in shortest form; "
+                f"block {block} of an {self.name} chunk, with exponent {exponent}, is not in shortest form; "
                 f"the exponent must be 0 or from {LEAST_EXPONENT} to {LARGEST_EXPONENT}",
             )
 
-    @property
-    def _shape(self) -> tuple[int, int]:
-        """The bits of a mantissa without its sign, and the coordinates per block."""
-        return self.mantissa_bits - 1, self.block
+    def _locate(self, chunks: Sequence[bytes], ranges: Ranges, vectors: Sequence[Float32s]) -> _Chunks:
+        """Return where kernels find the chunks.
+
+        **Raises** LocalProtocolError if a range exceeds its chunk or one of the ``vectors``. Kernels check no bounds.
+        """
+        size, places = min(filter(None, map(len, vectors)), default=0), []
+        for data, (start, stop) in zip(chunks, ranges, strict=True):
+            if not 0 <= start <= stop <= size or len(data) < self.count_bytes(stop - start):
+                raise LocalProtocolError("AGG-10", f"coordinates {start} to {stop}", f"{size}, and {len(data)} bytes")
+            places.append((get_address(data), start, stop - start))
+        return _Chunks(np.array(places, np.int64).reshape(-1, 3), self.block, _MANTISSAS[self.mantissa_bits])
 
 
 INT16 = BlockCodec("int16", mantissa_bits=16, block=256, error_feedback=False)
+
+
+class _Chunks(NamedTuple):
+    """Encoded chunks as kernels see them. A row of ``places`` is an address, the first coordinate, and their number."""
+
+    places: Int64s
+    block: int
+    mantissas: npt.NDArray[Any]
 
 
 # The loops below compute with 32 bits, so that a vector register holds as many numbers as possible. Each result is
@@ -145,103 +160,92 @@ INT16 = BlockCodec("int16", mantissa_bits=16, block=256, error_feedback=False)
 
 
 @kernel
-def _encode_blocks(
-    wanted: Wanted,
-    encoded: tuple[npt.NDArray[Any], npt.NDArray[np.uint8]],
-    decoded: Sum,
-    squares: Squares,
-    shape: tuple[int, int],
-    values: Float32s,
-) -> int:
-    """Write the mantissas and exponents of ``wanted`` to ``encoded``. ``values`` is memory for one block.
-
-    Returns nonzero if some value is not allowed in an update.
-    """
-    mantissas, exponents = encoded
-    bits, block = shape
-    limit = np.int32((1 << bits) - 1)
-    pattern = values.view(np.int32)
-    for b in range(len(exponents)):
-        start, stop = b * block, min(b * block + block, len(mantissas))
-        length, vector, into = stop - start, wanted.vector[start:stop], mantissas[start:stop]
-        for i in range(length):
-            values[i] = vector[i]
-        base, rest = wanted.base[start:stop], wanted.rest[start:stop]
-        for i in range(len(base)):
-            values[i] -= base[i]
-        for i in range(len(rest)):
-            values[i] += rest[i]
-        # Without their signs, the bits of floats are in the same order as the floats. NaN is above all numbers.
-        peak = np.int32(0)
-        for i in range(length):
-            peak = max(peak, np.int32(pattern[i] & np.int32(0x7FFFFFFF)))
-        if peak >= _LARGEST_PATTERN:
-            return 1
-        exponent = np.int32(0)
-        if peak < _LEAST_PATTERN:
-            for i in range(length):
-                into[i] = 0
-        else:
-            exponent = np.int32((peak >> 23) + 1)
-            # The scale is 2^(bits + 127 - exponent). A float32 stores this power plus 127.
-            scale = np.int32(np.int32(bits + 254 - exponent) << 23).view(np.float32)
-            low, high = np.int32(0), np.int32(0)
-            for i in range(length):
-                # Rounding up may reach 2^bits, which does not fit. It is clamped, so the block keeps its exponent.
-                mantissa = np.int32(min(max(np.int32(np.rint(values[i] * scale)), np.int32(-limit)), limit))
-                into[i] = mantissa
-                square = np.int32(mantissa * mantissa)
-                low = np.int32(low + np.int32(square & np.int32(0xFFFF)))
-                high = np.int32(high + np.int32(square >> np.int32(16)))
-            squares[exponent] += _join_squares(low, high, bits)
-        exponents[b] = exponent
-        unit = _get_unit(exponent, bits)
-        out = decoded.out[start:stop]
-        for i in range(len(out)):
-            out[i] = np.float32(into[i]) * unit
-        _add_model(decoded, start, out)
-        for i in range(len(rest)):
-            rest[i] = values[i] - np.float32(into[i]) * unit
-    return 0
+def _open_chunk(chunks: _Chunks, index: int) -> tuple[int, npt.NDArray[Any], npt.NDArray[np.uint8]]:
+    """Return the first coordinate of a chunk, its mantissas and its exponents."""
+    address, count = chunks.places[index, 0], chunks.places[index, 2]
+    exponents = array_at(address + count * chunks.mantissas.itemsize, -(-count // chunks.block), np.uint8)
+    return chunks.places[index, 1], array_at(address, count, chunks.mantissas.dtype), exponents
 
 
 @kernel
-def _decode_blocks(
-    encoded: tuple[npt.NDArray[Any], npt.NDArray[np.uint8]], decoded: Sum, squares: Squares, shape: tuple[int, int]
-) -> int:
-    """Add the numbers of all blocks to ``decoded``. Return the first block that is not in its shortest form, or -1."""
-    mantissas, exponents = encoded
-    bits, block = shape
-    for b in range(len(exponents)):
-        start, stop = b * block, min(b * block + block, len(mantissas))
-        values, out, exponent = mantissas[start:stop], decoded.out[start:stop], np.int32(exponents[b])
-        if exponent != 0 and (exponent < LEAST_EXPONENT or exponent > LARGEST_EXPONENT):
-            return b
-        unit = _get_unit(exponent, bits)
-        joined, low, high = np.int32(0), np.int32(0), np.int32(0)
-        for i in range(len(values)):
-            value = np.int32(values[i])
-            joined = np.int32(joined | abs(value))
-            out[i] = np.float32(value) * unit
-            square = np.int32(value * value)
-            low = np.int32(low + np.int32(square & np.int32(0xFFFF)))
-            high = np.int32(high + np.int32(square >> np.int32(16)))
-        is_shortest = joined >> (bits - 1) == 1 if exponent > 0 else joined == 0
-        if not is_shortest:
-            return b
-        squares[exponent] += _join_squares(low, high, bits)
-        _add_model(decoded, start, out)
+def _encode_chunks(wanted: Wanted, chunks: _Chunks, decoded: Sum, squares: Squares, memory: Float32s) -> int:
+    """Write the mantissas and exponents of ``wanted`` to ``chunks``. ``memory`` has the size of one block.
+
+    Return the first chunk with a value that is not allowed in an update, or -1.
+    """
+    block, bits = chunks.block, 8 * chunks.mantissas.itemsize - 1
+    limit = np.int32((1 << bits) - 1)
+    for index in range(len(chunks.places)):
+        first, mantissas, exponents = _open_chunk(chunks, index)
+        for b in range(len(exponents)):
+            start, length = first + b * block, min(block, len(mantissas) - b * block)
+            values, into = view_part(memory, 0, length), view_part(mantissas, b * block, length)
+            peak = _load_block(wanted, start, values)
+            if peak >= _LARGEST_PATTERN:
+                return index
+            exponent = np.int32((peak >> 23) + 1 if peak >= _LEAST_PATTERN else 0)
+            # The scale is 2^(bits + 127 - exponent). A float32 stores this power plus 127.
+            scale = np.int32((bits + 254 - exponent) << 23 if exponent else 0).view(np.float32)
+            for i in range(length):
+                # Rounding up may reach 2^bits, which does not fit. It is clamped, so the block keeps its exponent.
+                into[i] = min(max(np.int32(np.rint(values[i] * scale)), np.int32(-limit)), limit)
+            exponents[b] = exponent
+            squares[index, exponent] += _sum_squares(into)
+            unit, rest = _get_unit(exponent, bits), view_part(wanted.rest, start, length)
+            _add_block(into, unit, decoded, start)
+            for i in range(len(rest)):
+                rest[i] = values[i] - np.float32(into[i]) * unit
     return -1
 
 
 @kernel
-def _join_squares(low: np.int32, high: np.int32, bits: int) -> np.uint64:
+def _load_block(wanted: Wanted, start: int, values: Float32s) -> np.int32:
+    """Fill ``values`` with the wanted numbers from ``start`` on. Return the bits of their largest magnitude."""
+    length, peak = len(values), np.int32(0)
+    vector, base = view_part(wanted.vector, start, length), view_part(wanted.base, start, length)
+    rest = view_part(wanted.rest, start, length)
+    for i in range(length):  # the compiler makes one loop for each combination of the two conditions
+        value = vector[i] - base[i] if len(base) else vector[i]
+        values[i] = value = value + rest[i] if len(rest) else value
+        # Without their signs, the bits of floats are in the same order as the floats. NaN is above all numbers.
+        peak = max(peak, np.int32(np.float32(value).view(np.int32) & np.int32(0x7FFFFFFF)))
+    return peak
+
+
+@kernel
+def _decode_chunks(chunks: _Chunks, decoded: Sum, squares: Squares) -> int:
+    """Add the numbers of all chunks to ``decoded``.
+
+    Return -1, or 256 b + e for the first block b that is not in its shortest form, and its exponent e.
+    """
+    block, bits = chunks.block, 8 * chunks.mantissas.itemsize - 1
+    for index in range(len(chunks.places)):
+        first, mantissas, exponents = _open_chunk(chunks, index)
+        for b in range(len(exponents)):
+            values = view_part(mantissas, b * block, min(block, len(mantissas) - b * block))
+            exponent, joined = np.int32(exponents[b]), np.uint16(0)
+            for i in range(len(values)):
+                joined = np.uint16(joined | np.uint16(abs(np.int32(values[i]))))
+            is_allowed = LEAST_EXPONENT <= exponent <= LARGEST_EXPONENT
+            if not (is_allowed and joined >> (bits - 1) == 1 if exponent else joined == 0):
+                return 256 * b + int(exponent)
+            squares[index, exponent] += _sum_squares(values)
+            _add_block(values, _get_unit(exponent, bits), decoded, first + b * block)
+    return -1
+
+
+@kernel
+def _sum_squares(mantissas: npt.NDArray[Any]) -> np.uint64:
     """Return the sum of a block's squared mantissas, as if a mantissa had 15 bits.
 
-    ``low`` and ``high`` are the sums of the lower and upper halves of the squares, so that 32 bits are enough for 256
-    values.
+    Each mantissa is multiplied with its lower and its upper byte separately, so that 32 bits are enough for 256 values.
     """
-    return np.uint64(((np.int64(high) << 16) + low) << (2 * (15 - bits)))
+    low, high = np.int32(0), np.int32(0)
+    for i in range(len(mantissas)):
+        value = np.int32(mantissas[i])
+        low = np.int32(low + np.int32(value * np.int32(value & 255)))
+        high = np.int32(high + np.int32(value * np.int32(value >> 8)))
+    return np.uint64(((np.int64(high) << 8) + low) << (32 - 16 * mantissas.itemsize))
 
 
 @kernel
@@ -252,11 +256,12 @@ def _get_unit(exponent: np.int32, bits: int) -> np.float32:
 
 
 @kernel
-def _add_model(decoded: Sum, start: int, out: Float32s) -> None:
-    """Turn the numbers of a block that begins at ``start`` into their sum with the model, if there is one."""
-    model, scale = decoded.model[start : start + len(out)], decoded.scale
-    for i in range(len(model)):
-        out[i] = model[i] + out[i] * scale
+def _add_block(mantissas: npt.NDArray[Any], unit: np.float32, decoded: Sum, start: int) -> None:
+    """Add the numbers of a block that begins at ``start`` to ``decoded``."""
+    out, model = view_part(decoded.out, start, len(mantissas)), view_part(decoded.model, start, len(mantissas))
+    for i in range(len(out)):
+        value = np.float32(mantissas[i]) * unit
+        out[i] = model[i] + value * decoded.scale if len(model) else value
 
 
 @dataclass(frozen=True)
@@ -270,23 +275,29 @@ class Float32Codec:
         """Return the size of ``count`` encoded coordinates in bytes."""
         return 4 * count
 
-    def encode(self, wanted: Wanted, decoded: Sum, squares: Squares) -> bytes:
+    def encode(self, wanted: Wanted, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
         """See ``BlockCodec``."""
-        values = wanted.compute()
-        data = encode_floats(values)
-        if len(wanted.rest):
-            wanted.rest[:] = 0
-        _add_as_int16(values, decoded, squares)
-        return data
+        chunks = []
+        for index, (start, stop) in enumerate(ranges):
+            values = wanted.cut(start, stop).compute()
+            chunks.append(encode_floats(values))
+            wanted.rest[start:stop] = 0
+            _add_as_int16(values, decoded.cut(start, stop), squares[index:])
+        return chunks
 
-    def decode(self, data: memoryview, decoded: Sum, squares: Squares) -> None:
-        """See ``BlockCodec``. It adds the same numbers to ``squares`` as ``int16`` would for these values (AGG-8)."""
-        _add_as_int16(decode_floats(data), decoded, squares)
+    def decode(self, chunks: Sequence[bytes], ranges: Ranges, decoded: Sum, squares: Squares) -> None:
+        """See ``BlockCodec``. It adds the same numbers to ``squares`` as ``int16`` would for these values (AGG-8).
+
+        **Raises** PayloadFault: ``non_finite`` or ``out_of_range``.
+        """
+        for index, (start, stop) in enumerate(ranges):
+            values = decode_floats(memoryview(chunks[index])[: self.count_bytes(stop - start)])
+            _add_as_int16(values, decoded.cut(start, stop), squares[index:])
 
 
 def _add_as_int16(values: Float32s, decoded: Sum, squares: Squares) -> None:
     decoded.add(values)
-    INT16.encode(Wanted(values, NO_MODEL, NOTHING), NO_SUM, squares)
+    INT16.encode(Wanted(values, NO_MODEL, NOTHING), [(0, len(values))], NO_SUM, squares)
 
 
 def encode_floats(values: Float32s) -> bytes:

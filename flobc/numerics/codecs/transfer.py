@@ -10,6 +10,7 @@ import numpy as np
 from flobc.errors import PayloadFault
 from flobc.numerics.codecs.block import (
     Codec,
+    Ranges,
     Squares,
     Wanted,
     compute_norm,
@@ -19,8 +20,11 @@ from flobc.numerics.codecs.block import (
     make_squares,
 )
 from flobc.numerics.kernels import Float32s, checked
-from flobc.numerics.parallel import for_each
+from flobc.numerics.parallel import for_each, split_range
 from flobc.numerics.vectors import NO_MODEL, NO_SUM, NOTHING, Layout, Onto, Sum, UpdateSource
+
+BATCH_COORDINATES = 1 << 21
+"""Chunks with at most this many coordinates in total are encoded or decoded in one call."""
 
 
 @dataclass(frozen=True)
@@ -62,6 +66,13 @@ def count_chunk_bytes(bounds: tuple[int, int], layout: Layout, codec: Codec) -> 
     return codec.count_bytes(border - start) + 4 * (stop - border)
 
 
+def _split_batches(size: int, chunk_size: int) -> list[slice]:
+    """Return the indices of the chunks, in batches. If several threads are available, each gets some batches."""
+    share = split_range(size, chunk_size)[0][1]
+    step = max(1, min(-(-share // chunk_size), BATCH_COORDINATES // chunk_size))
+    return [slice(first, first + step) for first in range(0, -(-size // chunk_size), step)]
+
+
 def encode_update(
     vector: Float32s,
     layout: Layout,
@@ -95,24 +106,25 @@ def encode_update(
     )
     candidate = None if onto is None else np.empty(layout.size, np.float32)
     decoded = NO_SUM if onto is None or candidate is None else onto.write_to(candidate)
+    bounds = chunk_bounds(layout.size, chunk_size)
+    squares = make_squares(len(bounds))
 
-    def encode(bounds: tuple[int, int]) -> tuple[bytes, bytes, Squares]:
-        """Return an encoded chunk, its digest, and the squares of its decoded numbers."""
-        (start, stop), squares, data = bounds, make_squares(), b""
-        border = layout.find_border(start, stop)
-        if border > start:
-            data = codec.encode(wanted.cut(start, border), decoded.cut(start, border), squares)
-        if border < stop:
-            statistics = wanted.cut(border, stop)._replace(rest=NOTHING).compute()
-            data += encode_floats(statistics)
-            decoded.cut(border, stop).add_statistics(statistics, layout.count_means(border))
-        return data, digest(data) if digest else b"", squares
+    def encode(batch: slice) -> list[tuple[bytes, bytes]]:
+        """Return some encoded chunks, each with its digest."""
+        trained = [(start, layout.find_border(start, stop)) for start, stop in bounds[batch]]
+        chunks = codec.encode(wanted, trained, decoded, squares[batch])
+        for index, ((_, border), (_, stop)) in enumerate(zip(trained, bounds[batch], strict=True)):
+            if border < stop:
+                statistics = wanted.cut(border, stop)._replace(rest=NOTHING).compute()
+                chunks[index] += encode_floats(statistics)
+                decoded.cut(border, stop).add_statistics(statistics, layout.count_means(border))
+        return [(data, digest(data) if digest else b"") for data in chunks]
 
-    results = for_each(chunk_bounds(layout.size, chunk_size), encode)
+    results = [each for batch in for_each(_split_batches(layout.size, chunk_size), encode) for each in batch]
     return EncodedUpdate(
-        chunks=tuple(data for data, _, _ in results),
-        digests=tuple(value for _, value, _ in results) if digest else (),
-        norm=compute_norm(squares for _, _, squares in results),
+        chunks=tuple(data for data, _ in results),
+        digests=tuple(value for _, value in results) if digest else (),
+        norm=compute_norm(squares),
         residual=rest if len(rest) else None,
         candidate=candidate,
     )
@@ -131,10 +143,11 @@ def decode_update(
     vector = np.empty(layout.size, np.float32)
     decoded = Sum(vector, NO_MODEL, np.float32(1)) if onto is None else onto.write_to(vector)
 
-    def decode(index: int) -> Squares:
-        return _decode_chunk(chunks[index], bounds[index], layout, codec, decoded.cut(*bounds[index]))
+    def decode(batch: slice) -> Squares:
+        return _Decoder(layout, codec).decode(chunks[batch], bounds[batch], [at for at, _ in bounds[batch]], decoded)
 
-    return DecodedUpdate(vector, compute_norm(for_each(range(len(bounds)), decode)))
+    squares = np.concatenate(for_each(_split_batches(layout.size, chunk_size), decode))
+    return DecodedUpdate(vector, compute_norm(squares))
 
 
 def _require_count(chunks: Sequence[bytes], bounds: Sequence[tuple[int, int]]) -> None:
@@ -142,20 +155,36 @@ def _require_count(chunks: Sequence[bytes], bounds: Sequence[tuple[int, int]]) -
         raise PayloadFault("bad_length", f"{len(chunks)} chunks, expected {len(bounds)}")
 
 
-def _decode_chunk(data: bytes, bounds: tuple[int, int], layout: Layout, codec: Codec, decoded: Sum) -> Squares:
-    """Add one chunk to ``decoded`` (float32[n]), and return the squares of its numbers. **Raises** PayloadFault."""
-    (start, stop), squares, view = bounds, make_squares(), memoryview(data)
-    expected = count_chunk_bytes(bounds, layout, codec)
-    if len(view) != expected:
-        raise PayloadFault("bad_length", f"{codec.name} chunk of {len(view)} bytes, expected {expected}")
-    border = layout.find_border(start, stop)
-    learnt = codec.count_bytes(border - start)
-    if border > start:
-        codec.decode(view[:learnt], decoded.cut(0, border - start), squares)
-    if border < stop:
-        statistics = decoded.cut(border - start, stop - start)
-        statistics.add_statistics(decode_floats(view[learnt:]), layout.count_means(border))
-    return squares
+@dataclass(frozen=True)
+class _Decoder:
+    """Decodes whole chunks: their trained coordinates and their running statistics."""
+
+    layout: Layout
+    codec: Codec
+
+    def decode(self, chunks: Sequence[bytes], bounds: Ranges, targets: Sequence[int], decoded: Sum) -> Squares:
+        """Add each chunk to ``decoded``, from its index in ``targets`` on. Return the squares of the chunks.
+
+        ``bounds`` are the coordinates that the chunks have in their updates. **Raises** PayloadFault with the code of
+        the first invalid chunk. All validators must find the same fault, whatever their batches are.
+        """
+        layout, codec, squares = self.layout, self.codec, make_squares(len(chunks))
+        ranges = []
+        for data, (start, stop), target in zip(chunks, bounds, targets, strict=True):
+            if len(data) != count_chunk_bytes((start, stop), layout, codec):
+                break
+            ranges.append((target, target + layout.find_border(start, stop) - start))
+        sound = len(ranges)
+        codec.decode(chunks[:sound], ranges, decoded, squares)  # in an update, all statistics come after these numbers
+        for data, (start, stop), (target, end) in zip(chunks, bounds, ranges, strict=False):
+            if stop > layout.trained:
+                statistics = decode_floats(memoryview(data)[codec.count_bytes(end - target) :])
+                means = layout.count_means(layout.find_border(start, stop))
+                decoded.cut(end, target + stop - start).add_statistics(statistics, means)
+        if sound < len(chunks):
+            expected = count_chunk_bytes(bounds[sound], layout, codec)
+            raise PayloadFault("bad_length", f"{codec.name} chunk of {len(chunks[sound])} bytes, expected {expected}")
+        return squares
 
 
 KEPT_BYTES = 1 << 24
@@ -169,7 +198,7 @@ class EncodedSource(UpdateSource):
     """
 
     def __init__(self, updates: Sequence[Sequence[bytes]], layout: Layout, codec_name: str, chunk_size: int) -> None:
-        self._updates, self._layout, self._codec = updates, layout, get_codec(codec_name)
+        self._updates, self._decoder = updates, _Decoder(layout, get_codec(codec_name))
         self.parts = chunk_bounds(layout.size, chunk_size)
         self._squares: dict[tuple[int, int], Squares] = {}
         self._decoded: dict[tuple[int, int], Float32s] = {}
@@ -182,19 +211,20 @@ class EncodedSource(UpdateSource):
 
     def read(self, index: int, positions: Sequence[int]) -> Sequence[Float32s]:
         """See ``UpdateSource``."""
-        return [self._read_one(index, position) for position in positions]
-
-    def _read_one(self, index: int, position: int) -> Float32s:
-        place = (position, index)
-        found = self._decoded.get(place)
-        if found is None:
+        found = self._decoded if self._keeps else {}
+        missing = [position for position in positions if (position, index) not in found]
+        if missing:
             start, stop = self.parts[index]
-            found = np.empty(stop - start, np.float32)
-            decoded, chunk = Sum(found, NO_MODEL, np.float32(1)), self._updates[position][index]
-            self._squares[place] = _decode_chunk(chunk, (start, stop), self._layout, self._codec, decoded)
-            if self._keeps:
-                self._decoded[place] = found
-        return found
+            rows = np.empty((len(missing), stop - start), np.float32)
+            squares = self._decoder.decode(
+                [self._updates[position][index] for position in missing],
+                [(start, stop)] * len(missing),
+                range(0, rows.size, stop - start),
+                Sum(rows.reshape(-1), NO_MODEL, np.float32(1)),
+            )
+            for row, position in enumerate(missing):
+                found[position, index], self._squares[position, index] = rows[row], squares[row]
+        return [found[position, index] for position in positions]
 
     def compute_norm(self, position: int) -> int:
         """Return the norm of an update (AGG-8). This reads only chunks that no rule has read before."""
@@ -202,4 +232,4 @@ class EncodedSource(UpdateSource):
         for index in indices:
             if (position, index) not in self._squares:
                 self.read(index, [position])
-        return compute_norm(self._squares[position, index] for index in indices)
+        return compute_norm(np.array([self._squares[position, index] for index in indices]))

@@ -3,10 +3,11 @@ import hashlib
 import numpy as np
 import pytest
 
-from flobc.errors import PayloadFault, UsageError
-from flobc.numerics.codecs.block import get_codec
+from flobc.errors import LocalProtocolError, PayloadFault, UsageError
+from flobc.numerics.codecs import transfer
+from flobc.numerics.codecs.block import get_codec, make_squares
 from flobc.numerics.codecs.transfer import decode_update, encode_update
-from flobc.numerics.vectors import Layout
+from flobc.numerics.vectors import NO_MODEL, Layout, Sum
 
 
 def int16_chunk(mantissas, exponents):
@@ -146,3 +147,30 @@ def test_inputs_stay_as_they_are():
 def test_unknown_codec():
     with pytest.raises(UsageError, match="choose one of float32, int16, int8"):
         get_codec("int4")
+
+
+@pytest.mark.parametrize("batch", [1, 4, 100])
+@pytest.mark.parametrize("first", range(4))
+def test_the_first_invalid_chunk_names_the_fault_in_batches_of_any_size(monkeypatch, batch, first):
+    """AGG-10, ROUND-8: validators with other numbers of cores decode other batches, and must vote alike."""
+    monkeypatch.setattr(transfer, "BATCH_COORDINATES", batch)
+    layout = Layout(4, 8, 8)
+    sound = encode_update(np.ones(8, np.float32), layout, "int16", 2).chunks
+    broken = [int16_chunk([1, 1], [127]), b"", np.full(2, np.nan, "<f4").tobytes(), b""]
+    with pytest.raises(PayloadFault) as fault:
+        decode_update([*sound[:first], *broken[first:]], layout, "int16", 2)
+    assert fault.value.code == ["bad_encoding", "bad_length", "non_finite", "bad_length"][first]
+
+
+@pytest.mark.parametrize("mantissa", [32767, -32767, -32513])
+def test_the_norm_of_a_block_of_the_largest_mantissas_is_exact(mantissa):
+    """AGG-8: the squares are summed in 32 bits."""
+    found = decode_update([int16_chunk([mantissa] * 256, [142])], Layout.uniform(256), "int16", 256)
+    assert found.norm == 16 * abs(mantissa) << 24
+
+
+@pytest.mark.parametrize(("size_bytes", "size"), [(8, 4), (9, 3)])
+def test_invalid_ranges_never_reach_the_compiled_loop(size_bytes, size):
+    decoded = Sum(np.empty(size, np.float32), NO_MODEL, np.float32(1))
+    with pytest.raises(LocalProtocolError, match="coordinates 0 to 4"):
+        get_codec("int16").decode([bytes(size_bytes)], [(0, 4)], decoded, make_squares(1))
