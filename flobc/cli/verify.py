@@ -17,7 +17,7 @@ from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.cli.output import Fields, Talk, answer, show_steps
 from flobc.cli.places import let_read, open_chain, read_addresses
 from flobc.errors import IncompleteError, UsageError, VerificationError
-from flobc.node.threads import keep_freed_memory
+from flobc.memory import keep_freed_memory
 from flobc.ports.peers import ChainArchive
 from flobc.protocol.params import get_chain_id
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+import math
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -19,6 +21,12 @@ Inputs = Tensor | dict[str, Tensor]
 
 _WIDER = {np.dtype(np.float64): np.float32, np.dtype(np.uint16): np.int32, np.dtype(np.uint32): np.int64}
 """Replacements for dtypes that torch or most models cannot use."""
+
+EVALUATION_BATCH = 256
+"""With so many images, the widest activations of small models fit into the cache: twice as fast as 2048."""
+LARGE_MODEL = 1 << 24
+"""A model is large if it has this many numbers, frozen ones included."""
+_LARGE_EXAMPLE = 1 << 16
 
 
 @dataclass(frozen=True)
@@ -120,6 +128,24 @@ def _as_tensor(array: np.ndarray, device: torch.device, dtype: torch.dtype) -> T
         ready = np.array(ready)
     tensor = torch.from_numpy(ready).to(device)
     return tensor.to(dtype) if tensor.is_floating_point() else tensor
+
+
+def choose_evaluation_batch(examples: Examples, parameters: int, training_batch: int, *, normalises: bool) -> int:
+    """Return how many examples a model with so many ``parameters`` evaluates at once.
+
+    The outputs of GPT-2 for 256 texts of 128 tokens would take 6.6 GB. So large models, models with many answers per
+    example, and large examples get batches as in training, which are known to fit.
+
+    If the model ``normalises`` by each batch, no batch has a single example. There must then be at least two examples.
+    """
+    answers = math.prod(examples.labels.shape[1:])
+    numbers = sum(math.prod(array.shape[1:]) for _, array in list_arrays(examples.features))
+    is_large = parameters * answers >= LARGE_MODEL or numbers >= _LARGE_EXAMPLE
+    size = min(training_batch, EVALUATION_BATCH) if is_large else EVALUATION_BATCH
+    if not normalises:
+        return size
+    nearby = itertools.chain(range(size, max(1, size - 2), -1), itertools.count(size + 1))
+    return next(each for each in nearby if len(examples) % each != 1)
 
 
 def iterate_batches(count: int, settings: TrainSettings, generator: torch.Generator) -> Iterator[Tensor]:

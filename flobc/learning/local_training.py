@@ -7,7 +7,7 @@ large as the computation itself.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import nullcontext
 from typing import Any
 
@@ -102,7 +102,13 @@ class LocalTraining:
         self._loss = torch.zeros((), dtype=torch.float64, device=replica.flat.device)
         self._seen = 0
 
-    def step(self, batch: Batch) -> None:
+    def run(self, batches: Iterable[Batch]) -> float:
+        """Take one step for each batch, and return the mean loss of their examples."""
+        for batch in batches:
+            self._step(batch)
+        return self._loss.item() / self._seen
+
+    def _step(self, batch: Batch) -> None:
         """Take one optimizer step."""
         replica, settings = self._replica, self._settings
         with replica.drawing():  # keep this block short, because other trainings that draw random numbers wait for it
@@ -138,10 +144,6 @@ class LocalTraining:
         replica, mu = self._replica, self._settings.proximal_mu
         for parameter, gradient, anchor in zip(replica.trained, replica.gradients, self._anchors, strict=True):
             gradient.add_(parameter - anchor, alpha=mu)
-
-    def mean_loss(self) -> float:
-        """Return the mean loss of all examples that were used for training."""
-        return self._loss.item() / self._seen
 
 
 def sum_scores(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Collection, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import NamedTuple
@@ -10,10 +11,12 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
+from flobc.learning.batches import LARGE_MODEL
 from flobc.learning.blueprint import ModuleState, compute_digest, find_dtype, view_as_floats
 from flobc.learning.determinism import GeneratorSlot, RandomStream, build_generator, seed_dropout
 from flobc.learning.task import ModelInfo, TensorInfo, Vector
 from flobc.learning.traits import Traits
+from flobc.memory import release_freed_memory
 
 
 class Converted(NamedTuple):
@@ -28,7 +31,7 @@ class Replica:
     """A module whose tensors are views of one flat vector, so that loading and reading the vector takes a single copy.
 
     ``flat`` is the vector, and ``gradient`` its gradient. ``trained`` and ``gradients`` are the parts of ``flat`` and
-    ``gradient`` that belong to learnt tensors.
+    ``gradient`` that belong to learnt tensors. ``size`` counts the numbers of all tensors, frozen ones included.
 
     Tensors of another dtype than float32 cannot be views (:class:`Converted`). The vector holds their values as
     float32. Before each step, the values of weights are rounded to the tensor's dtype and copied into the module.
@@ -49,7 +52,7 @@ class Replica:
         if not traits.recomputes:
             seed_dropout(self.module, self._slot)
         self.flat = torch.empty(info.size, dtype=torch.float32, device=device)
-        self.gradient = torch.zeros_like(self.flat)
+        self.gradient = torch.empty_like(self.flat)  # takes no memory until the first training writes to it
         self._host = self.flat.numpy() if device.type == "cpu" else None
         self._views: list[tuple[Tensor, Tensor, int]] = []
         self._buffers: list[tuple[nn.Module, str, Tensor, Tensor]] = []
@@ -62,6 +65,9 @@ class Replica:
         runs = _find_trained_runs(info, traits.moving)
         self.trained = [self.flat[start:stop] for start, stop in runs]
         self.gradients = [self.gradient[start:stop] for start, stop in runs]
+        self.size = sum(tensor.size for tensor in info.tensors)
+        if self.size >= LARGE_MODEL:
+            gc.collect()  # modules of trial steps are garbage now, and refer to themselves
 
     def _attach(self, info: ModelInfo) -> Iterator[Tensor]:
         """Turn the module's float32 tensors and their gradients into views of ``flat`` and ``gradient``.
@@ -108,6 +114,8 @@ class Replica:
 
     def load(self, vector: Vector, seed: int = 0) -> None:
         """Load ``vector`` and undo all changes of earlier calls. Seed the module's own generators with ``seed``."""
+        if self.size >= LARGE_MODEL:
+            release_freed_memory()  # the gaps that earlier calls left add up to several copies of the model
         self._state.restore(seed)
         self._keep_views()
         if self._host is not None:

@@ -14,7 +14,14 @@ import torch
 from torch import Tensor, nn
 
 from flobc.errors import DataError, FlobcError, UsageError, describe_origin
-from flobc.learning.batches import Batches, count_steps, iterate_orders, load_batch
+from flobc.learning.batches import (
+    EVALUATION_BATCH,
+    Batches,
+    choose_evaluation_batch,
+    count_steps,
+    iterate_orders,
+    load_batch,
+)
 from flobc.learning.blueprint import Blueprint, ModelBuilder, describe_module, find_dtype, read_vector
 from flobc.learning.data.datasets import call_loader
 from flobc.learning.determinism import GeneratorStates, build_generator
@@ -42,8 +49,6 @@ from flobc.learning.traits import Traits, list_candidates, list_marks, probe, ta
 if TYPE_CHECKING:
     from flobc.learning.vectorised import Ensemble
 
-# With 256 images the widest activations of the shipped models fit into the cache: twice as fast as 2048.
-_EVALUATION_BATCH = 256
 # Dropout masks and the order of batches come from different random sequences, on every device.
 _NOISE_STREAM = 0x5EED
 _EVALUATION_SEED = 0x5C02E
@@ -148,10 +153,8 @@ class TorchTask(RestorableModule, DifferentiableModule, LoopingModule):
             if self.train_model is not None:
                 train_with(self.train_model, replica, batches, settings)
                 return TrainResult(replica.read(), len(examples), math.nan)
-            training = LocalTraining(replica, self._objective, settings)
-            for part in batches.select():
-                training.step(part)
-        return TrainResult(replica.read(), len(examples), training.mean_loss())
+            loss = LocalTraining(replica, self._objective, settings).run(batches.select())
+        return TrainResult(replica.read(), len(examples), loss)  # after the optimizer has freed its memory
 
     def _train_watched(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
         """Train a module. Check whether later steps draw random numbers or change a frozen tensor.
@@ -197,8 +200,7 @@ class TorchTask(RestorableModule, DifferentiableModule, LoopingModule):
             replica, traits = self._replica(vector, examples, _EVALUATION_SEED), self._find_traits(examples)
             batch = load_batch(examples, replica.flat.device, self.input_shape, replica.dtype)
             replica.module.eval()
-            # BatchNorm cannot normalise a single example, so avoid a last batch of one.
-            size = _EVALUATION_BATCH - (judged and len(examples) % _EVALUATION_BATCH == 1)
+            size = choose_evaluation_batch(examples, replica.size, self.default_settings.batch_size, normalises=judged)
             if judged:
                 normalise_by_examples(replica.module)
             with replica.seeded(_EVALUATION_SEED, traits.draws_evaluation), replica.drawing():
@@ -254,8 +256,7 @@ class TorchTask(RestorableModule, DifferentiableModule, LoopingModule):
 
         for vector in vectors:
             self.model_info().require_vector(vector)
-        ensemble = self._ensemble()
-        parts = []
+        ensemble, parts = self._ensemble(), []
         for shard, seed in zip(shards, seeds, strict=True):
             passes = list(iterate_orders(len(shard), settings, build_generator(seed)))
             lengths = [length for _, lengths in passes for length in lengths]
@@ -276,7 +277,7 @@ class TorchTask(RestorableModule, DifferentiableModule, LoopingModule):
                 self.model_info().require_vector(vector)
             ensemble = self._ensemble()
             features, labels = self._tensors(examples, ensemble.device)
-            batches = zip(torch.split(features, _EVALUATION_BATCH), torch.split(labels, _EVALUATION_BATCH), strict=True)
+            batches = zip(torch.split(features, EVALUATION_BATCH), torch.split(labels, EVALUATION_BATCH), strict=True)
             scores = evaluate_stack(ensemble, self._objective, vectors, batches)
             if scores is not None:
                 return [

@@ -8,13 +8,12 @@ bytes and evict the least recently used entries. Evicted results are computed ag
 
 from __future__ import annotations
 
+import math
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
 from typing import Generic, TypeAlias, TypeVar
-
-import numpy as np
 
 from flobc.errors import NotHeld
 from flobc.learning.many import judge_many
@@ -22,7 +21,6 @@ from flobc.learning.task import Evaluation, Examples, Task, Vector
 from flobc.node.aggregation import CheckedPayload, UpdateEngine, get_used
 from flobc.node.encryption import PayloadReader
 from flobc.node.training import TrainedUpdate, Training, UpdateCoding, train_updates
-from flobc.numerics.codecs.transfer import EncodedUpdate
 from flobc.numerics.parallel import spread
 from flobc.ports.stores import ModelStore, Payload
 from flobc.protocol.consensus.state import ClosedRound
@@ -122,8 +120,8 @@ def to_micros(evaluation: Evaluation) -> tuple[int, int]:
     """
     loss, accuracy = evaluation.loss, evaluation.accuracy
     scaled = loss * SCORE_ONE
-    micros = max(-LOSS_LIMIT, round(scaled)) if np.isfinite(scaled) and scaled < LOSS_LIMIT else LOSS_LIMIT
-    share = min(max(accuracy * SCORE_ONE, -LOSS_LIMIT), LOSS_LIMIT) if np.isfinite(accuracy) else 0
+    micros = max(-LOSS_LIMIT, round(scaled)) if math.isfinite(scaled) and scaled < LOSS_LIMIT else LOSS_LIMIT
+    share = min(max(accuracy * SCORE_ONE, -LOSS_LIMIT), LOSS_LIMIT) if math.isfinite(accuracy) else 0
     return micros, round(share)
 
 
@@ -190,11 +188,11 @@ class LearningEngine:
         """Return (loss, accuracy) of each model on ``examples``, in 1e-6 units. **Shapes**: each vector is (D,)."""
         return [to_micros(found) for found in judge_many(self.task, vectors, examples)]
 
-    def remember_own(self, update: bytes, made: EncodedUpdate) -> None:
-        """Cache the chunks and the candidate of an update that this process encoded itself."""
-        if made.candidate is not None:
-            self._checked.put(update, CheckedPayload(made.candidate, Fault.NONE))
-            self._readable.put(update, (sum(map(len, made.chunks)), made.chunks))
+    def remember_own(self, update: bytes, chunks: Sequence[bytes], candidate: Vector | None) -> None:
+        """Cache the readable chunks of an update that this process encoded itself, and its candidate if given."""
+        self._readable.put(update, (sum(map(len, chunks)), chunks))
+        if candidate is not None:
+            self._checked.put(update, CheckedPayload(candidate, Fault.NONE))
 
     def check(
         self, base: bytes, update: bytes, header: UpdateHeader, recipients: Sequence[bytes] = ()

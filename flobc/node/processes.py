@@ -44,8 +44,9 @@ from flobc.learning.task import (
     measure,
 )
 from flobc.learning.tasks import get_task
+from flobc.memory import keep_freed_memory
 from flobc.node.forking import ForkedProcess
-from flobc.node.threads import keep_freed_memory, prepare_worker
+from flobc.node.threads import prepare_worker
 from flobc.node.training import TrainedUpdate, Training, UpdateCoding, train_updates
 
 

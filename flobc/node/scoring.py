@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Protocol
 
 from flobc.errors import NotHeld
 from flobc.learning.task import Examples, Vector
-from flobc.node.aggregation import CheckedPayload
 from flobc.node.engine import LearningEngine
 from flobc.protocol.consensus.state import ClosedRound
 from flobc.protocol.messages import BaseReport, Fault, Vote
@@ -59,7 +59,10 @@ class LocalScorer:
         self._evaluated: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
 
     def evaluate_ahead(self, update: bytes, candidate: Vector) -> None:
-        """Evaluate the candidate of an update before this validator receives the update. ``score`` uses the result."""
+        """Evaluate the candidate of an update before this validator receives the update.
+
+        ``score`` uses the result and does not decode the update. So this process must have encoded it.
+        """
         self._evaluated[update] = self._engine.evaluate_vectors([candidate], self._shard)[0]
         if len(self._evaluated) > MOST_AHEAD:
             self._evaluated.popitem(last=False)
@@ -72,36 +75,31 @@ class LocalScorer:
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
         """Return a vote for each update. All updates without a fault are evaluated in one batch."""
         votes: dict[bytes, Vote] = {}
-        sound: list[tuple[ScoreUpdate, Vector]] = []
+        evaluated: dict[bytes, tuple[int, int]] = {}
+        candidates: dict[bytes, Vector] = {}
         for duty in duties:
-            try:
-                checked = self._check(duty)
-                if checked.candidate is not None:
-                    sound.append((duty, checked.candidate))
-                else:
-                    self._evaluated.pop(duty.update, None)
-                    votes[duty.update] = rules.build_fault_vote(duty.update, checked.fault, elapsed_ms)
-            except NotHeld:
-                continue
-        for (duty, _), candidate in zip(sound, self._evaluate(sound), strict=True):
-            base = (duty.base.report.loss, duty.base.report.accuracy)
-            score = compute_score(self._scoring, duty.unit_loss, base, candidate)
-            votes[duty.update] = rules.build_score_vote(duty.update, score, elapsed_ms)
+            update, ahead = duty.update, self._evaluated.pop(duty.update, None)
+            if duty.norm_bound and duty.header.norm > duty.norm_bound:  # ROUND-7
+                votes[update] = rules.build_fault_vote(update, Fault.NORM_BOUND, elapsed_ms)
+            elif ahead is not None:
+                evaluated[update] = ahead
+            else:
+                with suppress(NotHeld):
+                    checked = self._engine.check(duty.base.model, update, duty.header, duty.recipients)
+                    if checked.candidate is None:  # ROUND-8
+                        votes[update] = rules.build_fault_vote(update, checked.fault, elapsed_ms)
+                    else:
+                        candidates[update] = checked.candidate
+        if candidates:
+            found = self._engine.evaluate_vectors([*candidates.values()], self._shard)
+            evaluated |= zip(candidates, found, strict=True)
+        for duty in duties:
+            if duty.update in evaluated:
+                base = (duty.base.report.loss, duty.base.report.accuracy)
+                score = compute_score(self._scoring, duty.unit_loss, base, evaluated[duty.update])
+                votes[duty.update] = rules.build_score_vote(duty.update, score, elapsed_ms)
         return [votes.get(duty.update) for duty in duties]
 
     def aggregate(self, closed: ClosedRound, parent: bytes) -> bytes:
         """Compute and store the model of a closed round, given its parent, and return its digest (AGG)."""
         return self._engine.aggregate(closed, parent)
-
-    def _evaluate(self, sound: Sequence[tuple[ScoreUpdate, Vector]]) -> list[tuple[int, int]]:
-        """Return (loss, accuracy) of each candidate. Those that are not known yet are evaluated in one batch."""
-        known = {duty.update: self._evaluated.pop(duty.update, None) for duty, _ in sound}
-        new = [vector for duty, vector in sound if known[duty.update] is None]
-        found = iter(self._engine.evaluate_vectors(new, self._shard) if new else ())
-        return [known[duty.update] or next(found) for duty, _ in sound]
-
-    def _check(self, duty: ScoreUpdate) -> CheckedPayload:
-        """Return the candidate of an update, or its objective fault (ROUND-7, ROUND-8)."""
-        if duty.norm_bound and duty.header.norm > duty.norm_bound:
-            return CheckedPayload(None, Fault.NORM_BOUND)
-        return self._engine.check(duty.base.model, duty.update, duty.header, duty.recipients)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from typing import Protocol, runtime_checkable
+from typing import Protocol, cast
 
 from flobc.errors import PayloadFault
 from flobc.learning.layout import build_layout
@@ -86,7 +86,6 @@ class TrainedUpdate:
     update: EncodedUpdate | None
 
 
-@runtime_checkable
 class UpdateTask(Protocol):
     """Optional interface of a task that trains and encodes in other processes."""
 
@@ -96,8 +95,8 @@ class UpdateTask(Protocol):
 
 def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Sequence[Training]) -> list[TrainedUpdate]:
     """Compute several trainings that start from one model and have the same settings."""
-    if isinstance(task, UpdateTask):
-        return task.train_updates(coding, base, trainings)
+    if hasattr(task, "train_updates"):  # isinstance with a protocol would take 20 us
+        return cast(UpdateTask, task).train_updates(coding, base, trainings)
     if coding.mechanism is not None:
         vectors = [
             train_privately(

@@ -113,9 +113,9 @@ class ValidatorNode:
         ``step`` runs after every event. Role and state are immutable. If both are the same objects as last time, there
         is nothing new to do.
         """
-        self._role = rules.forget_logged(self._role, self._state)
         if self._role is self._asked[0] and self._state is self._asked[1]:
             return False
+        self._role = rules.forget_logged(self._role, self._state)
         role, state = self._asked = (self._role, self._state)
         self._drop_old_keys(find_oldest_number(state, self._key))
         if any(self._perform(duty) for duty in rules.get_first_duties(role, state)):

@@ -21,7 +21,7 @@ from pydantic.fields import FieldInfo
 
 from flobc.adapters.kafka import TASK_LOGGER
 from flobc.errors import FlobcError, UsageError, describe_origin, find_own_code
-from flobc.node.threads import RELEASE_S, keep_freed_memory, release_freed_memory
+from flobc.memory import RELEASE_S, keep_freed_memory, release_freed_memory
 from flobc.ports.observing import get_current_trace, get_span_id, get_trace_id
 from flobc.report.tables import describe_machine
 from flobc.service.access import ACCESS_FIELDS

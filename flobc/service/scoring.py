@@ -28,11 +28,12 @@ from flobc.chain.node_data import find_validation_gap, load_validation_shard
 from flobc.errors import DataError, FlobcError, TransientError, UsageError, describe_origin
 from flobc.learning.device import set_device
 from flobc.learning.tasks import get_task
+from flobc.memory import RELEASE_S, keep_freed_memory, release_freed_memory
 from flobc.node.encryption import PayloadReader, ReadingStores
 from flobc.node.engine import LearningEngine
 from flobc.node.fetching import FetchedModels, get_payload
 from flobc.node.scoring import LocalScorer
-from flobc.node.threads import RELEASE_S, keep_freed_memory, prepare_worker, release_freed_memory
+from flobc.node.threads import prepare_worker
 from flobc.ports.observing import get_current_trace, within
 from flobc.protocol.consensus.state import ClosedRound
 from flobc.protocol.messages import Vote

@@ -22,6 +22,9 @@ from flobc.protocol.params import Genesis
 HELD_BYTES = 1 << 28
 """The updates of a round stay in memory if they need at most this much."""
 
+AHEAD_BYTES = 1 << 20
+"""Candidates of at least this size are evaluated at once, so that the next training can reuse their memory."""
+
 TRAINING_COPIES = 6
 """A training needs about as much memory as this many copies of the model: for its weights, their gradient, the state of
 the optimizer, and intermediate results."""
@@ -46,6 +49,15 @@ def count_workers(genesis: Genesis) -> int:
 def has_room(genesis: Genesis, trainers: int) -> bool:
     """Return whether the updates of one round should stay in memory."""
     return 4 * genesis.model.size * trainers <= HELD_BYTES
+
+
+def scores_ahead(genesis: Genesis, *, is_virtual: bool) -> bool:
+    """Return whether all validators should evaluate the candidate of an update directly after its training.
+
+    A large candidate is then neither kept nor decoded again. But the work would be lost if the round did not wait for
+    the update, and a real clock would count it as training.
+    """
+    return is_virtual and genesis.params.sync.scheme == "bsp" and 4 * genesis.model.size >= AHEAD_BYTES
 
 
 def move_to_file(vector: Vector) -> Vector:

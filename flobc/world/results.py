@@ -230,3 +230,19 @@ class Census:
                 )
             )
         return tuple(rows)
+
+
+def explain_stop(state: ChainState) -> str:
+    """Return a message that says why the chain can make no more blocks, and what to do (ROUND-16)."""
+    quorum, validators = state.quorum, len(state.genesis.validators)
+    if state.closed is not None:
+        return (
+            f"The chain stopped at height {state.height}: block {state.height + 1} has {len(state.closed.readys)} "
+            f"readys and {len(state.closed.seals)} seals, but needs both from {quorum} of {validators} validators; "
+            "start the missing validators."
+        )
+    voters = {key for item in state.core.pending.values() for key in item.votes} | set(state.core.timeouts)
+    return (
+        f"The chain stopped at height {state.height}: {len(voters)} of {validators} validators voted in the "
+        f"open round, but {quorum} must; start the missing validators or trainers."
+    )

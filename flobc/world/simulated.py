@@ -14,9 +14,9 @@ from concurrent.futures import Future
 
 from flobc.chain.genesis import derive_identity, derive_operator
 from flobc.errors import FlobcError
+from flobc.memory import sparing_collector
 from flobc.node.followers import Appender, Environment, LiveFollower
 from flobc.node.scoring import Scorer
-from flobc.node.threads import sparing_collector
 from flobc.node.validator import ValidatorNode
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity

@@ -27,6 +27,7 @@ from flobc.config.private_training import count_affordable
 from flobc.config.settings import RunSettings
 from flobc.errors import DataError, FlobcError
 from flobc.learning.task import Task, measure
+from flobc.memory import keep_freed_memory
 from flobc.node.aggregation import is_genuine
 from flobc.node.encryption import PayloadReader
 from flobc.node.engine import LearningEngine
@@ -34,7 +35,7 @@ from flobc.node.followers import Environment, SharedLog
 from flobc.node.retention import Retention
 from flobc.node.scheduling import VirtualScheduler, WallScheduler
 from flobc.node.scoring import LocalScorer
-from flobc.node.threads import keep_freed_memory, limited_threads, prepare_worker
+from flobc.node.threads import limited_threads, prepare_worker
 from flobc.node.trainer import Learning
 from flobc.node.validator import ValidatorNode
 from flobc.numerics.codecs.transfer import EncodedUpdate
@@ -46,8 +47,8 @@ from flobc.protocol.messages import Join, UpdateHeader, compute_update_id
 from flobc.protocol.sync import is_base_allowed
 from flobc.world.attackers import Omniscience, build_attacks
 from flobc.world.fates import Speeds
-from flobc.world.large_models import HELD_BYTES, has_room, move_to_file, release
-from flobc.world.results import Census
+from flobc.world.large_models import HELD_BYTES, has_room, move_to_file, release, scores_ahead
+from flobc.world.results import Census, explain_stop
 from flobc.world.scenario import Scenario
 from flobc.world.trainers import Trainers, TrainingPool
 
@@ -93,6 +94,9 @@ class RunningWorld:
         if not self._holds_updates:
             keep_freed_memory(_KEPT_IF_LARGE_BYTES)
         self._is_virtual = settings.clock == "virtual"
+        # Updates arrive one by one. If validators scored them only then, most processes would have nothing to do.
+        gains = basis.computing is not None or scores_ahead(genesis, is_virtual=self._is_virtual)
+        self._scores_ahead = gains and not self.lags
         waiting = () if basis.computing is None else _COMPUTED
         self.clock: Scheduler = VirtualScheduler(executor, waiting) if self._is_virtual else WallScheduler(executor)
         self.speeds = Speeds(scenario.speeds, settings.trainers, settings.seed)
@@ -166,7 +170,7 @@ class RunningWorld:
                 seed,
                 on_signed=self._keep_own,
                 know=omniscience.know,
-                ahead=self._holds_updates,
+                ahead=self._holds_updates or self._scores_ahead,
                 hold=(lambda vector: vector) if self._holds_updates else move_to_file,
                 most_updates=count_affordable(federation.genesis.params.privacy, self._settings.dp_epsilon),
                 noise_key=stores.noise_key,
@@ -280,11 +284,13 @@ class RunningWorld:
             payloads.put(update, payload)
             payload = payloads.get(update) or payload
         self._own_payloads[update] = payload
-        self._engine.remember_own(update, made)
-        if self._basis.computing is not None and made.candidate is not None:
-            # Updates arrive one by one. If validators scored them only then, most processes would have nothing to do.
+        candidate = made.candidate
+        is_too_long = 0 < self.state.core.norm_bounds.get(header.base_height, 0) < header.norm  # ROUND-7
+        if self._scores_ahead and candidate is not None and not is_too_long:
             for scorer in self._scorers:
-                scorer.evaluate_ahead(update, made.candidate)
+                scorer.evaluate_ahead(update, candidate)
+        if self._holds_updates and candidate is not None:
+            self._engine.remember_own(update, made.chunks, None if self._scores_ahead else candidate)
         return payload
 
     def _arrive(self, header: UpdateHeader) -> None:
@@ -324,7 +330,7 @@ class RunningWorld:
             if update not in settled and is_base_allowed(state.params.sync, header.base_height, state.height)
         }
         self._forget_old(state)
-        if not self._holds_updates:
+        if not self._holds_updates or not self.lags:
             self._engine.drop_updates(settled)  # at once, because the next trainings need the memory
         self.census.on_commit(state, self.log.size_bytes, self._trainers.awake)
         if self._has_stalled():
@@ -382,19 +388,3 @@ def build_executor(workers: int) -> ThreadPoolExecutor:
     """
     keep_freed_memory()
     return ThreadPoolExecutor(workers or available_cores(), "flobc-worker", initializer=prepare_worker)
-
-
-def explain_stop(state: ChainState) -> str:
-    """Return a message that says why the chain can make no more blocks, and what to do (ROUND-16)."""
-    quorum, validators = state.quorum, len(state.genesis.validators)
-    if state.closed is not None:
-        return (
-            f"The chain stopped at height {state.height}: block {state.height + 1} has {len(state.closed.readys)} "
-            f"readys and {len(state.closed.seals)} seals, but needs both from {quorum} of {validators} validators; "
-            "start the missing validators."
-        )
-    voters = {key for item in state.core.pending.values() for key in item.votes} | set(state.core.timeouts)
-    return (
-        f"The chain stopped at height {state.height}: {len(voters)} of {validators} validators voted in the "
-        f"open round, but {quorum} must; start the missing validators or trainers."
-    )

@@ -16,6 +16,7 @@ from torch.nn import functional
 
 from examples import torch_task as rings
 from flobc.errors import DataError, UsageError
+from flobc.learning.batches import choose_evaluation_batch
 from flobc.learning.blueprint import describe_module
 from flobc.learning.determinism import GeneratorStates, build_generator, own_randomness, single_threaded
 from flobc.learning.device import get_device, set_device
@@ -537,3 +538,41 @@ def test_validators_judge_what_was_learnt_and_not_lagging_statistics():
     assert task.evaluate(learnt, far).loss > after.loss
     assert task.judge_many([learnt], far[: 256 + 1])[0].examples == min(len(far), 257)
     assert task.judge_many([learnt], far[:1]) == task.evaluate_many([learnt], far[:1])
+
+
+@pytest.mark.parametrize(
+    ("parameters", "features", "labels", "expected"),
+    [
+        (11_000_000, (784,), (), 256),  # ResNet-18 on small images
+        (110_000_000, (512,), (), 16),  # BERT
+        (7_000_000, (128,), (128,), 16),  # a small language model with a large vocabulary
+        (500_000, (3, 224, 224), (), 16),
+    ],
+)
+def test_large_models_and_examples_are_evaluated_in_the_batches_of_training(parameters, features, labels, expected):
+    examples = Examples(np.zeros((2, *features), np.float32), np.zeros((2, *labels), np.int64))
+    assert choose_evaluation_batch(examples, parameters, 16, normalises=False) == expected
+
+
+@pytest.mark.parametrize("training_batch", [1, 2, 8])
+def test_batch_norm_never_gets_a_single_example_to_judge(training_batch):
+    for count in range(2, 130):
+        size = choose_evaluation_batch(build_examples(count), 10**9, training_batch, normalises=True)
+        assert size > 1
+        assert count % size != 1
+
+
+def test_smaller_batches_of_evaluation_give_the_same_loss(monkeypatch):
+    sizes = []
+
+    def build():
+        module = build_mlp(6, (8,), 3)
+        module.register_forward_pre_hook(lambda _, inputs: sizes.append(len(inputs[0])))
+        return module
+
+    task, examples = TorchTask("wide", build, load_examples, SETTINGS), build_examples()
+    whole = task.evaluate(task.initial_vector(0), examples)
+    monkeypatch.setattr("flobc.learning.batches.LARGE_MODEL", 10)
+    parts = task.evaluate(task.initial_vector(0), examples)
+    assert sizes[-4:] == [16, 16, 16, 12]
+    assert (parts.loss, parts.accuracy) == pytest.approx((whole.loss, whole.accuracy))

@@ -2,6 +2,7 @@
 
 import pytest
 
+from flobc import run
 from flobc.adapters.memory import MemoryModels
 from flobc.chain.genesis import build_federation
 from flobc.chain.node_data import build_shards
@@ -10,6 +11,7 @@ from flobc.learning.tasks import get_task
 from flobc.node import scoring
 from flobc.node.engine import LearningEngine
 from flobc.node.scoring import LocalScorer
+from flobc.world import large_models
 from tests.support.dialogue import digest
 
 
@@ -24,3 +26,19 @@ def test_evaluations_of_updates_that_never_arrive_do_not_fill_the_memory(monkeyp
     for number in range(5):
         scorer.evaluate_ahead(digest(number), federation.initial_model)
     assert [*scorer._evaluated] == [digest(3), digest(4)]
+
+
+@pytest.mark.parametrize("attack", [[], ["scaling@0.2", "nan@0.2"]])
+def test_a_run_has_the_same_blocks_if_candidates_are_evaluated_at_once(
+    monkeypatch: pytest.MonkeyPatch, attack: list[str]
+) -> None:
+    """ROUND-6, ROUND-7: validators neither decode such updates nor evaluate those that exceed the norm bound."""
+    decoded: list[bytes] = []
+    check = LearningEngine.check
+    monkeypatch.setattr(LearningEngine, "check", lambda self, *rest: decoded.append(rest[1]) or check(self, *rest))
+    late = run(task="synthetic:parameters=2000", trainers=5, rounds=3, attack=attack)
+    assert len(set(decoded)) > 10
+    decoded.clear()
+    monkeypatch.setattr(large_models, "AHEAD_BYTES", 0)
+    assert run(task="synthetic:parameters=2000", trainers=5, rounds=3, attack=attack).blocks == late.blocks
+    assert len(set(decoded)) <= (3 if attack else 0)

@@ -11,7 +11,7 @@ import numpy as np
 import psutil
 import pytest
 
-from flobc.node.threads import keep_freed_memory, release_freed_memory, sparing_collector
+from flobc.memory import keep_freed_memory, release_freed_memory, sparing_collector
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="mallopt is glibc's")
