@@ -7,7 +7,6 @@ keys end with ``_s`` (median seconds), ``_s_min`` (fastest repeat), ``_gb_s`` (G
 from __future__ import annotations
 
 import argparse
-import hashlib
 import json
 import os
 import statistics
@@ -26,6 +25,7 @@ from bench.machine import format_machine, get_machine
 from flobc.numerics.codecs.transfer import decode_update, encode_update
 from flobc.numerics.rules import RuleSpec, apply_rule
 from flobc.numerics.vectors import Layout, build_candidate, check_model
+from flobc.protocol.merkle import chunk_digest
 
 CHUNK_SIZE = 1 << 17
 TRIM_PPM = int(arrays.TRIM_SHARE * 1_000_000)
@@ -128,17 +128,13 @@ class Workload:
             "candidate_s": lambda: build_candidate(self.model, delta, layout, 2, out),
             "int16_decode_s": lambda: decode_update(encoded.chunks, layout, "int16", CHUNK_SIZE),
             "int16_encode_s": lambda: encode_update(delta, layout, "int16", CHUNK_SIZE),
-            "int16_encode_hash_s": lambda: encode_update(delta, layout, "int16", CHUNK_SIZE, digest=sha256),
-            "int8_encode_hash_s": lambda: encode_update(delta, layout, "int8", CHUNK_SIZE, digest=sha256),
+            "int16_encode_hash_s": lambda: encode_update(delta, layout, "int16", CHUNK_SIZE, digest=chunk_digest),
+            "int8_encode_hash_s": lambda: encode_update(delta, layout, "int8", CHUNK_SIZE, digest=chunk_digest),
         }
 
     def krum(self) -> Calls:
         products: NDArray[np.float64] = np.stack(self.updates).astype(np.float64)
         return {"numpy_gram_s": lambda: products @ products.T, "krum_s": self.rule("krum", self.weights)}
-
-
-def sha256(data: bytes) -> bytes:
-    return hashlib.sha256(data).digest()
 
 
 def measure_extra_memory(workload: Workload) -> Report:

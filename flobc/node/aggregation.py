@@ -26,7 +26,7 @@ from flobc.ports.stores import Payload
 from flobc.protocol.blocks import Body, Decision, Reason
 from flobc.protocol.bounds import PPM
 from flobc.protocol.chain_params import AggregationParams
-from flobc.protocol.merkle import merkle_root
+from flobc.protocol.merkle import payload_root
 from flobc.protocol.messages import Fault, UpdateHeader, verify_header
 from flobc.protocol.params import Genesis
 from flobc.protocol.scoring import find_probe_shift
@@ -142,5 +142,5 @@ def is_complete(payload: Payload) -> bool:
     return (
         len(payload.chunks) == header.num_chunks
         and sum(map(len, payload.chunks)) == header.size_bytes
-        and merkle_root(payload.chunks) == header.payload_root
+        and payload_root(payload.chunks) == header.payload_root
     )

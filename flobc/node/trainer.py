@@ -36,7 +36,7 @@ from flobc.protocol.consensus.reading import get_recipients
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import tagged
 from flobc.protocol.identity import Identity
-from flobc.protocol.merkle import leaf_hash, root_of_hashes
+from flobc.protocol.merkle import chunk_digest, merkle_root
 from flobc.protocol.messages import Join, UpdateHeader, encode_record, sign
 from flobc.protocol.roles import trainer as rules
 from flobc.protocol.roles.duties import Duty, Publish, Train
@@ -249,7 +249,7 @@ class TrainerNode:
         if not learning.engine.coding.is_open:
             context = build_context(state.chain, member.identity.public_key, duty.base_height, duty.k)
             chunks = encrypt_chunks(chunks, member.identity, context, get_recipients(state, duty.base_height))
-        digests = made.digests or tuple(for_each(chunks, leaf_hash))
+        digests = made.digests or tuple(for_each(chunks, chunk_digest))
         header = UpdateHeader(
             chain=state.chain,
             trainer=member.identity.public_key,
@@ -258,7 +258,7 @@ class TrainerNode:
             num_examples=len(self._shard),
             codec=state.params.codec,
             norm=made.norm,
-            payload_root=root_of_hashes(digests),
+            payload_root=merkle_root(digests),
             num_chunks=len(chunks),
             size_bytes=sum(map(len, chunks)),
             updates=duty.updates,

@@ -18,7 +18,7 @@ from flobc.numerics.codecs.block import get_codec
 from flobc.numerics.codecs.transfer import EncodedUpdate, chunk_bounds, count_chunk_bytes, decode_update, encode_update
 from flobc.numerics.vectors import Onto
 from flobc.protocol.bounds import PPM as MICRO
-from flobc.protocol.merkle import leaf_hash
+from flobc.protocol.merkle import chunk_digest
 from flobc.protocol.params import Genesis
 from flobc.protocol.scoring import find_probe_shift
 
@@ -154,7 +154,7 @@ def make_update(
         coding.chunk_size,
         base=subtracted,
         residual=residual,
-        digest=leaf_hash if coding.is_open else None,
+        digest=chunk_digest if coding.is_open else None,
         onto=onto,
     )
     if ahead and not onto:

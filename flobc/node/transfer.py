@@ -21,7 +21,7 @@ from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import Payload, PayloadStore
 from flobc.ports.topics import Entry
 from flobc.protocol.consensus.state import build_identity_key
-from flobc.protocol.merkle import leaf_hash, proofs_from_hashes, verify_inclusion
+from flobc.protocol.merkle import chunk_digest, leaf_hash, proofs_from_hashes, verify_inclusion
 from flobc.protocol.messages import (
     Request,
     UpdateChunk,
@@ -41,7 +41,7 @@ def build_records(payload: Payload) -> Iterator[bytes]:
     """Yield the records that carry a payload, in the order in which to send them."""
     yield encode_record(payload.header)
     update = compute_update_id(payload.header)
-    hashes = payload.leaf_hashes or [leaf_hash(chunk) for chunk in payload.chunks]
+    hashes = [leaf_hash(digest) for digest in payload.chunk_digests or map(chunk_digest, payload.chunks)]
     for index, proof in enumerate(proofs_from_hashes(hashes)):
         yield encode_record(UpdateChunk(update, index, proof, payload.chunks[index]))
 
@@ -101,7 +101,8 @@ class Assembler:
         fits = item.size_bytes + len(chunk.payload) <= header.size_bytes
         if chunk.index in item.chunks or not fits:
             return None
-        if not verify_inclusion(chunk.payload, chunk.index, header.num_chunks, chunk.proof, header.payload_root):
+        leaf = chunk_digest(chunk.payload)
+        if not verify_inclusion(leaf, chunk.index, header.num_chunks, chunk.proof, header.payload_root):
             return None
         item.chunks[chunk.index] = chunk.payload
         item.size_bytes += len(chunk.payload)

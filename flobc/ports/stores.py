@@ -101,8 +101,8 @@ class Payload:
 
     header: UpdateHeader
     chunks: Sequence[bytes]
-    leaf_hashes: tuple[bytes, ...] = field(default=(), compare=False, repr=False)
-    """The Merkle leaf hashes of the chunks, if the sender has already computed them for the root; otherwise empty."""
+    chunk_digests: tuple[bytes, ...] = field(default=(), compare=False, repr=False)
+    """The digests of the chunks, if the sender has already computed them for the root; otherwise empty."""
 
 
 class PayloadStore(Protocol):

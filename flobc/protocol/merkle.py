@@ -3,13 +3,17 @@
 The tree is built level by level: neighbours are paired, and a last node without a neighbour moves up unchanged. The
 result equals the RFC's recursive definition, which splits at the largest power of two below the number of leaves.
 
+The leaves of a payload's tree are not its chunks, but their BLAKE3 digests, which take half of the time (ADR 29).
+
 **Source**: RFC 6962 section 2.1; verification is RFC 9162 section 2.1.3.2.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from hashlib import sha256
+
+from blake3 import blake3
 
 from flobc.errors import LocalProtocolError
 
@@ -29,6 +33,16 @@ def leaf_hash(leaf: bytes | memoryview) -> bytes:
 def merkle_root(leaves: Sequence[bytes] | Sequence[memoryview]) -> bytes:
     """Return the root over the leaves in the given order. Without leaves, it is the SHA-256 of the empty string."""
     return root_of_hashes([leaf_hash(leaf) for leaf in leaves])
+
+
+def chunk_digest(chunk: bytes) -> bytes:
+    """Return the leaf that stands for a chunk in the tree of its payload (WIRE-16)."""
+    return blake3(chunk).digest()
+
+
+def payload_root(chunks: Iterable[bytes]) -> bytes:
+    """Return the root that a trainer signs for these chunks (WIRE-16)."""
+    return merkle_root([chunk_digest(chunk) for chunk in chunks])
 
 
 def root_of_hashes(hashes: Sequence[bytes]) -> bytes:

@@ -19,7 +19,7 @@ from flobc.numerics.codecs.transfer import chunk_bounds
 from flobc.ports.stores import Payload
 from flobc.ports.topics import Topic
 from flobc.protocol.identity import Identity
-from flobc.protocol.merkle import merkle_root
+from flobc.protocol.merkle import payload_root
 from flobc.protocol.messages import UpdateHeader, sign
 from flobc.protocol.params import Genesis, get_chain_id
 from tests.support.boards import BOARDS, load_panels
@@ -82,7 +82,7 @@ def publish_garbage(updates: Topic, genesis: Genesis, who: Identity, base: int, 
             num_examples=10,
             codec=genesis.params.codec,
             norm=0,
-            payload_root=merkle_root(chunks),
+            payload_root=payload_root(chunks),
             num_chunks=len(chunks),
             size_bytes=sum(map(len, chunks)),
         )

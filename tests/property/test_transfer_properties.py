@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from flobc.node.aggregation import is_genuine
 from flobc.node.transfer import MAX_FINISHED_UPDATES, MAX_OPEN_UPDATES, Assembler, build_records
 from flobc.ports.stores import Payload
-from flobc.protocol.merkle import leaf_hash, proofs_from_hashes
+from flobc.protocol.merkle import chunk_digest, leaf_hash, proofs_from_hashes
 from flobc.protocol.messages import UpdateChunk, UpdateHeader, compute_update_id, decode_record, sign
 from tests.support.dialogue import identity
 from tests.support.payloads import build_payload
@@ -174,5 +174,5 @@ def test_each_proof_of_a_payload_is_as_long_as_its_tree_is_high(chunks: list[byt
 def test_hashes_that_are_known_already_change_no_record(chunks: list[bytes]) -> None:
     """WIRE-12"""
     payload = build_payload(chunks=tuple(chunks))
-    known = dataclasses.replace(payload, leaf_hashes=tuple(leaf_hash(chunk) for chunk in chunks))
+    known = dataclasses.replace(payload, chunk_digests=tuple(chunk_digest(chunk) for chunk in chunks))
     assert list(build_records(known)) == list(build_records(payload))

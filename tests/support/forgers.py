@@ -10,7 +10,7 @@ from flobc.config.settings import RunSettings
 from flobc.node.validator import ValidatorNode
 from flobc.ports.stores import Payload
 from flobc.protocol.identity import Identity
-from flobc.protocol.merkle import merkle_root
+from flobc.protocol.merkle import payload_root
 from flobc.protocol.messages import UpdateHeader, sign
 from flobc.world.world import Basis, RunningWorld
 
@@ -71,7 +71,7 @@ def resign(payload: Payload, signer: Identity, chunks: Sequence[bytes] | None = 
     header = dataclasses.replace(
         payload.header,
         trainer=signer.public_key,
-        payload_root=merkle_root(kept),
+        payload_root=payload_root(kept),
         num_chunks=len(kept),
         size_bytes=sum(map(len, kept)),
     )

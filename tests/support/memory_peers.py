@@ -17,7 +17,7 @@ from flobc.ports.stores import (
     StateStore,
 )
 from flobc.protocol.blocks import EMPTY_BODY, Block
-from flobc.protocol.merkle import merkle_root
+from flobc.protocol.merkle import payload_root
 from flobc.protocol.messages import compute_update_id, verify_header
 from flobc.protocol.params import Genesis
 
@@ -98,7 +98,7 @@ class MemoryBlobPeer:
             or not verify_header(header)
             or len(payload.chunks) != header.num_chunks
             or sum(map(len, payload.chunks)) != header.size_bytes
-            or merkle_root(payload.chunks) != header.payload_root
+            or payload_root(payload.chunks) != header.payload_root
         ):
             raise DataError(f"The payload stored for update {update.hex()[:12]} is another one; delete it.")
         return payload

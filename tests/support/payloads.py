@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flobc.ports.stores import Payload
-from flobc.protocol.merkle import merkle_root
+from flobc.protocol.merkle import payload_root
 from flobc.protocol.messages import UpdateHeader, sign
 from tests.support.dialogue import identity
 
@@ -20,7 +20,7 @@ def build_payload(
         num_examples=10,
         codec="int16",
         norm=5,
-        payload_root=merkle_root(chunks),
+        payload_root=payload_root(chunks),
         num_chunks=len(chunks),
         size_bytes=sum(map(len, chunks)),
     )

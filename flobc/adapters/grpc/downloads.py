@@ -14,7 +14,7 @@ from flobc.learning.model_digest import compute_model_digest
 from flobc.learning.task import Vector
 from flobc.ports.stores import Payload
 from flobc.protocol.encoding import decode
-from flobc.protocol.merkle import merkle_root
+from flobc.protocol.merkle import payload_root
 from flobc.protocol.messages import UpdateHeader, compute_update_id, verify_header
 from flobc.protocol.params import MAX_CHUNKS
 
@@ -127,7 +127,7 @@ class PayloadDownload:
         header, chunks = self._header, tuple(self._chunks)
         if header is None or (len(chunks), self._size_bytes) != (header.num_chunks, header.size_bytes):
             raise DataError(f"the stream ends after {len(chunks)} chunks")
-        if merkle_root(chunks) != header.payload_root:
+        if payload_root(chunks) != header.payload_root:
             raise DataError("the chunks do not hash to the root that the trainer signed")
         return Payload(header, chunks)
 

@@ -5,7 +5,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.errors import LocalProtocolError
-from flobc.protocol.merkle import EMPTY_ROOT, inclusion_proof, leaf_hash, merkle_root, root_of_hashes, verify_inclusion
+from flobc.protocol.merkle import (
+    EMPTY_ROOT,
+    inclusion_proof,
+    leaf_hash,
+    merkle_root,
+    payload_root,
+    root_of_hashes,
+    verify_inclusion,
+)
 
 # The leaves and roots that certificate transparency implementations share as their reference tree.
 LEAVES = [
@@ -120,3 +128,11 @@ def test_invalid_proof_that_is_too_long_for_the_size():
 def test_invalid_proof_index(index):
     with pytest.raises(LocalProtocolError, match="WIRE-14"):
         inclusion_proof([b"a", b"b", b"c"], index)
+
+
+def test_a_payload_root_covers_the_blake3_digests_of_the_chunks() -> None:
+    """WIRE-16. The digests are those that the program b3sum prints."""
+    empty = bytes.fromhex("af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262")
+    abc = bytes.fromhex("6437b3ac38465133ffb63b75273a8db548c558465d79db03fd359c6cd5bd9d85")
+    leaves = sha256(b"\x00" + empty).digest() + sha256(b"\x00" + abc).digest()
+    assert payload_root([b"", b"abc"]) == sha256(b"\x01" + leaves).digest()
