@@ -24,10 +24,9 @@ sys.exit(code)
 """
 
 
-def measure_peak_bytes(parameters: int, trainers: int, validators: int = 4, rounds: int = ROUNDS) -> int:
+def measure_peak_bytes(task: str, trainers: int, workers: int) -> int:
     """Run a chain in a new process, and return the highest resident memory of this process."""
-    task = f"synthetic:parameters={parameters}"
-    members = ["--trainers", str(trainers), "--validators", str(validators), "--rounds", str(rounds)]
+    members = ["--trainers", str(trainers), "--validators", "4", "--rounds", str(ROUNDS), "--workers", str(workers)]
     with tempfile.TemporaryDirectory() as folder:
         command = [sys.executable, "-c", PROGRAM, "run", "--task", task, *members, "--quiet", "--dir", folder]
         output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
@@ -38,12 +37,17 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--parameters", type=int, help="measure only one case, with this model")
-    parser.add_argument("--trainers", type=int, default=10, help="number of trainers, with --parameters")
+    parser.add_argument("--trainers", type=int, default=10, help="number of trainers, with --parameters or --task")
+    parser.add_argument("--task", help="measure only this task, such as bench.bench_fine_tuning:whole")
+    parser.add_argument("--workers", type=int, default=0, help="as in flobc run")
     options = parser.parse_args()
+    if options.task:
+        print(json.dumps({"task_gb": measure_peak_bytes(options.task, options.trainers, options.workers) / 1e9}))
+        return
     cases = CASES if options.parameters is None else {"chosen": (options.parameters, options.trainers)}
     figures: dict[str, float] = {}
     for name, (parameters, trainers) in cases.items():
-        peak_bytes = measure_peak_bytes(parameters, trainers)
+        peak_bytes = measure_peak_bytes(f"synthetic:parameters={parameters}", trainers, options.workers)
         copies = peak_bytes / (4 * parameters)
         figures |= {f"{name}_gb": peak_bytes / 1e9, f"{name}_copies": copies}
         if not options.json:

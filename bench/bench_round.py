@@ -1,30 +1,31 @@
 """Time a round of ``flobc run`` with almost no training, and show how long each stage takes.
 
-There are ten trainers, four validators and 1.2 M parameters, encoded as int16. The output is the median round with a
-table of its stages, or one JSON object with ``--json``.
+There are ten trainers, four validators and 1.2 M parameters, encoded as int16. As in Flower's FedAvg, updates are not
+encrypted, and the rule is the weighted mean. ``--protected`` also measures the defaults of ``flobc run``: encryption
+and the coherence filter. The output is the median round with a table of its stages, or JSON with ``--json``.
 """
 
 from __future__ import annotations
 
 import argparse
-import functools
 import json
 import statistics
 import threading
 import time
-from collections import defaultdict
 from collections.abc import Callable
+from concurrent.futures import thread
 from typing import Any
 
+from bench.figures import STAGE, Report, format_stages
 from flobc.chain.reports import Observer, RoundReport
 from flobc.config.settings import RunSettings
-from flobc.node import engine
-from flobc.node import followers as follower
-from flobc.node import trainer as trainer_node
-from flobc.node import validator as validator_node
+from flobc.learning import model_digest
+from flobc.node import engine, followers, scheduling, trainer, training, validator
+from flobc.numerics import aggregate
+from flobc.numerics.codecs.transfer import EncodedSource
 from flobc.protocol.chain_params import ChainParams
 from flobc.protocol.sync import SyncParams
-from flobc.world.runner import run
+from flobc.world import runner
 
 TRAINERS = 10
 VALIDATORS = 4
@@ -32,35 +33,47 @@ PARAMETERS = 1_200_000
 WARM_UP = 8
 
 STAGES: tuple[tuple[str, Any, str], ...] = (
-    ("train (trivial), encode", engine.LearningEngine, "train_updates"),
-    ("encrypt, sign", trainer_node.TrainerNode, "_sign"),
-    ("decode, norm, candidate", engine.LearningEngine, "check"),
-    ("evaluate candidates", engine.LearningEngine, "evaluate_vectors"),
-    ("aggregate, hash model", engine.LearningEngine, "aggregate"),
-    ("log and state machine", follower.SharedLog, "publish"),
-    ("validator duties (with log)", validator_node.ValidatorNode, "step"),
-    ("trainer duties", trainer_node.TrainerNode, "step"),
+    ("train (trivially)", engine.LearningEngine, "train_updates"),
+    ("encode updates, compute candidates", training, "make_update"),
+    ("hash updates", training, "chunk_digest"),
+    ("sign updates", trainer.TrainerNode, "_sign"),
+    ("evaluate candidates (trivially)", engine.LearningEngine, "evaluate_vectors"),
+    ("validators' duties and signatures", validator.ValidatorNode, "step"),
+    ("log and state machine", followers.SharedLog, "publish"),
+    ("decode updates", EncodedSource, "read"),
+    ("average", engine.LearningEngine, "aggregate"),
+    ("average", aggregate, "_add_weighted_mean"),
+    ("hash the model", model_digest, "leaf_hash"),
+    ("event loop and other callbacks", scheduling.VirtualScheduler, "run_until"),
+    ("thread pools and the rest of their jobs", thread._WorkItem, "run"),
 )
 
 
 class Stopwatch:
-    """Measures how many seconds each stage takes, as a sum over all threads."""
+    """Measures the CPU seconds of each stage, as a sum over all threads, without the stages within it."""
 
     def __init__(self) -> None:
-        self.seconds: dict[str, float] = defaultdict(float)
-        self._lock = threading.Lock()
+        self.laps: list[tuple[str, float]] = []
+        self._local = threading.local()
 
     def wrap(self, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
-        @functools.wraps(function)
         def timed(*args: Any, **kwargs: Any) -> Any:
-            start = time.thread_time()
+            outer = self._switch(name)
             try:
                 return function(*args, **kwargs)
             finally:
-                with self._lock:
-                    self.seconds[name] += time.thread_time() - start
+                self._switch(outer)
 
         return timed
+
+    def _switch(self, name: str) -> str:
+        """Count this thread's time for the stage ``name`` from now on. Return the previous stage, or ""."""
+        now_s = time.thread_time()
+        previous, since_s = getattr(self._local, "stage", ("", 0.0))
+        if previous:
+            self.laps.append((previous, now_s - since_s))
+        self._local.stage = (name, now_s)
+        return previous
 
 
 class Rounds(Observer):
@@ -86,7 +99,9 @@ def build_settings(options: argparse.Namespace) -> RunSettings:
     )
 
 
-def measure(options: argparse.Namespace, on_warm: Callable[[], None] = lambda: None) -> tuple[list[float], float]:
+def measure(
+    options: argparse.Namespace, on_warm: Callable[[], None] = lambda: None, **changes: Any
+) -> tuple[list[float], float]:
     """Return the wall-clock seconds of each measured round, and the mean CPU seconds per round."""
     warm_cpu_s = 0.0
 
@@ -96,35 +111,42 @@ def measure(options: argparse.Namespace, on_warm: Callable[[], None] = lambda: N
         on_warm()
 
     observer = Rounds(options.warm_up, begin)
-    run(build_settings(options), observer=observer)
+    runner.run(build_settings(options), observer=observer, **changes)
     return observer.seconds[options.warm_up :], (time.process_time() - warm_cpu_s) / options.rounds
 
 
-def print_stages(options: argparse.Namespace) -> None:
+def measure_stages(options: argparse.Namespace) -> Report:
+    """Return the mean CPU seconds of a round and of its stages. This slows down all later runs of the process."""
     watch = Stopwatch()
     for name, owner, attribute in STAGES:
         setattr(owner, attribute, watch.wrap(name, getattr(owner, attribute)))
-    seconds, cpu = measure(options, watch.seconds.clear)
-    median_ms = statistics.median(seconds) * 1e3
-    print(f"{'CPU ms a round':>14}  stage (median round {median_ms:.0f} ms, {cpu * 1e3:.0f} ms CPU)")
-    for name, value in sorted(watch.seconds.items(), key=lambda item: -item[1]):
-        print(f"{value / options.rounds * 1e3:14.1f}  {name}")
+    report = {"staged_cpu_s": measure(options, watch.laps.clear)[1]}
+    for name, _, _ in STAGES:
+        report[f"staged_cpu_s{STAGE}{name}"] = sum(lap_s for of, lap_s in watch.laps if of == name) / options.rounds
+    return report
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--json", action="store_true")
-    parser.add_argument("--rounds", type=int, default=16)
+    parser.add_argument("--rounds", type=int, default=40)
     parser.add_argument("--warm-up", type=int, default=WARM_UP, help="rounds at the start that do not count")
     parser.add_argument("--codec", default="int16")
     parser.add_argument("--parameters", type=int, default=PARAMETERS)
     parser.add_argument("--trainers", type=int, default=TRAINERS)
+    parser.add_argument("--protected", action="store_true", help="also measure with encryption and coherence filter")
+    parser.add_argument("--stages", action="store_true", help="add the stages to the JSON object")
     options = parser.parse_args()
-    if not options.json:
-        print_stages(options)
-        return
     seconds, cpu = measure(options)
-    print(json.dumps({"round_s": statistics.median(seconds), "round_s_min": min(seconds), "round_cpu_s": cpu}))
+    report = {"round_s": statistics.median(seconds), "round_s_min": min(seconds), "round_cpu_s": cpu}
+    if options.protected:
+        seconds, _ = measure(options, payloads="encrypted", aggregator="coherence_filter")
+        report["protected_round_s"] = statistics.median(seconds)
+    if options.json:
+        print(json.dumps(report | (measure_stages(options) if options.stages else {})))
+        return
+    print(", ".join(f"{key} {value:.3f}" for key, value in report.items()))
+    print(format_stages("round", measure_stages(options)), end="")
 
 
 if __name__ == "__main__":

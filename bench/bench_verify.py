@@ -58,6 +58,7 @@ def make_chain(checkout: Path, folder: Path, blocks: int) -> Path:
     if not (folder / "genesis").exists():
         members = ["--trainers", "6", "--validators", "4"]
         execute(checkout, folder.parent, "run", "--task", TASK, *members, "--rounds", str(blocks), "--dir", str(folder))
+        execute(checkout, folder.parent, "verify", "--full", str(folder))  # not counted: it writes bytecode
     return folder
 
 
@@ -67,8 +68,6 @@ def measure(checkouts: dict[str, Path], folder: Path, options: argparse.Namespac
         name: make_chain(checkout, folder / f"{name}-{options.blocks}", options.blocks)
         for name, checkout in checkouts.items()
     }
-    for name, checkout in checkouts.items():
-        execute(checkout, folder, "verify", "--full", str(chains[name]))  # not counted: it writes bytecode
     found: dict[str, list[float]] = {}
     for _ in range(options.repeats):
         for name, checkout in checkouts.items():

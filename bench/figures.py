@@ -14,6 +14,8 @@ from typing import Literal
 NOISE_LIMIT = 1.5
 
 Report = dict[str, float]
+STAGE = ": "
+"""In a report, the key ``TOTAL: NAME`` is one stage of the time with the key ``TOTAL``."""
 
 
 @dataclass(frozen=True)
@@ -114,6 +116,14 @@ FIGURES = (
     Figure("start of flobc run, CPU time", Source("bench_start", ("start_cpu_s",)), None, 2, "s", "lower"),
     Figure("round / Flower simulation", ROUND, Source("flower_simulation", ("round_s",)), 1 / 10, "s", "lower"),
     Figure(
+        "round with encryption and filter / Flower simulation",
+        Source("bench_round", ("protected_round_s",)),
+        Source("flower_simulation", ("round_s",)),
+        1 / 10,
+        "s",
+        "lower",
+    ),
+    Figure(
         "round / Flower, 5 ms poll",
         ROUND,
         Source("flower_simulation", ("round_fast_poll_s",)),
@@ -130,7 +140,7 @@ FIGURES = (
         "lower",
     ),
     Figure(
-        "a Flower app, flobc run / Flower deployment",
+        "a Flower app, flobc run / Flower deployment, at most",
         Source("flower_run_deployed", ("flobc_s",)),
         Source("flower_run_deployed", ("deployed_s",)),
         1 / 20,
@@ -160,6 +170,14 @@ FIGURES = (
         SERVICES,
         Source("flower_deployment", ("round_s",)),
         0.012,
+        "s",
+        "lower",
+    ),
+    Figure(
+        "services' CPU time / its lower bound",
+        Source("bench_services", ("int16_round_cpu_s",)),
+        Source("bench_bounds", ("round_cpu_s",)),
+        2,
         "s",
         "lower",
     ),
@@ -224,10 +242,30 @@ def read_value(source: Source, reports: dict[str, Report], better: str) -> tuple
 def merge_reports(passes: list[Report]) -> Report:
     """Merge the reports of several passes. Take the smallest of ``_min`` values, and the median of all others."""
     merged: Report = {}
-    for key in sorted(set().union(*passes)):
+    for key in dict.fromkeys(key for report in passes for key in report):
         values = sorted(report[key] for report in passes if key in report)
         merged[key] = values[0] if key.endswith("_min") else statistics.median(values)
         # If a program reports no minimum, use the fastest pass.
         if key.endswith("_s") and len(values) > 1:
             merged.setdefault(f"{key}_min", values[0])
     return merged
+
+
+def list_stages(report: Report) -> dict[str, dict[str, float]]:
+    """Return the seconds of each stage, by the key of the time that the stages explain."""
+    found: dict[str, dict[str, float]] = {}
+    for key, seconds in report.items():
+        total, is_stage, name = key.partition(STAGE)
+        if is_stage:
+            found.setdefault(total, {})[name] = seconds
+    return found
+
+
+def format_stages(bench: str, report: Report) -> str:
+    """Return a table for each time that has stages, with the share of the time that they explain."""
+    lines = []
+    for total, stages in list_stages(report).items():
+        share = sum(stages.values()) / report[total]
+        lines += ["", f"{bench}, {total}: these stages explain {share:.0%} of {report[total] * 1e3:.0f} ms"]
+        lines += [f"{seconds * 1e3:10.1f} ms  {name}" for name, seconds in stages.items()]
+    return "".join(f"{line}\n" for line in lines)

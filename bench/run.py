@@ -22,7 +22,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from bench.figures import FIGURES, Figure, Report, Row, judge_passes
+from bench.figures import FIGURES, Figure, Report, Row, format_stages, judge_passes, merge_reports
 from bench.machine import format_machine, get_machine
 from bench.peer import BENCH_FOLDER, PeerError, ensure_environment, say
 from bench.virtual_trainers import PACKAGES
@@ -39,7 +39,6 @@ QUICK_ARGUMENTS = {
     "flower_deployment": ["--rounds", "1"],
     "bench_simulation": ["--rounds", "3"],
     "flower_training": ["--rounds", "2"],
-    "flower_run_deployed": ["--rounds", "1"],
     "bench_start": ["--repeats", "1"],
     "bench_checkouts": ["--seconds", "10"],
 }
@@ -121,6 +120,8 @@ def choose_parts(bench: str, keys: Sequence[str]) -> list[str]:
     """Return the arguments with which a program measures only ``keys``. Most programs always measure everything."""
     if bench == "flower_aggregation":
         return ["--keys", *keys]
+    if bench == "bench_round":
+        return ["--stages", *(["--protected"] if "protected_round_s" in keys else [])]
     if bench == "bench_services":
         return [f"--coding={coding}" for coding in dict.fromkeys(key.partition("_")[0] for key in keys)]
     return []
@@ -154,13 +155,15 @@ def run_program(python: Path, bench: str, arguments: Sequence[str]) -> dict[str,
     script = BENCH_FOLDER / f"{bench}.py"
     if not script.is_file():
         raise BenchError(f"{bench} is not measured: {script.relative_to(ROOT)} does not exist.")
+    environment = {**os.environ, "PYTHONPATH": str(ROOT), PACKAGES: sysconfig.get_path("purelib")}
+    environment.pop("PYTHONDONTWRITEBYTECODE", None)  # installed programs have their bytecode
     # A new session, so that a timeout can also kill the program's children.
     process = subprocess.Popen(
         [str(python), str(script), *arguments],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
-        env={**os.environ, "PYTHONPATH": str(ROOT), PACKAGES: sysconfig.get_path("purelib")},
+        env=environment,
         start_new_session=True,
     )
     try:
@@ -272,6 +275,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     versions = ", ".join(f"{name} {version}" for name, version in sorted(outcome.versions.items()))
     print(f"{format_machine(machine)}; peer: {versions or 'not measured'}")
+    for bench, reports in outcome.reports.items():
+        print(format_stages(bench, merge_reports(reports)), end="")
     for trouble in dict.fromkeys(outcome.troubles.values()):
         print(trouble)
     if options.out:

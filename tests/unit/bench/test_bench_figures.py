@@ -147,3 +147,12 @@ def test_both_sides_draw_the_same_arrays():
 def test_no_two_clients_of_a_round_train_alike():
     trained = [arrays.build_perturbation(client, 100_000) for client in range(arrays.ROUND_CLIENTS)]
     assert len({array.tobytes() for array in trained}) == arrays.ROUND_CLIENTS
+
+
+def test_a_table_of_stages_says_how_much_it_leaves_unexplained():
+    report = merge_reports([{"round_s": 0.2, "round_s: train": 0.1, "round_s: average": 0.05, "other_s": 1.0}] * 2)
+    assert figures.format_stages("bench_round", report).splitlines()[1:] == [
+        "bench_round, round_s: these stages explain 75% of 200 ms",
+        "     100.0 ms  train",
+        "      50.0 ms  average",
+    ]

@@ -1,0 +1,104 @@
+"""Measure a lower bound for the CPU time of a round of services: only the work on the bytes of updates and models.
+
+The round is that of ``bench_services.py``. One thread does each step with warm caches, in one call of a library or a
+compiled loop per chunk. There is no broker, no Redis, no gRPC, no flush to disk, no signature and no state machine.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import socket
+import statistics
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+
+import numpy as np
+
+from bench.bench_services import PARAMETERS, TRAINERS, VALIDATORS
+from bench.figures import STAGE
+from flobc.learning.model_digest import compute_model_digest
+from flobc.memory import keep_freed_memory
+from flobc.numerics.codecs.transfer import EncodedSource, decode_update, encode_update
+from flobc.numerics.parallel import run_inline
+from flobc.numerics.rules import RuleSpec, apply_rule
+from flobc.numerics.vectors import DISCOUNT_ONE, WEIGHT_ONE, Layout, Onto
+from flobc.protocol.merkle import payload_root
+from flobc.protocol.secrecy import compute_tag, encrypt_chunk
+
+CHUNK_SIZE = 131_072
+CODING = (Layout.uniform(PARAMETERS), "int16", CHUNK_SIZE)
+KEY = bytes(32)
+REPEATS = 21
+
+
+def measure_cpu_s(work: Callable[[], object]) -> float:
+    """Return the median CPU seconds of ``work``."""
+    seconds = []
+    for _ in range(REPEATS):
+        start_s = time.thread_time()
+        work()
+        seconds.append(time.thread_time() - start_s)
+    return statistics.median(seconds)
+
+
+def measure_transfer_s(chunks: Sequence[bytes]) -> float:
+    """Return the CPU seconds to send and receive the chunks over a TCP connection on this machine."""
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as sender:
+        sender.setblocking(False)
+        sender.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        receiver, memory = server.accept()[0], bytearray(len(chunks[0]))
+
+        def transfer() -> None:
+            for chunk in chunks:
+                done = 0
+                while done < len(chunk):
+                    done += receiver.recv_into(memory, sender.send(memoryview(chunk)[done:]), socket.MSG_WAITALL)
+
+        with receiver:
+            return measure_cpu_s(transfer)
+
+
+def measure_steps() -> dict[str, float]:
+    """Return the CPU seconds of each step, for all nodes of a round."""
+    model = np.random.default_rng(0).standard_normal(PARAMETERS, np.float32)
+    update = encode_update(0.9 * model, *CODING, base=model)
+    chunks, holders = update.chunks, TRAINERS * (1 + VALIDATORS)
+
+    def aggregate() -> None:
+        source, rule = EncodedSource([chunks] * TRAINERS, *CODING), RuleSpec("weighted_mean")
+        weights, discounts, norms = ([each] * TRAINERS for each in (WEIGHT_ONE // TRAINERS, DISCOUNT_ONE, update.norm))
+        apply_rule(rule, model, source, weights=weights, discounts=discounts, norms=norms, layout=CODING[0])
+
+    with tempfile.TemporaryFile() as file:
+        steps: dict[str, tuple[int, Callable[[], object]]] = {
+            "hash models": (TRAINERS + VALIDATORS + 1, lambda: compute_model_digest(model, CHUNK_SIZE)),
+            "train (trivially), encode": (TRAINERS, lambda: encode_update(0.9 * model, *CODING, base=model)),
+            "derive secrets": (TRAINERS, lambda: [compute_tag(KEY, 0, chunk) for chunk in chunks]),
+            "encrypt, decrypt": (holders, lambda: [encrypt_chunk(KEY, b"", 0, chunk) for chunk in chunks]),
+            "hash updates": (holders, lambda: payload_root(chunks)),
+            "write updates to files": (holders + TRAINERS, lambda: os.pwritev(file.fileno(), chunks, 0)),
+            "decode candidates": (TRAINERS * VALIDATORS, lambda: decode_update(chunks, *CODING, Onto(model, 0))),
+            "aggregate": (VALIDATORS, aggregate),
+        }
+        seconds = {name: count * measure_cpu_s(work) for name, (count, work) in steps.items()}
+    # A model has the size of two updates. The ledger, Redis and each trainer receive it.
+    return seconds | {"send and receive": (holders + 2 * (TRAINERS + 2)) * measure_transfer_s(chunks)}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--json", action="store_true", help="accepted for symmetry; the output is JSON")
+    parser.parse_args()
+    keep_freed_memory()
+    run_inline()
+    steps = measure_steps()
+    print(
+        json.dumps({"round_cpu_s": sum(steps.values())} | {f"round_cpu_s{STAGE}{name}": steps[name] for name in steps})
+    )
+
+
+if __name__ == "__main__":
+    main()
