@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import selectors
 import ssl
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -20,6 +21,19 @@ RECORD_OVERHEAD_BYTES = 256
 """Space for the metadata that Kafka adds: 61 bytes per batch, at most 26 per record, and a margin."""
 MAX_RECORD_BYTES = 1_048_588 - RECORD_OVERHEAD_BYTES
 """Limit for the size of a record's key and value together. By default, a broker's message.max.bytes is 1,048,588."""
+
+
+class SocketSelector(selectors.PollSelector):
+    """The selector for the library, which registers a socket again for each read and write.
+
+    With the default selector, this takes four system calls: two for epoll, and two to describe the socket in a
+    KeyError.
+    """
+
+    def get_key(self, fileobj: Any) -> selectors.SelectorKey:
+        """Return the key of a registered socket, even if it is closed. **Raises** KeyError."""
+        descriptor = fileobj if isinstance(fileobj, int) else fileobj.fileno()
+        return super().get_key(fileobj if descriptor < 0 else descriptor)
 
 
 @dataclass(frozen=True)
@@ -57,6 +71,7 @@ class KafkaSettings:
             "bootstrap_timeout_ms": to_ms(self.connect_timeout_s),
             "request_timeout_ms": to_ms(self.request_timeout_s),
             "reconnect_backoff_max_ms": 1000,  # the default of 30 s would delay a node after an outage
+            "selector": SocketSelector,
             "security_protocol": self.security_protocol,
             "sasl_mechanism": self.sasl_mechanism,
             "sasl_plain_username": self.sasl_username,

@@ -35,7 +35,7 @@ from flobc.ports.observing import MAX_TRACES, read_traceparent
 
 V = TypeVar("V", bytes, int)
 
-PIECE_BYTES = 256 * 1024
+PIECE_BYTES = 64 * 1024
 
 
 class Frame:
@@ -79,7 +79,7 @@ class Frame:
 
 
 def read_in_large_pieces(transport: Any) -> None:
-    """Make an unencrypted connection read up to 256 KiB at a time. Long answers are read directly into their buffer.
+    """Make an unencrypted connection read up to 64 KiB at a time. Long answers are read directly into their buffer.
 
     This halves the work of receiving a round's payloads. Encrypted connections are not changed, because TLS returns at
     most one TLS record at a time.
@@ -88,18 +88,16 @@ def read_in_large_pieces(transport: Any) -> None:
         return
 
     def receive() -> tuple[bytes, BaseException | None]:
-        """Replace the library's ``_sock_recv``: return the available bytes, and an error if the connection ended."""
-        pieces: list[bytes] = []
+        """Replace the library's ``_sock_recv``: return the next bytes, or an error if the connection ended."""
         try:
             while _receive_frame(transport):
                 pass
-            while not pieces or len(pieces[-1]) == PIECE_BYTES:
-                pieces.append(_require_some(transport._sock.recv(PIECE_BYTES)))
+            # Only one piece: it tells the library the answer's size, so that the next call can fill the buffer.
+            return _require_some(transport._sock.recv(PIECE_BYTES)), None
         except (BlockingIOError, InterruptedError):
-            pass
+            return b"", None
         except OSError as error:
-            return b"".join(pieces), errors.KafkaConnectionError(error)
-        return b"".join(pieces), None
+            return b"", errors.KafkaConnectionError(error)
 
     transport._sock_recv = receive
 
@@ -202,6 +200,16 @@ _LONGEST = 256
 def read_records_sparingly() -> None:
     """Make the library read records with the function ``read_record``, which copies less."""
     DefaultRecordBatch._read_msg = read_record
+    DefaultRecordBatch.__init__ = _open_batch
+
+
+_copy_batch = DefaultRecordBatch.__init__
+
+
+def _open_batch(batch: Any, buffer: memoryview) -> None:
+    """Replace the constructor of a batch, which copies all records although it reads only the batch's header."""
+    _copy_batch(batch, buffer[: batch.HEADER_STRUCT.size])
+    batch._buffer = buffer
 
 
 def read_record(batch: Any) -> Any:

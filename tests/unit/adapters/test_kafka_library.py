@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import selectors
 import socket
 import ssl
 import threading
@@ -67,3 +68,14 @@ def test_each_connection_reads_the_certificate_again(tmp_path: Path) -> None:
     own.certificate.write_text("half of a certificate")
     with pytest.raises(ssl.SSLError):
         connect()
+
+
+def test_the_selector_finds_a_socket_that_was_closed() -> None:
+    """Otherwise the library could not unregister it, and every wait would end at once."""
+    with KafkaSettings("nowhere:1").build_options()["selector"]() as selector, socket.socket() as connection:
+        with pytest.raises(KeyError):
+            selector.get_key(connection)
+        key = selector.register(connection, selectors.EVENT_READ)
+        assert selector.get_key(connection) == key
+        connection.close()
+        assert selector.get_key(connection) == key

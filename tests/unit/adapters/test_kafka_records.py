@@ -81,7 +81,7 @@ def test_of_many_headers_few_are_looked_at(headers: list[tuple[str, bytes]]) -> 
         tracemalloc.stop()
     assert [value for _, value, _ in found] == [b"value 0", b"value 1", b"value 2"]
     assert len(found[1][2]) <= MAX_TRACES
-    assert most_bytes < 2 * len(raw) + 100_000
+    assert most_bytes < 100_000, "the batch is not copied either"
 
 
 @given(st.integers(0, 60), st.integers(0, 255))
