@@ -77,9 +77,9 @@ class _Reader:
 
     __slots__ = ("data", "offset")
 
-    def __init__(self, data: bytes) -> None:
+    def __init__(self, data: bytes, offset: int) -> None:
         self.data = data
-        self.offset = 0
+        self.offset = offset
 
     def take(self, size: int) -> bytes:
         end = self.offset + size
@@ -357,19 +357,19 @@ def _form(hint: Any) -> _Form:
     raise LocalProtocolError("WIRE-1", "an annotation with a canonical form", repr(hint))
 
 
-def encode(value: Any) -> bytes:
-    """Return the canonical encoding of a dataclass (WIRE-1)."""
-    out: list[bytes] = []
+def encode(value: Any, prefix: bytes = b"") -> bytes:
+    """Return ``prefix``, followed by the canonical encoding of a dataclass (WIRE-1)."""
+    out = [prefix]
     _record_form(type(value)).write(out, value)
     return b"".join(out)
 
 
-def decode(cls: type[T], data: bytes) -> T:
-    """Decode ``data`` to an instance of ``cls``.
+def decode(cls: type[T], data: bytes, start: int = 0) -> T:
+    """Decode ``data``, from the offset ``start`` on, to an instance of ``cls``.
 
     **Raises** RemoteProtocolError with the WIRE rule that the bytes break; trailing bytes break WIRE-3.
     """
-    reader = _Reader(data)
+    reader = _Reader(data, start)
     value: T = _record_form(cls).read(reader)
     if reader.offset != len(data):
         raise RemoteProtocolError("WIRE-3", "the end of the record", f"{len(data) - reader.offset} bytes more")

@@ -365,7 +365,7 @@ def get_record_type(kind: type[Record]) -> int:
 
 def encode_record(message: Record) -> bytes:
     """Return a message as a topic's record: one type byte, then the canonical encoding (WIRE-10)."""
-    return bytes([get_record_type(type(message))]) + encode(message)
+    return encode(message, prefix=bytes([get_record_type(type(message))]))
 
 
 def decode_record(data: bytes) -> Record:
@@ -376,7 +376,7 @@ def decode_record(data: bytes) -> Record:
     cls = _TYPES.get(data[0]) if data else None
     if cls is None:
         raise RemoteProtocolError("WIRE-10", "a known record type", data[:1].hex() or "no bytes")
-    message: Record = decode(cls, data[1:])
+    message: Record = decode(cls, data, start=1)
     return message
 
 
