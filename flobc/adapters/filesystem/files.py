@@ -94,22 +94,30 @@ def replace_atomically(
 
     **Raises** OSError. The temporary file is removed in any case.
     """
-    path.parent.mkdir(parents=True, exist_ok=True)
     # Two threads may write the same file at once, so each has its own temporary file. The last one to finish wins.
     beside = path.with_name(f".{path.name}.{os.getpid()}.{threading.get_ident()}.part")
     try:
-        beside.unlink(missing_ok=True)
-        with begin(beside) as file:
+        with _begin_anyway(beside, begin) as file:
             yield file
             file.flush()
             if flush:
                 os.fsync(file.fileno())
-            beside.replace(path)
+            os.replace(beside, path)
         if flush:
             sync_directory(path.parent)
-    finally:
-        with contextlib.suppress(FileNotFoundError):
-            beside.unlink()
+    except BaseException:
+        beside.unlink(missing_ok=True)
+        raise
+
+
+def _begin_anyway(beside: Path, begin: Callable[[Path], IO[bytes]]) -> IO[bytes]:
+    """Open a temporary file, even if its directory is missing or a killed process has left a file of this name."""
+    try:
+        return begin(beside)
+    except (FileNotFoundError, FileExistsError):
+        beside.parent.mkdir(parents=True, exist_ok=True)
+        beside.unlink(missing_ok=True)
+        return begin(beside)
 
 
 def write_atomically(path: Path, pieces: Iterable[bytes | memoryview], *, flush: bool = True) -> None:
@@ -134,6 +142,8 @@ def sync_directory(path: Path) -> None:
         os.close(descriptor)
 
 
+_PIECES_PER_WRITE = 512
+"""Linux and macOS accept at most 1024 pieces in one system call."""
 SLOTS = 16
 """Number of deleted files that a directory keeps, so that new files can reuse their space."""
 
@@ -147,15 +157,14 @@ class RecycledFiles:
     """
 
     def __init__(self, directory: Path) -> None:
-        self._directory = directory
+        self._slots = [os.path.join(directory, f".spare-{number}.part") for number in range(SLOTS)]
         self._turn = itertools.count(os.getpid())
+        self._last_reused = 0
 
     def write(self, path: Path, pieces: Iterable[bytes | memoryview], *, flush: bool = True) -> None:
         """Write ``pieces`` to ``path``, completely or not at all (see ``replace_atomically``). **Raises** OSError."""
         with replace_atomically(path, flush=flush, begin=self._begin) as file:
-            for piece in pieces:
-                file.write(piece)
-            file.truncate()
+            os.ftruncate(file.fileno(), _write_together(file.fileno(), list(pieces)))
 
     def open(self, path: Path) -> IO[bytes] | None:
         """Open a file and lock it, so that its contents do not change until it is closed. Return None if there is none.
@@ -186,18 +195,17 @@ class RecycledFiles:
     def drop(self, path: Path) -> None:
         """Delete a file, if it exists."""
         with contextlib.suppress(FileNotFoundError):
-            path.replace(self._slot(next(self._turn)))
-
-    def _slot(self, number: int) -> Path:
-        return self._directory / f".spare-{number % SLOTS}.part"
+            os.replace(path, self._slots[next(self._turn) % SLOTS])
 
     def _begin(self, beside: Path) -> IO[bytes]:
         """Open a temporary file for writing. Reuse a deleted file that no process reads, or else create a new file."""
-        for number in range(SLOTS):
+        first = self._last_reused + 1  # ``drop`` fills the slots in turn, so this one is most likely to have a file
+        for number in range(first, first + SLOTS):
             try:
-                self._slot(number).rename(beside)
+                os.rename(self._slots[number % SLOTS], beside)
             except FileNotFoundError:
                 continue
+            self._last_reused = number
             with contextlib.ExitStack() as stack:
                 file = stack.enter_context(os.fdopen(os.open(beside, os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC), "wb"))
                 with contextlib.suppress(BlockingIOError):
@@ -206,6 +214,18 @@ class RecycledFiles:
                     return file
             beside.unlink()
         return begin_new(beside)
+
+
+def _write_together(descriptor: int, pieces: list[bytes | memoryview]) -> int:
+    """Write ``pieces`` with few system calls, and return their size in bytes. The list is empty afterwards."""
+    size_bytes = sum(map(len, pieces))
+    while pieces:
+        written = os.writev(descriptor, pieces[:_PIECES_PER_WRITE])
+        while pieces and len(pieces[0]) <= written:
+            written -= len(pieces.pop(0))
+        if written:
+            pieces[0] = memoryview(pieces[0])[written:]
+    return size_bytes
 
 
 def _is_at(file: IO[bytes], path: Path) -> bool:

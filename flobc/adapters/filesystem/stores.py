@@ -23,8 +23,10 @@ from flobc.protocol.messages import Approve, Seal, UpdateHeader, decode_record, 
 
 MAX_TENSOR_BYTES = 1 << 32
 """Longest file of a payload or model. A longer one would not fit into a reader's memory."""
+_SMALL_BYTES = 1 << 19
+"""A payload below this size is read at once and then cut into chunks. For larger ones, this copy takes too long."""
 _LARGE_BYTES = 1 << 24
-"""The chunks of a payload of at least this size are read one by one."""
+"""The chunks of a payload of at least this size are read only when they are needed."""
 MAX_BLOCK_BYTES = 1 << 28
 """Longest file of a block. Its body holds update headers and votes, which should take about 64 KiB per round."""
 
@@ -175,10 +177,12 @@ class FilePayloads:
         if file is None:
             return None
         with file:
-            if measure_open(file, path, MAX_TENSOR_BYTES) < _LARGE_BYTES:
+            size_bytes = measure_open(file, path, MAX_TENSOR_BYTES)
+            if size_bytes < min(_SMALL_BYTES, _LARGE_BYTES):
                 return decode_payload(file.read(), update, path)
             header = _read_header(file, path, update)
-            return Payload(header, StoredChunks(file, header, path))
+            chunks = StoredChunks(file, header, path)
+            return Payload(header, tuple(chunks[:]) if size_bytes < _LARGE_BYTES else chunks)
 
     def list_headers(self) -> list[UpdateHeader]:
         """Return the headers of all stored payloads. Updates with the oldest base come first."""

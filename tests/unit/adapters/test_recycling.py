@@ -1,5 +1,6 @@
 """Dropped files are written over, and nobody ever reads another file's bytes."""
 
+import os
 import threading
 from pathlib import Path
 
@@ -100,3 +101,21 @@ def test_readers_beside_writers_see_one_file_or_none(tmp_path: Path) -> None:
         reader.join()
     assert torn == []
     assert len(seen) > 1
+
+
+def test_a_partial_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "writev", lambda descriptor, pieces: os.write(descriptor, b"".join(pieces)[:3]))
+    RecycledFiles(tmp_path).write(tmp_path / "a", [b"", b"a", b"bcdefgh", b"i", b"jk", b""])
+    assert (tmp_path / "a").read_bytes() == b"abcdefghijk"
+
+
+def test_a_file_may_have_more_pieces_than_one_system_call_accepts(tmp_path: Path) -> None:
+    pieces = [str(number).encode() for number in range(3000)]
+    RecycledFiles(tmp_path).write(tmp_path / "a", pieces)
+    assert (tmp_path / "a").read_bytes() == b"".join(pieces)
+
+
+def test_a_link_in_place_of_the_temporary_file_is_removed_and_not_followed(tmp_path: Path) -> None:
+    (tmp_path / f".a.{os.getpid()}.{threading.get_ident()}.part").symlink_to(tmp_path / "victim")
+    RecycledFiles(tmp_path).write(tmp_path / "a", [b"new"])
+    assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == {"a": b"new"}

@@ -39,3 +39,12 @@ def test_a_truncated_file_is_rejected_before_any_chunk_is_read(tmp_path: Path) -
     path.write_bytes(path.read_bytes()[:-1])
     with pytest.raises(DataError, match="bytes instead of"):
         payloads.get(update)
+
+
+def test_a_payload_of_medium_size_is_read_completely(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.undo()
+    payloads, payload = FilePayloads(tmp_path), build_payload(chunks=(b"a" * 400_000, b"b" * 300_000))
+    payloads.put(payload.header.update_id, payload)
+    found = payloads.get(payload.header.update_id)
+    assert found is not None
+    assert found.chunks == payload.chunks
