@@ -51,6 +51,11 @@ def add_service(service: Any, servicer: object, server: grpc.aio.Server) -> None
     handlers = {}
     for method in service.methods:
         build = grpc.unary_stream_rpc_method_handler if method.server_streaming else grpc.unary_unary_rpc_method_handler
-        request, response = GetMessageClass(method.input_type), GetMessageClass(method.output_type)
-        handlers[method.name] = build(getattr(servicer, method.name), request.FromString, response.SerializeToString)
+        request = GetMessageClass(method.input_type)
+        handlers[method.name] = build(getattr(servicer, method.name), request.FromString, _serialise)
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(service.full_name, handlers),))
+
+
+def _serialise(response: Any) -> Any:
+    """Return the bytes of a response, which the method may have serialised itself."""
+    return response if isinstance(response, bytes) else response.SerializeToString()

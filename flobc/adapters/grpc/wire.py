@@ -7,7 +7,7 @@ import dataclasses
 import functools
 import logging
 import traceback
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from typing import Any, Generic, NoReturn, TypeVar
 from weakref import WeakValueDictionary
 
@@ -171,8 +171,7 @@ async def send_object(context: grpc.aio.ServicerContext, response: Callable[...,
     """Stream canonical bytes: first their size, then the pieces."""
     await _require_size(context, len(data), MAX_OBJECT_BYTES, what)
     await send(context, response(contents=pieces_pb2.Contents(size_bytes=len(data))))
-    for piece in _cut(memoryview(data), 0):
-        await send(context, response(piece=piece))
+    await _send_pieces(context, response, memoryview(data), 0)
 
 
 async def send_model(
@@ -187,13 +186,23 @@ async def send_model(
     require_first(first, count_pieces(4 * model.size), "piece")
     data = np.ascontiguousarray(model, dtype="<f4").view(np.uint8).data
     await send(context, response(contents=contents))
-    for piece in _cut(data, first):
-        await send(context, response(piece=piece))
+    await _send_pieces(context, response, data, first)
 
 
-def _cut(data: memoryview, first: int) -> Iterator[bytes]:
+async def _send_pieces(
+    context: grpc.aio.ServicerContext, response: Callable[..., Any], data: memoryview, first: int
+) -> None:
+    """Stream the pieces from ``first`` on. Full pieces are serialised here, with one copy instead of four."""
     for start in range(first * PIECE_BYTES, len(data), PIECE_BYTES):
-        yield bytes(data[start : start + PIECE_BYTES])
+        piece = data[start : start + PIECE_BYTES]
+        is_full = len(piece) == PIECE_BYTES
+        await send(context, _compute_prefix(response) + piece if is_full else response(piece=bytes(piece)))
+
+
+@functools.cache
+def _compute_prefix(response: Callable[..., Any]) -> bytes:
+    """Return the bytes that precede a full piece in its serialised message."""
+    return bytes(response(piece=bytes(PIECE_BYTES)).SerializeToString()[:-PIECE_BYTES])
 
 
 async def _require_size(context: grpc.aio.ServicerContext, size_bytes: int, limit: int, what: str) -> None:
