@@ -82,6 +82,15 @@ def test_without_a_collector_places_are_made_all_the_same() -> None:
     tracer.close()
 
 
+@pytest.mark.parametrize("flags", ["00", "01"])
+def test_a_service_that_records_nothing_passes_on_the_sampling_decision(flags: str) -> None:
+    tracer, parent = open_tracer("flobc-ledger", "here:1"), TRACE[:-2] + flags
+    first, second = tracer.start("below", parent).trace, tracer.start("below", parent).trace
+    assert len({parent, first, second}) == 3
+    assert first.endswith(f"-{flags}")
+    assert tracer.start("new").trace.endswith("-01")
+
+
 def test_who_keeps_a_trace_is_decided_where_it_begins(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("OTEL_TRACES_SAMPLER", "parentbased_traceidratio")
     monkeypatch.setenv("OTEL_TRACES_SAMPLER_ARG", "0")

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import logging
 import os
+import random
 import threading
 from collections.abc import Sequence
 from pathlib import Path
@@ -71,6 +72,23 @@ class SdkTracer(Tracer):
         closing = threading.Thread(target=self._provider.shutdown, name="flobc-traces", daemon=True)
         closing.start()
         closing.join(CLOSE_S)
+
+
+class IdTracer(Tracer):
+    """Gives spans their ids for log lines and other services, but records nothing. It is much faster than the SDK."""
+
+    def __init__(self) -> None:
+        self._random = random.Random()  # a task may seed the global generator
+
+    def start(self, name: str, parent: str = "", links: Sequence[str] = (), **attributes: str | int) -> Span:
+        """Start a span. As with the SDK's default sampler, it is sampled unless its parent is not."""
+        trace_id = get_trace_id(parent) if parent else f"{self._random.randrange(1, 1 << 128):032x}"
+        span = Span()
+        span.trace = f"00-{trace_id}-{self._random.randrange(1, 1 << 64):016x}-{parent[53:] or '01'}"
+        return span
+
+    def close(self) -> None:
+        """Do nothing, because there are no spans to write."""
 
 
 def _build_context(trace: str) -> SpanContext:
@@ -140,13 +158,15 @@ _ENDPOINTS = ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT
 _PROTOCOLS = ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL")
 
 
-def open_tracer(service: str, node: str, file: Path | None = None) -> SdkTracer:
+def open_tracer(service: str, node: str, file: Path | None = None) -> SdkTracer | IdTracer:
     """Return the tracer of a service. **Raises** UsageError if an environment variable for tracing is wrong.
 
     The library itself reads the standard variables, such as OTEL_TRACES_SAMPLER and OTEL_EXPORTER_OTLP_ENDPOINT. This
     function only checks whether they name a collector. ``service`` and ``node`` are the defaults for OTEL_SERVICE_NAME
     and OTEL_RESOURCE_ATTRIBUTES. Spans are also written to ``file``, if given.
     """
+    if file is None and not any(name.startswith("OTEL_") for name in os.environ):
+        return IdTracer()
     named = Resource({"service.name": service, "service.instance.id": node})
     try:
         provider = TracerProvider(
