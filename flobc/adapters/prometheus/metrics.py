@@ -44,6 +44,7 @@ class Metrics(Meter):
             if metric.kind == "histogram":
                 options["buckets"] = metric.buckets
             self._metrics[metric.name] = _KINDS[metric.kind](metric.name, metric.help, **options)
+        self._series: dict[tuple[object, ...], Any] = {}
         self._hidden = {metric.name for metric in CATALOGUE if metric.kind == "gauge"}
         self._showing = threading.Lock()
         self._server: tuple[WSGIServer, threading.Thread] | None = None
@@ -98,5 +99,11 @@ class Metrics(Meter):
                 self._hidden.discard(name)
 
     def _find(self, name: str, labels: dict[str, str]) -> Any:
-        metric = self._metrics[name]
-        return metric.labels(**labels) if labels else metric
+        """Return the series with these labels. It is cached, because the library checks the labels at every call."""
+        if not labels:
+            return self._metrics[name]
+        key = (name, *labels.items())
+        series = self._series.get(key)
+        if series is None:
+            series = self._series[key] = self._metrics[name].labels(**labels)
+        return series
