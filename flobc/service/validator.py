@@ -188,6 +188,15 @@ def drop_unused_secrets(settings: ValidatorSettings, genesis: Genesis, reading: 
         FileSecrets(settings.data / "secrets", get_chain_id(genesis)).drop_all()
 
 
+def compute_vote_delay_ms(period_ms: int) -> int:
+    """Return how long a validator may hold its votes (ROUND-5).
+
+    A longer delay saves records of the log, which every validator and ledger must read. Rounds seldom wait for it,
+    because all validators read their updates from the same topic.
+    """
+    return min(max(50, period_ms // 100), 500)
+
+
 def _nothing() -> None:
     pass
 
@@ -230,6 +239,7 @@ class ValidatorService:
         self._outbox = Outbox(parts.topics.log)
         log, scorer = TracedLog(self._outbox, self._traces), TracedScorer(parts.scorer, self._traces)
         self._follower = LiveFollower(log, self._from.state, loop.scheduler, self._from.offset)
+        self._follower.vote_delay_ms = compute_vote_delay_ms(parts.genesis.params.sync.period_ms)
         self._checkpoints = CheckpointKeeper(parts.topics.log.topic_id)
         self._follower.on_record.append(lambda step: self._checkpoints.take(step, self._follower.offset))
         environment = Environment(self._follower, loop.scheduler, Durations(0))

@@ -13,6 +13,7 @@ from flobc.node.validator import ValidatorNode
 from flobc.protocol.messages import BaseReport, Vote, VoteBatch, decode_record
 from flobc.protocol.roles.duties import BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.roles.validator import build_score_vote
+from flobc.service.validator import compute_vote_delay_ms
 from tests.support.dialogue import Chain, build_params
 
 
@@ -76,3 +77,7 @@ def test_votes_wait_for_a_limited_time() -> None:
 def test_without_a_limit_votes_wait_for_the_timer() -> None:
     """Nothing is lost: the votes still precede the Timeout (ROUND-17)."""
     assert send_votes(2, limit_ms=None) == [(60_000, 2)]
+
+
+def test_the_limit_of_a_service_grows_with_the_period() -> None:
+    assert [compute_vote_delay_ms(period_ms) for period_ms in (100, 20_000, 3_600_000)] == [50, 200, 500]
