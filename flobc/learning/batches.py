@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import math
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -130,22 +129,28 @@ def _as_tensor(array: np.ndarray, device: torch.device, dtype: torch.dtype) -> T
     return tensor.to(dtype) if tensor.is_floating_point() else tensor
 
 
-def choose_evaluation_batch(examples: Examples, parameters: int, training_batch: int, *, normalises: bool) -> int:
-    """Return how many examples a model with so many ``parameters`` evaluates at once.
+def split_for_evaluation(batch: Batch, parameters: int, training_batch: int) -> Iterator[Batch]:
+    """Yield the examples in their order, in batches for a model with so many ``parameters``.
 
     The outputs of GPT-2 for 256 texts of 128 tokens would take 6.6 GB. So large models, models with many answers per
-    example, and large examples get batches as in training, which are known to fit.
-
-    If the model ``normalises`` by each batch, no batch has a single example. There must then be at least two examples.
+    example, and large examples get batches of ``training_batch`` examples.
     """
-    answers = math.prod(examples.labels.shape[1:])
-    numbers = sum(math.prod(array.shape[1:]) for _, array in list_arrays(examples.features))
-    is_large = parameters * answers >= LARGE_MODEL or numbers >= _LARGE_EXAMPLE
-    size = min(training_batch, EVALUATION_BATCH) if is_large else EVALUATION_BATCH
-    if not normalises:
-        return size
-    nearby = itertools.chain(range(size, max(1, size - 2), -1), itertools.count(size + 1))
-    return next(each for each in nearby if len(examples) % each != 1)
+    inputs = batch.inputs.values() if isinstance(batch.inputs, dict) else [batch.inputs]
+    numbers = sum(math.prod(tensor.shape[1:]) for tensor in inputs)
+    is_large = parameters * math.prod(batch.labels.shape[1:]) >= LARGE_MODEL or numbers >= _LARGE_EXAMPLE
+    return batch.split(min(training_batch, EVALUATION_BATCH) if is_large else EVALUATION_BATCH)
+
+
+def split_for_statistics(batch: Batch) -> Iterator[Batch]:
+    """Yield the examples in batches whose mean and variance are close to those of all examples.
+
+    So batches are large, of equal size and shuffled, always in the same way. Shards are often sorted by class, and
+    BatchNorm would remove from a batch of one class what distinguishes this class.
+    """
+    if len(batch) <= EVALUATION_BATCH:
+        return iter([batch])
+    order = torch.randperm(len(batch), generator=build_generator(0)).to(batch.labels.device)
+    return map(batch.select, order.tensor_split(math.ceil(len(batch) / EVALUATION_BATCH)))
 
 
 def iterate_batches(count: int, settings: TrainSettings, generator: torch.Generator) -> Iterator[Tensor]:

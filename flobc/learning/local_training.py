@@ -147,15 +147,15 @@ class LocalTraining:
 
 
 def sum_scores(
-    replica: Replica, objective: Objective, batch: Batch, size: int, keep: Keep | None = None
+    replica: Replica, objective: Objective, batches: Iterable[Batch], keep: Keep | None = None
 ) -> tuple[float, float, int]:
     """Return the sum of the losses, the number of correct answers and the number of all answers.
 
-    The examples are processed in batches of ``size``. ``keep`` also gets each batch's outputs and labels.
+    ``keep`` also gets each batch's outputs and labels.
     """
     loss = torch.zeros((), dtype=torch.float64, device=replica.flat.device)
     correct, answers = torch.zeros_like(loss), 0
-    for part in batch.split(size):
+    for part in batches:
         outputs = part.feed(replica.module, objective.feeds_labels)
         count = count_answers(part.labels)
         if count:
@@ -167,12 +167,13 @@ def sum_scores(
     return loss.item(), correct.item(), answers
 
 
-def normalise_by_examples(module: nn.Module) -> None:
+def normalise_by_examples(module: nn.Module) -> bool:
     """Make layers with running statistics normalise by the current batch, until ``module.eval()`` is called.
 
     Running statistics need several rounds to approach the data. Until then, a trained model scores worse than an
-    untrained one, and validators would reject every update.
+    untrained one, and validators would reject every update. Return whether there is such a layer.
     """
-    for layer in module.modules():
-        if isinstance(layer, _NormBase) and layer.track_running_stats:
-            layer.train()
+    layers = [layer for layer in module.modules() if isinstance(layer, _NormBase) and layer.track_running_stats]
+    for layer in layers:
+        layer.train()
+    return bool(layers)

@@ -17,10 +17,11 @@ from flobc.errors import DataError, FlobcError, UsageError, describe_origin
 from flobc.learning.batches import (
     EVALUATION_BATCH,
     Batches,
-    choose_evaluation_batch,
     count_steps,
     iterate_orders,
     load_batch,
+    split_for_evaluation,
+    split_for_statistics,
 )
 from flobc.learning.blueprint import Blueprint, ModelBuilder, describe_module, find_dtype, read_vector
 from flobc.learning.data.datasets import call_loader
@@ -200,11 +201,11 @@ class TorchTask(RestorableModule, DifferentiableModule, LoopingModule):
             replica, traits = self._replica(vector, examples, _EVALUATION_SEED), self._find_traits(examples)
             batch = load_batch(examples, replica.flat.device, self.input_shape, replica.dtype)
             replica.module.eval()
-            size = choose_evaluation_batch(examples, replica.size, self.default_settings.batch_size, normalises=judged)
-            if judged:
-                normalise_by_examples(replica.module)
+            parts = split_for_evaluation(batch, replica.size, self.default_settings.batch_size)
+            if judged and normalise_by_examples(replica.module):
+                parts = split_for_statistics(batch)
             with replica.seeded(_EVALUATION_SEED, traits.draws_evaluation), replica.drawing():
-                loss, correct, answers = sum_scores(replica, self._objective, batch, size, keep)
+                loss, correct, answers = sum_scores(replica, self._objective, parts, keep)
         if not answers:
             raise DataError(f"Cannot score {self.name}, because none of the examples has a label; check the shard.")
         return Evaluation(loss / answers, correct / answers, len(examples))
@@ -326,9 +327,8 @@ class TorchTask(RestorableModule, DifferentiableModule, LoopingModule):
             with self._lock:  # one at a time, because each has its own copy of frozen tensors at first
                 module, frozen = self._blueprint.build(seed=0), self._frozen.setdefault(device, {})
                 replicas[device] = Replica(module, info, traits, device, frozen)
-        replica = replicas[device]
-        replica.load(vector, seed)
-        return replica
+        replicas[device].load(vector, seed)
+        return replicas[device]
 
     def _find_traits(self, examples: Examples) -> Traits:
         """Return how the model behaves, determined once from the first examples.

@@ -16,7 +16,7 @@ from torch.nn import functional
 
 from examples import torch_task as rings
 from flobc.errors import DataError, UsageError
-from flobc.learning.batches import choose_evaluation_batch
+from flobc.learning.batches import Batch, split_for_evaluation
 from flobc.learning.blueprint import describe_module
 from flobc.learning.determinism import GeneratorStates, build_generator, own_randomness, single_threaded
 from flobc.learning.device import get_device, set_device
@@ -550,16 +550,18 @@ def test_validators_judge_what_was_learnt_and_not_lagging_statistics():
     ],
 )
 def test_large_models_and_examples_are_evaluated_in_the_batches_of_training(parameters, features, labels, expected):
-    examples = Examples(np.zeros((2, *features), np.float32), np.zeros((2, *labels), np.int64))
-    assert choose_evaluation_batch(examples, parameters, 16, normalises=False) == expected
+    batch = Batch(torch.zeros(()).expand(300, *features), torch.zeros(300, *labels))
+    assert len(next(split_for_evaluation(batch, parameters, 16))) == expected
 
 
-@pytest.mark.parametrize("training_batch", [1, 2, 8])
-def test_batch_norm_never_gets_a_single_example_to_judge(training_batch):
-    for count in range(2, 130):
-        size = choose_evaluation_batch(build_examples(count), 10**9, training_batch, normalises=True)
-        assert size > 1
-        assert count % size != 1
+@pytest.mark.parametrize("count", [64, 257, 512, 514])
+def test_batch_norm_judges_a_shard_that_is_sorted_by_class_like_any_other(monkeypatch, count):
+    monkeypatch.setattr("flobc.learning.batches.LARGE_MODEL", 10)
+    labels = np.sort(np.arange(count) % 2)
+    examples = Examples((np.random.default_rng(0).normal(size=(count, 6)) + 6 * labels[:, None]).astype("f"), labels)
+    task = TorchTask("sorted", lambda: nn.Sequential(nn.BatchNorm1d(6), nn.Linear(6, 2)), unavailable, SETTINGS)
+    trained = task.train(task.initial_vector(0), examples, replace(SETTINGS, learning_rate=0.1), 0).vector
+    assert task.judge_many([trained], examples)[0].accuracy == 1
 
 
 def test_smaller_batches_of_evaluation_give_the_same_loss(monkeypatch):
