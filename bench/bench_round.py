@@ -44,8 +44,10 @@ STAGES: tuple[tuple[str, Any, str], ...] = (
     ("average", engine.LearningEngine, "aggregate"),
     ("average", aggregate, "_add_weighted_mean"),
     ("hash the model", model_digest, "leaf_hash"),
-    ("event loop and other callbacks", scheduling.VirtualScheduler, "run_until"),
-    ("thread pools and the rest of their jobs", thread._WorkItem, "run"),
+    ("trainers' duties", trainer.TrainerNode, "step"),
+    ("deliver updates to validators", validator.ValidatorNode, "on_payloads"),
+    ("the rest of the event loop", scheduling.VirtualScheduler, "run_until"),
+    ("the rest of the worker threads", thread._WorkItem, "run"),
 )
 
 

@@ -41,8 +41,9 @@ def time_deployed(folder: Path, rounds: int, limit_s: float) -> tuple[float, int
             raise SystemExit(f"Flower's run failed: {deployment.get_last_line()}")
         log = deployment.log.read_text(encoding="utf-8", errors="replace")
         finished = len(set(re.findall(r"Aggregated MetricRecord: .*eval_acc.*", log)))
-        if not finished:  # a deployment that hangs must not count as slow
-            raise SystemExit(f"Flower finished no round in {seconds:.0f} s: {deployment.get_last_line()}")
+        is_silent = time.time() - deployment.log.stat().st_mtime > seconds / 3
+        if not finished or is_silent:  # a deployment that hangs must not count as slow
+            raise SystemExit(f"Flower makes no progress after {seconds:.0f} s: {deployment.get_last_line()}")
         return seconds, finished
     finally:
         deployment.stop()
