@@ -40,7 +40,7 @@ from flobc.protocol.chain_params import ChainParams
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.identity import Identity
-from flobc.protocol.params import Genesis, validate_genesis
+from flobc.protocol.params import PROTOCOL_VERSION, Genesis, validate_genesis
 
 MARKER = "settings.json"
 TESTS = "rounds.jsonl"
@@ -331,5 +331,7 @@ def require_usable(genesis: Genesis | None, name: str) -> Genesis:
     try:
         validate_genesis(genesis)
     except UsageError as error:
+        if genesis.version != PROTOCOL_VERSION:
+            raise DataError(f"Cannot use the chain in {name}. {error}") from error
         raise DataError(f"The genesis in {name} is damaged ({error}); restore it from a copy or an export.") from error
     return genesis

@@ -19,7 +19,7 @@ from flobc.protocol.encoding import U16, U32, U64, Digest, Key, compute_digest
 from flobc.protocol.identity import validate_public_key
 from flobc.protocol.messages import Approve, Ready, Seal
 
-PROTOCOL_VERSION = 1
+PROTOCOL_VERSION = 2
 MAX_RANK = 16
 """Largest number of dimensions of a tensor.
 

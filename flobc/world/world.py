@@ -272,7 +272,7 @@ class RunningWorld:
         return payload if payload is not None and is_genuine(payload) else None
 
     def _keep_own(self, payload: Payload, made: EncodedUpdate) -> Payload:
-        """Cache the results of encoding an update, so that validators in this process need not decode it.
+        """Evaluate or cache the candidate of an update, so that validators in this process need not decode it.
 
         If the updates of a round are too large for this, store the update at once, and return the stored payload. Its
         chunks need no memory.
@@ -285,6 +285,7 @@ class RunningWorld:
             payload = payloads.get(update) or payload
         self._own_payloads[update] = payload
         candidate = made.candidate
+        # This runs on a worker. The bound of a base never changes, so any newer state has the same one, or none.
         is_too_long = 0 < self.state.core.norm_bounds.get(header.base_height, 0) < header.norm  # ROUND-7
         if self._scores_ahead and candidate is not None and not is_too_long:
             for scorer in self._scorers:

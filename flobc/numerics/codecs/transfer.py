@@ -165,8 +165,10 @@ class _Decoder:
     def decode(self, chunks: Sequence[bytes], bounds: Ranges, targets: Sequence[int], decoded: Sum) -> Squares:
         """Add each chunk to ``decoded``, from its index in ``targets`` on. Return the squares of the chunks.
 
-        ``bounds`` are the coordinates that the chunks have in their updates. **Raises** PayloadFault with the code of
-        the first invalid chunk. All validators must find the same fault, whatever their batches are.
+        ``bounds`` are the coordinates that the chunks have in their updates.
+
+        **Raises** PayloadFault. For chunks of one update, it is the fault of the first invalid chunk, because all
+        validators must find the same fault, whatever their batches are.
         """
         layout, codec, squares = self.layout, self.codec, make_squares(len(chunks))
         ranges = []

@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flobc.errors import UsageError
+from flobc.chain.run_directory import require_usable
+from flobc.errors import DataError, UsageError
 from flobc.numerics.codecs.block import CODEC_NAMES
 from flobc.numerics.rules import RULE_NAMES
 from flobc.protocol.bounds import CODECS
@@ -127,10 +128,15 @@ def test_invalid_min_updates_that_no_round_can_reach():
     validate_genesis(build_genesis(trainers=4, params=params))
 
 
+def test_a_chain_of_an_earlier_version_is_not_called_damaged():
+    with pytest.raises(DataError, match=r"^Cannot use the chain in old\. This genesis has protocol version 1"):
+        require_usable(replace(GENESIS, version=1), "old")
+
+
 def test_invalid_version_and_model():
     """CHAIN-4."""
-    with pytest.raises(UsageError, match="protocol version 2"):
-        validate_genesis(replace(GENESIS, version=2))
+    with pytest.raises(UsageError, match="protocol version 1"):
+        validate_genesis(replace(GENESIS, version=1))
     with pytest.raises(UsageError, match="chunk size is 0"):
         validate_genesis(replace(GENESIS, model=ModelSpec((), 0, 1)))
 
