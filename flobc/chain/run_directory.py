@@ -331,7 +331,7 @@ def require_usable(genesis: Genesis | None, name: str) -> Genesis:
     try:
         validate_genesis(genesis)
     except UsageError as error:
-        if genesis.version != PROTOCOL_VERSION:
+        if 0 < genesis.version < PROTOCOL_VERSION:  # an unknown version may be damage
             raise DataError(f"Cannot use the chain in {name}. {error}") from error
         raise DataError(f"The genesis in {name} is damaged ({error}); restore it from a copy or an export.") from error
     return genesis
