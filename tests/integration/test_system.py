@@ -75,6 +75,20 @@ def test_a_system_is_ready_when_up_returns_and_goes_on_where_down_left_it(
     system.check()
 
 
+def test_a_round_that_lacks_a_trainer_still_closes_after_all_trainers_stopped(system: WholeSystem) -> None:
+    def waits_for_deadline() -> bool:
+        state = system.read_state()
+        heights.append(state.height)
+        return state.closed is None and state.round_view.decided_updates > 0
+
+    heights: list[int] = []
+    with system.paused(TRAINER_NAMES[0]):
+        system.wait_until("a round with only some updates", waits_for_deadline)
+        with system.paused(*TRAINER_NAMES[1:]):
+            (height, _), _ = system.wait_for_agreement()
+    assert height > heights[-1]
+
+
 @pytest.mark.soak
 @pytest.mark.parametrize("name", ["trainer-0", "validator-1", "ledger-0"])
 def test_the_chain_goes_on_without_a_killed_service_and_it_catches_up(system: WholeSystem, name: str) -> None:

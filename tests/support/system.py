@@ -8,7 +8,7 @@ import shutil
 import statistics
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -19,6 +19,7 @@ from flobc.adapters.processes import DetachedProcess, LocalServer
 from flobc.adapters.redis.client import RedisClient, RedisSettings
 from flobc.chain.archives import open_archive
 from flobc.chain.run_directory import load_genesis
+from flobc.chain.served import SystemArchive
 from flobc.chain.system_directory import SystemPlan, get_process, get_server, list_processes, load_plan
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.cli.main import main
@@ -27,11 +28,15 @@ from flobc.operator.kafka import find_runner
 from flobc.operator.system import start_system
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import compute_header_digest
+from flobc.protocol.consensus.machine import fold_log
+from flobc.protocol.consensus.state import ChainState
 from tests.support.freezing import frozen
 
 PATIENCE_S = 120.0
 """For what must happen; a busy machine is not a failing test."""
 POLL_S = 0.05
+VOTING_S = 1.0
+"""If the log is silent for this long, no validator is about to vote."""
 TASK = "tests.support.paced_task:task"
 TRAINERS, VALIDATORS, LEDGERS = 2, 4, 2
 PERIOD_S = 2
@@ -190,20 +195,32 @@ class WholeSystem:
         return report
 
     def wait_for_agreement(self) -> list[tuple[int, bytes]]:
-        """Wait until all ledgers have the same head and nothing comes any more; for while the trainers rest."""
-        found: list[list[tuple[int, bytes]]] = [[]]
+        """Wait until no further block can come, and return the head of each ledger. The trainers must be paused."""
+        heads: list[tuple[int, bytes]] = []
 
-        def is_quiet() -> bool:
-            before = found[0]
+        def is_at_rest() -> bool:
             try:
-                found[0] = self.read_heads()
+                with self.open_topics() as (log, _):
+                    end = log.ends()
+                    time.sleep(VOTING_S)
+                    state, heads[:] = self.read_state(), self.read_heads()
+                    is_silent = log.ends() == end
             except TransientError:
                 return False
-            time.sleep(0.5)
-            return len(set(found[0])) == 1 and found[0] == before
+            # A round with a decided update is silent until its deadline, and then makes a block.
+            is_idle = state.closed is None and not state.round_view.decided_updates
+            return is_silent and is_idle and set(heads) == {(state.height, state.head_digest if state.height else b"")}
 
-        self.wait_until("agreement of the ledgers", is_quiet)
-        return found[0]
+        self.wait_until("agreement of the ledgers", is_at_rest)
+        return heads
+
+    def read_state(self) -> ChainState:
+        """Return the state at the end of the log. **Raises** TransientError."""
+        with closing(SystemArchive(self.root)) as archive:
+            state = archive.begin()
+            for step in fold_log(archive.begin(), archive.records()):
+                state = step.after
+        return state
 
     @contextmanager
     def open_topics(self) -> Iterator[tuple[KafkaTopic, KafkaTopic]]:
