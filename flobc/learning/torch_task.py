@@ -14,18 +14,10 @@ import torch
 from torch import Tensor, nn
 
 from flobc.errors import DataError, FlobcError, UsageError, describe_origin
-from flobc.learning.batches import (
-    EVALUATION_BATCH,
-    Batches,
-    count_steps,
-    iterate_orders,
-    load_batch,
-    split_for_evaluation,
-    split_for_statistics,
-)
+from flobc.learning.batches import Batches, count_steps, load_batch, split_for_evaluation, split_for_statistics
 from flobc.learning.blueprint import Blueprint, ModelBuilder, describe_module, find_dtype, read_vector
 from flobc.learning.data.datasets import call_loader
-from flobc.learning.determinism import GeneratorStates, build_generator
+from flobc.learning.determinism import GeneratorStates
 from flobc.learning.device import get_device
 from flobc.learning.example_gradients import DifferentiableModule
 from flobc.learning.exporting import RestorableModule
@@ -231,9 +223,7 @@ class TorchTask(RestorableModule, DifferentiableModule, LoopingModule):
     def _try_together(self, examples: Examples) -> bool:
         few = examples[: self.default_settings.batch_size]
         with self._explained(few):
-            ensemble = self._ensemble()
-            features, labels = self._tensors(few, ensemble.device)
-            return ensemble.can_train(self.initial_vector(0), features, labels, self._objective.loss)
+            return self._ensemble().can_train(self.initial_vector(0), few, self._objective.loss)
 
     def train_many(
         self, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
@@ -243,47 +233,19 @@ class TorchTask(RestorableModule, DifferentiableModule, LoopingModule):
         # Clipping the gradient of a stack would use one norm for all its models together.
         plain = not settings.clip_norm and settings.autocast == "none"
         if len(vectors) > 1 and plain and self.prefers_many(shards[0]):
-            found = self._train_together(vectors, shards, settings, seeds)
+            found = self._ensemble().train_many(vectors, shards, settings, seeds, self._objective.loss)
         if found is None:
             pairs = zip(vectors, shards, seeds, strict=True)
             found = [self.train(vector, shard, settings, seed) for vector, shard, seed in pairs]
         return found
 
-    def _train_together(
-        self, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
-    ) -> list[TrainResult] | None:
-        """Train all vectors in one pass. Return None if that fails; the caller then trains them one by one."""
-        from flobc.learning.vectorised import Shard, train_stack  # noqa: PLC0415  slow to import
-
-        for vector in vectors:
-            self.model_info().require_vector(vector)
-        ensemble, parts = self._ensemble(), []
-        for shard, seed in zip(shards, seeds, strict=True):
-            passes = list(iterate_orders(len(shard), settings, build_generator(seed)))
-            lengths = [length for _, lengths in passes for length in lengths]
-            features, labels = self._tensors(shard, ensemble.device)
-            parts.append(Shard(features, labels, [order for order, _ in passes], lengths))
-        results = train_stack(ensemble, self._objective.loss, vectors, parts, settings)
-        if results is None:
-            return None
-        return [TrainResult(row, len(shard), loss) for (row, loss), shard in zip(results, shards, strict=True)]
-
     def evaluate_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
         """Score each vector, all in one pass if that is faster."""
         together = len(vectors) > 1 and self._evaluates_together and self._fits_stack(examples, training=False)
         if together:
-            from flobc.learning.vectorised import evaluate_stack  # noqa: PLC0415  as above
-
-            for vector in vectors:
-                self.model_info().require_vector(vector)
-            ensemble = self._ensemble()
-            features, labels = self._tensors(examples, ensemble.device)
-            batches = zip(torch.split(features, EVALUATION_BATCH), torch.split(labels, EVALUATION_BATCH), strict=True)
-            scores = evaluate_stack(ensemble, self._objective, vectors, batches)
-            if scores is not None:
-                return [
-                    Evaluation(loss / len(examples), right / len(examples), len(examples)) for loss, right in scores
-                ]
+            batch_size = self.default_settings.batch_size
+            if scores := self._ensemble().evaluate_many(vectors, examples, self._objective, batch_size):
+                return scores
         found = [self.evaluate(vector, examples) for vector in vectors]
         # Scoring one by one worked, so the common pass failed because of the model, not because of the examples.
         self._evaluates_together = self._evaluates_together and not together
@@ -291,12 +253,12 @@ class TorchTask(RestorableModule, DifferentiableModule, LoopingModule):
 
     def _ensemble(self) -> Ensemble:
         """Return this thread's module for stacks of vectors."""
-        from flobc.learning.vectorised import Ensemble  # noqa: PLC0415  as above
+        from flobc.learning.vectorised import Ensemble  # noqa: PLC0415  slow to import
 
         device = get_device()
         ensembles: dict[torch.device, Ensemble] = self._local.__dict__.setdefault("ensembles", {})
         if device not in ensembles:
-            ensembles[device] = Ensemble(self._blueprint.build(seed=0), self.model_info(), device)
+            ensembles[device] = Ensemble(self._blueprint.build(seed=0), self.model_info(), device, self.input_shape)
         return ensembles[device]
 
     @contextmanager
@@ -392,9 +354,3 @@ class TorchTask(RestorableModule, DifferentiableModule, LoopingModule):
             batch = load_batch(few, torch.device("cpu"), self.input_shape)
             batch.feed(module.eval(), self._objective.feeds_labels)  # evaluation mode keeps running statistics
             module.train()
-
-    def _tensors(self, examples: Examples, device: torch.device) -> tuple[Tensor, Tensor]:
-        """Return the array of features and the labels as tensors."""
-        batch = load_batch(examples, device, self.input_shape)
-        assert isinstance(batch.inputs, Tensor)
-        return batch.inputs, batch.labels

@@ -10,7 +10,7 @@ bit-identical results (:mod:`~flobc.learning.perceptrons`).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 
@@ -20,10 +20,12 @@ import torch
 from torch import Tensor, nn
 from torch.func import functional_call, vmap
 
+from flobc.learning.batches import Batch, iterate_orders, load_batch, split_for_evaluation
+from flobc.learning.determinism import build_generator
 from flobc.learning.local_training import Optimizer, build_optimizer
 from flobc.learning.objectives import OBJECTIVES, Objective, fits_stack
 from flobc.learning.perceptrons import recognise
-from flobc.learning.task import ModelInfo, TrainSettings, Vector
+from flobc.learning.task import Evaluation, Examples, ModelInfo, TrainResult, TrainSettings, Vector
 
 UNFIT = (RuntimeError, ValueError, TypeError, IndexError)
 """Errors that torch raises if it cannot compute a model with a stack of weights."""
@@ -49,15 +51,63 @@ class Ensemble:
     **Shapes**: a stack is (M, D), with one vector per row.
     """
 
-    def __init__(self, module: nn.Module, info: ModelInfo, device: torch.device) -> None:
+    def __init__(
+        self, module: nn.Module, info: ModelInfo, device: torch.device, input_shape: tuple[int, ...] | None = None
+    ) -> None:
         self._module = module.to(device)
         self._info = info
         self._perceptrons = recognise(self._module, info) if device.type == "cpu" else None
-        self.device = device
+        self._device, self._input_shape = device, input_shape
+
+    def train_many(
+        self,
+        vectors: Sequence[Vector],
+        examples: Sequence[Examples],
+        settings: TrainSettings,
+        seeds: Sequence[int],
+        loss: Loss,
+    ) -> list[TrainResult] | None:
+        """Train each vector on its own examples. Return None if torch cannot compute this model in one pass."""
+        shards = [self._plan(own, settings, seed) for own, seed in zip(examples, seeds, strict=True)]
+        order = sorted(range(len(shards)), key=lambda place: _rank(shards[place], settings), reverse=True)
+        run = JointRun(self, loss, self.stack([vectors[place] for place in order]), settings)
+        try:
+            losses = run.run([shards[place] for place in order]).tolist()
+        except UNFIT:
+            return None
+        rows = run.read()
+        found = {at: TrainResult(rows[row].copy(), len(examples[at]), losses[row]) for row, at in enumerate(order)}
+        return [found[place] for place in range(len(order))]
+
+    def evaluate_many(
+        self, vectors: Sequence[Vector], examples: Examples, objective: Objective, training_batch: int
+    ) -> list[Evaluation] | None:
+        """Score each vector, in the same batches as a single model. Return None if that is impossible in one pass."""
+        size, count = sum(tensor.size for tensor in self._info.tensors), len(examples)
+        batches = split_for_evaluation(self._load(examples), size, training_batch)
+        with torch.inference_mode():
+            stack = self.stack(vectors)
+            sums = torch.zeros(len(stack), 2, dtype=torch.float64, device=self._device)
+            try:
+                for batch in batches:
+                    sums += self.evaluate(stack, *_unpack(batch), objective) * len(batch)
+            except UNFIT:
+                return None
+        return [Evaluation(loss / count, right / count, count) for loss, right in sums.tolist()]
+
+    def _load(self, examples: Examples) -> Batch:
+        return load_batch(examples, self._device, self._input_shape)
+
+    def _plan(self, examples: Examples, settings: TrainSettings, seed: int) -> Shard:
+        passes = list(iterate_orders(len(examples), settings, build_generator(seed)))
+        lengths = [length for _, lengths in passes for length in lengths]
+        return Shard(*_unpack(self._load(examples)), [order for order, _ in passes], lengths)
 
     def stack(self, vectors: Sequence[Vector]) -> Tensor:
-        """Return the vectors as rows of one tensor."""
-        return torch.from_numpy(np.stack(vectors)).to(self.device)
+        """Return the vectors as rows of one tensor. **Raises** like ``ModelInfo.require_vector``."""
+        for vector in vectors:
+            self._info.require_vector(vector)
+        return torch.from_numpy(np.stack(vectors)).to(self._device)
 
     def split(self, stack: Tensor) -> dict[str, Tensor]:
         """Return each tensor of the model as a view of the stack: (M, ...)."""
@@ -116,7 +166,7 @@ class Ensemble:
             and bool(labels.min() >= 0)
         )
 
-    def can_train(self, vector: Vector, features: Tensor, labels: Tensor, loss: Loss) -> bool:
+    def can_train(self, vector: Vector, examples: Examples, loss: Loss) -> bool:
         """Return whether one pass over two models gives the same results as two separate passes.
 
         The answer is always no for models with running statistics, because these do not follow from the weights. It is
@@ -124,6 +174,7 @@ class Ensemble:
         """
         if any(tensor.kind != "train" for tensor, _, _ in self._info.layout):
             return False
+        features, labels = _unpack(self._load(examples))
         stack = self.stack([vector, vector])
         gradients = torch.zeros_like(stack)
         try:
@@ -140,6 +191,12 @@ class Ensemble:
             (gradients, torch.cat([g.reshape(-1) for g in wanted]).expand(2, -1)),
         ]
         return all(torch.allclose(a, b, _TRIAL_TOLERANCE, _TRIAL_TOLERANCE, equal_nan=True) for a, b in pairs)
+
+
+def _unpack(batch: Batch) -> tuple[Tensor, Tensor]:
+    """Return features and labels. Only models with a single input are stacked."""
+    assert isinstance(batch.inputs, Tensor)
+    return batch.inputs, batch.labels
 
 
 def _twice(batch: Tensor) -> Tensor:
@@ -247,42 +304,6 @@ def _take_used(shard: Shard) -> Shard:
     index = order.to(shard.features.device)
     features, labels = (whole.index_select(0, index) for whole in (shard.features, shard.labels))
     return Shard(features, labels, [torch.arange(len(order))], shard.lengths)
-
-
-def train_stack(
-    ensemble: Ensemble, loss: Loss, vectors: Sequence[Vector], shards: Sequence[Shard], settings: TrainSettings
-) -> list[tuple[Vector, float]] | None:
-    """Train each vector on its shard, and return the trained vectors with their mean training losses.
-
-    Return None if torch cannot compute this model in one pass.
-    """
-    order = sorted(range(len(shards)), key=lambda place: _rank(shards[place], settings), reverse=True)
-    run = JointRun(ensemble, loss, ensemble.stack([vectors[place] for place in order]), settings)
-    try:
-        losses = run.run([shards[place] for place in order]).tolist()
-    except UNFIT:
-        return None
-    rows = run.read()
-    found = {place: (rows[row].copy(), losses[row]) for row, place in enumerate(order)}
-    return [found[place] for place in range(len(order))]
-
-
-def evaluate_stack(
-    ensemble: Ensemble, objective: Objective, vectors: Sequence[Vector], batches: Iterable[tuple[Tensor, Tensor]]
-) -> list[tuple[float, float]] | None:
-    """Return, for each vector, the sum of the losses and the number of correct answers over all examples.
-
-    Return None if torch cannot compute this model in one pass.
-    """
-    with torch.inference_mode():
-        stack = ensemble.stack(vectors)
-        sums = torch.zeros(len(stack), 2, dtype=torch.float64, device=ensemble.device)
-        try:
-            for features, labels in batches:
-                sums += ensemble.evaluate(stack, features, labels, objective) * len(labels)
-        except UNFIT:
-            return None
-    return [(first, second) for first, second in sums.tolist()]
 
 
 def _rank(shard: Shard, settings: TrainSettings) -> tuple[int, list[int]]:

@@ -51,13 +51,17 @@ def has_room(genesis: Genesis, trainers: int) -> bool:
     return 4 * genesis.model.size * trainers <= HELD_BYTES
 
 
-def scores_ahead(genesis: Genesis, *, is_virtual: bool) -> bool:
+def scores_ahead(genesis: Genesis, *, is_virtual: bool, in_processes: bool, lags: bool) -> bool:
     """Return whether all validators should evaluate the candidate of an update directly after its training.
 
     A large candidate is then neither kept nor decoded again. But the work would be lost if the round did not wait for
     the update, and a real clock would count it as training.
+
+    Worker processes (``in_processes``) always gain. Updates arrive one by one, so if validators scored them only then,
+    most processes would have nothing to do. A simulated network (``lags``) never gains, because it may lose updates.
     """
-    return is_virtual and genesis.params.sync.scheme == "bsp" and 4 * genesis.model.size >= AHEAD_BYTES
+    is_awaited = is_virtual and genesis.params.sync.scheme == "bsp"
+    return not lags and (in_processes or (is_awaited and 4 * genesis.model.size >= AHEAD_BYTES))
 
 
 def move_to_file(vector: Vector) -> Vector:

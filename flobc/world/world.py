@@ -42,7 +42,7 @@ from flobc.numerics.codecs.transfer import EncodedUpdate
 from flobc.numerics.parallel import available_cores, inline
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import LazyChunks, Payload
-from flobc.protocol.consensus.state import ChainState, build_initial_state
+from flobc.protocol.consensus.state import ChainState, build_initial_state, is_too_long
 from flobc.protocol.messages import Join, UpdateHeader, compute_update_id
 from flobc.protocol.sync import is_base_allowed
 from flobc.world.attackers import Omniscience, build_attacks
@@ -94,9 +94,9 @@ class RunningWorld:
         if not self._holds_updates:
             keep_freed_memory(_KEPT_IF_LARGE_BYTES)
         self._is_virtual = settings.clock == "virtual"
-        # Updates arrive one by one. If validators scored them only then, most processes would have nothing to do.
-        gains = basis.computing is not None or scores_ahead(genesis, is_virtual=self._is_virtual)
-        self._scores_ahead = gains and not self.lags
+        self._scores_ahead = scores_ahead(
+            genesis, is_virtual=self._is_virtual, in_processes=basis.computing is not None, lags=self.lags
+        )
         waiting = () if basis.computing is None else _COMPUTED
         self.clock: Scheduler = VirtualScheduler(executor, waiting) if self._is_virtual else WallScheduler(executor)
         self.speeds = Speeds(scenario.speeds, settings.trainers, settings.seed)
@@ -286,8 +286,7 @@ class RunningWorld:
         self._own_payloads[update] = payload
         candidate = made.candidate
         # This runs on a worker. The bound of a base never changes, so any newer state has the same one, or none.
-        is_too_long = 0 < self.state.core.norm_bounds.get(header.base_height, 0) < header.norm  # ROUND-7
-        if self._scores_ahead and candidate is not None and not is_too_long:
+        if self._scores_ahead and candidate is not None and not is_too_long(self.state, header):
             for scorer in self._scorers:
                 scorer.evaluate_ahead(update, candidate)
         if self._holds_updates and candidate is not None:

@@ -178,7 +178,7 @@ class FilePayloads:
             return None
         with file:
             size_bytes = measure_open(file, path, MAX_TENSOR_BYTES)
-            if size_bytes < min(_SMALL_BYTES, _LARGE_BYTES):
+            if size_bytes < _SMALL_BYTES:
                 return decode_payload(file.read(), update, path)
             header = _read_header(file, path, update)
             chunks = StoredChunks(file, header, path)

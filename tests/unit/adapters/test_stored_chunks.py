@@ -13,6 +13,7 @@ from tests.support.payloads import build_payload
 
 @pytest.fixture(autouse=True)
 def every_payload_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stores, "_SMALL_BYTES", 0)
     monkeypatch.setattr(stores, "_LARGE_BYTES", 0)
 
 

@@ -67,6 +67,7 @@ def test_a_payload_of_zeros_is_no_list_of_empty_chunks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, large_bytes: int
 ) -> None:
     """100 MB of zeros took three minutes and 2.8 GB of memory."""
+    monkeypatch.setattr(stores, "_SMALL_BYTES", large_bytes)
     monkeypatch.setattr(stores, "_LARGE_BYTES", large_bytes)
     payloads, payload = FilePayloads(tmp_path), build_payload()
     payloads.put(payload.header.update_id, payload)
@@ -81,6 +82,7 @@ def test_a_large_payload_is_read_only_if_it_has_the_right_header(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another header could allow any number of chunks."""
+    monkeypatch.setattr(stores, "_SMALL_BYTES", 0)
     monkeypatch.setattr(stores, "_LARGE_BYTES", 0)
     payloads = FilePayloads(tmp_path)
     payloads.put(UPDATE, build_payload())

@@ -19,6 +19,7 @@ def test_where_updates_are_does_not_change_the_chain(
 ) -> None:
     settings = build_settings(params={"payloads": payloads})
     expected = run(settings, task=task).state.head_digest
+    monkeypatch.setattr(stores, "_SMALL_BYTES", 0)
     monkeypatch.setattr(stores, "_LARGE_BYTES", 0)
     monkeypatch.setattr(large_models.tempfile, "tempdir", str(tmp_path))
     monkeypatch.setattr(large_models, "HELD_BYTES", 0)
