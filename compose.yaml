@@ -45,7 +45,7 @@ services:
     <<: *own
     image: ${REDIS_IMAGE:-redis:8.2.2}
     command: [redis-server, --dir, /data, --appendonly, "yes", --appendfsync, everysec, --save, "",
-              --maxmemory-policy, noeviction, --protected-mode, "no"]
+              --rdbcompression, "no", --maxmemory-policy, noeviction, --protected-mode, "no"]
     user: "999:999"
     volumes:
       - redis:/data

@@ -36,7 +36,7 @@ spec:
             - sh
             - -c
             - >-
-              exec redis-server --dir /data --appendonly yes --appendfsync everysec --save ""
+              exec redis-server --dir /data --appendonly yes --appendfsync everysec --save "" --rdbcompression no
               --maxmemory $((MEMORY_BYTES / 2)) --maxmemory-policy noeviction --protected-mode no
           env:
             - name: MEMORY_BYTES

@@ -926,8 +926,8 @@ spec:
       containers:
       - name: redis
         image: redis:8.2.2
-        command: [sh, -c, exec redis-server --dir /data --appendonly yes --appendfsync everysec --save "" --maxmemory $((MEMORY_BYTES
-            / 2)) --maxmemory-policy noeviction --protected-mode no]
+        command: [sh, -c, exec redis-server --dir /data --appendonly yes --appendfsync everysec --save "" --rdbcompression
+            no --maxmemory $((MEMORY_BYTES / 2)) --maxmemory-policy noeviction --protected-mode no]
         env:
         - name: MEMORY_BYTES
           valueFrom:
