@@ -13,6 +13,9 @@ from typing import Any, TypeVar
 
 T = TypeVar("T")
 
+_set = object.__setattr__
+"""Also works for frozen objects. To give an object a whole dict is faster than to fill its own."""
+
 
 def build_creator(cls: type[T]) -> Callable[[Iterable[Any]], T]:
     """Return a function that creates an instance from one value for each field.
@@ -25,7 +28,7 @@ def build_creator(cls: type[T]) -> Callable[[Iterable[Any]], T]:
 
     def create(values: Iterable[Any]) -> T:
         made = object.__new__(cls)
-        made.__dict__.update(zip(names, values, strict=True))
+        _set(made, "__dict__", dict(zip(names, values, strict=True)))
         return made
 
     return create
@@ -36,10 +39,7 @@ def replace(value: T, **changes: Any) -> T:
 
     The class must not need its ``__init__``. **Raises** TypeError if there is no field with one of the names.
     """
-    made = object.__new__(type(value))
-    fields = made.__dict__
-    fields.update(value.__dict__)
-    fields.update(changes)
+    fields = value.__dict__ | changes
     cls: Any = type(value)
     names = _get_names(cls)
     if len(fields) > len(names):
@@ -47,6 +47,8 @@ def replace(value: T, **changes: Any) -> T:
             raise TypeError(f"{cls.__name__} has no field {', '.join(sorted(changes.keys() - names))}")
         for name in fields.keys() - names:  # cached properties, which may have other values in the copy
             del fields[name]
+    made: T = object.__new__(cls)
+    _set(made, "__dict__", fields)
     return made
 
 

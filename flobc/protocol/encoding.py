@@ -212,7 +212,7 @@ def _sequence(item: _Form) -> _Form:
             item.write(out, value)
 
     def read(reader: _Reader) -> tuple[Any, ...]:
-        return tuple(item.read(reader) for _ in range(reader.length(max(1, item.least))))
+        return tuple(map(item.read, itertools.repeat(reader, reader.length(item.least or 1))))
 
     return _Form(write, read, 4)
 
@@ -313,7 +313,8 @@ def _build_record_form(cls: type[Any], skip_last: bool) -> _Form:
                 reader.offset += packed.size
                 values += found
             else:
-                values += [form.read(reader) for _, form in members]
+                for _, form in members:
+                    values.append(form.read(reader))
         made = create(values)
         if is_covered:  # these bytes are the only encoding of the message, so it need not be encoded again
             made.__dict__["covered"] = reader.data[start : reader.offset - last.least]

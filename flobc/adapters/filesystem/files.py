@@ -30,12 +30,12 @@ def open_regular(path: Path) -> IO[bytes]:
     return os.fdopen(_open_descriptor(path), "rb")
 
 
-def _open_unbuffered(path: Path) -> IO[bytes]:
+def _open_unbuffered(path: Path | str) -> IO[bytes]:
     """Like ``open_regular``, but faster for a file that is read at once."""
     return io.FileIO(_open_descriptor(path))
 
 
-def _open_descriptor(path: Path) -> int:
+def _open_descriptor(path: Path | str) -> int:
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
     except OSError as error:
@@ -60,7 +60,7 @@ def read_regular(path: Path, limit_bytes: int) -> bytes | None:
         return None
 
 
-def measure_open(file: IO[bytes], path: Path, limit_bytes: int) -> int:
+def measure_open(file: IO[bytes], path: Path | str, limit_bytes: int) -> int:
     """Return an open file's size in bytes. **Raises** DataError if it is longer than ``limit_bytes``."""
     size_bytes = os.fstat(file.fileno()).st_size
     if size_bytes > limit_bytes:
@@ -166,7 +166,7 @@ class RecycledFiles:
         with replace_atomically(path, flush=flush, begin=self._begin) as file:
             os.ftruncate(file.fileno(), _write_together(file.fileno(), list(pieces)))
 
-    def open(self, path: Path) -> IO[bytes] | None:
+    def open(self, path: Path | str) -> IO[bytes] | None:
         """Open a file and lock it, so that its contents do not change until it is closed. Return None if there is none.
 
         **Raises** DataError if it is not a regular file.
@@ -228,7 +228,7 @@ def _write_together(descriptor: int, pieces: list[bytes | memoryview]) -> int:
     return size_bytes
 
 
-def _is_at(file: IO[bytes], path: Path) -> bool:
+def _is_at(file: IO[bytes], path: Path | str) -> bool:
     try:
         return os.path.samestat(os.fstat(file.fileno()), os.lstat(path))
     except FileNotFoundError:

@@ -172,14 +172,14 @@ class FilePayloads:
 
     def get(self, update: bytes) -> Payload | None:
         """Return a payload, or None. **Raises** DataError if its file is damaged."""
-        path = self._path(update)
+        path = f"{self._directory}/{get_payload_name(update)}"  # a Path takes as long as reading a small file
         file = self._files.open(path)
         if file is None:
             return None
         with file:
             size_bytes = measure_open(file, path, MAX_TENSOR_BYTES)
             if size_bytes < _SMALL_BYTES:
-                return decode_payload(file.read(), update, path)
+                return decode_payload(file.read(size_bytes), update, path)
             header = _read_header(file, path, update)
             chunks = StoredChunks(file, header, path)
             return Payload(header, tuple(chunks[:]) if size_bytes < _LARGE_BYTES else chunks)
