@@ -2,13 +2,21 @@
 
 An update's size is the number of bytes that a trainer publishes in Kafka, apart from a few hundred bytes per record.
 The models are those of ``examples/language_model.py``.
+
+``--kafka`` runs real services instead, and counts all bytes that Kafka receives in one round. This takes some minutes.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import sys
+import tempfile
+from contextlib import redirect_stdout
+from pathlib import Path
 
+from bench.bench_services import follow, running_system
+from bench.system_usage import count_bytes
 from examples.language_model import build_gpt2, load_texts, task
 from flobc.learning.hugging_face import build_hugging_face_task
 from flobc.learning.layout import build_layout, build_model_spec
@@ -17,6 +25,7 @@ from flobc.numerics.codecs.block import get_codec
 from flobc.numerics.codecs.transfer import chunk_bounds, count_chunk_bytes
 
 CODEC, CHUNK_SIZE = "int16", 131_072
+SYSTEM = f"--trainers 1 --validators 1 --ledgers 1 --sync bsp --period 600s --codec {CODEC}"
 
 
 def load_few(source: DataSource) -> Splits:
@@ -35,11 +44,28 @@ def count_update_bytes(trained: Task) -> int:
     return sum(count_chunk_bytes(bounds, layout, codec) for bounds in chunk_bounds(layout.size, CHUNK_SIZE))
 
 
+def count_kafka_bytes(name: str) -> int:
+    """Return how many bytes Kafka receives in the second round of a system with one trainer and one validator."""
+    counts: list[int] = []
+    with (
+        tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder,
+        redirect_stdout(sys.stderr),
+        running_system(Path(folder) / "chain", ["--task", name, *SYSTEM.split()]) as root,
+    ):
+        follow(root, 1, 1, lambda _: counts.append(count_bytes(root)["into", "Kafka"]))
+    return counts[1] - counts[0]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--json", action="store_true")
+    parser.add_argument("--kafka", action="store_true", help="count the bytes of real services; requires ss")
     options = parser.parse_args()
-    figures = {"lora_bytes": count_update_bytes(task), "whole_bytes": count_update_bytes(whole)}
+    if options.kafka:
+        sizes = [count_kafka_bytes(f"bench.bench_fine_tuning:{name}") for name in ("task", "whole")]
+    else:
+        sizes = [count_update_bytes(task), count_update_bytes(whole)]
+    figures = {"lora_bytes": sizes[0], "whole_bytes": sizes[1]}
     if options.json:
         print(json.dumps(figures))
         return

@@ -10,13 +10,13 @@ from __future__ import annotations
 import argparse
 import json
 import statistics
-import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import thread
 from typing import Any
 
-from bench.figures import STAGE, Report, format_stages
+from bench.figures import Report, format_stages, name_stages
+from bench.stopwatch import Stages, Stopwatch
 from flobc.chain.reports import Observer, RoundReport
 from flobc.config.settings import RunSettings
 from flobc.learning import model_digest
@@ -32,7 +32,7 @@ VALIDATORS = 4
 PARAMETERS = 1_200_000
 WARM_UP = 8
 
-STAGES: tuple[tuple[str, Any, str], ...] = (
+STAGES: Stages = (
     ("train (trivially)", engine.LearningEngine, "train_updates"),
     ("encode updates, compute candidates", training, "make_update"),
     ("hash updates", training, "chunk_digest"),
@@ -49,33 +49,6 @@ STAGES: tuple[tuple[str, Any, str], ...] = (
     ("the rest of the event loop", scheduling.VirtualScheduler, "run_until"),
     ("the rest of the worker threads", thread._WorkItem, "run"),
 )
-
-
-class Stopwatch:
-    """Measures the CPU seconds of each stage, as a sum over all threads, without the stages within it."""
-
-    def __init__(self) -> None:
-        self.laps: list[tuple[str, float]] = []
-        self._local = threading.local()
-
-    def wrap(self, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
-        def timed(*args: Any, **kwargs: Any) -> Any:
-            outer = self._switch(name)
-            try:
-                return function(*args, **kwargs)
-            finally:
-                self._switch(outer)
-
-        return timed
-
-    def _switch(self, name: str) -> str:
-        """Count this thread's time for the stage ``name`` from now on. Return the previous stage, or ""."""
-        now_s = time.thread_time()
-        previous, since_s = getattr(self._local, "stage", ("", 0.0))
-        if previous:
-            self.laps.append((previous, now_s - since_s))
-        self._local.stage = (name, now_s)
-        return previous
 
 
 class Rounds(Observer):
@@ -119,13 +92,10 @@ def measure(
 
 def measure_stages(options: argparse.Namespace) -> Report:
     """Return the mean CPU seconds of a round and of its stages. This slows down all later runs of the process."""
-    watch = Stopwatch()
-    for name, owner, attribute in STAGES:
-        setattr(owner, attribute, watch.wrap(name, getattr(owner, attribute)))
-    report = {"staged_cpu_s": measure(options, watch.laps.clear)[1]}
-    for name, _, _ in STAGES:
-        report[f"staged_cpu_s{STAGE}{name}"] = sum(lap_s for of, lap_s in watch.laps if of == name) / options.rounds
-    return report
+    watch = Stopwatch(STAGES)
+    cpu_s = measure(options, watch.laps.clear)[1]
+    stages = {name: seconds / options.rounds for name, seconds in watch.add_up().items()}
+    return {"staged_cpu_s": cpu_s, **name_stages("staged_cpu_s", stages)}
 
 
 def main() -> None:

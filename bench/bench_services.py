@@ -22,7 +22,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.figures import STAGE
+from bench.figures import name_stages
 from bench.stages import Stages, read_stages
 from bench.system_usage import count_bytes, measure_usage, subtract_bytes
 from flobc.adapters.grpc import LedgerClient
@@ -127,8 +127,8 @@ def summarise(coding: str, found: Rounds, stages: Stages) -> dict[str, float]:
         "rss_mib": sum(found.rss_mib.values()),
         "sent_bytes": sum(found.sent_bytes.values()),
         "explained": stages.explained,
-        **{f"round_s{STAGE}{name}": value for name, value in stages.seconds.items()},
-        **{f"round_cpu_s{STAGE}{role}": value for role, value in found.cpu_s.items()},
+        **name_stages("round_s", stages.seconds),
+        **name_stages("round_cpu_s", found.cpu_s),
     }
     return {f"{coding}_{name}": value for name, value in figures.items()}
 

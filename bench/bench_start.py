@@ -13,7 +13,7 @@ import subprocess
 import sys
 import tempfile
 
-from bench.figures import STAGE, Report, format_stages, merge_reports
+from bench.figures import Report, format_stages, merge_reports, name_stages
 
 TASK = "digits"
 PROGRAM = "import sys; from flobc.cli.main import main; sys.exit(main())"
@@ -45,8 +45,8 @@ def run_round(program: str, task: str) -> tuple[float, str]:
 def measure(task: str) -> Report:
     total_s, line = run_round(STAGED, task)
     ends = itertools.pairwise([0, *map(float, line.split()), total_s])
-    stages = {f"start_cpu_s{STAGE}{name}": end - start for name, (start, end) in zip(STAGES, ends, strict=True)}
-    return {"start_cpu_s": run_round(PROGRAM, task)[0], **stages}
+    stages = {name: end - start for name, (start, end) in zip(STAGES, ends, strict=True)}
+    return {"start_cpu_s": run_round(PROGRAM, task)[0], **name_stages("start_cpu_s", stages)}
 
 
 def main() -> None:

@@ -14,13 +14,36 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
+
+from bench.figures import Report, format_stages, name_stages
+from bench.stopwatch import Stages, Stopwatch
+from flobc.chain import replay
+from flobc.chain.archives import DirectoryArchive, open_archive
+from flobc.chain.verification import verify_chain
+from flobc.memory import keep_freed_memory, sparing_collector
+from flobc.node.aggregation import UpdateEngine
+from flobc.node.encryption import PayloadReader
+from flobc.protocol import identity
+from flobc.protocol.consensus import machine
 
 ROOT = Path(__file__).resolve().parent.parent
 PROGRAM = "import sys; from flobc.cli.main import main; sys.exit(main())"
 TASK = "synthetic:parameters=40000"
+STAGES: Stages = (
+    ("check signatures", identity, "crypto_sign_open"),
+    ("decode and apply the log", machine, "take_record"),
+    ("compare with stored blocks and models", DirectoryArchive, "has_block"),
+    ("compare with stored blocks and models", DirectoryArchive, "model"),
+    ("read updates", replay.ModelReplay, "_load_payload"),
+    ("hash updates", replay, "is_complete"),
+    ("agree on keys", PayloadReader, "find_secret"),
+    ("decrypt updates", PayloadReader, "read"),
+    ("decode, filter and average", UpdateEngine, "aggregate"),
+    ("hash models", UpdateEngine, "compute_digest"),
+)
 
 
 @dataclass(frozen=True)
@@ -75,7 +98,17 @@ def measure(checkouts: dict[str, Path], folder: Path, options: argparse.Namespac
             found.setdefault(f"{name}_s", []).append(duration.wall_s)
             found.setdefault(f"{name}_cpu_s", []).append(duration.cpu_s)
     report = {key: statistics.median(values) for key, values in found.items()}
-    return report | {f"{key}_min": min(values) for key, values in found.items()}
+    return report | {f"{key}_min": min(values) for key, values in found.items()} | measure_stages(chains["verify"])
+
+
+def measure_stages(chain: Path) -> Report:
+    """Verify a chain in this process alone. Return the CPU seconds of the process and of its stages."""
+    start_s, watch = time.process_time(), Stopwatch(STAGES)
+    keep_freed_memory()
+    with sparing_collector(), closing(open_archive(chain)) as archive:
+        verify_chain(archive, full=True)
+    cpu_s = time.process_time()
+    return {"staged_cpu_s": cpu_s, **name_stages("staged_cpu_s", {"start and import": start_s, **watch.add_up()})}
 
 
 def main() -> None:
@@ -98,6 +131,7 @@ def main() -> None:
     if options.against is not None:
         wall, cpu = (report[f"verify_{unit}"] / report[f"other_{unit}"] for unit in ("s", "cpu_s"))
         print(f"ratio: {wall:.2f}, {cpu:.2f} of the CPU time")
+    print(format_stages("verify", report), end="")
 
 
 if __name__ == "__main__":

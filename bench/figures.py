@@ -7,6 +7,7 @@ A figure is one row of the table. It names our measurement, the peer's measureme
 from __future__ import annotations
 
 import statistics
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Literal
 
@@ -249,6 +250,11 @@ def merge_reports(passes: list[Report]) -> Report:
         if key.endswith("_s") and len(values) > 1:
             merged.setdefault(f"{key}_min", values[0])
     return merged
+
+
+def name_stages(total: str, stages: Mapping[str, float]) -> Report:
+    """Return the seconds of these stages as part of a report. ``total`` is the key of the time that they explain."""
+    return {f"{total}{STAGE}{name}": seconds for name, seconds in stages.items()}
 
 
 def list_stages(report: Report) -> dict[str, dict[str, float]]:

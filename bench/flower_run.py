@@ -11,11 +11,11 @@ takes longer than the training.
 from __future__ import annotations
 
 import argparse
+import itertools
 import json
 import os
 import re
 import shutil
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -26,13 +26,30 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))  # so that this file can be run by its path
 
 from bench import flower_quiet, processes  # noqa: F401 - flower_quiet sets environment variables
+from bench.figures import Report, merge_reports, name_stages
 from bench.virtual_trainers import PACKAGES
 
 ROOT = Path(__file__).resolve().parents[1]
 APP = ROOT / "examples" / "flower" / "digits-app"
 CLIENTS, VALIDATORS = 10, 4
 TIMEOUT_S = 500
-FLOBC = f"import os, sys; sys.path.append(os.environ['{PACKAGES}']); from flobc.cli.main import main; sys.exit(main())"
+FLOBC = f"""
+import os, sys, time
+sys.path.append(os.environ['{PACKAGES}'])
+from flobc.cli.main import main, spare_collector
+spare_collector()
+from flobc.world.world import RunningWorld
+times, run = [time.monotonic()], RunningWorld.run
+def run_timed(*arguments):
+    times.append(time.monotonic())
+    run(*arguments)
+    times.append(time.monotonic())
+RunningWorld.run = run_timed
+code = main()
+print("stages end at", *times, time.monotonic())
+sys.exit(code)
+"""
+STAGES = ("start and import FLoBC", "load the app and its libraries", "all rounds", "verify the chain", "end Python")
 
 
 def copy_app(folder: Path) -> None:
@@ -43,10 +60,10 @@ def copy_app(folder: Path) -> None:
     project.write_text(text, encoding="utf-8")
 
 
-def time_command(command: list[str], folder: str, accuracy: str) -> tuple[float, float]:
+def time_command(command: list[str], folder: str, accuracy: str) -> tuple[list[float], float]:
     """Run a command on the app's copy in ``folder``, and end all its processes.
 
-    Return how many seconds it took, and the last accuracy that it printed.
+    Return the seconds of its stages, and the last accuracy that it printed. A command has one stage by default.
     """
     changes = {
         "PATH": f"{Path(sys.prefix) / 'bin'}{os.pathsep}{os.environ['PATH']}",
@@ -65,25 +82,29 @@ def time_command(command: list[str], folder: str, accuracy: str) -> tuple[float,
             timeout=TIMEOUT_S,
             check=False,
         )
-        seconds = time.monotonic() - start
+        end = time.monotonic()
     found = re.findall(accuracy, done.stdout + done.stderr)
     if done.returncode != 0 or not found:
         raise SystemExit(f"{command[0]} ended with {done.returncode} and no accuracy: {done.stderr[-300:]}")
-    return seconds, float(found[-1])
+    between = map(float, done.stdout.partition("stages end at")[2].split())
+    return [later - earlier for earlier, later in itertools.pairwise([start, *between, end])], float(found[-1])
 
 
-def time_flobc(folder: str, rounds: int) -> tuple[float, float]:
-    """Run the app in ``folder`` with ``flobc run``; see ``time_command``."""
+def time_flobc(folder: str, rounds: int) -> Report:
+    """Run the app in ``folder`` with ``flobc run``. Return time and accuracy."""
     members = ["--trainers", str(CLIENTS), "--validators", str(VALIDATORS), "--rounds", str(rounds)]
     command = [sys.executable, "-c", FLOBC, "run", "--task", "flower:.", *members, "--dir", f"{folder}/chain"]
-    return time_command(command, folder, r"test accuracy\s+([\d.]+)")
+    seconds, accuracy = time_command(command, folder, r"test accuracy\s+([\d.]+)")
+    stages = name_stages("flobc_s", dict(zip(STAGES, seconds, strict=True)))
+    return {"flobc_s": sum(seconds), "flobc_accuracy": accuracy, **stages}
 
 
-def time_flwr(folder: str, rounds: int) -> tuple[float, float]:
-    """Run the app in ``folder`` with ``flwr run``; see ``time_command``."""
+def time_flwr(folder: str, rounds: int) -> Report:
+    """Run the app in ``folder`` with ``flwr run``. Return time and accuracy."""
     command = ["flwr", "run", ".", "--stream", "--federation-config", f"num-supernodes={CLIENTS}"]
     command += ["--run-config", f"rounds={rounds}"]
-    return time_command(command, folder, r"'eval_acc': '([\d.e+-]+)'")
+    (seconds,), accuracy = time_command(command, folder, r"'eval_acc': '([\d.e+-]+)'")
+    return {"flwr_s": seconds, "flwr_accuracy": accuracy}
 
 
 def main() -> None:
@@ -93,17 +114,12 @@ def main() -> None:
     parser.add_argument("--json", action="store_true", help="accepted for symmetry; the output is JSON")
     options = parser.parse_args()
     os.environ.setdefault(PACKAGES, "")
-    times: dict[str, list[float]] = {"flwr_s": [], "flobc_s": []}
-    figures: dict[str, object] = {}
+    reports = []
     for _ in range(options.repeats):
         with tempfile.TemporaryDirectory(prefix="flower-", ignore_cleanup_errors=True) as folder:
             copy_app(Path(folder) / "app")
-            for name, run in (("flwr", time_flwr), ("flobc", time_flobc)):
-                seconds, figures[f"{name}_accuracy"] = run(folder, options.rounds)
-                times[f"{name}_s"].append(seconds)
-    figures |= {name: statistics.median(values) for name, values in times.items()}
-    figures |= {f"{name}_min": min(values) for name, values in times.items()}
-    sys.stdout.write(json.dumps({**figures, "flwr": metadata.version("flwr")}) + "\n")
+            reports.append(time_flwr(folder, options.rounds) | time_flobc(folder, options.rounds))
+    sys.stdout.write(json.dumps({**merge_reports(reports), "flwr": metadata.version("flwr")}) + "\n")
 
 
 if __name__ == "__main__":

@@ -59,7 +59,7 @@ def main() -> None:
     os.environ.setdefault(PACKAGES, "")
     with tempfile.TemporaryDirectory(prefix="flower-", ignore_cleanup_errors=True) as folder:
         copy_app(Path(folder) / "app")
-        flobc_s, _ = time_flobc(folder, options.rounds)
+        flobc_s = time_flobc(folder, options.rounds)["flobc_s"]
         deployed_s, finished = time_deployed(Path(folder), options.rounds, options.patience * flobc_s)
     figures = {"deployed_s": deployed_s, "deployed_rounds": finished, "flobc_s": flobc_s, "rounds": options.rounds}
     sys.stdout.write(json.dumps({**figures, "flwr": metadata.version("flwr")}) + "\n")

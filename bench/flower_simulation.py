@@ -43,8 +43,9 @@ def main() -> None:
     parser.add_argument("--clients", type=int, default=arrays.ROUND_CLIENTS)
     parser.add_argument("--parameters", type=int, default=arrays.PARAMETERS)
     parser.add_argument("--warm-up", type=int, default=4, help="rounds at the start that do not count")
+    parser.add_argument("--phases", nargs="+", choices=PHASES, default=PHASES, help="default: both")
     options = parser.parse_args()
-    phases = {name: flower_rounds.Phase(pull_interval_s) for name, pull_interval_s in PHASES.items()}
+    phases = {name: flower_rounds.Phase(PHASES[name]) for name in options.phases}
     build_initial = functools.partial(arrays.build_weights, options.parameters)
     for model in flower_rounds.simulate(options, list(phases.values()), options.clients, build_initial, train):
         check_model(model, options.clients, options.rounds)

@@ -244,6 +244,7 @@ def parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
         "--only", metavar="NAME", action="append", default=[], help="only figures whose name contains NAME; repeatable"
     )
     parser.add_argument("--against", type=Path, metavar="DIR", help="another checkout of FLoBC, to measure in turn")
+    parser.add_argument("--keep", type=Path, metavar="DIR", help="keep the chains to verify there, for the next run")
     parser.add_argument("--quick", action="store_true", help="run each program with few repeats")
     parser.add_argument(
         "--passes", type=int, help=f"how often the programs take turns; default: {PASSES}, or 1 with --quick"
@@ -265,7 +266,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     other = [] if against is None else ["--against", str(against)]
     with tempfile.TemporaryDirectory() as chains:  # the passes verify the same chains
-        further = {"bench_verify": [*other, "--keep", chains], "bench_checkouts": other}
+        further = {"bench_verify": [*other, "--keep", str(options.keep or chains)], "bench_checkouts": other}
         passes = options.passes or (1 if options.quick else PASSES)
         outcome = run_benches(figures, passes, options.quick, further, save)
     print(format_table([judge_passes(figure, outcome.reports) for figure in figures]))

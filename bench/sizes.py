@@ -25,14 +25,14 @@ from bench.peer import PeerError, ensure_environment, say
 from flobc.report.pictures import Labels, Line, Panel, draw_lines
 
 FOLDER = Path(__file__).resolve().parent
-SIZES = tuple((millions * 1_000_000, 10) for millions in (1, 10, 25, 124))
+SIZES = tuple((millions * 1_000_000, 4) for millions in (1, 10, 25, 124))
 TRAINERS = tuple((1_000_000, trainers) for trainers in (4, 16, 64))
 SIDES = ("FLoBC", "Flower")
-ROUNDS, WARM_UP = 3, 1
+ROUNDS, WARM_UP = 5, 2
 TIMEOUT_S = 300
 SAMPLE_S = 0.2
-FLOWER_COPIES = 65
-"""Flower's simulation with 10 clients needed about as much memory as this many copies of the model."""
+LEAST_FREE_BYTES = 2 << 30
+"""A side is stopped if less memory is left, because the system would soon end other programs."""
 
 
 @dataclass(frozen=True)
@@ -52,13 +52,8 @@ def build_command(side: str, parameters: int, trainers: int) -> list[str]:
         rounds = [str(ROUNDS), "--warm-up", str(WARM_UP), "--trainers", str(trainers)]
         return [sys.executable, str(FOLDER / "bench_round.py"), *common, *rounds]
     rounds = [str(ROUNDS + WARM_UP), "--warm-up", str(WARM_UP), "--clients", str(trainers)]
-    rounds += ["--timeout-s", str(TIMEOUT_S)]
+    rounds += ["--timeout-s", str(TIMEOUT_S), "--phases", "round"]
     return [str(ensure_environment()), str(FOLDER / "flower_simulation.py"), *common, *rounds]
-
-
-def has_memory(side: str, parameters: int) -> bool:
-    """Return whether this machine has enough memory for a side. A simulation without it would stop other programs."""
-    return side != "Flower" or FLOWER_COPIES * 4 * parameters < psutil.virtual_memory().total
 
 
 class Memory:
@@ -83,6 +78,9 @@ class Memory:
         while not self._ended.wait(SAMPLE_S):
             pids = [process.pid for process in processes.list_marked(self._mark)]
             self.peak_mib = max(self.peak_mib, sum(map(read_own_mib, pids)))
+            if psutil.virtual_memory().available < LEAST_FREE_BYTES:
+                say(f"The machine has no more memory; stopping a measurement that uses {self.peak_mib:.0f} MiB.")
+                processes.stop_marked(self._mark)
 
 
 def read_own_mib(pid: int) -> float:
@@ -115,16 +113,13 @@ def draw(found: list[Size], path: Path) -> None:
 
     def draw_one(name: str, title: str, unit: str, of_time: bool) -> None:
         panels = []
-        for heading, cases, count in (("10 trainers", SIZES, False), ("1 million parameters", TRAINERS, True)):
+        for heading, cases, count in (("4 trainers", SIZES, False), ("1 million parameters", TRAINERS, True)):
             lines = []
             for side in SIDES:
                 chosen = [size for size in found if size.side == side and (size.parameters, size.trainers) in cases]
-                points = [
-                    (size.trainers if count else size.parameters / 1e6, size.round_s if of_time else size.peak_mib)
-                    for size in chosen
-                ]
-                kept = [(x, y) for x, y in points if y is not None]
-                lines.append(Line(side, [x for x, _ in kept], [y for _, y in kept]))
+                done = [(size, size.round_s) for size in chosen if size.round_s is not None]
+                across = [size.trainers if count else size.parameters / 1e6 for size, _ in done]
+                lines.append(Line(side, across, [seconds if of_time else size.peak_mib for size, seconds in done]))
             panels.append(Panel(heading, tuple(lines)))
         labels = Labels(title, "million parameters, or trainers", unit, log_x=True, log_y=True)
         draw_lines(labels, panels, path.with_name(f"{path.name}-{name}"))
@@ -146,9 +141,6 @@ def main() -> None:
     print(f"{'parameters':>12} {'trainers':>8} {'side':>7} {'round':>9} {'memory':>10}")
     for parameters, trainers in dict.fromkeys((*SIZES, *TRAINERS)):
         for side in SIDES if parameters <= options.most else ():
-            if not has_memory(side, parameters):
-                print(f"{parameters:>12,} {trainers:>8} {side:>7} needs more memory than this machine has", flush=True)
-                continue
             size = measure(side, parameters, trainers)
             found.append(size)
             seconds = "-" if size.round_s is None else f"{size.round_s:.2f} s"
