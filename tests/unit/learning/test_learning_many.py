@@ -175,6 +175,23 @@ def test_many_at_once_are_scored_as_one_by_one(name: str) -> None:
     assert train_many(task, [], [], TrainSettings(), []) == []
 
 
+def test_large_examples_are_scored_in_small_batches_by_many_models_too() -> None:
+    lengths: list[int] = []
+
+    class Pooling(nn.Linear):
+        def forward(self, signals: Tensor) -> Tensor:
+            lengths.append(len(signals))
+            return super().forward(signals.mean(1, keepdim=True))
+
+    shard = Examples(np.ones((10, 1 << 16), np.float32), np.zeros(10, np.int64))
+    task = TorchTask("long", lambda: Pooling(1, 2), lambda _: Splits(shard, shard, shard), TrainSettings(batch_size=4))
+    vectors = draw_vectors(task, 3)
+    task.evaluate(vectors[0], shard)  # the first call also takes trial steps
+    lengths.clear()
+    evaluate_many(task, vectors, shard)
+    assert lengths == [4, 4, 2]
+
+
 def test_one_that_diverges_spoils_no_other() -> None:
     task, shards = TASKS["mlp"], [build_shard(20, 0), build_shard(20, 1)]
     wild, tame = np.full_like(task.initial_vector(0), np.inf), task.initial_vector(1)
