@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import shutil
 import sys
 import tempfile
 from contextlib import redirect_stdout
@@ -44,7 +45,7 @@ def count_update_bytes(trained: Task) -> int:
     return sum(count_chunk_bytes(bounds, layout, codec) for bounds in chunk_bounds(layout.size, CHUNK_SIZE))
 
 
-def count_kafka_bytes(name: str) -> int:
+def count_kafka_bytes(name: str, update_bytes: int) -> int:
     """Return how many bytes Kafka receives in the second round of a system with one trainer and one validator."""
     counts: list[int] = []
     with (
@@ -53,6 +54,8 @@ def count_kafka_bytes(name: str) -> int:
         running_system(Path(folder) / "chain", ["--task", name, *SYSTEM.split()]) as root,
     ):
         follow(root, 1, 1, lambda _: counts.append(count_bytes(root)["into", "Kafka"]))
+    if counts[1] - counts[0] < update_bytes:
+        raise SystemExit("The second round had begun before its bytes were counted; run this program again.")
     return counts[1] - counts[0]
 
 
@@ -61,11 +64,12 @@ def main() -> None:
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--kafka", action="store_true", help="count the bytes of real services; requires ss")
     options = parser.parse_args()
+    if options.kafka and shutil.which("ss") is None:
+        raise SystemExit("--kafka needs the program ss; install the package iproute2.")
+    sizes = {"task": count_update_bytes(task), "whole": count_update_bytes(whole)}
     if options.kafka:
-        sizes = [count_kafka_bytes(f"bench.bench_fine_tuning:{name}") for name in ("task", "whole")]
-    else:
-        sizes = [count_update_bytes(task), count_update_bytes(whole)]
-    figures = {"lora_bytes": sizes[0], "whole_bytes": sizes[1]}
+        sizes = {name: count_kafka_bytes(f"bench.bench_fine_tuning:{name}", size) for name, size in sizes.items()}
+    figures = {"lora_bytes": sizes["task"], "whole_bytes": sizes["whole"]}
     if options.json:
         print(json.dumps(figures))
         return

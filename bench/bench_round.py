@@ -16,7 +16,7 @@ from concurrent.futures import thread
 from typing import Any
 
 from bench.figures import Report, format_stages, name_stages
-from bench.stopwatch import Stages, Stopwatch
+from bench.stopwatch import Stopwatch, TimedFunctions
 from flobc.chain.reports import Observer, RoundReport
 from flobc.config.settings import RunSettings
 from flobc.learning import model_digest
@@ -32,7 +32,7 @@ VALIDATORS = 4
 PARAMETERS = 1_200_000
 WARM_UP = 8
 
-STAGES: Stages = (
+STAGES: TimedFunctions = (
     ("train (trivially)", engine.LearningEngine, "train_updates"),
     ("encode updates, compute candidates", training, "make_update"),
     ("hash updates", training, "chunk_digest"),

@@ -19,7 +19,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.figures import Report, format_stages, name_stages
-from bench.stopwatch import Stages, Stopwatch
+from bench.stopwatch import Stopwatch, TimedFunctions
+from flobc.adapters.filesystem.stores import get_block_name
 from flobc.chain import replay
 from flobc.chain.archives import DirectoryArchive, open_archive
 from flobc.chain.verification import verify_chain
@@ -32,7 +33,7 @@ from flobc.protocol.consensus import machine
 ROOT = Path(__file__).resolve().parent.parent
 PROGRAM = "import sys; from flobc.cli.main import main; sys.exit(main())"
 TASK = "synthetic:parameters=40000"
-STAGES: Stages = (
+STAGES: TimedFunctions = (
     ("check signatures", identity, "crypto_sign_open"),
     ("decode and apply the log", machine, "take_record"),
     ("compare with stored blocks and models", DirectoryArchive, "has_block"),
@@ -77,8 +78,8 @@ def execute(checkout: Path, folder: Path, *arguments: str) -> Duration:
 
 
 def make_chain(checkout: Path, folder: Path, blocks: int) -> Path:
-    """Return a chain of this length that ``checkout`` has made. An existing one in ``folder`` is used again."""
-    if not (folder / "genesis").exists():
+    """Return a chain of this length that ``checkout`` has made. An existing one in ``folder`` is continued."""
+    if not (folder / "blocks" / get_block_name(blocks)).exists():
         members = ["--trainers", "6", "--validators", "4"]
         execute(checkout, folder.parent, "run", "--task", TASK, *members, "--rounds", str(blocks), "--dir", str(folder))
         execute(checkout, folder.parent, "verify", "--full", str(folder))  # not counted: it writes bytecode

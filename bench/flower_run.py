@@ -63,7 +63,8 @@ def copy_app(folder: Path) -> None:
 def time_command(command: list[str], folder: str, accuracy: str) -> tuple[list[float], float]:
     """Run a command on the app's copy in ``folder``, and end all its processes.
 
-    Return the seconds of its stages, and the last accuracy that it printed. A command has one stage by default.
+    Return the seconds of its stages, and the last accuracy that it printed. A command can print the times
+    between its stages after "stages end at".
     """
     changes = {
         "PATH": f"{Path(sys.prefix) / 'bin'}{os.pathsep}{os.environ['PATH']}",

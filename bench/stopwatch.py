@@ -7,14 +7,14 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
-Stages = Sequence[tuple[str, Any, str]]
+TimedFunctions = Sequence[tuple[str, Any, str]]
 """For each function: the name of its stage, the module or class in which callers find it, and its name there."""
 
 
 class Stopwatch:
     """Measures the CPU seconds of each stage, as a sum over all threads, without the stages within it."""
 
-    def __init__(self, stages: Stages) -> None:
+    def __init__(self, stages: TimedFunctions) -> None:
         """Replace the functions of the stages. This slows them down until the process ends."""
         self._names = dict.fromkeys(name for name, _, _ in stages)
         self.laps: list[tuple[str, float]] = []

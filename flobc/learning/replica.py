@@ -65,7 +65,7 @@ class Replica:
         runs = _find_trained_runs(info, traits.moving)
         self.trained = [self.flat[start:stop] for start, stop in runs]
         self.gradients = [self.gradient[start:stop] for start, stop in runs]
-        self.size = sum(tensor.size for tensor in info.tensors)
+        self.size = info.total_size
         if self.size >= LARGE_MODEL:
             gc.collect()  # modules of trial steps are garbage now, and refer to themselves
 

@@ -75,6 +75,11 @@ class ModelInfo:
         return sum(tensor.size for tensor in self.tensors if tensor.kind != "frozen")
 
     @cached_property
+    def total_size(self) -> int:
+        """Number of elements in all tensors, frozen ones included."""
+        return sum(tensor.size for tensor in self.tensors)
+
+    @cached_property
     def layout(self) -> tuple[tuple[TensorInfo, int, int], ...]:
         """Each tensor of the vector with its range ``[start, stop)``."""
         return place_tensors(self.tensors)

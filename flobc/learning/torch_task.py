@@ -217,7 +217,7 @@ class TorchTask(RestorableModule, DifferentiableModule, LoopingModule):
         if has_loop or not isinstance(examples.features, np.ndarray) or self._objective.feeds_labels:
             return False
         with self._explained(examples):
-            size = sum(tensor.size for tensor in self.model_info().tensors)
+            size = self.model_info().total_size
             return size <= _LARGEST_TOGETHER and self._find_traits(examples).is_function(training=training)
 
     def _try_together(self, examples: Examples) -> bool:

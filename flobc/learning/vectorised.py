@@ -83,8 +83,8 @@ class Ensemble:
         self, vectors: Sequence[Vector], examples: Examples, objective: Objective, training_batch: int
     ) -> list[Evaluation] | None:
         """Score each vector, in the same batches as a single model. Return None if that is impossible in one pass."""
-        size, count = sum(tensor.size for tensor in self._info.tensors), len(examples)
-        batches = split_for_evaluation(self._load(examples), size, training_batch)
+        count = len(examples)
+        batches = split_for_evaluation(self._load(examples), self._info.total_size, training_batch)
         with torch.inference_mode():
             stack = self.stack(vectors)
             sums = torch.zeros(len(stack), 2, dtype=torch.float64, device=self._device)

@@ -79,7 +79,7 @@ class LocalScorer:
         candidates: dict[bytes, Vector] = {}
         for duty in duties:
             update, ahead = duty.update, self._evaluated.pop(duty.update, None)
-            if duty.is_too_long:
+            if duty.exceeds_norm_bound:
                 votes[update] = rules.build_fault_vote(update, Fault.NORM_BOUND, elapsed_ms)
             elif ahead is not None:
                 evaluated[update] = ahead

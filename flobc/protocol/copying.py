@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 _set = object.__setattr__
-"""Also works for frozen objects. To give an object a whole dict is faster than to fill its own."""
+"""Also works for frozen objects. Assigning ``__dict__`` is faster than updating it."""
 
 
 def build_creator(cls: type[T]) -> Callable[[Iterable[Any]], T]:

@@ -42,7 +42,7 @@ from flobc.numerics.codecs.transfer import EncodedUpdate
 from flobc.numerics.parallel import available_cores, inline
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import LazyChunks, Payload
-from flobc.protocol.consensus.state import ChainState, build_initial_state, is_too_long
+from flobc.protocol.consensus.state import ChainState, build_initial_state, exceeds_norm_bound
 from flobc.protocol.messages import Join, UpdateHeader, compute_update_id
 from flobc.protocol.sync import is_base_allowed
 from flobc.world.attackers import Omniscience, build_attacks
@@ -286,7 +286,7 @@ class RunningWorld:
         self._own_payloads[update] = payload
         candidate = made.candidate
         # This runs on a worker. The bound of a base never changes, so any newer state has the same one, or none.
-        if self._scores_ahead and candidate is not None and not is_too_long(self.state, header):
+        if self._scores_ahead and candidate is not None and not exceeds_norm_bound(self.state, header):
             for scorer in self._scorers:
                 scorer.evaluate_ahead(update, candidate)
         if self._holds_updates and candidate is not None:

@@ -6,6 +6,7 @@ import base64
 import re
 from collections import deque
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 
 import httpx
 import numpy as np
@@ -108,8 +109,11 @@ def collect(system: WholeSystem) -> dict[str, bytes]:
     assert main(["export", "chain", str(system.root), "--out", str(export), "--force", "--quiet"]) == 0
     files = [export, *(system.root / "traces").glob("*"), *system.root.glob("nodes/*/log")]
     files += [path for name in ("kafka", "redis") for path in (system.root / name).rglob("*") if path.is_file()]
-    # Kafka fills its files with zeros in advance
-    return found | {str(path.relative_to(system.root.parent)): path.read_bytes().rstrip(b"\0") for path in files}
+    for path in files:
+        with suppress(FileNotFoundError):  # Kafka writes checkpoints to temporary files, and renames them
+            content = path.read_bytes().rstrip(b"\0")  # Kafka fills its files with zeros in advance
+            found[str(path.relative_to(system.root.parent))] = content
+    return found
 
 
 def list_payloads(archive: ChainArchive) -> list[Payload]:

@@ -8,12 +8,15 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
 from flobc.adapters.grpc import is_serving
 from flobc.cli.main import main
-from tests.support.system import TRAINERS, WholeSystem, whole_system
+from flobc.errors import TransientError
+from tests.support.system import TASK, TRAINERS, WholeSystem, whole_system
 
 BASELINE_ROUNDS = 8
 MOVING_BLOCKS = 3
@@ -75,17 +78,20 @@ def test_a_system_is_ready_when_up_returns_and_goes_on_where_down_left_it(
     system.check()
 
 
-def test_a_round_that_lacks_a_trainer_still_closes_after_all_trainers_stopped(system: WholeSystem) -> None:
+def test_a_round_that_lacks_a_trainer_still_closes_after_all_trainers_stopped(tmp_path: Path) -> None:
     def waits_for_deadline() -> bool:
-        state = system.read_state()
-        heights.append(state.height)
-        return state.closed is None and state.round_view.decided_updates > 0
+        with suppress(TransientError):
+            state = system.read_state()
+            heights.append(state.height)
+            return state.closed is None and state.round_view.decided_updates > 0
+        return False
 
     heights: list[int] = []
-    with system.paused(TRAINER_NAMES[0]):
-        system.wait_until("a round with only some updates", waits_for_deadline)
-        with system.paused(*TRAINER_NAMES[1:]):
-            (height, _), _ = system.wait_for_agreement()
+    options = ("--task", TASK, "--trainers", "2", "--validators", "1", "--period", "6s", "--liveness-rounds", "1000")
+    with whole_system(tmp_path / "chain", options, ledgers=1) as system, system.paused("trainer-0"):
+        system.wait_until("a round with only one update", waits_for_deadline)
+        with system.paused("trainer-1"):
+            ((height, _),) = system.wait_for_agreement()
     assert height > heights[-1]
 
 

@@ -19,8 +19,6 @@ LEDGERS = 2
 LONGEST_DEATH_S = 2.0
 BLOCKS_BETWEEN_KILLS = 2
 LONG_S = 300.0
-QUIET_S = 8.0
-"""Four periods: a deadline that still ran when the trainers were stopped has made its block by then."""
 OPTIONS = (
     *("--task", "tests.support.paced_task:quick", "--trainers", str(TRAINERS), "--validators", "4", "--period", "2s"),
     *("--sync", "bap", "--majority-ratio", "60%", "--max-staleness", "6", "--quota", "1"),
@@ -40,7 +38,7 @@ def test_every_acknowledged_update_is_decided_exactly_once_or_too_late(
         kills = kill_until(system, UPDATES, deaths, most_at_once, random.Random(seed))
         system.wait_for_blocks(BLOCKS_BETWEEN_KILLS)
         with system.paused(*system.list_names("trainer")):
-            wait_until_quiet(system)
+            system.wait_for_agreement()
             census = take_census(system)
         system.check()
     fates = judge_all(census)
@@ -75,15 +73,6 @@ def kill_until(system: WholeSystem, updates: int, deaths: int, most_at_once: int
 
 def count_acknowledged(system: WholeSystem) -> int:
     return sum(len(read_acknowledged(system.get_process(name).log)) for name in system.list_names("trainer"))
-
-
-def wait_until_quiet(system: WholeSystem) -> None:
-    """Wait until everybody has the same head, and has had it for longer than any deadline."""
-    since_s, last = time.monotonic(), system.wait_for_agreement()
-    while time.monotonic() - since_s < QUIET_S:
-        found = system.wait_for_agreement()
-        if found != last:
-            since_s, last = time.monotonic(), found
 
 
 def judge_all(census: Census) -> Counter[Fate]:

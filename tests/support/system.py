@@ -7,12 +7,14 @@ import re
 import shutil
 import statistics
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
 
+from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
 from flobc.adapters.processes import DetachedProcess, LocalServer
@@ -29,14 +31,15 @@ from flobc.operator.system import start_system
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.machine import fold_log
-from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.consensus.state import ChainState, build_identity_key
+from flobc.protocol.consensus.voting import is_base_open
 from tests.support.freezing import frozen
 
 PATIENCE_S = 120.0
 """For what must happen; a busy machine is not a failing test."""
 POLL_S = 0.05
-VOTING_S = 1.0
-"""If the log is silent for this long, no validator is about to vote."""
+RECEIVING_S = 1.0
+"""Time for validators to read an update from Kafka. Until they have stored it, tests cannot see it."""
 TASK = "tests.support.paced_task:task"
 TRAINERS, VALIDATORS, LEDGERS = 2, 4, 2
 PERIOD_S = 2
@@ -195,24 +198,33 @@ class WholeSystem:
         return report
 
     def wait_for_agreement(self) -> list[tuple[int, bytes]]:
-        """Wait until no further block can come, and return the head of each ledger. The trainers must be paused."""
+        """Wait until all updates are in blocks, and return the head of each ledger. The trainers must be paused."""
         heads: list[tuple[int, bytes]] = []
 
         def is_at_rest() -> bool:
+            time.sleep(RECEIVING_S)
             try:
-                with self.open_topics() as (log, _):
-                    end = log.ends()
-                    time.sleep(VOTING_S)
-                    state, heads[:] = self.read_state(), self.read_heads()
-                    is_silent = log.ends() == end
+                state = self.read_state()
+                is_idle = state.closed is None and not self._has_open_update(state)
+                heads[:] = self.read_heads()
             except TransientError:
                 return False
-            # A round with a decided update is silent until its deadline, and then makes a block.
-            is_idle = state.closed is None and not state.round_view.decided_updates
-            return is_silent and is_idle and set(heads) == {(state.height, state.head_digest if state.height else b"")}
+            return is_idle and set(heads) == {(state.height, state.head_digest if state.height else b"")}
 
-        self.wait_until("agreement of the ledgers", is_at_rest)
+        period_s = load_genesis(self.root).params.sync.period_ms / 1000
+        self.wait_until("agreement of the ledgers", is_at_rest, PATIENCE_S + 2 * period_s)
         return heads
+
+    def _has_open_update(self, state: ChainState) -> bool:
+        """Return whether an update will cause another block, at the latest at the deadline of the round."""
+        stored = Counter(
+            header.update_id
+            for folder in self.root.glob("nodes/validator-*/payloads")
+            for header in FilePayloads(folder).list_headers()
+            if is_base_open(state, header.trainer, header.base_height)
+            and (header.update_id in state.core.pending or build_identity_key(header) not in state.core.known)
+        )
+        return state.round_view.decided_updates > 0 or max(stored.values(), default=0) >= state.quorum
 
     def read_state(self) -> ChainState:
         """Return the state at the end of the log. **Raises** TransientError."""

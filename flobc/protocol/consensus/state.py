@@ -275,7 +275,7 @@ def find_arrivals(body: Body) -> tuple[int, ...]:
     return tuple(first[trainer] for trainer in sorted(first))
 
 
-def is_too_long(state: ChainState, header: UpdateHeader) -> bool:
+def exceeds_norm_bound(state: ChainState, header: UpdateHeader) -> bool:
     """Return whether an update's norm exceeds the bound of its base (ROUND-7). A bound of 0 means no limit."""
     return 0 < state.core.norm_bounds.get(header.base_height, 0) < header.norm
 

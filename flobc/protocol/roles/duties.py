@@ -56,7 +56,7 @@ class EvaluateBase:
 class ScoreUpdate:
     """Check a complete payload and evaluate the base model with this update on the validator's own shard.
 
-    ``is_too_long`` says whether the norm of the update exceeds its bound (ROUND-7). ``unit_loss`` is the loss of the
+    ``exceeds_norm_bound`` says whether the update's norm is too large (ROUND-7). ``unit_loss`` is the loss of the
     untrained model in 1e-6 units. ``recipients`` contains each validator's reading key for this update; it is empty if
     updates are not encrypted.
     """
@@ -64,7 +64,7 @@ class ScoreUpdate:
     update: bytes
     header: UpdateHeader
     base: BaseEvaluation
-    is_too_long: bool
+    exceeds_norm_bound: bool
     unit_loss: int
     recipients: tuple[bytes, ...] = ()
 

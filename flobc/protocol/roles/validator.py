@@ -20,7 +20,7 @@ from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.admission import apply_evidence, build_evidence, is_equivocation
 from flobc.protocol.consensus.reading import get_recipients
-from flobc.protocol.consensus.state import ChainState, ClosedRound, build_identity_key, is_decided, is_too_long
+from flobc.protocol.consensus.state import ChainState, ClosedRound, build_identity_key, exceeds_norm_bound, is_decided
 from flobc.protocol.consensus.voting import is_base_open, is_well_formed
 from flobc.protocol.copying import replace
 from flobc.protocol.messages import (
@@ -254,11 +254,11 @@ def find_scoring_duties(role: ValidatorRole, state: ChainState) -> Iterator[Scor
         base = role.bases.get(header.base_height)
         if base is None or not _is_open(state, update, header):
             continue
-        too_long = is_too_long(state, header)
+        exceeds = exceeds_norm_bound(state, header)
         unit_loss = base.report.loss if state.core.initial_loss is None else state.core.initial_loss
         if state.params.payloads == "encrypted" and header.base_height not in recipients:
             recipients[header.base_height] = get_recipients(state, header.base_height)
-        duty = ScoreUpdate(update, header, base, too_long, unit_loss, recipients.get(header.base_height, ()))
+        duty = ScoreUpdate(update, header, base, exceeds, unit_loss, recipients.get(header.base_height, ()))
         if header.trainer in later:
             later[header.trainer].append(duty)
         else:
