@@ -287,8 +287,9 @@ class TrainerNode:
         else:
             delta = attack.forge(vector - base, learning.know(duty), rng, index)
         coding = learning.engine.coding
+        candidate = np.empty(coding.layout.size, np.float32) if learning.ahead else None
         try:
-            return make_update(coding, base, delta, None, training.residual, ahead=learning.ahead)
+            return make_update(coding, base, delta, None, training.residual, candidate=candidate)
         except PayloadFault:
             return make_garbage(coding)
 

@@ -5,9 +5,12 @@ Nothing here needs a key or the chain's state, so it can run in another process 
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Protocol, cast
+
+import numpy as np
 
 from flobc.errors import PayloadFault
 from flobc.learning.layout import build_layout
@@ -112,22 +115,38 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
             trainings[0].settings,
             [each.seed for each in trainings],
         )
-        vectors = [result.vector for result in found]
-    return [finish_training(coding, base, *pair) for pair in zip(trainings, vectors, strict=True)]
+        vectors = [found.pop(0).vector for _ in trainings]
+    return [_finish_training(coding, base, training, *_take_next(vectors)) for training in trainings]
 
 
-def finish_training(coding: UpdateCoding, base: Vector, training: Training, vector: Vector) -> TrainedUpdate:
+def _take_next(vectors: list[Vector]) -> tuple[Vector, bool]:
+    """Remove the first vector from the list. Return it, and whether the caller is the only user of its memory.
+
+    A task may keep the vector that it has trained, or a view of it. Each of these counts as a reference. numpy uses the
+    same test before it overwrites a temporary array.
+    """
+    vector, unshared = vectors.pop(0), object()
+    is_own = sys.getrefcount(vector) == sys.getrefcount(unshared)
+    return vector, is_own and vector.flags.owndata and vector.flags.writeable
+
+
+def _finish_training(
+    coding: UpdateCoding, base: Vector, training: Training, vector: Vector, is_own: bool
+) -> TrainedUpdate:
     """Return a trained vector together with its update.
 
-    The update is None if ``training`` does not request one, or if the numbers cannot be encoded.
+    The update is None if ``training`` does not request one, or if the numbers cannot be encoded. If the vector
+    ``is_own`` and is not needed any more, the candidate takes its memory.
     """
     if not training.encodes:
         return TrainedUpdate(vector, None)
+    kept, candidate = vector if training.continues else None, None
+    if training.ahead:
+        candidate = vector if is_own and kept is None else np.empty(coding.layout.size, np.float32)
     try:
-        made = make_update(coding, base, vector, base, training.residual, ahead=training.ahead)
+        return TrainedUpdate(kept, make_update(coding, base, vector, base, training.residual, candidate=candidate))
     except PayloadFault:
-        return TrainedUpdate(vector, None)
-    return TrainedUpdate(vector if training.continues else None, made)
+        return TrainedUpdate(kept, None)
 
 
 def make_update(
@@ -137,16 +156,17 @@ def make_update(
     subtracted: Vector | None,
     residual: Vector | None,
     *,
-    ahead: bool,
+    candidate: Vector | None,
 ) -> EncodedUpdate:
     """Encode ``vector`` minus ``subtracted`` as an update of ``base``.
 
-    If ``ahead`` is set, also compute the candidate: the model that validators score.
+    If ``candidate`` is given, write the model that validators score to it. It may be ``vector`` itself.
 
     **Raises** PayloadFault if the numbers cannot be encoded.
     """
     # The scored part of a private update depends on its norm, which is not known before (PRIV-18).
-    onto = Onto(base, find_probe_shift(coding.genesis, 0)) if ahead and coding.mechanism is None else None
+    is_known = candidate is not None and coding.mechanism is None
+    onto = Onto(base, find_probe_shift(coding.genesis, 0), candidate) if is_known else None
     encoded = encode_update(
         vector,
         coding.layout,
@@ -157,8 +177,8 @@ def make_update(
         digest=chunk_digest if coding.is_open else None,
         onto=onto,
     )
-    if ahead and not onto:
-        onto = Onto(base, find_probe_shift(coding.genesis, encoded.norm))
+    if candidate is not None and not is_known:
+        onto = Onto(base, find_probe_shift(coding.genesis, encoded.norm), candidate)
         found = decode_update(encoded.chunks, coding.layout, coding.codec, coding.chunk_size, onto)
         return replace(encoded, candidate=found.update)
     return encoded

@@ -119,13 +119,19 @@ NO_SUM = Sum(NOTHING, NO_MODEL, np.float32(1))
 
 @dataclass(frozen=True)
 class Onto:
-    """The model (float32[D]) to which an update is added, after its division by 2^``shift`` (AGG-4)."""
+    """The model (float32[D]) to which an update is added, after its division by 2^``shift`` (AGG-4).
+
+    The result is written to ``out`` (float32[D]), or else to a new array.
+    """
 
     model: Float32s
     shift: int
+    out: Float32s | None = None
 
-    def write_to(self, out: Float32s) -> Sum:
-        """Return the sum of model and update that is written to ``out`` (float32[D])."""
+    def build_sum(self, size: int) -> Sum:
+        """Return the sum of model and update. **Raises** LocalProtocolError unless ``out`` is float32[``size``]."""
+        out = np.empty(size, np.float32) if self.out is None else self.out
+        checked(out, np.float32, size, "out")
         return Sum(out, read_only(self.model), np.float32(2.0**-self.shift))
 
 
@@ -138,9 +144,7 @@ def build_candidate(
     """
     model = checked(model, np.float32, layout.size, "model")
     update = checked(update, np.float32, layout.size, "update")
-    result = np.empty(layout.size, np.float32) if out is None else out
-    checked(result, np.float32, layout.size, "out")
-    candidate = Onto(model, shift).write_to(result)
+    candidate = Onto(model, shift, out).build_sum(layout.size)
 
     def add(start: int, stop: int) -> None:
         border = layout.find_border(start, stop)
@@ -148,7 +152,7 @@ def build_candidate(
         candidate.cut(border, stop).add_statistics(update[border:stop], layout.count_means(border))
 
     for_each_range(layout.size, add)
-    return result
+    return candidate.out
 
 
 def find_fault(values: Float32s) -> PayloadFault | None:

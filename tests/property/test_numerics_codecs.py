@@ -54,6 +54,9 @@ def test_receivers_decode_what_the_sender_says(codec, delta, chunk_size):
     assert received.norm == encoded.norm
     candidate = build_candidate(model, received.update, LAYOUT, 2).tobytes()
     assert encoded.candidate.tobytes() == candidate
+    overwritten = delta.copy()
+    assert encode(overwritten, codec, chunk_size, onto=Onto(model, 2, overwritten)).chunks == encoded.chunks
+    assert overwritten.tobytes() == candidate
     assert decode_update(encoded.chunks, LAYOUT, codec, chunk_size, Onto(model, 2)).update.tobytes() == candidate
     bits, block = BLOCK_CODECS.get(codec, (15, 256))
     learnt = received.update[: LAYOUT.trained].tolist()

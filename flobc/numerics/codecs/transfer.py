@@ -89,7 +89,7 @@ def encode_update(
     - ``residual``: the rounding error of the previous update. A codec with error feedback always returns a new one;
       other codecs return one only if ``residual`` is given.
     - ``digest``: a function that hashes the chunks. Chunks are encoded and hashed in parallel.
-    - ``onto``: the model for the result's ``candidate``.
+    - ``onto``: the model for the result's ``candidate``, which may overwrite ``vector``.
 
     **Raises** PayloadFault (``non_finite`` or ``out_of_range``) if receivers would reject this update.
     """
@@ -104,8 +104,7 @@ def encode_update(
         NO_MODEL if base is None else checked(base, np.float32, layout.size, "base"),
         rest,
     )
-    candidate = None if onto is None else np.empty(layout.size, np.float32)
-    decoded = NO_SUM if onto is None or candidate is None else onto.write_to(candidate)
+    decoded = NO_SUM if onto is None else onto.build_sum(layout.size)
     bounds = chunk_bounds(layout.size, chunk_size)
     squares = make_squares(len(bounds))
 
@@ -126,7 +125,7 @@ def encode_update(
         digests=tuple(value for _, value in results) if digest else (),
         norm=compute_norm(squares),
         residual=rest if len(rest) else None,
-        candidate=candidate,
+        candidate=None if onto is None else decoded.out,
     )
 
 
@@ -140,14 +139,13 @@ def decode_update(
     """
     codec, bounds = get_codec(codec_name), chunk_bounds(layout.size, chunk_size)
     _require_count(chunks, bounds)
-    vector = np.empty(layout.size, np.float32)
-    decoded = Sum(vector, NO_MODEL, np.float32(1)) if onto is None else onto.write_to(vector)
+    decoded = (onto or Onto(NO_MODEL, 0)).build_sum(layout.size)
 
     def decode(batch: slice) -> Squares:
         return _Decoder(layout, codec).decode(chunks[batch], bounds[batch], [at for at, _ in bounds[batch]], decoded)
 
     squares = np.concatenate(for_each(_split_batches(layout.size, chunk_size), decode))
-    return DecodedUpdate(vector, compute_norm(squares))
+    return DecodedUpdate(decoded.out, compute_norm(squares))
 
 
 def _require_count(chunks: Sequence[bytes], bounds: Sequence[tuple[int, int]]) -> None:

@@ -1,0 +1,71 @@
+"""The candidate of an update takes the memory of the trained vector, but only if nothing else uses this memory."""
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from flobc.chain.genesis import build_federation
+from flobc.config.settings import RunSettings
+from flobc.learning.task import DataSource, Examples, TrainResult, TrainSettings, Vector
+from flobc.learning.tasks import get_task
+from flobc.node.training import TrainedUpdate, Training, UpdateCoding, train_updates
+
+SETTINGS = RunSettings(task="synthetic:parameters=1000", chunk_size=300)
+TRIVIAL = get_task(SETTINGS.task)
+FEDERATION = build_federation(SETTINGS, TRIVIAL)
+BASE = FEDERATION.initial_model
+TRAINING = Training(b"", None, TRIVIAL.load(DataSource()).train, TrainSettings(), 0, encodes=True, ahead=True)
+
+
+class Halving:
+    """A task that halves the model. It keeps what ``keep`` returns for its result."""
+
+    def __init__(self, keep: Callable[[TrainResult], object] = lambda _: None) -> None:
+        self._keep = keep
+
+    def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
+        result = TrainResult(vector / 2, len(examples), 0.0)
+        self.kept, self.address = self._keep(result), result.vector.ctypes.data
+        return result
+
+
+def train(task: object, *, continues: bool = False) -> TrainedUpdate:
+    return train_updates(task, UpdateCoding(FEDERATION.genesis), BASE, [replace(TRAINING, continues=continues)])[0]
+
+
+def test_the_candidate_overwrites_a_vector_that_is_not_needed_any_more() -> None:
+    task = Halving()
+    expected, found = train(task, continues=True), train(task).update
+    assert found.candidate.ctypes.data == task.address
+    assert (found.chunks, found.candidate.tobytes()) == (expected.update.chunks, expected.update.candidate.tobytes())
+    assert np.array_equal(expected.vector, BASE / 2)
+    assert not np.array_equal(found.candidate, BASE / 2)
+
+
+@pytest.mark.parametrize(
+    ("keep", "read"),
+    [
+        pytest.param(lambda result: result, lambda kept: kept.vector, id="the result"),
+        pytest.param(lambda result: result.vector, np.asarray, id="the vector"),
+        pytest.param(lambda result: result.vector[:], np.asarray, id="a view"),
+        pytest.param(lambda result: result.vector.data, np.asarray, id="a buffer"),
+    ],
+)
+def test_a_task_may_keep_what_it_has_trained(keep, read) -> None:
+    """Methods such as MOON compare the next local model with the previous one."""
+    task = Halving(keep)
+    train(task)
+    assert np.array_equal(read(task.kept), BASE / 2)
+
+
+def test_a_task_may_return_a_view_of_its_own_weights() -> None:
+    weights = BASE / 2
+
+    class Viewing:
+        def train(self, *_: object) -> TrainResult:
+            return TrainResult(weights[:], 1, 0.0)
+
+    train(Viewing())
+    assert np.array_equal(weights, BASE / 2)
