@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import os
 import threading
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import TypeVar
 
 Item = TypeVar("Item")
@@ -90,14 +91,39 @@ def spread() -> AbstractContextManager[None]:
 
 
 def for_each(items: Iterable[Item], function: Callable[[Item], Result]) -> list[Result]:
-    """Return ``[function(item) for item in items]``, computed on the pool.
+    """Return ``[function(item) for item in items]``, computed by the calling thread and the pool together.
 
-    If several calls fail, the exception for the first failed item is raised.
+    Each thread takes the next item until none is left, so no thread has to wake another one for each item. If several
+    calls fail, the exception for the first failed item is raised.
     """
     work = list(items)
     if len(work) < 2 or not _pool.parallel():
         return [function(item) for item in work]
-    return list(_pool.executor().map(function, work))
+    waiting = deque(enumerate(work))
+    results: dict[int, Result] = {}
+    errors: dict[int, Exception] = {}
+
+    def take_items() -> None:
+        with suppress(IndexError):  # no item is left
+            while not errors:
+                place, item = waiting.popleft()
+                try:
+                    results[place] = function(item)
+                except Exception as error:  # the caller raises it, after all earlier items have ended
+                    errors[place] = error
+
+    helpers = [_pool.executor().submit(take_items) for _ in range(min(_pool.threads, len(work)) - 1)]
+    try:
+        with inline():
+            take_items()
+    finally:
+        waiting.clear()  # after Ctrl-C, the helpers end their current items only
+        for helper in helpers:
+            if not helper.cancel():  # the pool may be busy with the items of other callers
+                helper.result()
+    if errors:
+        raise errors[min(errors)]
+    return [results[place] for place in range(len(work))]
 
 
 def split_range(size: int, unit: int = ALIGNMENT) -> list[tuple[int, int]]:
