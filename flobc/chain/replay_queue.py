@@ -12,16 +12,15 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from multiprocessing import Pipe
 from multiprocessing.connection import Connection
 
 from flobc.chain.replay import ModelReplay
 from flobc.errors import DataError, FlobcError
 from flobc.learning.device import can_fork
 from flobc.learning.task import Vector
-from flobc.node.forking import ForkedProcess
+from flobc.node.forking import ForkedProcess, fork_with_connection
 from flobc.numerics.parallel import available_cores
 from flobc.protocol.blocks import Block, Body
 
@@ -35,9 +34,9 @@ LEAST_BLOCKS = 32
 """A shorter chain is verified in one process, because starting a second one would take longer."""
 
 
-def is_faster_apart(blocks: int) -> bool:
-    """Return whether a second process saves time if so many blocks are verified."""
-    return can_fork() and available_cores() > 1 and blocks >= LEAST_BLOCKS
+def count_helpers(blocks: int) -> int:
+    """Return how many more processes can save time if so many blocks are verified. Each needs a core of its own."""
+    return available_cores() - 1 if can_fork() and blocks >= LEAST_BLOCKS else 0
 
 
 @dataclass(frozen=True)
@@ -61,7 +60,7 @@ class ReplayQueue:
         self._process: ForkedProcess | None = None
         self._connection: Connection | None = None
         if apart:
-            self._process, self._connection = _fork(replay)
+            self._process, self._connection = fork_with_connection(lambda connection: _serve(replay, connection))
 
     def add(self, block: Block) -> None:
         """Add the next block. The caller must have checked its certificate and its body."""
@@ -141,17 +140,8 @@ def _advance(replay: ModelReplay, block: Block) -> Outcome | FlobcError:
         return error
 
 
-def _fork(replay: ModelReplay) -> tuple[ForkedProcess, Connection]:
-    here, there = Pipe()
-    process = ForkedProcess(lambda: _serve(replay, here, there))
-    there.close()
-    return process, here
-
-
-def _serve(replay: ModelReplay, other: Connection, connection: Connection) -> None:
+def _serve(replay: ModelReplay, connection: Connection) -> None:
     """Answer the first process until it closes the connection or ends."""
-    other.close()  # otherwise this process would keep the connection open itself
-    with suppress(EOFError, OSError):
-        while True:
-            blocks = connection.recv()
-            connection.send(replay.model if blocks is None else [_advance(replay, block) for block in blocks])
+    while True:
+        blocks = connection.recv()
+        connection.send(replay.model if blocks is None else [_advance(replay, block) for block in blocks])

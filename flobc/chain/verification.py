@@ -19,7 +19,8 @@ from dataclasses import dataclass
 
 from flobc.chain.certified import require_body, require_same, require_template
 from flobc.chain.replay import ModelReplay, damage_breaks, load_model
-from flobc.chain.replay_queue import ReplayQueue, is_faster_apart
+from flobc.chain.replay_queue import ReplayQueue, count_helpers
+from flobc.chain.signatures import SignatureChecker
 from flobc.chain.spending import compute_spending, read_spending
 from flobc.errors import DataError, FlobcError, VerificationError
 from flobc.learning.task import Vector
@@ -145,8 +146,8 @@ class Verification:
 
     ``gaps`` has more about each skipped model, by height. ``state`` is the newest state that the log gives.
     ``base`` is the model from which to recompute others, if the archive continues one that was verified just before.
-    With ``apart``, a second process recomputes the models if that saves time. No other thread may run Python code then,
-    and ``close`` must be called at the end.
+    With ``apart``, other processes check signatures and recompute models if that saves time. No other thread may run
+    Python code then, and ``close`` must be called at the end.
     """
 
     def __init__(
@@ -166,7 +167,9 @@ class Verification:
             self._light.jump(before.header, before.certificate)
         self._engine = UpdateEngine(archive.genesis)
         self._base_height = 0
-        self._replay = self._begin_replay(base, apart) if full else None
+        copies = (archive.copy() for _ in range(count_helpers(archive.height - archive.first) if apart else 0))
+        self._replay = self._begin_replay(base, next(copies, None)) if full else None
+        self._signatures = None if (copy := next(copies, None)) is None else SignatureChecker(copy)
         self._last_model = b""
         self._stored: Block | None = None
         self._ahead: set[tuple[int, bytes]] = set()
@@ -184,14 +187,14 @@ class Verification:
         return None if self._replay is None else self._replay.get_model()
 
     def close(self) -> None:
-        """End the second process, if there is one."""
-        if self._replay is not None:
-            self._replay.close()
+        """End the other processes, if there are any."""
+        for helper in (self._signatures, self._replay):
+            if helper is not None:
+                helper.close()
 
-    def _begin_replay(self, base: Vector | None, apart: bool) -> ReplayQueue:
+    def _begin_replay(self, base: Vector | None, copy: ChainArchive | None) -> ReplayQueue:
         """Return what recomputes the models after the genesis, or after the block of a later checkpoint."""
         archive, start = self._archive, self._archive.checkpoint
-        copy = archive.copy() if apart and is_faster_apart(archive.height - archive.first) else None
         if start is None or (start.height == 1 and base is None):
             replay = ModelReplay(copy or archive)
         else:
@@ -271,13 +274,13 @@ class Verification:
             require_template(closed.template, stored.header)
 
     def _read_records(self) -> Iterator[bytes]:
-        records = self._archive.records()
-        while True:
-            with damage_breaks(self.state.height + 1, "CHAIN-11"):
-                data = next(records, None)
-            if data is None:
-                return
-            yield data
+        try:
+            for data in self._archive.records():
+                if self._signatures is not None:
+                    self._signatures.take_next()
+                yield data
+        except DataError as error:
+            raise VerificationError(self.state.height + 1, "CHAIN-11", str(error)) from error
 
     def _note_ahead(self, data: bytes) -> None:
         """Remember a rejected Ready or Seal record for a height that the log has not reached yet.

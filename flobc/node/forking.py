@@ -10,6 +10,8 @@ import time
 import traceback
 import warnings
 from collections.abc import Callable
+from multiprocessing import Pipe
+from multiprocessing.connection import Connection
 from typing import NoReturn
 
 
@@ -50,6 +52,23 @@ class ForkedProcess:
         """End the process at once."""
         with contextlib.suppress(ProcessLookupError):
             os.kill(self.pid, signal.SIGKILL)
+
+
+def fork_with_connection(serve: Callable[[Connection], None]) -> tuple[ForkedProcess, Connection]:
+    """Return a copy of this process that calls ``serve``, and a connection to it.
+
+    If this process closes the connection or ends, the copy ends when it next uses the connection.
+    """
+    here, there = Pipe()
+
+    def work() -> None:
+        here.close()  # otherwise the copy would keep the connection open itself
+        with contextlib.suppress(EOFError, OSError):
+            serve(there)
+
+    process = ForkedProcess(work)
+    there.close()
+    return process, here
 
 
 def _work_alone(work: Callable[[], None]) -> NoReturn:

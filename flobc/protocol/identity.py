@@ -11,6 +11,7 @@ Curve25519. Thormarker (2021) proves that one key pair may be used for both.
 from __future__ import annotations
 
 import hmac
+from collections.abc import Iterable
 from functools import lru_cache
 
 from nacl.bindings import (
@@ -30,6 +31,8 @@ from nacl.exceptions import RuntimeError as SodiumError
 from flobc.errors import LocalProtocolError, RemoteProtocolError
 
 PublicKey = bytes
+ValidSignature = tuple[PublicKey, bytes, bytes]
+"""A key, a message, and the key's signature of this message."""
 
 PUBLIC_KEY_BYTES = 32
 SEED_BYTES = 32
@@ -38,10 +41,10 @@ SIGNATURE_BYTES: int = crypto_sign_BYTES
 _RULE = "WIRE-13"
 
 # Roles that share a process verify the same small records repeatedly. A cache hit costs 1 % of a verification.
-# There are two caches: one for verified signatures, and one for signatures made here. Longer messages are not cached,
+# There are two caches: one for signatures verified here, and one for other valid ones. Longer messages are not cached,
 # so each cache takes at most 4096 * (4096 + 96) bytes, 17 MB.
 _CACHE_ENTRIES = 4096
-_CACHED_MESSAGE_BYTES = 4096
+CACHED_MESSAGE_BYTES = 4096
 
 
 class Identity:
@@ -67,9 +70,9 @@ class Identity:
     def sign(self, message: bytes) -> bytes:
         """Return the 64-byte signature of the message."""
         signature = crypto_sign(message, self._secret)[:SIGNATURE_BYTES]
-        if len(message) <= _CACHED_MESSAGE_BYTES:
+        if len(message) <= CACHED_MESSAGE_BYTES:
             # The secret contains the seed and then its public key. Use this key, because self.public_key may differ.
-            _signed_here.add((self._secret[SEED_BYTES:], message, signature))
+            _known_valid.add((self._secret[SEED_BYTES:], message, signature))
         return signature
 
     def derive_secret(self, context: bytes) -> bytes:
@@ -135,9 +138,18 @@ def verify_signature(key: PublicKey, message: bytes, signature: bytes) -> bool:
 
     A malformed key or signature gives False, not an error.
     """
-    if len(message) > _CACHED_MESSAGE_BYTES:
+    if len(message) > CACHED_MESSAGE_BYTES:
         return _verify(key, message, signature)
-    return _signed_here.holds((key, message, signature)) or _verify_cached(key, message, signature)
+    return _known_valid.holds((key, message, signature)) or _verify_cached(key, message, signature)
+
+
+def remember_valid(signatures: Iterable[ValidSignature]) -> None:
+    """Let ``verify_signature`` accept these signatures without a check, as long as they stay in its cache.
+
+    Pass only signatures that ``verify_signature`` has accepted in a copy of this process.
+    """
+    for each in signatures:
+        _known_valid.add(each)
 
 
 def short_id(key: PublicKey) -> str:
@@ -158,26 +170,26 @@ def _verify(key: bytes, message: bytes, signature: bytes) -> bool:
 _verify_cached = lru_cache(maxsize=_CACHE_ENTRIES)(_verify)
 
 
-class _SignedHere:
-    """Cache of signatures that this process made itself. These signatures need no verification.
+class _KnownValid:
+    """Cache of signatures that need no verification, because this process made them or a copy of it verified them.
 
     Entries are in two generations. When the young generation is full, it replaces the old one. There is no lock: if two
     threads race, an entry may be lost, and its signature is then verified normally.
     """
 
     def __init__(self) -> None:
-        self._young: dict[tuple[bytes, bytes, bytes], None] = {}
-        self._old: dict[tuple[bytes, bytes, bytes], None] = {}
+        self._young: dict[ValidSignature, None] = {}
+        self._old: dict[ValidSignature, None] = {}
 
-    def add(self, item: tuple[bytes, bytes, bytes]) -> None:
+    def add(self, item: ValidSignature) -> None:
         """Add one signature. Once the young generation is full, the old one is evicted."""
         self._young[item] = None
         if len(self._young) >= _CACHE_ENTRIES // 2:
             self._old, self._young = self._young, {}
 
-    def holds(self, item: tuple[bytes, bytes, bytes]) -> bool:
-        """Return whether this process recently signed exactly this message with exactly this key."""
+    def holds(self, item: ValidSignature) -> bool:
+        """Return whether exactly this key, message and signature were added recently."""
         return item in self._young or item in self._old
 
 
-_signed_here = _SignedHere()
+_known_valid = _KnownValid()

@@ -276,13 +276,13 @@ def test_invalid_chain_is_named(
     height: int,
     rule: str,
 ) -> None:
-    """One process and two processes report the same error."""
+    """One process and three processes report the same error."""
     root = chain.copy_chain(small_chain, tmp_path / "run")
     damage(root)
     with pytest.raises(VerificationError) as caught:
         verify(root)
     assert (caught.value.height, caught.value.rule) == (height, rule)
-    monkeypatch.setattr(verification, "is_faster_apart", lambda _: True)
+    monkeypatch.setattr(verification, "count_helpers", lambda _: 2)
     with (
         closing(Verification(open_archive(root), full=True, apart=True)) as apart,
         pytest.raises(VerificationError) as again,
@@ -294,7 +294,7 @@ def test_invalid_chain_is_named(
 @pytest.mark.parametrize("batch", [1, 8])
 def test_second_process_recomputes_all_models(small_chain: Path, monkeypatch: pytest.MonkeyPatch, batch: int) -> None:
     """The chain has more blocks than the second process gets at first, or fewer."""
-    monkeypatch.setattr(verification, "is_faster_apart", lambda _: True)
+    monkeypatch.setattr(verification, "count_helpers", lambda _: 2)
     monkeypatch.setattr(replay_queue, "BATCH", batch)
     monkeypatch.setattr(replay_queue, "MOST_SENT", 1)
     with closing(Verification(open_archive(small_chain), full=True, apart=True)) as apart:
@@ -309,7 +309,7 @@ def test_second_process_recomputes_all_models(small_chain: Path, monkeypatch: py
 def test_a_second_process_that_was_killed_is_told_in_one_sentence(
     small_chain: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(verification, "is_faster_apart", lambda _: True)
+    monkeypatch.setattr(verification, "count_helpers", lambda _: 2)
     with closing(Verification(open_archive(small_chain), full=True, apart=True)) as apart:
         assert apart._replay is not None
         assert apart._replay._process is not None

@@ -1,0 +1,70 @@
+"""Check the signatures of a log in another process, before this one applies the records.
+
+**Theory of operation.** Signatures take a third of the time of applying a log. So a copy of this process reads the same
+log, and sends the signatures that it found valid. This process puts them into the cache of ``verify_signature``.
+
+The result of verification cannot change. A signature is cached only together with its key and its message, and all
+other signatures are checked here as usual. So it does no harm if the other process ends, or if it reads other records.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from multiprocessing.connection import Connection
+
+from flobc.errors import FlobcError
+from flobc.node.forking import fork_with_connection
+from flobc.ports.peers import ChainArchive
+from flobc.protocol.identity import CACHED_MESSAGE_BYTES, ValidSignature, remember_valid, verify_signature
+from flobc.protocol.messages import Signed, VoteBatch, read_record, signing_bytes
+
+BATCH = 128
+"""A batch ends after so many signatures, or so many records. The cache must have room for a whole batch."""
+
+
+class SignatureChecker:
+    """A process that checks the signatures in the log of ``archive``. No other process may use that archive."""
+
+    def __init__(self, archive: ChainArchive) -> None:
+        self._process, self._connection = fork_with_connection(lambda connection: _serve(archive, connection))
+        self._records = 0
+
+    def take_next(self) -> None:
+        """Wait until the signatures of the next record are checked. Call this once before each record."""
+        if not self._records:
+            with suppress(EOFError, OSError):  # the other process has ended, so this one checks the signatures
+                self._records, valid = self._connection.recv()
+                remember_valid(valid)
+        self._records -= 1
+
+    def close(self) -> None:
+        """End the other process at once. It also ends by itself after this process."""
+        self._connection.close()
+        self._process.kill()
+        self._process.wait()
+
+
+def _serve(archive: ChainArchive, connection: Connection) -> None:
+    """Send batches: a number of records, and their valid signatures. A full connection makes this process wait."""
+    records, valid = 0, list[ValidSignature]()
+    with suppress(FlobcError):  # the first process reports a damaged log, with its height
+        for data in archive.records():
+            records += 1
+            valid += _find_valid(data)
+            if max(records, len(valid)) >= BATCH:
+                connection.send((records, valid))
+                records, valid = 0, []
+    if records:
+        connection.send((records, valid))
+
+
+def _find_valid(data: bytes) -> Iterator[ValidSignature]:
+    """Yield the valid signatures in a record, except those that the cache would not keep."""
+    record = read_record(data)
+    if not isinstance(record, Signed):
+        return
+    for message in (record, *(record.headers if isinstance(record, VoteBatch) else ())):
+        covered = signing_bytes(message)
+        if len(covered) <= CACHED_MESSAGE_BYTES and verify_signature(message.sender, covered, message.signature):
+            yield message.sender, covered, message.signature
