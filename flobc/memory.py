@@ -1,4 +1,4 @@
-"""Settings of the memory allocator and of the garbage collector."""
+"""How much memory is free, and settings of the memory allocator and of the garbage collector."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ import ctypes
 import gc
 import platform
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from pathlib import Path
 
 # Option numbers of glibc's mallopt, from malloc.h.
 _TRIM_THRESHOLD, _TOP_PAD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -2, -3, -8
@@ -14,6 +15,44 @@ _LARGEST_MMAP_THRESHOLD = 32 * 1024 * 1024  # the most that glibc accepts
 KEPT_BYTES = 1 << 30
 _GROWTH_BYTES = 64 * 1024 * 1024
 _COLLECT_AFTER = 200_000
+
+
+_CGROUP_FILES = {
+    "": ("memory.max", "anon"),
+    "memory": ("memory.limit_in_bytes", "total_rss"),
+}
+"""The file with a control group's limit, and the line of ``memory.stat`` with its use: in version 2, and in version 1.
+
+Cached files do not count as use, because the system evicts them before it ends a process.
+"""
+
+
+def measure_free_bytes(root: Path = Path("/")) -> int:
+    """Return how much more memory this process can use, within the limits of its container or batch job.
+
+    The machine's free memory does not show these limits. ``root`` is where ``proc`` and ``sys`` are.
+    """
+    import psutil  # noqa: PLC0415 - every command imports this module, and few need this function
+
+    return min([int(psutil.virtual_memory().available), *_measure_cgroups(root)])
+
+
+def _measure_cgroups(root: Path) -> Iterator[int]:
+    """Yield the free bytes of each control group of Linux that contains this process and has a limit."""
+    try:
+        groups = [line.split(":", 2) for line in (root / "proc/self/cgroup").read_text().splitlines()]
+    except OSError:
+        return
+    for _, controller, name in groups:
+        if controller not in _CGROUP_FILES:
+            continue
+        limit, used = _CGROUP_FILES[controller]
+        own = Path(name.lstrip("/"))
+        for group in (own, *own.parents):  # a container may see its own group as the root
+            folder = root / "sys/fs/cgroup" / controller / group
+            with suppress(OSError, ValueError, KeyError):  # the group is not visible, or its limit is "max"
+                statistics = dict(line.split() for line in (folder / "memory.stat").read_text().splitlines())
+                yield max(0, int((folder / limit).read_text()) - int(statistics[used]))
 
 
 def keep_freed_memory(kept_bytes: int = KEPT_BYTES) -> bool:

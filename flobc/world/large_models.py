@@ -11,11 +11,11 @@ import weakref
 from pathlib import Path
 
 import numpy as np
-import psutil
 
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads
 from flobc.chain.run_directory import Stores
 from flobc.learning.task import Vector
+from flobc.memory import measure_free_bytes
 from flobc.numerics.parallel import available_cores
 from flobc.protocol.params import Genesis
 
@@ -35,7 +35,7 @@ logger = logging.getLogger(__name__)
 def count_workers(genesis: Genesis) -> int:
     """Return how many threads can train at once: one per core, or fewer if there is too little memory."""
     cores, training_bytes = available_cores(), TRAINING_COPIES * 4 * genesis.model.size
-    affordable = max(1, psutil.virtual_memory().available // training_bytes)
+    affordable = max(1, measure_free_bytes() // training_bytes)
     if affordable < cores:
         logger.warning(
             "Only %d of %d cores are used, because each training needs about %.1f GB; change that with --workers.",

@@ -6,12 +6,13 @@ import gc
 import platform
 import resource
 from collections.abc import Iterator
+from pathlib import Path
 
 import numpy as np
 import psutil
 import pytest
 
-from flobc.memory import keep_freed_memory, release_freed_memory, sparing_collector
+from flobc.memory import keep_freed_memory, measure_free_bytes, release_freed_memory, sparing_collector
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="mallopt is glibc's")
@@ -62,3 +63,41 @@ def test_what_a_process_froze_before_stays_frozen(thawed: None) -> None:
     with sparing_collector():
         pass
     assert gc.get_freeze_count() > 0
+
+
+VERSION_1 = {
+    "memory.limit_in_bytes": "9000\n",
+    "memory.stat": "cache 5000\nrss 10\ntotal_cache 5000\ntotal_rss 2000\n",
+}
+VERSION_2 = {"memory.max": "9000\n", "memory.stat": "anon 2000\nfile 5000\n"}
+UNLIMITED = {"memory.max": "max\n", "memory.stat": "anon 10\nfile 0\n"}
+
+
+def write_cgroups(root: Path, membership: str, groups: dict[str, dict[str, str]]) -> Path:
+    files = {f"sys/fs/cgroup/{group}/{name}": text for group in groups for name, text in groups[group].items()}
+    for name, text in {"proc/self/cgroup": membership, **files}.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+    return root
+
+
+@pytest.mark.parametrize(
+    ("membership", "groups"),
+    [
+        pytest.param("0::/\n", {"": VERSION_2}, id="container"),
+        pytest.param("0::/job/step\n", {"job": VERSION_2, "job/step": UNLIMITED}, id="limit of a parent"),
+        pytest.param("0::/a/b\n", {"a": VERSION_2 | {"memory.max": "9999"}, "a/b": VERSION_2}, id="two limits"),
+        pytest.param("5:cpu:/\n4:memory:/job:1\n0::/\n", {"memory/job:1": VERSION_1}, id="version 1"),
+        pytest.param("4:memory:/docker/abc\n", {"memory": VERSION_1}, id="container with version 1"),
+    ],
+)
+def test_free_memory_ends_at_the_limit_of_a_control_group(
+    tmp_path: Path, membership: str, groups: dict[str, dict[str, str]]
+) -> None:
+    """Cached files do not count, because a run fills the cache with its updates."""
+    assert measure_free_bytes(write_cgroups(tmp_path, membership, groups)) == 7000
+
+
+def test_without_a_limit_the_free_memory_is_that_of_the_machine(tmp_path: Path) -> None:
+    for root in (tmp_path / "no-linux", write_cgroups(tmp_path, "0::/a\n", {"a": UNLIMITED})):
+        assert 10**6 < measure_free_bytes(root) <= psutil.virtual_memory().total

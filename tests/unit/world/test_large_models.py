@@ -2,7 +2,6 @@
 
 import gc
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -39,8 +38,8 @@ def test_fewer_trainers_train_at_once_if_memory_is_short(
     training_bytes = large_models.TRAINING_COPIES * 4 * genesis.model.size
     monkeypatch.setattr(large_models, "available_cores", lambda: 8)
     for trainings, workers in ((100, 8), (3.5, 3), (0.5, 1)):
-        free = SimpleNamespace(available=int(trainings * training_bytes))
-        monkeypatch.setattr(large_models.psutil, "virtual_memory", lambda free=free: free)
+        free_bytes = int(trainings * training_bytes)
+        monkeypatch.setattr(large_models, "measure_free_bytes", lambda free_bytes=free_bytes: free_bytes)
         caplog.clear()
         assert large_models.count_workers(genesis) == workers
         assert ("--workers" in caplog.text) == (workers < 8)
