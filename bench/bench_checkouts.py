@@ -1,7 +1,6 @@
-"""Measure the CPU time of a round of services, in this checkout of FLoBC and in another one.
+"""Measure the CPU time of the round of ``bench_services.py`` in another checkout of FLoBC.
 
-Only the command line is used, because the code of the two checkouts differs. Each starts a system of ten trainers, four
-validators and a ledger, with real Kafka and Redis and almost no training. The system runs for a fixed time after its
+Only the command line is used, because the code of the two checkouts differs. The system runs for a fixed time after its
 warm-up. Its CPU time is divided by the number of blocks that it made in this time.
 """
 
@@ -19,18 +18,21 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))  # so that this file can be run by its path
 
-from bench.bench_services import PARAMETERS, TRAINERS, VALIDATORS, WARM_UP
-from bench.bench_verify import ROOT, build_command
+from bench.bench_services import AGGREGATOR, PARAMETERS, PERIOD_S, SYNC, TRAINERS, VALIDATORS, WARM_UP
+from bench.bench_verify import build_command
 from bench.system_usage import measure_usage
 
-SYSTEM = f"--task synthetic:parameters={PARAMETERS} --trainers {TRAINERS} --validators {VALIDATORS} --ledgers 1"
+SYSTEM = (
+    f"--task synthetic:parameters={PARAMETERS} --trainers {TRAINERS} --validators {VALIDATORS} --ledgers 1 "
+    f"--sync {SYNC} --aggregator {AGGREGATOR} --period {PERIOD_S}s --codec int16"
+)
 WARM_UP_LIMIT_S = 300.0
 POLL_S = 2.0
 
 
 def measure_round_cpu_s(checkout: Path, seconds: float) -> float:
     """Return the mean CPU seconds of a round of the services in ``checkout``."""
-    environment = {**os.environ, "PYTHONPATH": str(checkout)}
+    environment = {**os.environ, "PYTHONPATH": str(checkout), "FLOBC_LOG_LEVEL": "DEBUG"}  # as in bench_services.py
 
     def ask(*arguments: str) -> Any:
         """Return the JSON that a ``flobc`` command prints."""
@@ -65,11 +67,10 @@ def measure_round_cpu_s(checkout: Path, seconds: float) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--json", action="store_true", help="accepted for symmetry; the output is JSON")
-    parser.add_argument("--seconds", type=float, default=30, help="how long each system is measured")
+    parser.add_argument("--seconds", type=float, default=30, help="how long the system is measured")
     parser.add_argument("--against", type=Path, metavar="DIR", required=True, help="the other checkout")
     options = parser.parse_args()
-    checkouts = {"round_cpu_s": ROOT, "other_round_cpu_s": options.against.resolve()}
-    print(json.dumps({key: measure_round_cpu_s(checkout, options.seconds) for key, checkout in checkouts.items()}))
+    print(json.dumps({"other_round_cpu_s": measure_round_cpu_s(options.against.resolve(), options.seconds)}))
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """Measure the CPU seconds that ``flobc run`` needs from the command to the end of its first round.
 
-The first start is not counted, because it compiles and caches code. The stages are measured in another process.
+The first start is not counted, because it compiles and caches code.
 """
 
 from __future__ import annotations
@@ -8,7 +8,6 @@ from __future__ import annotations
 import argparse
 import itertools
 import json
-import resource
 import subprocess
 import sys
 import tempfile
@@ -16,37 +15,40 @@ import tempfile
 from bench.figures import Report, format_stages, merge_reports, name_stages
 
 TASK = "digits"
-PROGRAM = "import sys; from flobc.cli.main import main; sys.exit(main())"
-STAGED = """
-import gc, sys, time
-gc.disable()
+PROGRAM = """
+import sys, time
 times = [time.process_time()]
+from flobc.cli.main import main, spare_collector
+spare_collector()
+import flobc.cli.run
+from flobc.world.runner import Recorder, RunningWorld
+times.append(time.process_time())
 import torch
 times.append(time.process_time())
-import flobc.cli.main, flobc.cli.run, flobc.learning.torch_task, flobc.world.runner
-times.append(time.process_time())
-code = flobc.cli.main.main()
-print(*times, time.process_time())
+def note_before(function):
+    return lambda *arguments: (times.append(time.process_time()), function(*arguments))[1]
+RunningWorld.run, Recorder.on_round = note_before(RunningWorld.run), note_before(Recorder.on_round)
+code = main()
+print(*times)
 sys.exit(code)
 """
-STAGES = ("start Python", "import torch", "import FLoBC", "load the data, train, score, seal, verify", "end Python")
-
-
-def run_round(program: str, task: str) -> tuple[float, str]:
-    """Run one round in a new process. Return its CPU seconds, and the last line that it printed."""
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    with tempfile.TemporaryDirectory() as folder:
-        command = [sys.executable, "-c", program, "run", "--task", task, "--rounds", "1", "--dir", folder, "--quiet"]
-        output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime, output.splitlines()[-1]
+STAGES = (
+    "start Python",
+    "import FLoBC and numpy",
+    "import torch",
+    "load the data, create the chain",
+    "the first round: train, score, seal",
+)
 
 
 def measure(task: str) -> Report:
-    total_s, line = run_round(STAGED, task)
-    ends = itertools.pairwise([0, *map(float, line.split()), total_s])
-    stages = {name: end - start for name, (start, end) in zip(STAGES, ends, strict=True)}
-    return {"start_cpu_s": run_round(PROGRAM, task)[0], **name_stages("start_cpu_s", stages)}
+    """Run one round in a new process. Return its CPU seconds until the round's block is certified, and their stages."""
+    with tempfile.TemporaryDirectory() as folder:
+        command = [sys.executable, "-c", PROGRAM, "run", "--task", task, "--rounds", "1", "--dir", folder, "--quiet"]
+        output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    times = [0, *map(float, output.splitlines()[-1].split())]
+    stages = {name: end - start for name, (start, end) in zip(STAGES, itertools.pairwise(times), strict=True)}
+    return {"start_cpu_s": times[-1], **name_stages("start_cpu_s", stages)}
 
 
 def main() -> None:
@@ -55,7 +57,7 @@ def main() -> None:
     parser.add_argument("--task", default=TASK)
     parser.add_argument("--repeats", type=int, default=5)
     options = parser.parse_args()
-    run_round(PROGRAM, options.task)
+    measure(options.task)
     report = merge_reports([measure(options.task) for _ in range(options.repeats)])
     print(json.dumps(report) if options.json else format_stages("start", report).strip())
 

@@ -37,6 +37,8 @@ class Figure:
     bar: float | None
     unit: str
     better: Literal["lower", "higher"]
+    is_main: bool = False
+    """Whether the figure is in the main table, which compares whole rounds and commands."""
 
     @property
     def compares_checkouts(self) -> bool:
@@ -76,8 +78,41 @@ FLOWER_FEDAVG = Source("flower_aggregation", (*flower("fedavg").keys, "fedavg_le
 ROUND = Source("bench_round", ("round_s",))
 VERIFY = Source("bench_verify", ("verify_s",))
 SERVICES = Source("bench_services", ("int16_round_s",))
+SERVICES_CPU = Source("bench_services", ("int16_round_cpu_s",))
+SIMULATION = Source("flower_simulation", ("round_s",))
 
+
+def main_figure(name: str, ours: Source, peer: Source | None, bar: float, unit: str = "s") -> Figure:
+    return Figure(name, ours, peer, bar, unit, "lower", is_main=True)
+
+
+def within(bench: str, ours: str, peer: str) -> tuple[Source, Source]:
+    """Return the sources of a figure whose two sides one program measures."""
+    return Source(bench, (ours,)), Source(bench, (peer,))
+
+
+# Programs run in the order of their figures, so that the two sides of a ratio are measured one after the other.
 FIGURES = (
+    main_figure("memory, 25.6 M parameters, 10 trainers", memory("25m_10_copies"), None, 12, "copies"),
+    main_figure("memory, 124 M parameters, 4 trainers", memory("124m_4_gb"), None, 6, "GB"),
+    main_figure("memory, 124 M parameters, 10 trainers", memory("124m_10_gb"), None, 8, "GB"),
+    main_figure("round / Flower simulation", ROUND, SIMULATION, 0.1),
+    main_figure(
+        "services' CPU time / other checkout", SERVICES_CPU, Source("bench_checkouts", ("other_round_cpu_s",)), 0.4
+    ),
+    main_figure("services' CPU time / its lower bound", SERVICES_CPU, Source("bench_bounds", ("round_cpu_s",)), 2),
+    main_figure("services' round / Flower deployment", SERVICES, Source("flower_deployment", ("round_s",)), 0.012),
+    main_figure("a Flower app, flobc run / flwr run", *within("flower_run", "flobc_s", "flwr_s"), 0.33),
+    main_figure(
+        "a Flower app, flobc run / Flower deployment, at most",
+        *within("flower_run_deployed", "flobc_s", "deployed_s"),
+        0.05,
+    ),
+    main_figure(
+        "update of GPT-2, LoRA / whole model", *within("bench_fine_tuning", "lora_bytes", "whole_bytes"), 0.02, "bytes"
+    ),
+    main_figure("start of flobc run, CPU time", Source("bench_start", ("start_cpu_s",)), None, 2),
+    main_figure("verify --full / other checkout", *within("bench_verify", "verify_s", "other_s"), 0.3),
     Figure("weighted mean / numpy w @ X", numerics("weighted_mean_s"), numerics("numpy_wX_s"), 1.5, "s", "lower"),
     Figure("weighted mean / Flower FedAvg", numerics("weighted_mean_s"), FLOWER_FEDAVG, 1 / 4, "s", "lower"),
     Figure("krum / numpy A @ A.T", numerics("krum_s"), numerics("numpy_gram_s"), 1.5, "s", "lower"),
@@ -93,60 +128,17 @@ FIGURES = (
     ),
     Figure("int16 encode and hash", numerics("int16_encode_hash_gb_s"), None, 1.5, "GB/s", "higher"),
     Figure("extra memory of a rule / input", numerics("extra_memory_ratio"), None, 0.05, "x", "lower"),
-    Figure("memory, 25.6 M parameters, 10 trainers", memory("25m_10_copies"), None, 12, "copies", "lower"),
-    Figure("memory, 124 M parameters, 4 trainers", memory("124m_4_gb"), None, 6, "GB", "lower"),
-    Figure("memory, 124 M parameters, 10 trainers", memory("124m_10_gb"), None, 8, "GB", "lower"),
-    Figure(
-        "update of GPT-2, LoRA / whole model",
-        Source("bench_fine_tuning", ("lora_bytes",)),
-        Source("bench_fine_tuning", ("whole_bytes",)),
-        1 / 50,
-        "bytes",
-        "lower",
-    ),
     Figure("verify --full, 1,000 blocks", VERIFY, None, 5.0, "s", "lower"),
-    Figure("verify --full / other checkout", VERIFY, Source("bench_verify", ("other_s",)), 0.3, "s", "lower"),
-    Figure(
-        "services' CPU time / other checkout",
-        Source("bench_checkouts", ("round_cpu_s",)),
-        Source("bench_checkouts", ("other_round_cpu_s",)),
-        0.4,
-        "s",
-        "lower",
-    ),
-    Figure("start of flobc run, CPU time", Source("bench_start", ("start_cpu_s",)), None, 2, "s", "lower"),
-    Figure("round / Flower simulation", ROUND, Source("flower_simulation", ("round_s",)), 1 / 10, "s", "lower"),
     Figure(
         "round with encryption and filter / Flower simulation",
         Source("bench_round", ("protected_round_s",)),
-        Source("flower_simulation", ("round_s",)),
+        SIMULATION,
         1 / 10,
         "s",
         "lower",
     ),
     Figure(
-        "round / Flower, 5 ms poll",
-        ROUND,
-        Source("flower_simulation", ("round_fast_poll_s",)),
-        1 / 4,
-        "s",
-        "lower",
-    ),
-    Figure(
-        "a Flower app, flobc run / flwr run",
-        Source("flower_run", ("flobc_s",)),
-        Source("flower_run", ("flwr_s",)),
-        1 / 3,
-        "s",
-        "lower",
-    ),
-    Figure(
-        "a Flower app, flobc run / Flower deployment, at most",
-        Source("flower_run_deployed", ("flobc_s",)),
-        Source("flower_run_deployed", ("deployed_s",)),
-        1 / 20,
-        "s",
-        "lower",
+        "round / Flower, 5 ms poll", ROUND, Source("flower_simulation", ("round_fast_poll_s",)), 1 / 4, "s", "lower"
     ),
     Figure("services' round, int16", SERVICES, None, 1.0, "s", "lower"),
     Figure("services' round, int8", Source("bench_services", ("int8_round_s",)), None, 1.0, "s", "lower"),
@@ -160,25 +152,9 @@ FIGURES = (
     ),
     Figure(
         "services' CPU time, encrypted / open updates",
-        Source("bench_services", ("int16_round_cpu_s",)),
+        SERVICES_CPU,
         Source("bench_services", ("int16-open_round_cpu_s",)),
         1.15,
-        "s",
-        "lower",
-    ),
-    Figure(
-        "services' round / Flower deployment",
-        SERVICES,
-        Source("flower_deployment", ("round_s",)),
-        0.012,
-        "s",
-        "lower",
-    ),
-    Figure(
-        "services' CPU time / its lower bound",
-        Source("bench_services", ("int16_round_cpu_s",)),
-        Source("bench_bounds", ("round_cpu_s",)),
-        2,
         "s",
         "lower",
     ),

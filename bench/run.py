@@ -33,14 +33,14 @@ PASSES = 2
 QUICK_ARGUMENTS = {
     "bench_numerics": ["--repeats", "2"],
     "flower_aggregation": ["--repeats", "1"],
-    "flower_simulation": ["--rounds", "8", "--warm-up", "3"],
+    "flower_simulation": ["--rounds", "14", "--warm-up", "3"],
     "bench_services": ["--rounds", "10"],
-    "bench_verify": ["--repeats", "1"],
+    "bench_verify": ["--repeats", "2"],
     "flower_deployment": ["--rounds", "1"],
     "bench_simulation": ["--rounds", "3"],
     "flower_training": ["--rounds", "2"],
     "bench_start": ["--repeats", "1"],
-    "bench_checkouts": ["--seconds", "10"],
+    "bench_checkouts": ["--seconds", "12"],
 }
 
 
@@ -61,12 +61,13 @@ def is_peer(bench: str) -> bool:
     return bench.startswith("flower_")
 
 
-def select_figures(only: Sequence[str] = (), *, against: bool = False) -> list[Figure]:
+def select_figures(only: Sequence[str] = (), *, against: bool = False, main: bool = False) -> list[Figure]:
     """Return the figures whose names contain one of the texts in ``only``; all figures if there is none.
 
-    Without ``against``, leave out the figures that compare this checkout with another one.
+    Without ``against``, leave out the figures that compare this checkout with another one. With ``main``, leave out
+    those that are not in the main table.
     """
-    figures = [figure for figure in FIGURES if against or not figure.compares_checkouts]
+    figures = [each for each in FIGURES if (against or not each.compares_checkouts) and (each.is_main or not main)]
     for part in only:
         if not any(part.lower() in figure.name.lower() for figure in figures):
             names = "; ".join(figure.name for figure in figures)
@@ -122,6 +123,8 @@ def choose_parts(bench: str, keys: Sequence[str]) -> list[str]:
         return ["--keys", *keys]
     if bench == "bench_round":
         return ["--stages", *(["--protected"] if "protected_round_s" in keys else [])]
+    if bench == "flower_simulation":
+        return ["--phases", *(key.removesuffix("_s") for key in keys)]
     if bench == "bench_services":
         return [f"--coding={coding}" for coding in dict.fromkeys(key.partition("_")[0] for key in keys)]
     return []
@@ -243,6 +246,7 @@ def parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--only", metavar="NAME", action="append", default=[], help="only figures whose name contains NAME; repeatable"
     )
+    parser.add_argument("--main", action="store_true", help="only the main table: whole rounds and commands")
     parser.add_argument("--against", type=Path, metavar="DIR", help="another checkout of FLoBC, to measure in turn")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="keep the chains to verify there, for the next run")
     parser.add_argument("--quick", action="store_true", help="run each program with few repeats")
@@ -257,7 +261,7 @@ def parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
 def main(arguments: Sequence[str] | None = None) -> int:
     options = parse_options(arguments)
     against = None if options.against is None else options.against.resolve()
-    figures = select_figures(options.only, against=against is not None)
+    figures = select_figures(options.only, against=against is not None, main=options.main)
     machine = get_machine()
 
     def save(outcome: Outcome) -> None:
