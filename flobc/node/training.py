@@ -12,7 +12,7 @@ from typing import Protocol, cast
 
 import numpy as np
 
-from flobc.errors import PayloadFault
+from flobc.errors import PayloadFault, UsageError
 from flobc.learning.layout import build_layout
 from flobc.learning.many import train_many
 from flobc.learning.privacy import Mechanism, train_privately
@@ -97,7 +97,10 @@ class UpdateTask(Protocol):
 
 
 def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Sequence[Training]) -> list[TrainedUpdate]:
-    """Compute several trainings that start from one model and have the same settings."""
+    """Compute several trainings that start from one model and have the same settings.
+
+    **Raises** UsageError if the task returns another number of results.
+    """
     if hasattr(task, "train_updates"):  # isinstance with a protocol would take 20 us
         return cast(UpdateTask, task).train_updates(coding, base, trainings)
     if coding.mechanism is not None:
@@ -108,14 +111,12 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
             for each in trainings
         ]
     else:
-        found = train_many(
-            task,
-            [each.get_start(base) for each in trainings],
-            [each.shard for each in trainings],
-            trainings[0].settings,
-            [each.seed for each in trainings],
-        )
-        vectors = [found.pop(0).vector for _ in trainings]
+        starts, shards = [each.get_start(base) for each in trainings], [each.shard for each in trainings]
+        seeds = [each.seed for each in trainings]
+        # No variable holds the results, because they would count as references to their vectors.
+        vectors = [result.vector for result in train_many(task, starts, shards, trainings[0].settings, seeds)]
+    if len(vectors) != len(trainings):
+        raise UsageError(f"{task.name} trained {len(vectors)} models instead of {len(trainings)}; fix its train_many.")
     return [_finish_training(coding, base, training, *_take_next(vectors)) for training in trainings]
 
 

@@ -8,6 +8,7 @@ import pytest
 
 from flobc.chain.genesis import build_federation
 from flobc.config.settings import RunSettings
+from flobc.errors import UsageError
 from flobc.learning.task import DataSource, Examples, TrainResult, TrainSettings, Vector
 from flobc.learning.tasks import get_task
 from flobc.node.training import TrainedUpdate, Training, UpdateCoding, train_updates
@@ -69,3 +70,30 @@ def test_a_task_may_return_a_view_of_its_own_weights() -> None:
 
     train(Viewing())
     assert np.array_equal(weights, BASE / 2)
+
+
+class Several:
+    """A task whose ``train_many`` keeps the list that it returns."""
+
+    name, prefers_many, evaluate_many = "several", None, None
+
+    def __init__(self, count: int) -> None:
+        self.results = [TrainResult(BASE / 2, 1, 0.0) for _ in range(count)]
+
+    def train(self, *_: object) -> TrainResult:
+        raise NotImplementedError
+
+    def train_many(self, *_: object) -> list[TrainResult]:
+        return self.results
+
+
+def test_a_task_may_keep_the_list_of_its_results() -> None:
+    task = Several(1)
+    train(task)
+    assert np.array_equal(task.results[0].vector, BASE / 2)
+
+
+@pytest.mark.parametrize("count", [0, 2])
+def test_invalid_number_of_results_is_named(count: int) -> None:
+    with pytest.raises(UsageError, match=f"several trained {count} models instead of 1"):
+        train(Several(count))
