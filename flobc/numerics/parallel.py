@@ -12,8 +12,8 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager, suppress
-from typing import TypeVar
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from typing import Generic, TypeVar
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
@@ -99,31 +99,47 @@ def for_each(items: Iterable[Item], function: Callable[[Item], Result]) -> list[
     work = list(items)
     if len(work) < 2 or not _pool.parallel():
         return [function(item) for item in work]
-    waiting = deque(enumerate(work))
-    results: dict[int, Result] = {}
-    errors: dict[int, Exception] = {}
+    loop = _SharedLoop(work, function)
+    helpers = [_pool.executor().submit(loop.take_items) for _ in range(min(_pool.threads, len(work)) - 1)]
+    with closing(loop):
+        try:
+            with inline():
+                loop.take_items()
+        finally:
+            loop.waiting.clear()  # after Ctrl-C, the helpers end their current items only
+            for helper in helpers:
+                if not helper.cancel():  # the pool may be busy with the items of other callers
+                    helper.result()
+        if loop.errors:
+            raise loop.errors[min(loop.errors)]
+        return [loop.results[place] for place in range(len(work))]
 
-    def take_items() -> None:
+
+class _SharedLoop(Generic[Item, Result]):
+    """The items of one ``for_each``, and their results and errors by place."""
+
+    def __init__(self, work: list[Item], function: Callable[[Item], Result]) -> None:
+        self.waiting = deque((place, function, item) for place, item in enumerate(work))
+        self.results: dict[int, Result] = {}
+        self.errors: dict[int, Exception] = {}
+
+    def take_items(self) -> None:
+        """Compute items until none is left or one has failed."""
         with suppress(IndexError):  # no item is left
-            while not errors:
-                place, item = waiting.popleft()
+            while not self.errors:
+                place, function, item = self.waiting.popleft()
                 try:
-                    results[place] = function(item)
+                    self.results[place] = function(item)
                 except Exception as error:  # the caller raises it, after all earlier items have ended
-                    errors[place] = error
+                    self.errors[place] = error
 
-    helpers = [_pool.executor().submit(take_items) for _ in range(min(_pool.threads, len(work)) - 1)]
-    try:
-        with inline():
-            take_items()
-    finally:
-        waiting.clear()  # after Ctrl-C, the helpers end their current items only
-        for helper in helpers:
-            if not helper.cancel():  # the pool may be busy with the items of other callers
-                helper.result()
-    if errors:
-        raise errors[min(errors)]
-    return [results[place] for place in range(len(work))]
+    def close(self) -> None:
+        """Release results and errors, which may hold whole models.
+
+        Cancelled helpers refer to this object while they are in the pool's queue, and so do the errors' tracebacks.
+        """
+        self.results.clear()
+        self.errors.clear()
 
 
 def split_range(size: int, unit: int = ALIGNMENT) -> list[tuple[int, int]]:

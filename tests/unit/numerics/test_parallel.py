@@ -1,8 +1,12 @@
 """The calling thread and the pool share the items of a loop."""
 
+import gc
 import threading
+import weakref
 from collections.abc import Iterator
+from contextlib import suppress
 
+import numpy as np
 import pytest
 
 from flobc.numerics import parallel
@@ -55,3 +59,22 @@ def test_a_busy_pool_does_not_make_the_caller_wait() -> None:
     assert for_each(range(4), str) == ["0", "1", "2", "3"]
     assert not any(each.done() for each in others)
     ended.set()
+
+
+@pytest.mark.parametrize("places", [[0, 1], [0, 99]], ids=["results", "an error"])
+def test_arrays_are_freed_at_once_although_the_pool_is_busy(places: list[int]) -> None:
+    """Commands run the garbage collector rarely, so a cycle would keep a model in memory for long."""
+    ended = threading.Event()
+    for _ in range(2):
+        parallel._pool.executor().submit(ended.wait, WAIT_S)
+    model = np.zeros((3, 3))
+    reference = weakref.ref(model)
+    gc.disable()
+    try:
+        with suppress(IndexError):
+            for_each(places, model.__getitem__)
+        del model
+        assert reference() is None
+    finally:
+        gc.enable()
+        ended.set()
