@@ -9,13 +9,14 @@ other signatures are checked here as usual. So it does no harm if the other proc
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from multiprocessing.connection import Connection
 
 from flobc.errors import FlobcError
 from flobc.node.forking import fork_with_connection
 from flobc.ports.peers import ChainArchive
+from flobc.protocol.consensus.machine import MAX_RECORD_BYTES
 from flobc.protocol.identity import CACHED_MESSAGE_BYTES, ValidSignature, remember_valid, verify_signature
 from flobc.protocol.messages import Signed, VoteBatch, read_record, signing_bytes
 
@@ -45,13 +46,21 @@ class SignatureChecker:
         self._process.wait()
 
 
+def start_checker(archive: ChainArchive) -> SignatureChecker | None:
+    """Return a checker, or None if only one process can read the archive, or the system refuses another process."""
+    copy = archive.copy()
+    with suppress(OSError):
+        return None if copy is None else SignatureChecker(copy)
+    return None
+
+
 def _serve(archive: ChainArchive, connection: Connection) -> None:
     """Send batches: a number of records, and their valid signatures. A full connection makes this process wait."""
     records, valid = 0, list[ValidSignature]()
     with suppress(FlobcError):  # the first process reports a damaged log, with its height
         for data in archive.records():
             records += 1
-            valid += _find_valid(data)
+            valid += _find_valid(data, archive.genesis.validators)
             if max(records, len(valid)) >= BATCH:
                 connection.send((records, valid))
                 records, valid = 0, []
@@ -59,12 +68,17 @@ def _serve(archive: ChainArchive, connection: Connection) -> None:
         connection.send((records, valid))
 
 
-def _find_valid(data: bytes) -> Iterator[ValidSignature]:
-    """Yield the valid signatures in a record, except those that the cache would not keep."""
-    record = read_record(data)
-    if not isinstance(record, Signed):
+def _find_valid(data: bytes, validators: Collection[bytes]) -> Iterator[ValidSignature]:
+    """Yield the signatures in a validator's record up to the first invalid one, if the cache would keep them.
+
+    The first process rejects other records quickly. So a log full of them must not delay this process either.
+    """
+    record = read_record(data) if len(data) <= MAX_RECORD_BYTES else None
+    if not isinstance(record, Signed) or record.sender not in validators:
         return
     for message in (record, *(record.headers if isinstance(record, VoteBatch) else ())):
         covered = signing_bytes(message)
-        if len(covered) <= CACHED_MESSAGE_BYTES and verify_signature(message.sender, covered, message.signature):
+        if not verify_signature(message.sender, covered, message.signature):
+            return
+        if len(covered) <= CACHED_MESSAGE_BYTES:
             yield message.sender, covered, message.signature

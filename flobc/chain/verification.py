@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from flobc.chain.certified import require_body, require_same, require_template
 from flobc.chain.replay import ModelReplay, damage_breaks, load_model
 from flobc.chain.replay_queue import ReplayQueue, count_helpers
-from flobc.chain.signatures import SignatureChecker
+from flobc.chain.signatures import start_checker
 from flobc.chain.spending import compute_spending, read_spending
 from flobc.errors import DataError, FlobcError, VerificationError
 from flobc.learning.task import Vector
@@ -167,9 +167,9 @@ class Verification:
             self._light.jump(before.header, before.certificate)
         self._engine = UpdateEngine(archive.genesis)
         self._base_height = 0
-        copies = (archive.copy() for _ in range(count_helpers(archive.height - archive.first) if apart else 0))
-        self._replay = self._begin_replay(base, next(copies, None)) if full else None
-        self._signatures = None if (copy := next(copies, None)) is None else SignatureChecker(copy)
+        helpers = count_helpers(archive.height - archive.first) if apart else 0
+        self._replay = self._begin_replay(base, apart=helpers > 0) if full else None
+        self._signatures = start_checker(archive) if helpers > int(full) else None  # models get the first spare core
         self._last_model = b""
         self._stored: Block | None = None
         self._ahead: set[tuple[int, bytes]] = set()
@@ -192,9 +192,10 @@ class Verification:
             if helper is not None:
                 helper.close()
 
-    def _begin_replay(self, base: Vector | None, copy: ChainArchive | None) -> ReplayQueue:
+    def _begin_replay(self, base: Vector | None, apart: bool) -> ReplayQueue:
         """Return what recomputes the models after the genesis, or after the block of a later checkpoint."""
         archive, start = self._archive, self._archive.checkpoint
+        copy = archive.copy() if apart else None
         if start is None or (start.height == 1 and base is None):
             replay = ModelReplay(copy or archive)
         else:
@@ -279,7 +280,7 @@ class Verification:
                 if self._signatures is not None:
                     self._signatures.take_next()
                 yield data
-        except DataError as error:
+        except DataError as error:  # unlike ``damage_breaks``, this reads the height after the error
             raise VerificationError(self.state.height + 1, "CHAIN-11", str(error)) from error
 
     def _note_ahead(self, data: bytes) -> None:

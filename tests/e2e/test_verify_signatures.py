@@ -1,6 +1,7 @@
 """A second process checks the signatures of a log. This saves work, and never changes the result."""
 
 import dataclasses
+import os
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -61,13 +62,19 @@ def test_invalid_signature_is_rejected(
     assert (report.head, report.rejected_records) == (sound.head, sound.rejected_records + 1)
 
 
-def test_invalid_header_in_a_valid_batch_is_not_reported_as_valid(small_chain: Path) -> None:
+def test_invalid_records_are_not_searched_for_more_signatures(small_chain: Path) -> None:
     batch = next(each for each in map(decode_record, chain.read_records(small_chain)) if isinstance(each, VoteBatch))
     good, bad = batch.headers[0], dataclasses.replace(batch.headers[1], norm=batch.headers[1].norm + 1)
     validator = next(each for each in chain.get_validators() if each.public_key == batch.validator)
-    record = sign(dataclasses.replace(batch, headers=(good, bad)), validator)
-    found = [signature for _, _, signature in signatures._find_valid(encode_record(record))]
-    assert found == [record.signature, good.signature]
+
+    def find(record: VoteBatch, validators: tuple[bytes, ...] = (batch.validator,)) -> list[bytes]:
+        return [signature for _, _, signature in signatures._find_valid(encode_record(record), validators)]
+
+    mixed = sign(dataclasses.replace(batch, headers=(good, bad, good)), validator)
+    assert find(mixed) == [mixed.signature, good.signature]
+    assert not find(batch, validators=())
+    assert not find(dataclasses.replace(batch, headers=(good,)))
+    assert not find(sign(dataclasses.replace(batch, headers=(good,) * 2000), validator))
 
 
 def test_verification_continues_alone_if_the_second_process_ends(
@@ -78,3 +85,13 @@ def test_verification_continues_alone_if_the_second_process_ends(
         report = apart.run()
     assert len(checked) > 20
     assert report == verify_chain(open_archive(small_chain), full=False)
+
+
+@pytest.mark.usefixtures("checked")
+def test_verification_works_if_no_process_can_be_started(small_chain: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse() -> int:
+        raise BlockingIOError("the limit of processes is reached")
+
+    monkeypatch.setattr(os, "fork", refuse)
+    with closing(Verification(open_archive(small_chain), full=False, apart=True)) as apart:
+        assert apart.run().complete
