@@ -18,10 +18,10 @@ _COLLECT_AFTER = 200_000
 
 
 _CGROUP_FILES = {
-    "": ("memory.max", "anon"),
-    "memory": ("memory.limit_in_bytes", "total_rss"),
+    "": ("memory.max", ("anon", "shmem")),
+    "memory": ("memory.limit_in_bytes", ("total_rss", "total_shmem")),
 }
-"""The file with a control group's limit, and the line of ``memory.stat`` with its use: in version 2, and in version 1.
+"""The file with a control group's limit, and the lines of ``memory.stat`` with its use: in version 2, and in version 1.
 
 Cached files do not count as use, because the system evicts them before it ends a process.
 """
@@ -50,9 +50,9 @@ def _measure_cgroups(root: Path) -> Iterator[int]:
         own = Path(name.lstrip("/"))
         for group in (own, *own.parents):  # a container may see its own group as the root
             folder = root / "sys/fs/cgroup" / controller / group
-            with suppress(OSError, ValueError, KeyError):  # the group is not visible, or its limit is "max"
+            with suppress(OSError, ValueError):  # the group is not visible, or its limit is "max"
                 statistics = dict(line.split() for line in (folder / "memory.stat").read_text().splitlines())
-                yield max(0, int((folder / limit).read_text()) - int(statistics[used]))
+                yield max(0, int((folder / limit).read_text()) - sum(int(statistics.get(each, 0)) for each in used))
 
 
 def keep_freed_memory(kept_bytes: int = KEPT_BYTES) -> bool:

@@ -69,7 +69,7 @@ VERSION_1 = {
     "memory.limit_in_bytes": "9000\n",
     "memory.stat": "cache 5000\nrss 10\ntotal_cache 5000\ntotal_rss 2000\n",
 }
-VERSION_2 = {"memory.max": "9000\n", "memory.stat": "anon 2000\nfile 5000\n"}
+VERSION_2 = {"memory.max": "9000\n", "memory.stat": "anon 1500\nfile 5000\nshmem 500\n"}
 UNLIMITED = {"memory.max": "max\n", "memory.stat": "anon 10\nfile 0\n"}
 
 
