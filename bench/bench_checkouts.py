@@ -1,7 +1,7 @@
 """Measure the CPU time of the round of ``bench_services.py`` in another checkout of FLoBC.
 
-Only the command line is used, because the code of the two checkouts differs. The system runs for a fixed time after its
-warm-up. Its CPU time is divided by the number of blocks that it made in this time.
+Only its command line is used, because the code of the two checkouts differs. The ledger's log shows when each
+round ends. Updates are encrypted if the other checkout does this by default.
 """
 
 from __future__ import annotations
@@ -21,16 +21,29 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))  # so that this fil
 from bench.bench_services import AGGREGATOR, PARAMETERS, PERIOD_S, SYNC, TRAINERS, VALIDATORS, WARM_UP
 from bench.bench_verify import build_command
 from bench.system_usage import measure_usage
+from flobc.chain.system_directory import get_process
 
 SYSTEM = (
     f"--task synthetic:parameters={PARAMETERS} --trainers {TRAINERS} --validators {VALIDATORS} --ledgers 1 "
     f"--sync {SYNC} --aggregator {AGGREGATOR} --period {PERIOD_S}s --codec int16"
 )
-WARM_UP_LIMIT_S = 300.0
-POLL_S = 2.0
+LIMIT_S = 300.0
+POLL_S = 0.05
 
 
-def measure_round_cpu_s(checkout: Path, seconds: float) -> float:
+def wait_for_block(root: Path, height: int) -> None:
+    """Return when the ledger certifies this block. **Raises** SystemExit if it already has, or takes too long."""
+    log, line = get_process(root, "ledger", 0).log, f"block {height} is certified".encode()
+    limit_s = time.monotonic() + LIMIT_S
+    if line in log.read_bytes():
+        raise SystemExit(f"Block {height} was certified before the measurement was ready; run this program again.")
+    while line not in log.read_bytes():
+        if time.monotonic() > limit_s:
+            raise SystemExit(f"The other checkout did not make block {height} within {LIMIT_S:.0f} s.")
+        time.sleep(POLL_S)
+
+
+def measure_round_cpu_s(checkout: Path, rounds: int) -> float:
     """Return the mean CPU seconds of a round of the services in ``checkout``."""
     environment = {**os.environ, "PYTHONPATH": str(checkout), "FLOBC_LOG_LEVEL": "DEBUG"}  # as in bench_services.py
 
@@ -42,24 +55,15 @@ def measure_round_cpu_s(checkout: Path, seconds: float) -> float:
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         root = f"{folder}/chain"
 
-        def get_height() -> int:
-            return int(ask("status", root)["height"])
-
         processes = ask("up", "--dir", root, *SYSTEM.split(), "--no-explorer", "--quiet")["processes"]
 
-        def get_cpu_s() -> float:
+        def measure_after(height: int) -> float:
+            wait_for_block(Path(root), height)
             return sum(usage.cpu_s for usage in measure_usage(processes).values())
 
         try:
-            limit_s = time.monotonic() + WARM_UP_LIMIT_S
-            while get_height() < WARM_UP:
-                if time.monotonic() > limit_s:
-                    raise SystemExit(f"The system of {checkout} made less than {WARM_UP} blocks.")
-                time.sleep(POLL_S)
-            first, before_s = get_height(), get_cpu_s()
-            time.sleep(seconds)
-            last, after_s = get_height(), get_cpu_s()
-            return (after_s - before_s) / (last - first)
+            before_s = measure_after(WARM_UP)
+            return (measure_after(WARM_UP + rounds) - before_s) / rounds
         finally:
             ask("down", "--dir", root, "--quiet")
 
@@ -67,10 +71,10 @@ def measure_round_cpu_s(checkout: Path, seconds: float) -> float:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--json", action="store_true", help="accepted for symmetry; the output is JSON")
-    parser.add_argument("--seconds", type=float, default=30, help="how long the system is measured")
+    parser.add_argument("--rounds", type=int, default=40)
     parser.add_argument("--against", type=Path, metavar="DIR", required=True, help="the other checkout")
     options = parser.parse_args()
-    print(json.dumps({"other_round_cpu_s": measure_round_cpu_s(options.against.resolve(), options.seconds)}))
+    print(json.dumps({"other_round_cpu_s": measure_round_cpu_s(options.against.resolve(), options.rounds)}))
 
 
 if __name__ == "__main__":

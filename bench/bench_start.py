@@ -1,6 +1,7 @@
 """Measure the CPU seconds that ``flobc run`` needs from the command to the end of its first round.
 
-The first start is not counted, because it compiles and caches code.
+The first start is not counted, because it compiles and caches code. Verifying the chain and ending Python come after
+the round, and are not counted either. Nor are worker processes, which the task ``digits`` does not have.
 """
 
 from __future__ import annotations

@@ -34,13 +34,13 @@ QUICK_ARGUMENTS = {
     "bench_numerics": ["--repeats", "2"],
     "flower_aggregation": ["--repeats", "1"],
     "flower_simulation": ["--rounds", "14", "--warm-up", "3"],
-    "bench_services": ["--rounds", "10"],
+    "bench_services": ["--rounds", "15"],
     "bench_verify": ["--repeats", "2"],
     "flower_deployment": ["--rounds", "1"],
     "bench_simulation": ["--rounds", "3"],
     "flower_training": ["--rounds", "2"],
     "bench_start": ["--repeats", "1"],
-    "bench_checkouts": ["--seconds", "12"],
+    "bench_checkouts": ["--rounds", "15"],
 }
 
 
