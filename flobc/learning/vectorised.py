@@ -10,6 +10,7 @@ bit-identical results (:mod:`~flobc.learning.perceptrons`).
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
@@ -30,6 +31,10 @@ from flobc.learning.task import Evaluation, Examples, ModelInfo, TrainResult, Tr
 UNFIT = (RuntimeError, ValueError, TypeError, IndexError)
 """Errors that torch raises if it cannot compute a model with a stack of weights."""
 _TRIAL_TOLERANCE = 1e-3
+
+# For some operations, such as attention, vmap loops over the models and asks for a bug report. Users never called vmap,
+# and the result is right. A context manager would not do here, because all threads share the filters.
+warnings.filterwarnings("ignore", "There is a performance drop because we have not yet implemented the batching rule")
 
 Loss = Callable[[Tensor, Tensor], Tensor]
 Rows = npt.NDArray[np.int64]
