@@ -1,7 +1,10 @@
-"""Measure a lower bound for the CPU time of a round of services: only the work on the bytes of updates and models.
+"""Measure lower bounds for a round: only the work on the bytes of updates and models.
 
-The round is that of ``bench_services.py``. One thread does each step with warm caches, in one call of a library or a
-compiled loop per chunk. There is no broker, no Redis, no gRPC, no flush to disk, no signature and no state machine.
+Each step is one call of a library or a compiled loop per chunk. There is no broker, no Redis, no gRPC, no flush to
+disk, no signature and no state machine.
+
+- ``round_cpu_s``: the CPU time of the round of ``bench_services.py``. One thread does each step with warm caches.
+- ``round_s``: the duration of the round of ``bench_round.py``, on all cores.
 """
 
 from __future__ import annotations
@@ -14,18 +17,20 @@ import statistics
 import tempfile
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 import numpy as np
 
 from bench.bench_services import PARAMETERS, TRAINERS, VALIDATORS
-from bench.figures import STAGE
+from bench.figures import name_stages
 from flobc.learning.model_digest import compute_model_digest
 from flobc.memory import keep_freed_memory
-from flobc.numerics.codecs.transfer import EncodedSource, decode_update, encode_update
-from flobc.numerics.parallel import run_inline
+from flobc.numerics.codecs.transfer import EncodedSource, EncodedUpdate, decode_update, encode_update
+from flobc.numerics.kernels import Float32s
+from flobc.numerics.parallel import for_each, run_inline, spread
 from flobc.numerics.rules import RuleSpec, apply_rule
 from flobc.numerics.vectors import DISCOUNT_ONE, WEIGHT_ONE, Layout, Onto
-from flobc.protocol.merkle import payload_root
+from flobc.protocol.merkle import chunk_digest, payload_root
 from flobc.protocol.secrecy import compute_tag, encrypt_chunk
 
 CHUNK_SIZE = 131_072
@@ -34,13 +39,13 @@ KEY = bytes(32)
 REPEATS = 21
 
 
-def measure_cpu_s(work: Callable[[], object]) -> float:
-    """Return the median CPU seconds of ``work``."""
+def measure_s(work: Callable[[], object], clock: Callable[[], float] = time.thread_time) -> float:
+    """Return the median seconds of ``work``; by default, the CPU seconds of this thread."""
     seconds = []
     for _ in range(REPEATS):
-        start_s = time.thread_time()
+        start_s = clock()
         work()
-        seconds.append(time.thread_time() - start_s)
+        seconds.append(clock() - start_s)
     return statistics.median(seconds)
 
 
@@ -58,19 +63,34 @@ def measure_transfer_s(chunks: Sequence[bytes]) -> float:
                     done += receiver.recv_into(memory, sender.send(memoryview(chunk)[done:]), socket.MSG_WAITALL)
 
         with receiver:
-            return measure_cpu_s(transfer)
+            return measure_s(transfer)
 
 
-def measure_steps() -> dict[str, float]:
+def aggregate(model: Float32s, updates: Sequence[EncodedUpdate]) -> Float32s:
+    source, rule = EncodedSource([update.chunks for update in updates], *CODING), RuleSpec("weighted_mean")
+    weights, discounts = [WEIGHT_ONE // TRAINERS] * TRAINERS, [DISCOUNT_ONE] * TRAINERS
+    norms = [update.norm for update in updates]
+    return apply_rule(rule, model, source, weights=weights, discounts=discounts, norms=norms, layout=CODING[0]).model
+
+
+def measure_round_s(model: Float32s) -> float:
+    """Return the seconds to train trivially, encode, hash and average all updates, and to hash the new model."""
+
+    def train(_: int) -> EncodedUpdate:
+        vector = 0.9 * model
+        update = encode_update(vector, *CODING, base=model, digest=chunk_digest, onto=Onto(model, 0, vector))
+        return replace(update, candidate=None)
+
+    with spread():
+        return measure_s(
+            lambda: compute_model_digest(aggregate(model, for_each(range(TRAINERS), train)), CHUNK_SIZE), time.monotonic
+        )
+
+
+def measure_steps(model: Float32s) -> dict[str, float]:
     """Return the CPU seconds of each step, for all nodes of a round."""
-    model = np.random.default_rng(0).standard_normal(PARAMETERS, np.float32)
     update = encode_update(0.9 * model, *CODING, base=model)
     chunks, holders = update.chunks, TRAINERS * (1 + VALIDATORS)
-
-    def aggregate() -> None:
-        source, rule = EncodedSource([chunks] * TRAINERS, *CODING), RuleSpec("weighted_mean")
-        weights, discounts, norms = ([each] * TRAINERS for each in (WEIGHT_ONE // TRAINERS, DISCOUNT_ONE, update.norm))
-        apply_rule(rule, model, source, weights=weights, discounts=discounts, norms=norms, layout=CODING[0])
 
     with tempfile.TemporaryFile() as file:
         steps: dict[str, tuple[int, Callable[[], object]]] = {
@@ -81,9 +101,9 @@ def measure_steps() -> dict[str, float]:
             "hash updates": (holders, lambda: payload_root(chunks)),
             "write updates to files": (holders + TRAINERS, lambda: os.pwritev(file.fileno(), chunks, 0)),
             "decode candidates": (TRAINERS * VALIDATORS, lambda: decode_update(chunks, *CODING, Onto(model, 0))),
-            "aggregate": (VALIDATORS, aggregate),
+            "aggregate": (VALIDATORS, lambda: aggregate(model, [update] * TRAINERS)),
         }
-        seconds = {name: count * measure_cpu_s(work) for name, (count, work) in steps.items()}
+        seconds = {name: count * measure_s(work) for name, (count, work) in steps.items()}
     # A model has the size of two updates. The ledger, Redis and each trainer receive it.
     return seconds | {"send and receive": (holders + 2 * (TRAINERS + 2)) * measure_transfer_s(chunks)}
 
@@ -94,10 +114,10 @@ def main() -> None:
     parser.parse_args()
     keep_freed_memory()
     run_inline()
-    steps = measure_steps()
-    print(
-        json.dumps({"round_cpu_s": sum(steps.values())} | {f"round_cpu_s{STAGE}{name}": steps[name] for name in steps})
-    )
+    model = np.random.default_rng(0).standard_normal(PARAMETERS, np.float32)
+    steps = measure_steps(model)
+    report = {"round_cpu_s": sum(steps.values()), **name_stages("round_cpu_s", steps)}
+    print(json.dumps(report | {"round_s": measure_round_s(model)}))
 
 
 if __name__ == "__main__":

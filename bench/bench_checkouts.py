@@ -18,14 +18,14 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))  # so that this file can be run by its path
 
-from bench.bench_services import AGGREGATOR, PARAMETERS, PERIOD_S, SYNC, TRAINERS, VALIDATORS, WARM_UP
+from bench.bench_services import AGGREGATOR, PARAMETERS, SYNC, TRAINERS, VALIDATORS, WARM_UP
 from bench.bench_verify import build_command
 from bench.system_usage import measure_usage
 from flobc.chain.system_directory import get_process
 
 SYSTEM = (
     f"--task synthetic:parameters={PARAMETERS} --trainers {TRAINERS} --validators {VALIDATORS} --ledgers 1 "
-    f"--sync {SYNC} --aggregator {AGGREGATOR} --period {PERIOD_S}s --codec int16"
+    f"--sync {SYNC} --aggregator {AGGREGATOR} --codec int16"
 )
 LIMIT_S = 300.0
 POLL_S = 0.05

@@ -33,7 +33,7 @@ TRAINERS = 10
 VALIDATORS = 4
 PARAMETERS = 1_200_000
 WARM_UP = 30
-SYNC, AGGREGATOR, PERIOD_S = "bsp", "weighted_mean", 60
+SYNC, AGGREGATOR = "bsp", "weighted_mean"
 CODINGS = ("int16", "int16-open", "int8")
 
 
@@ -174,7 +174,7 @@ def main() -> None:
     )
     parser.add_argument("--sync", default=SYNC)
     parser.add_argument("--aggregator", default=AGGREGATOR, help="default: the same as in Flower's FedAvg")
-    parser.add_argument("--period", type=int, default=PERIOD_S)
+    parser.add_argument("--period", type=int, default=60)
     parser.add_argument("--trainers-per-process", type=int, default=1)
     parser.add_argument("--keep", action="store_true", help="leave the system's directory for a closer look")
     options = parser.parse_args()

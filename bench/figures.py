@@ -97,6 +97,7 @@ FIGURES = (
     main_figure("memory, 124 M parameters, 4 trainers", memory("124m_4_gb"), None, 6, "GB"),
     main_figure("memory, 124 M parameters, 10 trainers", memory("124m_10_gb"), None, 8, "GB"),
     main_figure("round / Flower simulation", ROUND, SIMULATION, 0.1),
+    main_figure("round / its lower bound", ROUND, Source("bench_bounds", ("round_s",)), 2),
     main_figure(
         "services' CPU time / other checkout", SERVICES_CPU, Source("bench_checkouts", ("other_round_cpu_s",)), 0.4
     ),
