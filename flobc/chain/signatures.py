@@ -1,6 +1,6 @@
 """Check the signatures of a log in another process, before this one applies the records.
 
-**Theory of operation.** Signatures take a third of the time of applying a log. So a copy of this process reads the same
+**Theory of operation.** Signatures take about half the time of applying a log. So a copy of this process reads the same
 log, and sends the signatures that it found valid. This process puts them into the cache of ``verify_signature``.
 
 The result of verification cannot change. A signature is cached only together with its key and its message, and all
