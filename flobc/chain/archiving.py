@@ -161,9 +161,10 @@ def _is_late(source: ChainArchive, height: int) -> bool:
 
 
 def _read_newest_model(source: ChainArchive) -> dict[bytes, Vector]:
+    """Return the newest block's model and the moments of the server optimiser, as far as the source has them."""
     head = source.block(source.height)
-    model = None if head is None else source.model(head.header.model)
-    return {} if head is None or model is None else {head.header.model: model}
+    found = {} if head is None else {digest: source.model(digest) for digest in head.header.vectors}
+    return {digest: vector for digest, vector in found.items() if vector is not None}
 
 
 @dataclass(frozen=True)
@@ -186,11 +187,11 @@ class _Part(ChainArchive):
         self.height = min(max(self.first - 1, joint.height) + PART_BLOCKS, source.height)
         self._digests: dict[int, bytes] = {}
         head = self.block(self.height)
-        self._wanted = set() if head is None else {head.header.model}
+        self._wanted = set() if head is None else set(head.header.vectors)
         if self.first == 1:
             self._wanted.add(self.genesis.initial_model)
         elif payloads and self.checkpoint is not None:
-            self._wanted.add(self.checkpoint.block.header.model)
+            self._wanted.update(self.checkpoint.block.header.vectors)
 
     def records(self) -> Iterator[bytes]:
         """Yield the records from the checkpoint to the one that certifies the last block.

@@ -7,7 +7,7 @@ import dataclasses
 from flobc.errors import DataError, TransientError, VerificationError
 from flobc.ports.peers import ChainArchive, LedgerPeer
 from flobc.protocol.blocks import BLOCK_VERSION, EMPTY_BODY, Block, Header, find_body_defect
-from flobc.protocol.consensus.state import ChainState, build_initial_state, decode_state
+from flobc.protocol.consensus.state import ChainState, build_closed_round, build_initial_state, decode_state
 from flobc.protocol.params import Genesis
 from flobc.protocol.roles.light_client import LightClient
 
@@ -49,13 +49,12 @@ def require_body(block: Block) -> None:
             )
 
 
-def require_template(template: Header, stored: Header) -> None:
-    """Check that a stored header equals the header from the log. Their models may differ.
+def require_template(template: Header, stored: Block) -> None:
+    """Check that a stored block has the header from the log. The results of their aggregation may differ.
 
     **Raises** VerificationError.
     """
-    expected = dataclasses.replace(template, model=stored.model)
-    _require_equal(template.height, "header", expected, stored)
+    _require_equal(template.height, "header", template, build_closed_round(stored).template)
 
 
 def require_same(from_log: Block, stored: Block) -> None:

@@ -4,7 +4,7 @@
 
     manifest.json   format, version, chain id, height, head    blocks/         certified blocks
     genesis         block 0                                    payloads/       payloads of decided updates
-    log             every consensus record, framed as on disk  models/         the first and the last model
+    log             every consensus record, framed as on disk  models/         first and last model, with moments
     tests.json      test results by height                     checkpoint      where the log begins, if not at block 1
     end             in parts of an archive: the checkpoint at which the next part begins
     secrets.json    only if the receiver may read encrypted updates: the secret of each update
@@ -298,14 +298,14 @@ def write_export(
     updates: dict[bytes, None] = {}  # in the order of the blocks, in which verification reads them
     models = {archive.genesis.initial_model}
     if archive.checkpoint is not None:
-        models.add(archive.checkpoint.block.header.model)
+        models.update(archive.checkpoint.block.header.vectors)
     head = None
     for block in read_blocks(archive):
         if payloads:
             updates.update(dict.fromkeys(decision.update for decision in block.body.decisions))
         head = block
     if head is not None:
-        models.add(head.header.model)
+        models.update(head.header.vectors)
     is_encrypted = archive.genesis.params.payloads == "encrypted"
     reader = PayloadReader(archive.genesis, archive.keys, archive.secrets) if readable and is_encrypted else None
     total = archive.height - archive.first + len(models) + len(updates) + 5

@@ -73,7 +73,7 @@ class _Joined:
         self._reach = 0
         self._first = self._blocks = self._rejected = 0
         self._top: VerifyReport | None = None
-        self._model: Vector | None = None
+        self._vectors: dict[bytes, Vector] = {}
         self._recomputed: set[int] = set()
         self._certificate_only: set[int] = set()
         self._gaps: dict[int, Gap] = {}
@@ -90,10 +90,10 @@ class _Joined:
         else:
             self._check_joint(self._newest, archive)
         top = self._reach
-        base = self._model if archive.first == top else None
+        base = self._vectors if archive.first == top else None
         with closing(Verification(archive, self._full, self._progress, base, apart=True)) as verification:
             report = verification.run()
-            model = verification.model
+            vectors = verification.vectors
         self._add(report)
         self._missing = self._missing or verification.missing
         self._gaps |= verification.gaps
@@ -102,7 +102,7 @@ class _Joined:
             return False
         self._blocks += report.blocks_checked - max(0, top - report.first + 1)
         self._newest, self._top, self._reach, self._state = archive, report, reach, verification.state
-        self._model = model
+        self._vectors = vectors
         return True
 
     def _begin(self, archive: ChainArchive) -> None:

@@ -19,6 +19,7 @@ from flobc.learning.task import ExplainedTask, ExportableTask, Task, Vector
 from flobc.node.aggregation import UpdateEngine
 from flobc.ports.peers import ChainArchive
 from flobc.protocol.blocks import Block, Header, compute_header_digest
+from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.params import Genesis, get_chain_id, get_quorum, place_tensors
 
@@ -134,10 +135,13 @@ def _load_model(archive: ChainArchive, height: int | None, rebuild: bool) -> tup
     blocks: list[Block | None] = []
     for start in range(height, -1 if rebuild else height - 1, -1):
         block = read_certified_block(archive, start) if start else None
-        digest = archive.genesis.initial_model if block is None else block.header.model
+        header = build_initial_state(archive.genesis).head.header if block is None else block.header
         blocks.append(block)
-        model = load_model(archive, engine, digest, start)
-        if model is not None:
+        # Later models also depend on the moments of the server optimiser.
+        needed = (header.model,) if start == height else header.vectors
+        found = {digest: load_model(archive, engine, digest, start) for digest in needed}
+        vectors = {digest: vector for digest, vector in found.items() if vector is not None}
+        if len(vectors) == len(found):
             break
     else:
         earlier = " It cannot be recomputed either, because no earlier model is stored." if rebuild else ""
@@ -145,8 +149,8 @@ def _load_model(archive: ChainArchive, height: int | None, rebuild: bool) -> tup
             f"The model of height {height} is not stored in {archive.name}.{earlier} Choose a newer block, or a copy "
             "of the chain with that model."
         )
-    replay = ModelReplay(archive, height=start, digest=digest)
-    replay.model = model
+    replay = ModelReplay(archive, header)
+    replay.vectors = vectors
     for block in filter(None, blocks[-2::-1]):
         missing = replay.advance(block)
         if missing is not None:
@@ -154,8 +158,8 @@ def _load_model(archive: ChainArchive, height: int | None, rebuild: bool) -> tup
                 f"The model of height {block.height} is not stored in {archive.name} and cannot be recomputed "
                 f"({missing}); choose another height or a copy with payloads."
             )
-    assert replay.model is not None
-    return blocks[0], replay.model
+        header = block.header
+    return blocks[0], replay.vectors[header.model]
 
 
 def _encode_tensors(genesis: Genesis, model: Vector, task: Task | None) -> bytes:

@@ -11,8 +11,9 @@ from flobc.chain.archives import open_archive
 from flobc.chain.run_directory import load_genesis_file
 from flobc.errors import DataError, NotHeld, ProtocolError, VerificationError
 from flobc.learning.task import Vector
-from flobc.node.aggregation import UpdateEngine, get_used, is_complete
+from flobc.node.aggregation import UpdateEngine, build_unchanged_result, get_inputs, is_complete
 from flobc.node.encryption import PayloadReader
+from flobc.numerics.optimizers import Moments
 from flobc.ports.peers import ChainArchive
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import (
@@ -24,10 +25,11 @@ from flobc.protocol.blocks import (
     compute_header_digest,
     find_update_proof,
 )
+from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.succession import validate_successor
 from flobc.protocol.encoding import encode
 from flobc.protocol.merkle import verify_inclusion
-from flobc.protocol.messages import UpdateHeader, compute_update_id, verify_header
+from flobc.protocol.messages import OptimizerState, RoundResult, UpdateHeader, compute_update_id, verify_header
 from flobc.protocol.params import Genesis
 from flobc.protocol.roles.light_client import Certificate, LightClient
 
@@ -58,62 +60,73 @@ def load_model(archive: ChainArchive, engine: UpdateEngine, digest: bytes, heigh
 
 
 class ModelReplay:
-    """Recomputes the models of consecutive blocks. It needs memory for one model and the updates of one round.
+    """Recomputes the results of consecutive blocks: models, moments of the server optimiser, and shares.
 
-    Recomputing starts from the model of ``height``, which has the digest ``digest``. By default, it starts from the
-    initial model. The caller must have checked the blocks' certificates and bodies. ``lacks_base`` is set if the last
-    block was skipped because the model before it is missing.
+    It needs memory for one model with its moments, and for the updates of one round. Recomputing starts after the block
+    ``parent``, by default after the genesis. The caller must have checked the blocks' certificates and bodies.
+
+    ``vectors`` has the model and the moments of the last block by digest, as far as they are in memory. Others are read
+    from the archive. ``lacks_base`` is set if the last block was skipped because one of them is missing.
     """
 
-    def __init__(self, archive: ChainArchive, *, height: int = 0, digest: bytes | None = None) -> None:
+    def __init__(self, archive: ChainArchive, parent: Header | None = None) -> None:
         self._archive = archive
         self._engine = UpdateEngine(archive.genesis, PayloadReader(archive.genesis, archive.keys, archive.secrets))
-        self._digest = digest or archive.genesis.initial_model
-        self._height = height
-        self.model: Vector | None = None
+        self._parent = parent or build_initial_state(archive.genesis).head.header
+        self.vectors: dict[bytes, Vector] = {}
         self.lacks_base = False
 
     def advance(self, block: Block) -> str | None:
-        """Recompute the model of the next block. Return None, or a text that names the missing data.
+        """Recompute the result of the next block. Return None, or a text that names the missing data.
 
-        **Raises** VerificationError if a payload differs from what its trainer signed, or if the recomputed model does
-        not have the digest in the header.
+        **Raises** VerificationError if a payload differs from what its trainer signed, or if the recomputed result is
+        not the one in the block.
         """
         self.lacks_base = False
         missing = self._recompute(block)
-        if missing is not None:
-            self.model = None
-        self._height, self._digest = block.height, block.header.model
+        self._parent = block.header
+        self.vectors = {digest: self.vectors[digest] for digest in block.header.vectors if digest in self.vectors}
         return missing
 
     def _recompute(self, block: Block) -> str | None:
-        used = get_used(block.body)
-        if not used:
-            self._require_result(block, self._digest)
+        inputs, parent, restart = get_inputs(block.body), self._parent, block.header.restart
+        if not inputs:
+            _require_result(block, build_unchanged_result(parent, restart=restart))
             return None
-        if self.model is None:
-            self.model = load_model(self._archive, self._engine, self._digest, self._height)
-        if self.model is None:
-            self.lacks_base = True
-            return f"the model of height {self._height} is not stored"
+        state = OptimizerState() if restart else parent.optimizer
+        for digest in (parent.model, *state.moments):
+            if not self._load_vector(digest):
+                self.lacks_base = True
+                what = "model" if digest == parent.model else "state of the server optimiser"
+                return f"the {what} of height {parent.height} is not stored"
         payloads: dict[bytes, Payload] = {}
-        for decision, header in used:
-            payload = self._load_payload(block.height, decision.update, header)
+        for item in inputs:
+            payload = self._load_payload(block.height, item.update, item.header)
             if payload is None:
-                return f"the payload of update {decision.update.hex()[:12]} is not stored"
-            payloads[decision.update] = payload
-
+                return f"the payload of update {item.update.hex()[:12]} is not stored"
+            payloads[item.update] = payload
+        model = self.vectors[parent.model]
+        moments = Moments(state.steps, tuple(self.vectors[digest] for digest in state.moments))
         try:
-            model = self._engine.aggregate(
-                block.body, self.model, lambda update, _: self._engine.read(payloads[update])
+            aggregated = self._engine.aggregate(
+                inputs, model, moments, lambda update, _: self._engine.read(payloads[update]), restart=restart
             )
         except NotHeld as error:
             return str(error)
         except ProtocolError as error:
             raise VerificationError(block.height, error.rule, str(error)) from error
-        self._require_result(block, self._engine.compute_digest(model))
-        self.model = model
+        _require_result(block, self._engine.compute_result(aggregated))
+        self.vectors = dict(zip(block.header.vectors, aggregated.vectors, strict=True))
         return None
+
+    def _load_vector(self, digest: bytes) -> bool:
+        """Read a model or a moment into ``vectors``, unless it is there. Return whether it is there now."""
+        if digest not in self.vectors:
+            vector = load_model(self._archive, self._engine, digest, self._parent.height)
+            if vector is None:
+                return False
+            self.vectors[digest] = vector
+        return True
 
     def _load_payload(self, height: int, update: bytes, header: UpdateHeader) -> Payload | None:
         with damage_breaks(height, "ROUND-4"):
@@ -134,13 +147,19 @@ class ModelReplay:
             )
         return signed
 
-    def _require_result(self, block: Block, digest: bytes) -> None:
-        if digest != block.header.model:
-            raise VerificationError(
-                block.height,
-                "AGG",
-                f"the payloads give model {digest.hex()[:12]}, but the header names {block.header.model.hex()[:12]}",
-            )
+
+def _require_result(block: Block, found: RoundResult) -> None:
+    """Check that a block states the recomputed result. **Raises** VerificationError."""
+    stated = block.result
+    if found.model != stated.model:
+        reason = f"the payloads give model {found.model.hex()[:12]}, but the header names {stated.model.hex()[:12]}"
+        raise VerificationError(block.height, "AGG", reason)
+    if found.optimizer != stated.optimizer:
+        reason = "the payloads give another state of the server optimiser than the header names"
+        raise VerificationError(block.height, "AGG-44", reason)
+    if found != stated:
+        reason = "the payloads give another rule, other shares or other treatments than the block states"
+        raise VerificationError(block.height, "AGG-32", reason)
 
 
 def verify_update(
@@ -148,7 +167,7 @@ def verify_update(
 ) -> bool:
     """Return whether a header contains a decision, and a quorum of the genesis validators sealed the header.
 
-    If so, the decision proves whether the update was accepted, and which score and weight it got. The header names the
+    If so, the decision proves whether the update was accepted, and which score and share it got. The header names the
     model that includes the update.
     """
     try:

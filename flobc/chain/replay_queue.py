@@ -105,14 +105,14 @@ class ReplayQueue:
         self._sent -= 1
         return True
 
-    def get_model(self) -> Vector | None:
-        """Return the model of the newest block, or None if it could not be recomputed. **Shapes**: (D,)."""
+    def get_vectors(self) -> dict[bytes, Vector]:
+        """Return the newest block's model and moments by digest, as far as they are known. **Shapes**: each is (D,)."""
         if self._connection is None:
-            return self._replay.model
+            return self._replay.vectors
         with _end_named():
             self._connection.send(None)
-            model: Vector | None = self._connection.recv()
-        return model
+            vectors: dict[bytes, Vector] = self._connection.recv()
+        return vectors
 
     def close(self) -> None:
         """End the second process at once. It also ends by itself after this process."""
@@ -144,4 +144,4 @@ def _serve(replay: ModelReplay, connection: Connection) -> None:
     """Answer the first process until it closes the connection or ends."""
     while True:
         blocks = connection.recv()
-        connection.send(replay.model if blocks is None else [_advance(replay, block) for block in blocks])
+        connection.send(replay.vectors if blocks is None else [_advance(replay, block) for block in blocks])

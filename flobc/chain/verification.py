@@ -3,8 +3,8 @@
 **Theory of operation.** The input is an archive from any source; only its genesis is trusted. The verifier applies
 every record of the log to the state, as nodes do. Whenever a record certifies a block, the stored block must equal the
 certified block. Independently of the log, every stored block must have a quorum's certificate and a body that matches
-its header. Stored models must hash to the digests in the headers. With ``full``, each model is also recomputed from the
-payloads.
+its header. The updates' shares must fit their weights and norms. Stored models and moments must hash to the digests in
+the headers. With ``full``, each model, each moment and each share is also recomputed from the payloads.
 
 So verification finds every record, block or model that was changed, removed or added. The error names the first height
 that is affected. If the log ends early or payloads are missing, the report lists what could not be checked.
@@ -24,7 +24,7 @@ from flobc.chain.signatures import start_checker
 from flobc.chain.spending import compute_spending, read_spending
 from flobc.errors import DataError, FlobcError, VerificationError
 from flobc.learning.task import Vector
-from flobc.node.aggregation import UpdateEngine, get_used
+from flobc.node.aggregation import UpdateEngine, find_result_defect, get_used
 from flobc.ports.peers import ChainArchive
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.forgetting import is_forgotten
@@ -145,7 +145,7 @@ class Verification:
     """Verifies one archive, height by height. ``missing`` says why the first model that was skipped was not recomputed.
 
     ``gaps`` has more about each skipped model, by height. ``state`` is the newest state that the log gives.
-    ``base`` is the model from which to recompute others, if the archive continues one that was verified just before.
+    ``base`` has the model and the moments to start from, if the archive continues one that was verified just before.
     With ``apart``, other processes check signatures and recompute models if that saves time. No other thread may run
     Python code then, and ``close`` must be called at the end.
     """
@@ -155,7 +155,7 @@ class Verification:
         archive: ChainArchive,
         full: bool,
         progress: Progress | None = None,
-        base: Vector | None = None,
+        base: Mapping[bytes, Vector] | None = None,
         apart: bool = False,
     ) -> None:
         self._archive = archive
@@ -170,7 +170,8 @@ class Verification:
         helpers = count_helpers(archive.height - archive.first) if apart else 0
         self._replay = self._begin_replay(base, apart=helpers > 0) if full else None
         self._signatures = start_checker(archive) if helpers > int(full) else None  # models get the first spare core
-        self._last_model = b""
+        self._parent = before.header
+        self._checked: tuple[bytes, ...] = ()
         self._stored: Block | None = None
         self._ahead: set[tuple[int, bytes]] = set()
         self._rejected = 0
@@ -182,9 +183,9 @@ class Verification:
         self.gaps: dict[int, Gap] = {}
 
     @property
-    def model(self) -> Vector | None:
-        """The model of the newest block, if it was recomputed."""
-        return None if self._replay is None else self._replay.get_model()
+    def vectors(self) -> dict[bytes, Vector]:
+        """The model and the moments of the newest block by digest, if they were recomputed."""
+        return {} if self._replay is None else self._replay.get_vectors()
 
     def close(self) -> None:
         """End the other processes, if there are any."""
@@ -192,22 +193,22 @@ class Verification:
             if helper is not None:
                 helper.close()
 
-    def _begin_replay(self, base: Vector | None, apart: bool) -> ReplayQueue:
+    def _begin_replay(self, base: Mapping[bytes, Vector] | None, apart: bool) -> ReplayQueue:
         """Return what recomputes the models after the genesis, or after the block of a later checkpoint."""
         archive, start = self._archive, self._archive.checkpoint
         copy = archive.copy() if apart else None
-        if start is None or (start.height == 1 and base is None):
+        if start is None or (start.height == 1 and not base):
             replay = ModelReplay(copy or archive)
         else:
             self._base_height = start.height
-            replay = ModelReplay(copy or archive, height=start.height, digest=start.block.header.model)
-            replay.model = base
+            replay = ModelReplay(copy or archive, start.block.header)
+            replay.vectors = dict(base or {})
         return ReplayQueue(replay, apart=copy is not None)
 
     def run(self) -> VerifyReport:
         """Check everything. **Raises** like ``verify_chain``."""
         self._require_chain_id()
-        self._check_stored_model(0, self._archive.genesis.initial_model)
+        self._check_stored_vectors(0, (self._archive.genesis.initial_model,))
         try:
             self._fold_log()
             if self.state.height < self._archive.height:
@@ -272,7 +273,7 @@ class Verification:
         closed = self.state.closed
         stored = None if closed is None else self._read_stored(closed.height)
         if closed is not None and stored is not None:
-            require_template(closed.template, stored.header)
+            require_template(closed.template, stored)
 
     def _read_records(self) -> Iterator[bytes]:
         try:
@@ -346,11 +347,15 @@ class Verification:
             self._check_model(block)
 
     def _check_model(self, block: Block) -> None:
+        defect = find_result_defect(self.state.params, self._parent, block)
+        if defect is not None:
+            raise VerificationError(block.height, *defect)
+        self._parent = block.header
         is_replayed = self._replay is not None and block.height > self._base_height
         if self._replay is not None and is_replayed:
             self._replay.add(block)
             self._note_models(wait=False)
-        self._check_stored_model(block.height, block.header.model)
+        self._check_stored_vectors(block.height, block.header.vectors)
         if not is_replayed:
             self._show(block.height)
 
@@ -370,10 +375,11 @@ class Verification:
                 self.gaps[block.height] = Gap(outcome.lacks_base, used)
             self._show(block.height)
 
-    def _check_stored_model(self, height: int, digest: bytes) -> None:
-        if digest != self._last_model:
-            load_model(self._archive, self._engine, digest, height)
-            self._last_model = digest
+    def _check_stored_vectors(self, height: int, digests: tuple[bytes, ...]) -> None:
+        for digest in digests:
+            if digest not in self._checked:
+                load_model(self._archive, self._engine, digest, height)
+        self._checked = digests
 
     def _build_warnings(self) -> list[str]:
         warnings = []

@@ -12,9 +12,8 @@ from flobc.errors import UsageError
 from flobc.learning.accountant import compute_epsilon, compute_noise, count_updates
 from flobc.learning.data_name import PREFIX, parse_data_name
 from flobc.protocol.bounds import PPM as MICRO
-from flobc.protocol.chain_params import PrivacyParams
+from flobc.protocol.chain_params import PICO, PrivacyParams
 
-PICO = 10**12
 LEARNING_RATE = 10.0
 """Default learning rate of the first private update. It falls to 0 along a line, so the last updates add little noise.
 

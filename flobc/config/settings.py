@@ -14,7 +14,7 @@ from flobc.errors import UsageError
 from flobc.learning.settings import TrainSettings
 from flobc.learning.suggest import suggest
 from flobc.protocol.bounds import PPM, convert_parameters, declare, validate_parameters
-from flobc.protocol.chain_params import AggregationParams, ChainParams, ScoringParams
+from flobc.protocol.chain_params import PICO, AggregationParams, ChainParams, OptimizerParams, ScoringParams
 from flobc.protocol.sync import UNBOUNDED_STALENESS, SyncParams
 from flobc.protocol.trust import TrustParams, WeightParams
 
@@ -202,12 +202,16 @@ def build_default() -> RunSettings:
 
     Rounds are bulk synchronous, and the trust policy is ``flobc_plus``.
 
-    The rule ``coherence_filter`` drops updates that pull the model in one common direction (docs/adr/0015). It also
-    shortens long updates, so the limit for norms can be loose. A strict limit would reject honest trainers when a model
-    suddenly begins to learn.
+    The limit for norms is loose, because a strict limit would reject honest trainers when a model suddenly begins to
+    learn. The server optimiser is Nesterov momentum (docs/adr/0031).
     """
-    aggregation = AggregationParams(rule="coherence_filter", norm_factor_ppm=16 * PPM)
-    return RunSettings(params=ChainParams(sync=SyncParams(scheme="bsp"), aggregation=aggregation, payloads="encrypted"))
+    params = ChainParams(
+        sync=SyncParams(scheme="bsp"),
+        aggregation=AggregationParams(norm_factor_ppm=16 * PPM),
+        optimizer=OptimizerParams("nesterov", learning_rate=PICO, momentum=7 * PICO // 10),
+        payloads="encrypted",
+    )
+    return RunSettings(params=params)
 
 
 def build_paper() -> RunSettings:

@@ -1,9 +1,9 @@
 """Compute the next model from updates. Validators and verifiers share this code. It does not need the learning task.
 
-**Theory of operation.** The inputs are the parent model, a closed round's decisions and the payloads of its accepted
-updates. The chain's aggregation rule combines the updates, using the weights and discounts in the decisions. The result
-depends on these inputs alone, so every validator computes the same digest, and a verifier can repeat the computation
-years later.
+**Theory of operation.** The inputs are the parent model, the moments of the server optimiser, and updates with their
+weights and discounts. The chain's aggregation rule combines the updates and reports the share of each. The server
+optimiser then computes the next model from this aggregate. The result depends on these inputs alone, so every validator
+computes the same digests, and a verifier can repeat the computation years later.
 
 Aggregation decodes the updates chunk by chunk. So the memory that it needs hardly depends on their number.
 """
@@ -13,21 +13,24 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import NamedTuple, cast
 
 from flobc.errors import LocalProtocolError, PayloadFault
 from flobc.learning.layout import build_layout
 from flobc.learning.model_digest import compute_model_digest
 from flobc.learning.task import Vector
 from flobc.node.encryption import PayloadReader
+from flobc.numerics import rules
 from flobc.numerics.codecs.transfer import EncodedSource, decode_update
-from flobc.numerics.rules import RuleSpec, apply_rule
+from flobc.numerics.optimizers import MOMENTS, Moments, OptimizerSpec, apply_optimizer
+from flobc.numerics.rules import RuleResult, RuleSpec, Shares, apply_rule, are_shares_possible
 from flobc.numerics.vectors import Onto
 from flobc.ports.stores import Payload
-from flobc.protocol.blocks import Body, Decision, Reason
+from flobc.protocol.blocks import Block, Body, Decision, Header
 from flobc.protocol.bounds import PPM
-from flobc.protocol.chain_params import AggregationParams
+from flobc.protocol.chain_params import PICO, AggregationParams, ChainParams, OptimizerParams
 from flobc.protocol.merkle import payload_root
-from flobc.protocol.messages import Fault, UpdateHeader, verify_header
+from flobc.protocol.messages import Fault, OptimizerState, RoundResult, Treatment, UpdateHeader, verify_header
 from flobc.protocol.params import Genesis
 from flobc.protocol.scoring import find_probe_shift
 
@@ -43,6 +46,40 @@ class CheckedPayload:
     fault: Fault
 
 
+class WeightedUpdate(NamedTuple):
+    """An update as the aggregation rule gets it. ``weight`` is in units of 2^-20, and ``discount`` in 2^-16."""
+
+    update: bytes
+    header: UpdateHeader
+    weight: int
+    discount: int
+
+
+@dataclass(frozen=True)
+class Aggregated:
+    """The next model (float32[D]), the next state of the server optimiser, and the share of each update."""
+
+    model: Vector
+    moments: Moments
+    shares: Shares
+
+    @property
+    def vectors(self) -> tuple[Vector, ...]:
+        """The model and the moments, in the order of ``Header.vectors``."""
+        return self.model, *self.moments.vectors
+
+
+ReadUpdate = Callable[[bytes, UpdateHeader], Sequence[bytes]]
+"""Returns the readable chunks of an update, given its id and header."""
+
+
+def build_optimizer(params: OptimizerParams) -> OptimizerSpec:
+    """Return the chain's server optimiser. Each number is the float64 that is nearest to its decimal (AGG-40)."""
+    numbers = (params.learning_rate, params.momentum, params.beta2, params.tau)
+    rate, momentum, beta2, tau = (number / PICO for number in numbers)
+    return OptimizerSpec(params.name, rate, momentum, beta2, tau, params.formula)
+
+
 def build_rule(params: AggregationParams, num_updates: int) -> RuleSpec:
     """Return the aggregation rule for a round that uses ``num_updates`` updates."""
     byzantine = params.byzantine_ppm * num_updates // PPM
@@ -50,12 +87,45 @@ def build_rule(params: AggregationParams, num_updates: int) -> RuleSpec:
 
 
 def get_used(body: Body) -> list[tuple[Decision, UpdateHeader]]:
-    """Return the decisions and headers of the updates that enter the model, in log order."""
+    """Return the decisions and headers of the updates that the aggregation rule gets, in log order."""
     return [
         (decision, header)
         for decision, header in zip(body.decisions, body.headers, strict=True)
-        if decision.reason is Reason.ACCEPTED and decision.weight > 0
+        if decision.is_aggregated
     ]
+
+
+def get_inputs(body: Body) -> list[WeightedUpdate]:
+    """Return what the aggregation rule gets from a round's decisions, in log order."""
+    return [WeightedUpdate(item.update, header, item.weight, item.discount) for item, header in get_used(body)]
+
+
+def build_unchanged_result(parent: Header, *, restart: bool) -> RoundResult:
+    """Return the result of a round that has no update to aggregate (AGG-45)."""
+    return RoundResult(parent.model, OptimizerState() if restart else parent.optimizer)
+
+
+def find_result_defect(params: ChainParams, parent: Header, block: Block) -> tuple[str, str] | None:
+    """Return why no payloads can give this block's result, as (rule id, reason), or None if some can (AGG-33)."""
+    inputs, result, restart = get_inputs(block.body), block.result, block.header.restart
+    if any(not item.is_aggregated and (item.share or item.treatment) for item in block.body.decisions):
+        return "AGG-33", "an update that the aggregation rule did not get has a share"
+    if not inputs:
+        is_unchanged = result == build_unchanged_result(parent, restart=restart)
+        return None if is_unchanged else ("AGG-45", "the block has no update, but changes the model or the optimiser")
+    moments = 0 if restart else MOMENTS[params.optimizer.name]
+    steps = parent.optimizer.steps + 1 if moments else 0
+    if (result.optimizer.steps, len(result.optimizer.moments)) != (steps, moments):
+        return "AGG-44", f"the server optimiser must have {moments} moments and {steps} steps after this block"
+    treatments = tuple(cast(rules.Treatment, item.name.lower()) for item in result.treatments)
+    is_possible = are_shares_possible(
+        build_rule(params.aggregation, len(inputs)),
+        Shares(result.rule, result.shares, treatments),
+        weights=[item.weight for item in inputs],
+        discounts=[item.discount for item in inputs],
+        norms=[item.header.norm for item in inputs],
+    )
+    return None if is_possible else ("AGG-33", "the chain's rule cannot give the rule and the shares in the block")
 
 
 class UpdateEngine:
@@ -90,37 +160,56 @@ class UpdateEngine:
             return CheckedPayload(None, Fault.NORM_MISMATCH)
         return CheckedPayload(decoded.update, Fault.NONE)
 
-    def aggregate(self, body: Body, parent: Vector, read: Callable[[bytes, UpdateHeader], Sequence[bytes]]) -> Vector:
-        """Return the model that results from applying the updates of ``body`` to ``parent`` (AGG).
+    def aggregate(
+        self, inputs: Sequence[WeightedUpdate], parent: Vector, moments: Moments, read: ReadUpdate, *, restart: bool
+    ) -> Aggregated:
+        """Return the result of applying the updates ``inputs`` to ``parent`` and ``moments`` (AGG).
 
-        ``read`` returns the readable chunks of an update, given its id and header.
+        With ``restart``, the model is the plain aggregate, and the optimiser starts again from zero (AGG-45). No
+        argument is changed.
 
-        **Shapes**: parent and result (D,). **Raises** LocalProtocolError if the payload of an accepted update is
-        faulty.
+        **Shapes**: parent (D,). **Raises** LocalProtocolError if the payload of an update is faulty.
         """
-        used = get_used(body)
-        if not used:
-            return parent
-        norms, model = [header.norm for _, header in used], None
+        if restart:
+            moments = Moments()
+        if not inputs:
+            return Aggregated(parent, moments, Shares("", (), ()))
+        result = self._apply_rule(inputs, parent, read)
+        if not restart:
+            optimizer = build_optimizer(self.genesis.params.optimizer)
+            moments = apply_optimizer(optimizer, parent, result.model, moments, self.layout)
+        return Aggregated(result.model, moments, result.shares)
+
+    def _apply_rule(self, inputs: Sequence[WeightedUpdate], parent: Vector, read: ReadUpdate) -> RuleResult:
+        norms = [item.header.norm for item in inputs]
+        result = None
         try:
-            source = EncodedSource([read(decision.update, header) for decision, header in used], *self._coding)
+            source = EncodedSource([read(item.update, item.header) for item in inputs], *self._coding)
             with suppress(ValueError):  # a false norm can make a rule's integers overflow; it is reported below
-                model = apply_rule(
-                    build_rule(self.genesis.params.aggregation, len(used)),
+                result = apply_rule(
+                    build_rule(self.genesis.params.aggregation, len(inputs)),
                     parent,
                     source,
-                    weights=[decision.weight for decision, _ in used],
-                    discounts=[decision.discount for decision, _ in used],
+                    weights=[item.weight for item in inputs],
+                    discounts=[item.discount for item in inputs],
                     layout=self.layout,
-                    keys=[decision.update for decision, _ in used],
+                    keys=[item.update for item in inputs],
                     norms=norms,
-                ).model
-            found = [source.compute_norm(position) for position in range(len(used))]
+                )
+            found = [source.compute_norm(position) for position in range(len(inputs))]
         except PayloadFault as fault:
             raise LocalProtocolError("ROUND-8", "an accepted payload without fault", fault.code.upper()) from fault
-        if model is None or found != norms:
+        if result is None or found != norms:
             raise LocalProtocolError("ROUND-8", "an accepted payload without fault", Fault.NORM_MISMATCH.name)
-        return model
+        return result
+
+    def compute_result(self, aggregated: Aggregated) -> RoundResult:
+        """Return what a ready and a block say about ``aggregated``."""
+        model, *moments = map(self.compute_digest, aggregated.vectors)
+        shares = aggregated.shares
+        optimizer = OptimizerState(aggregated.moments.steps, tuple(moments))
+        treatments = tuple(Treatment[name.upper()] for name in shares.treatments)
+        return RoundResult(model, optimizer, shares.rule_used, shares.values, treatments)
 
     def compute_digest(self, model: Vector) -> bytes:
         """Return the digest that a block header contains for ``model``."""

@@ -18,13 +18,22 @@ from typing import Generic, TypeAlias, TypeVar
 from flobc.errors import NotHeld
 from flobc.learning.many import judge_many
 from flobc.learning.task import Evaluation, Examples, Task, Vector
-from flobc.node.aggregation import CheckedPayload, UpdateEngine, get_used
+from flobc.node.aggregation import (
+    Aggregated,
+    CheckedPayload,
+    UpdateEngine,
+    WeightedUpdate,
+    build_unchanged_result,
+    get_inputs,
+)
 from flobc.node.encryption import PayloadReader
 from flobc.node.training import TrainedUpdate, Training, UpdateCoding, train_updates
+from flobc.numerics.optimizers import Moments
 from flobc.numerics.parallel import spread
 from flobc.ports.stores import ModelStore, Payload
+from flobc.protocol.blocks import Header, compute_header_digest
 from flobc.protocol.consensus.state import ClosedRound
-from flobc.protocol.messages import Fault, UpdateHeader
+from flobc.protocol.messages import Fault, RoundResult, UpdateHeader
 from flobc.protocol.params import SCORE_ONE, Genesis
 from flobc.protocol.scoring import LOSS_LIMIT
 
@@ -158,7 +167,7 @@ class LearningEngine:
             cache_bytes, lambda item: 0 if item.candidate is None else item.candidate.nbytes, least=1
         )
         self._readable: ByteBoundedMemo[_Readable] = ByteBoundedMemo(cache_bytes // 4, lambda item: item[0], least=0)
-        self._results: ByteBoundedMemo[bytes] = ByteBoundedMemo(4096, len)
+        self._results: ByteBoundedMemo[RoundResult] = ByteBoundedMemo(4096, lambda item: 32 + len(item.shares))
 
     def get_model(self, digest: bytes) -> Vector:
         """Return a certified model. **Raises** NotHeld if it is not stored. **Shapes**: (D,)."""
@@ -227,24 +236,36 @@ class LearningEngine:
 
         return self._readable.get(update, load)[1]
 
-    def aggregate(self, closed: ClosedRound, parent_model: bytes) -> bytes:
-        """Compute and store the model of a closed round, and return its digest (AGG).
+    def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
+        """Compute and store the model and the moments of a closed round, and return the round's result (AGG).
 
-        **Raises** LocalProtocolError if this node finds a fault in an accepted payload. The validator must then not
-        publish a result.
+        **Raises** like ``compute_aggregate``. The validator must then not publish a result.
         """
-        key = closed.template.decisions_root + parent_model
-        return self._results.get(key, lambda: self._aggregate(closed, parent_model))
+        return self._results.get(compute_header_digest(closed.template), lambda: self._aggregate(closed, parent))
 
-    def _aggregate(self, closed: ClosedRound, parent_model: bytes) -> bytes:
-        if not get_used(closed.body):
-            return parent_model
+    def _aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
+        inputs, restart = get_inputs(closed.body), closed.template.restart
+        if not inputs:
+            return build_unchanged_result(parent, restart=restart)
         with spread():
-            model = self._updates.aggregate(closed.body, self.get_model(parent_model), self._read_update)
-            digest = self._updates.compute_digest(model)
-        self._models.put(digest, model)
-        self._certified.put(digest, model)
-        return digest
+            aggregated = self.compute_aggregate(inputs, parent, restart=restart)
+            result = self._updates.compute_result(aggregated)
+        for digest, vector in zip((result.model, *result.optimizer.moments), aggregated.vectors, strict=True):
+            self._models.put(digest, vector)
+        self._certified.put(result.model, aggregated.model)
+        return result
+
+    def compute_aggregate(self, inputs: Sequence[WeightedUpdate], parent: Header, *, restart: bool) -> Aggregated:
+        """Apply updates to the model of the block ``parent``, and store nothing; see ``UpdateEngine.aggregate``.
+
+        **Raises** NotHeld if a payload, the model or a moment is not stored, and LocalProtocolError if a payload is
+        faulty.
+        """
+        state = parent.optimizer
+        # Moments are read once in a round, so they would only evict models from the cache.
+        moments = Moments() if restart else Moments(state.steps, tuple(map(self._load_model, state.moments)))
+        model = self.get_model(parent.model)
+        return self._updates.aggregate(inputs, model, moments, self._read_update, restart=restart)
 
     def keep_models(self, digests: frozenset[bytes]) -> None:
         """Delete all models except these."""

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection
 from typing import Protocol
 
 from flobc.ports.stores import PayloadStore
+from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import UpdateHeader, compute_update_id
 from flobc.protocol.roles.validator import MAX_BASES
@@ -54,12 +55,14 @@ class Retention:
         self._held = held
         self._payloads = payloads
         self._models = {0: initial_model}
+        self._moments: dict[int, tuple[bytes, ...]] = {}
         self._open: dict[bytes, int] = {}
         self._settled: deque[set[bytes]] = deque()
 
-    def on_block(self, height: int, model: bytes) -> None:
-        """Register the model of a new certified block."""
-        self._models[height] = model
+    def on_block(self, header: Header) -> None:
+        """Register the model and the optimiser's moments of a new certified block."""
+        self._models[header.height] = header.model
+        self._moments[header.height] = header.optimizer.moments
 
     def on_update(self, header: UpdateHeader) -> None:
         """Register an update that validators may score."""
@@ -86,7 +89,9 @@ class Retention:
         newer = [base for base in self._models if base > height]
         keep = {0, max(0, height - 1), *bases, *newer}
         self._models = {base: model for base, model in self._models.items() if base in keep}
-        self._held.keep_models(frozenset(self._models.values()))
+        # A validator that is one block behind still asks for the moments of the block before the newest.
+        self._moments = {at: moments for at, moments in self._moments.items() if at >= height - 1}
+        self._held.keep_models(frozenset(self._models.values()).union(*self._moments.values()))
 
     def _drop_updates(self, updates: set[bytes]) -> None:
         self._held.drop_updates(updates)

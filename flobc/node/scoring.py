@@ -10,8 +10,9 @@ from typing import Protocol
 from flobc.errors import NotHeld
 from flobc.learning.task import Examples, Vector
 from flobc.node.engine import LearningEngine
+from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ClosedRound
-from flobc.protocol.messages import BaseReport, Fault, Vote
+from flobc.protocol.messages import BaseReport, Fault, RoundResult, Vote
 from flobc.protocol.params import Genesis
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duties import BaseEvaluation, EvaluateBase, ScoreUpdate
@@ -39,10 +40,10 @@ class Scorer(Protocol):
         A vote is None if the update's payload or its base model is not available.
         """
 
-    def aggregate(self, closed: ClosedRound, parent: bytes) -> bytes:
-        """Compute and store the model of a closed round, given its parent, and return its digest (AGG).
+    def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
+        """Aggregate a closed round onto its parent block, store model and moments, and return the result (AGG).
 
-        **Raises** NotHeld if no node has a payload or the parent model at the moment.
+        **Raises** NotHeld if no node has a payload, the parent model or one of its moments at the moment.
         """
 
 
@@ -100,6 +101,6 @@ class LocalScorer:
                 votes[duty.update] = rules.build_score_vote(duty.update, score, elapsed_ms)
         return [votes.get(duty.update) for duty in duties]
 
-    def aggregate(self, closed: ClosedRound, parent: bytes) -> bytes:
-        """Compute and store the model of a closed round, given its parent, and return its digest (AGG)."""
+    def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
+        """Aggregate a closed round onto its parent block, store model and moments, and return the result (AGG)."""
         return self._engine.aggregate(closed, parent)

@@ -32,7 +32,18 @@ from flobc.ports.stores import SealStore
 from flobc.protocol.consensus.forgetting import get_settled_before, is_forgotten
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity
-from flobc.protocol.messages import ReadingKey, Record, Seal, Signed, UpdateHeader, Vote, VoteBatch, encode_record, sign
+from flobc.protocol.messages import (
+    ReadingKey,
+    Record,
+    RoundResult,
+    Seal,
+    Signed,
+    UpdateHeader,
+    Vote,
+    VoteBatch,
+    encode_record,
+    sign,
+)
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duties import (
     Aggregate,
@@ -133,12 +144,12 @@ class ValidatorNode:
                 [("evaluate", duty.height)], lambda: scorer.evaluate(duty), durations.evaluate_ms, self._on_base
             )
         elif isinstance(duty, Aggregate):
-            height, parent = duty.closed.height, self._state.head.header.model
+            height, parent = duty.closed.height, self._state.head.header
             self._start(
                 [("aggregate", height)],
                 lambda: scorer.aggregate(duty.closed, parent),
                 durations.aggregate_ms,
-                lambda model: self._on_model(height, model),
+                lambda result: self._on_result(height, result),
             )
         elif isinstance(duty, ForgetUpdates):
             # One job at a time, however many requests arrive: each reads all secrets and payloads.
@@ -225,9 +236,9 @@ class ValidatorNode:
         self._busy.difference_update(keys)
         self.wake()  # votes may have waited for this job
 
-    def _on_model(self, height: int, model: bytes) -> None:
+    def _on_result(self, height: int, result: RoundResult) -> None:
         mark("aggregated", height)
-        self._role = rules.on_aggregated(self._role, height, model)
+        self._role = rules.on_aggregated(self._role, height, result)
 
     def _publish(self, message: Record) -> bool:
         follower = self._follower

@@ -1,4 +1,4 @@
-"""Exact inner products of updates, and the aggregation rules that compare updates (AGG-23, AGG-27, AGG-28, AGG-30).
+"""Exact inner products of updates, and the aggregation rules that compare updates (AGG-23, AGG-27, AGG-28).
 
 **Theory of operation.** All trained coordinates are converted to integers in one unit. The unit is so large that the
 longest update is shorter than 2^25 units. By the Cauchy-Schwarz inequality, no sum of products of two updates then
@@ -8,10 +8,6 @@ The vectors are read once, to compute the inner products of all pairs. Everythin
 For example, a center is a weighted sum of the updates, so its distance to each update is a combination of inner
 products.
 
-*Coherence.* Each honest update differs from the mean in its own direction. In thousands of dimensions, such directions
-are nearly orthogonal. Attackers must all differ in a common direction, or their changes cancel out. ``find_incoherent``
-detects this from the inner products.
-
 *Speed.* A compiled loop multiplies two rows with two other rows at once, and keeps the sums in registers. For many rows
 the matrix product of numpy is faster.
 """
@@ -20,7 +16,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Sequence
-from fractions import Fraction
 from math import isqrt
 from typing import Any, TypeAlias
 
@@ -132,128 +127,8 @@ def _load(addresses: Int64s, discounts: Int32s, scale: np.float32, part: tuple[i
                 into[k] = np.floor((into[k] * discount + 32768.0) / DISCOUNT_ONE)
 
 
-Rounded: TypeAlias = npt.NDArray[np.float64]
 Integers: TypeAlias = npt.NDArray[Any]
 """Python integers of any length: object[n, n]."""
-
-UNIT_ROUNDOFF = 2.0**-53
-"""Largest relative error of one float64 operation."""
-NEAR = Fraction(3, 4)
-"""Each pass drops only updates whose coherence is above this share of the greatest coherence.
-
-Distant attackers pull the mean towards themselves. Honest updates then also differ from it in a common direction, and
-must not be dropped together with the attackers.
-"""
-MINIMUM_KEPT = 5
-"""With fewer updates than this, none is dropped.
-
-Each update would make up a large part of the mean, so all differences from the mean would be coherent.
-"""
-LIMIT = Fraction(1, 5)
-"""Updates with a coherence up to this limit are never dropped.
-
-Honest updates reach 0.15. Three attackers among ten reach 0.26, even if they are as close to the mean as honest updates
-(docs/adr/0015).
-"""
-
-
-def find_incoherent(products: Gram, weights: Sequence[int], keys: Sequence[bytes]) -> list[int]:
-    """Return the rows of the updates to keep, in ascending order.
-
-    All other updates differ too coherently from the mean.
-
-    Each pass measures all remaining updates and drops those above both ``LIMIT`` and ``NEAR`` times the greatest
-    coherence. The most coherent update is dropped first. On a tie, the update with the least key is dropped first. More
-    than half of the weight always remains.
-
-    The computation uses float64 if its error bound proves that the decision is right. Otherwise it uses exact integers.
-
-    **Source**: the filter of Diakonikolas and others, ICML 2017 (arXiv 1703.00893), and DnC, Shejwalkar and Houmansadr,
-    NDSS 2021; here with each update's own direction instead of the principal one.
-    """
-    kept, mass = list(range(len(weights))), sum(weights)
-    rounded = products.astype(np.float64)  # exact: products are below 2^52
-    while len(kept) >= MINIMUM_KEPT:
-        left = [weights[row] for row in kept]
-        some = rounded if len(kept) == len(weights) else rounded[np.ix_(kept, kept)]
-        dropped = _find_surely(some, left, mass)
-        if dropped is None:
-            found = _measure_exactly(products[np.ix_(kept, kept)].astype(object), left)
-            dropped = _choose(found, left, [keys[row] for row in kept], mass)
-        if not dropped:
-            break
-        kept = [row for place, row in enumerate(kept) if place not in dropped]
-    return kept
-
-
-def _choose(found: Sequence[Fraction], weights: Sequence[int], keys: Sequence[bytes], mass: int) -> set[int]:
-    ranked = sorted(range(len(found)), key=lambda place: (-found[place], keys[place], place))
-    bound = max(LIMIT, NEAR * max(found))
-    dropped, left = set(), sum(weights)
-    for place in ranked:
-        if found[place] > bound and 2 * (left - weights[place]) > mass:
-            dropped.add(place)
-            left -= weights[place]
-    return dropped
-
-
-def _measure_exactly(products: Integers, weights: Sequence[int]) -> list[Fraction]:
-    """Return the exact coherence of each update (AGG-30).
-
-    An update differs from the weighted mean in some direction. Its coherence is the share of the other updates'
-    variance that lies in this direction.
-    """
-    vector, total = np.array(weights, dtype=object), sum(weights)
-    towards = products @ vector
-    mean = int(vector @ towards)
-    centered = total * total * products - total * (towards[:, None] + towards[None, :]) + mean
-    lengths = centered.diagonal()
-    variance = int(vector @ lengths)
-    shared = (centered * centered) @ vector - vector * lengths * lengths
-    return [
-        Fraction(int(part), int(length) * variance) if length > 0 else Fraction(0)
-        for part, length in zip(shared, lengths, strict=True)
-    ]
-
-
-def _find_surely(products: Rounded, weights: Sequence[int], mass: int) -> set[int] | None:
-    """Return the updates that ``_choose`` would drop, or None if float64 is not precise enough to decide this."""
-    measured = _measure_roughly(products, np.array(weights, np.float64) / sum(weights))
-    if measured is None:
-        return None
-    found, doubt = measured
-    bound = max(float(LIMIT), float(NEAR) * float(found.max()))
-    if np.abs(found - bound).min() <= 4 * doubt:
-        return None
-    dropped = set(np.flatnonzero(found > bound).tolist())
-    # If all these updates can be dropped, their order does not matter. Otherwise the exact order is needed.
-    return dropped if 2 * (sum(weights) - sum(weights[place] for place in dropped)) > mass else None
-
-
-def _measure_roughly(products: Rounded, weights: Rounded) -> tuple[Rounded, float] | None:
-    """Return the coherences in float64 and a bound on their error, or None if some update is too close to the mean.
-
-    ``weights`` sum to 1. Let P be the greatest product and u = 2^-53. A sum of n terms has an error of at most n u
-    times their magnitudes, so a centered product has an error of at most e = (4 n + 64) u P. The weighted sum of
-    squared products is at most L V by the Cauchy-Schwarz inequality, with L the squared length of an update's
-    difference and V the variance. Its share of L V therefore has an error of at most 2 e / sqrt(L V) + e / L + e / V +
-    (n + 16) u, to the first order. V is at least the least L. The function returns twice this bound.
-    """
-    count = len(weights)
-    towards = products @ weights
-    centered = products - towards[:, None]
-    centered -= towards[None, :]
-    centered += weights @ towards
-    lengths = centered.diagonal().copy()
-    off = (4 * count + 64) * UNIT_ROUNDOFF * float(np.abs(products).max())
-    least = float(lengths.min())
-    if not least > off * 2**20:
-        return None
-    variance = weights @ lengths
-    np.square(centered, out=centered)
-    shared = centered @ weights - weights * lengths * lengths
-    return shared / (lengths * variance), 8 * off / least + (4 * count + 64) * UNIT_ROUNDOFF
-
 
 MEDIAN_STEPS = 8
 CLIPPING_STEPS = 3

@@ -1,4 +1,4 @@
-"""Aggregation rules: compute the next model from the current one and weighted updates (AGG-20 to AGG-31).
+"""Aggregation rules: compute the next model from the current one and weighted updates (AGG-20 to AGG-32).
 
 **Theory of operation.** ``apply_rule`` takes the model (float32[D]) and the decoded updates. Each update has an integer
 weight, a discount and a norm. Updates of weight 0 are dropped, and the rule with the given name is called. There are
@@ -13,32 +13,34 @@ three kinds of rules:
 All validators must compute the same bytes. Therefore no rule depends on the order of the updates or the number of
 threads, and ties are broken by the updates' digests. If a round has too few updates for its rule, the clipped mean is
 used instead.
+
+Each rule also reports what it did with each update: the *share* and the *treatment* (AGG-32). Blocks contain both.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
+from typing import Literal
 
 from flobc.errors import LocalProtocolError
 from flobc.numerics.aggregate import mean_of_rows
 from flobc.numerics.distances import (
-    MINIMUM_KEPT,
     Gram,
     clip_to_center,
     find_geometric_median,
-    find_incoherent,
     inner_products,
     squared_distances,
 )
 from flobc.numerics.kernels import Float32s
 from flobc.numerics.order_statistics import median_of_rows, trimmed_mean_of_rows
-from flobc.numerics.vectors import WEIGHT_ONE, Layout, UpdateRows, Updates, check_weights, tabulate
+from flobc.numerics.vectors import DISCOUNT_ONE, WEIGHT_ONE, Layout, UpdateRows, Updates, check_weights, tabulate
 
 CLIPPED_MEAN = "norm_clipped_weighted_mean"
-"""The value of ``RuleResult.rule_used`` if there are fewer updates than the rule needs."""
+"""The value of ``Shares.rule_used`` if there are fewer updates than the rule needs."""
 _FAR = 1 << 10
+
+Treatment = Literal["unused", "used", "shortened", "reweighted", "per_coordinate", "left_out", "too_long"]
 
 
 @dataclass(frozen=True)
@@ -55,19 +57,29 @@ class RuleSpec:
 
 
 @dataclass(frozen=True)
+class Shares:
+    """What a rule did with each update (AGG-32).
+
+    ``values`` are the factors with which the updates enter the aggregate, in units of 2^-20 and rounded down.
+    """
+
+    rule_used: str
+    values: tuple[int, ...]
+    treatments: tuple[Treatment, ...]
+
+
+@dataclass(frozen=True)
 class RuleResult:
-    """The next model, and how it was computed."""
+    """The parent model plus the aggregate of the updates, and how the aggregate was computed."""
 
     model: Float32s
-    rule_used: str
-    selected: tuple[int, ...]
-    """Positions of the updates that were used, in ascending order."""
+    shares: Shares
 
 
 def minimum_updates(rule: RuleSpec) -> int:
     """Return how many updates of positive weight ``rule`` needs (AGG-26). With fewer, the clipped mean is used."""
     match rule.name:
-        case "weighted_mean" | "coherence_filter":
+        case "weighted_mean":
             return 0
         case "norm_clip":
             return 1
@@ -83,30 +95,18 @@ def minimum_updates(rule: RuleSpec) -> int:
 
 
 @dataclass(frozen=True)
-class _Round:
-    """The arguments of ``apply_rule``, and the ``UpdateRows`` built from them."""
+class _Mixture:
+    """The weights and discounts with which the rule ``name`` combines the updates, and the reason for each."""
 
-    rule: RuleSpec
-    model: Float32s
+    name: str
     weights: Sequence[int]
     discounts: Sequence[int]
-    keys: Sequence[bytes] | None
-    norms: Sequence[int]
-    rows: UpdateRows
+    treatments: Sequence[Treatment]
 
-    def multiply(self) -> Gram:
-        norm = max(self.norms[at] for at in self.rows.positions)
-        return inner_products(self.rows, norm)
-
-    def finish(self, model: Float32s, selected: Iterable[int] | None = None) -> RuleResult:
-        return RuleResult(model, self.rule.name, tuple(sorted(self.rows.positions if selected is None else selected)))
-
-    def average(
-        self, weights: Sequence[int], discounts: Sequence[int], selected: Iterable[int] | None = None
-    ) -> RuleResult:
-        """Return the model plus the mean of the updates, computed with these weights and discounts."""
-        rows = tabulate(self.rows.source, weights, discounts, self.rows.layout)
-        return self.finish(mean_of_rows(self.model, rows), selected)
+    def get_shares(self) -> Shares:
+        pairs = zip(self.weights, self.discounts, strict=True)
+        values = tuple(weight * discount // DISCOUNT_ONE for weight, discount in pairs)
+        return Shares(self.name, values, tuple(self.treatments))
 
 
 def apply_rule(
@@ -135,14 +135,59 @@ def apply_rule(
     for name, given in (("keys", keys), ("norms", norms)):
         if given is not None and len(given) != len(updates):
             raise LocalProtocolError("AGG-24", f"{len(updates)} {name}", str(len(given)))
-    if rule.name in _BY_DISTANCE:
-        check_weights(weights, discounts, len(updates))  # before some of them become 0
-        weights = _leave_out_far(weights, discounts, norms)
-    rows = tabulate(updates, weights, discounts, layout)
-    closed = _Round(rule, model, weights, discounts, keys, norms, rows)
-    if len(rows.positions) < minimum_updates(rule):
-        return replace(_apply_norm_clip(closed), rule_used=CLIPPED_MEAN)
-    return _RULES[rule.name](closed)
+    check_weights(weights, discounts, len(updates))
+    mixture = _mix_by_norms(rule, weights, discounts, norms)
+    rows = tabulate(updates, mixture.weights, mixture.discounts, layout)
+    if mixture.name in _BY_DISTANCE:
+        mixture = _mix_by_distances(rule, mixture, rows, norms, keys)
+        rows = tabulate(rows.source, mixture.weights, mixture.discounts, layout)
+    if mixture.name == "median":
+        result = median_of_rows(model, rows)
+    elif mixture.name == "trimmed_mean":
+        result = trimmed_mean_of_rows(model, rows, rule.trim_ppm)
+    else:
+        result = mean_of_rows(model, rows)
+    return RuleResult(result, mixture.get_shares())
+
+
+def are_shares_possible(
+    rule: RuleSpec, shares: Shares, *, weights: Sequence[int], discounts: Sequence[int], norms: Sequence[int]
+) -> bool:
+    """Return whether ``apply_rule`` can report ``shares`` for some updates with these norms (AGG-33).
+
+    The arguments determine all shares, unless the rule compares the updates' distances.
+    """
+    mixture = _mix_by_norms(rule, weights, discounts, norms)
+    expected = mixture.get_shares()
+    if mixture.name not in _BY_DISTANCE:
+        return shares == expected
+    kept = "used" if mixture.name in _KRUM else "reweighted"
+    for before, treatment, value in zip(expected.treatments, shares.treatments, shares.values, strict=True):
+        if treatment not in ((kept, "left_out") if before == "used" else (before,)) or (value and treatment != kept):
+            return False
+    if mixture.name in _KRUM and shares.treatments.count(kept) != _count_selected(rule, mixture.weights):
+        return False
+    return shares.rule_used == mixture.name and sum(shares.values) <= sum(mixture.weights)
+
+
+def _mix_by_norms(rule: RuleSpec, weights: Sequence[int], discounts: Sequence[int], norms: Sequence[int]) -> _Mixture:
+    """Do the part of a rule that needs only the updates' norms."""
+    near = _leave_out_far(weights, discounts, norms) if rule.name in _BY_DISTANCE else weights
+    name = CLIPPED_MEAN if _count_positive(near) < minimum_updates(rule) else rule.name
+    clipped = _clip(near, discounts, norms) if name in (CLIPPED_MEAN, "norm_clip") else discounts
+
+    def get_treatment(at: int) -> Treatment:
+        if not near[at]:
+            return "too_long" if weights[at] else "unused"
+        if name in _BY_COORDINATE:
+            return "per_coordinate"
+        return "shortened" if clipped[at] < discounts[at] else "used"
+
+    return _Mixture(name, near, clipped, [get_treatment(at) for at in range(len(weights))])
+
+
+def _count_positive(weights: Sequence[int]) -> int:
+    return sum(weight > 0 for weight in weights)
 
 
 def _leave_out_far(weights: Sequence[int], discounts: Sequence[int], norms: Sequence[int]) -> list[int]:
@@ -162,109 +207,70 @@ def _find_lower_median(lengths: Iterable[int]) -> int:
     return ordered[(len(ordered) - 1) // 2] if ordered else 0
 
 
-def _clip(closed: _Round, factor: int = 1) -> _Round:
-    """Shorten all updates whose norm is above ``factor`` times the median norm to this bound (AGG-25).
-
-    The median norm is the lower median of the discounted norms.
-    """
-    lengths = [norm * discount for norm, discount in zip(closed.norms, closed.discounts, strict=True)]
-    bound = factor * _find_lower_median(lengths[at] for at in closed.rows.positions)
-    if max(lengths, default=0) <= bound:
-        return closed
-    discounts = [
+def _clip(weights: Sequence[int], discounts: Sequence[int], norms: Sequence[int]) -> list[int]:
+    """Return the discounts that shorten all updates to the lower median of the discounted norms (AGG-25)."""
+    lengths = [norm * discount for norm, discount in zip(norms, discounts, strict=True)]
+    bound = _find_lower_median(length for length, weight in zip(lengths, weights, strict=True) if weight > 0)
+    return [
         discount if length <= bound else bound // norm
-        for discount, norm, length in zip(closed.discounts, closed.norms, lengths, strict=True)
+        for discount, norm, length in zip(discounts, norms, lengths, strict=True)
     ]
-    rows = tabulate(closed.rows.source, closed.weights, discounts, closed.rows.layout)
-    return replace(closed, discounts=discounts, rows=rows)
 
 
-def _apply_norm_clip(closed: _Round) -> RuleResult:
-    return _apply_mean(_clip(closed))
+def _mix_by_distances(
+    rule: RuleSpec, mixture: _Mixture, rows: UpdateRows, norms: Sequence[int], keys: Sequence[bytes] | None
+) -> _Mixture:
+    """Return the new weights that a rule derives from the inner products of the updates in ``rows``."""
+    products = inner_products(rows, max(norms[at] for at in rows.positions))
+    given = [mixture.weights[at] for at in rows.positions]
+    if rule.name in _KRUM:
+        ties = [(keys[at] if keys else b"", at) for at in rows.positions]
+        found = _weigh_by_krum(rule, products, given, ties)
+    else:
+        # The shares in the center are multiplied by the total weight, so that few updates move the model by less.
+        mass = rows.mass
+        found = [share * mass // WEIGHT_ONE for share in _CENTERS[rule.name](products, given)]
+    weights, treatments = list(mixture.weights), list(mixture.treatments)
+    for at, weight in zip(rows.positions, found, strict=True):
+        weights[at] = weight
+        if not weight:
+            treatments[at] = "left_out"
+        elif rule.name in _CENTERS:
+            treatments[at] = "reweighted"
+    return replace(mixture, weights=weights, treatments=treatments)
 
 
-def _apply_mean(closed: _Round) -> RuleResult:
-    return closed.finish(mean_of_rows(closed.model, closed.rows))
+def _count_selected(rule: RuleSpec, weights: Sequence[int]) -> int:
+    return 1 if rule.name == "krum" else rule.selected or _count_positive(weights) - rule.byzantine
 
 
-def _apply_median(closed: _Round) -> RuleResult:
-    return closed.finish(median_of_rows(closed.model, closed.rows))
+def _weigh_by_krum(
+    rule: RuleSpec, products: Gram, weights: Sequence[int], ties: Sequence[tuple[bytes, int]]
+) -> list[int]:
+    """Return new weights, which are positive only for the updates with the lowest Krum scores (AGG-24).
 
-
-def _apply_trimmed_mean(closed: _Round) -> RuleResult:
-    trim_ppm = closed.rule.trim_ppm
-    return closed.finish(trimmed_mean_of_rows(closed.model, closed.rows, trim_ppm))
-
-
-def _apply_krum(closed: _Round) -> RuleResult:
-    wanted = 1
-    if closed.rule.name == "multi_krum":
-        wanted = closed.rule.selected or len(closed.rows.positions) - closed.rule.byzantine
-    return _average_selected(closed, _order_by_krum(closed)[:wanted])
-
-
-def _apply_coherence(closed: _Round) -> RuleResult:
-    # A few long updates would otherwise pull the mean so far that the honest updates differ from it coherently.
-    closed = _clip(closed, 2)
-    positions = closed.rows.positions
-    if len(positions) < MINIMUM_KEPT:
-        return _apply_mean(closed)
-    keys = [closed.keys[at] if closed.keys else b"" for at in positions]
-    kept = find_incoherent(closed.multiply(), [closed.weights[at] for at in positions], keys)
-    return _average_selected(closed, [positions[row] for row in kept])
-
-
-def _average_selected(closed: _Round, selected: Sequence[int]) -> RuleResult:
-    weights = [0] * len(closed.weights)
-    # The selected updates get the total weight of all. Otherwise selecting few of many would shrink the step.
-    selected_mass = sum(closed.weights[at] for at in selected)
-    for at in selected:
-        weights[at] = closed.weights[at] * closed.rows.mass // selected_mass
-    return closed.average(weights, closed.discounts, selected)
-
-
-def _order_by_krum(closed: _Round) -> list[int]:
-    """Return the updates' positions, lowest Krum score first (AGG-24).
-
-    On a tie, the update with the greater weight comes first, then the update with the lesser key.
+    On a tie, the update with the greater weight comes first, then the update with the lesser item in ``ties``.
     """
-    positions = closed.rows.positions
-    neighbours = len(positions) - closed.rule.byzantine - 2
-    distances = squared_distances(closed.multiply())
+    neighbours = len(weights) - rule.byzantine - 2
+    distances = squared_distances(products)
 
-    def order(row: int) -> tuple[int, int, bytes, int]:
-        at = positions[row]
+    def order(row: int) -> tuple[int, int, tuple[bytes, int]]:
         others = sorted(distances[row][:row] + distances[row][row + 1 :])
-        key = closed.keys[at] if closed.keys else b""
-        return sum(others[:neighbours]), -closed.weights[at], key, at
+        return sum(others[:neighbours]), -weights[row], ties[row]
 
-    return [positions[row] for row in sorted(range(len(positions)), key=order)]
-
-
-def _apply_center(find: Callable[[Gram, Sequence[int]], list[int]], closed: _Round) -> RuleResult:
-    """Apply a rule that moves the model towards a center of the updates (AGG-27, AGG-28).
-
-    ``find`` returns the share of each update in the center. The shares are multiplied by the total weight, so that a
-    round with few updates moves the model by less.
-    """
-    rows = closed.rows
-    weights = [0] * len(closed.weights)
-    shares = find(closed.multiply(), [closed.weights[at] for at in rows.positions])
-    for at, share in zip(rows.positions, shares, strict=True):
-        weights[at] = share * rows.mass // WEIGHT_ONE
-    return closed.average(weights, closed.discounts)
+    selected = set(sorted(range(len(weights)), key=order)[: _count_selected(rule, weights)])
+    # The selected updates get the total weight of all. Otherwise selecting few of many would shrink the step.
+    mass = sum(weights)
+    selected_mass = sum(weights[row] for row in selected)
+    return [weight * mass // selected_mass if row in selected else 0 for row, weight in enumerate(weights)]
 
 
-_RULES: dict[str, Callable[[_Round], RuleResult]] = {
-    "weighted_mean": _apply_mean,
-    "median": _apply_median,
-    "trimmed_mean": _apply_trimmed_mean,
-    "krum": _apply_krum,
-    "multi_krum": _apply_krum,
-    "geometric_median": partial(_apply_center, find_geometric_median),
-    "centered_clipping": partial(_apply_center, clip_to_center),
-    "norm_clip": _apply_norm_clip,
-    "coherence_filter": _apply_coherence,
+_KRUM = ("krum", "multi_krum")
+_CENTERS: dict[str, Callable[[Gram, Sequence[int]], list[int]]] = {
+    "geometric_median": find_geometric_median,
+    "centered_clipping": clip_to_center,
 }
-RULE_NAMES = tuple(_RULES)
-_BY_DISTANCE = ("krum", "multi_krum", "geometric_median", "centered_clipping", "coherence_filter")
+"""Rules that move the model towards a center of the updates (AGG-27, AGG-28). Each returns the shares in the center."""
+_BY_DISTANCE = (*_KRUM, *_CENTERS)
+_BY_COORDINATE = ("median", "trimmed_mean")
+RULE_NAMES = ("weighted_mean", *_BY_COORDINATE, *_BY_DISTANCE, "norm_clip")

@@ -17,7 +17,10 @@ from flobc.protocol.merkle import inclusion_proof, merkle_root
 from flobc.protocol.messages import (
     Evidence,
     Fault,
+    OptimizerState,
+    RoundResult,
     Seal,
+    Treatment,
     UpdateHeader,
     compute_update_id,
     verify_header,
@@ -72,8 +75,10 @@ class Decision:
     """What a block decided about one update. The block's Merkle tree has one leaf for each decision.
 
     - ``score``: the lower median of all counted votes, in 1e-6 units.
-    - ``weight``: the update's weight in the aggregation, in units of 2^-20.
+    - ``weight``: the weight with which the aggregation rule got the update, in units of 2^-20.
     - ``discount``: the staleness discount in units of 2^-16; 65,536 means no discount.
+    - ``share``: the factor with which the update really entered the round's aggregate, in units of 2^-20. It includes
+      the discount and all that the rule did, but not the server optimiser. ``treatment`` gives the reason (AGG-32).
     """
 
     update: Digest
@@ -87,6 +92,13 @@ class Decision:
     discount: U32
     weight: U32
     votes: Digest
+    share: U32 = 0
+    treatment: Treatment = Treatment.UNUSED
+
+    @property
+    def is_aggregated(self) -> bool:
+        """Whether the aggregation rule gets this update. The rule may still leave it out."""
+        return self.reason is Reason.ACCEPTED and self.weight > 0
 
 
 @dataclasses.dataclass(frozen=True)
@@ -95,6 +107,11 @@ class Header:
 
     ``loss`` and ``accuracy`` describe the parent block's model, in 1e-6 units. Each is the median of the values that
     validators reported.
+
+    - ``restart``: the model is the plain aggregate, and the server optimiser starts again from zero (AGG-45).
+    - ``rule``: the aggregation rule that ran, which is not the chain's rule if there were too few updates (AGG-26). It
+      is empty if there were none.
+    - ``optimizer``: the state of the server optimiser after this block (AGG-44).
     """
 
     chain: Digest
@@ -111,6 +128,14 @@ class Header:
     step: U32
     loss: I64 | None
     accuracy: I64 | None
+    restart: bool = False
+    rule: str = ""
+    optimizer: OptimizerState = OptimizerState()
+
+    @property
+    def vectors(self) -> tuple[bytes, ...]:
+        """The digests of the model and the optimiser's moments. The next model is computed from these vectors."""
+        return self.model, *self.optimizer.moments
 
 
 @dataclasses.dataclass(frozen=True)
@@ -139,8 +164,21 @@ class Block:
 
     @property
     def accepted(self) -> tuple[Decision, ...]:
-        """The updates that were accepted, in log order."""
+        """The updates that the votes accepted, in log order. Their ``share`` says how much the model got of each."""
         return tuple(item for item in self.body.decisions if item.reason is Reason.ACCEPTED)
+
+    @property
+    def left_out(self) -> tuple[Decision, ...]:
+        """The accepted updates that the aggregation rule left out."""
+        return tuple(item for item in self.body.decisions if item.treatment in (Treatment.LEFT_OUT, Treatment.TOO_LONG))
+
+    @property
+    def result(self) -> RoundResult:
+        """The parts of this block that follow from aggregating its updates."""
+        header = self.header
+        used = [item for item in self.body.decisions if item.is_aggregated]
+        shares, treatments = tuple(item.share for item in used), tuple(item.treatment for item in used)
+        return RoundResult(header.model, header.optimizer, header.rule, shares, treatments)
 
     @property
     def rejected(self) -> tuple[Decision, ...]:

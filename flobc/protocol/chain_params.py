@@ -24,8 +24,11 @@ RULES = (
     "geometric_median",
     "centered_clipping",
     "norm_clip",
-    "coherence_filter",
 )
+OPTIMIZERS = ("none", "momentum", "nesterov", "adam", "yogi")
+PICO = 10**12
+MAX_TRAINERS = 50_000
+"""Upper limit of ``max_trainers``. A ready takes 5 bytes for each trainer, and must fit into a log record (WIRE-11)."""
 MAX_VOTES_PER_BATCH = 512
 """Upper limit of ``max_votes_per_batch``.
 
@@ -81,6 +84,57 @@ class AggregationParams:
 
 
 @dataclass(frozen=True)
+class OptimizerParams:
+    """The server optimiser, which computes the next model from the round's aggregate (AGG-40..AGG-44).
+
+    All numbers are in units of 1e-12. Only ``adam`` and ``yogi`` use ``beta2``, ``tau`` and ``formula``.
+    """
+
+    name: str = declare(
+        "none",
+        "server optimiser: momentum is FedAvgM, nesterov is DiLoCo's, adam is FedAdam, yogi is FedYogi",
+        name="server_optimizer",
+        choices=OPTIMIZERS,
+    )
+    learning_rate: U64 = declare(
+        PICO,
+        "learning rate of the server optimiser; 0.01 by default with adam and yogi",
+        name="server_learning_rate",
+        least=1,
+        most=1_000 * PICO,
+        unit="pico",
+    )
+    momentum: U64 = declare(
+        9 * PICO // 10,
+        "momentum of the server optimiser; beta 1 of adam and yogi",
+        name="server_momentum",
+        most=PICO - 1,
+        unit="pico",
+    )
+    beta2: U64 = declare(
+        99 * PICO // 100,
+        "decay of the second moment of adam and yogi",
+        name="server_beta2",
+        most=PICO - 1,
+        unit="pico",
+    )
+    tau: U64 = declare(
+        PICO // 1_000,
+        "what adam and yogi add to the root of the second moment before they divide by it",
+        name="server_tau",
+        least=1,
+        most=1_000 * PICO,
+        unit="pico",
+    )
+    formula: str = declare(
+        "reddi",
+        "variant of adam and yogi: reddi as in the paper, flower as in Flower, kingma with PyTorch's bias correction",
+        name="server_formula",
+        choices=("reddi", "flower", "kingma"),
+    )
+
+
+@dataclass(frozen=True)
 class AdmissionParams:
     """Who may train (CHAIN-9).
 
@@ -96,7 +150,7 @@ class AdmissionParams:
         choices=("allowlist", "invite", "open"),
     )
     operator: Key | None = None
-    max_trainers: U32 = declare(10_000, "largest number of trainers", least=1, most=_MAX_U32)
+    max_trainers: U32 = declare(10_000, "largest number of trainers", least=1, most=MAX_TRAINERS)
     max_joins_per_block: U32 = declare(100, "largest number of joins per block", name="max_joins", most=_MAX_U32)
 
 
@@ -137,6 +191,7 @@ class ChainParams:
     weights: WeightParams = _group(WeightParams, "weights of updates")
     scoring: ScoringParams = _group(ScoringParams, "scores")
     aggregation: AggregationParams = _group(AggregationParams, "aggregation")
+    optimizer: OptimizerParams = _group(OptimizerParams, "server optimiser")
     admission: AdmissionParams = _group(AdmissionParams, "admission")
     codec: CodecName = declare("int16", "how updates are encoded", choices=CODECS)
     privacy: PrivacyParams = _group(PrivacyParams, "differential privacy")

@@ -46,6 +46,24 @@ class Fault(enum.IntEnum):
     BAD_KEYS = 7
 
 
+class Treatment(enum.IntEnum):
+    """What the aggregation rule did with an update (AGG-32)."""
+
+    UNUSED = 0
+    """The rule did not get the update, because it was not accepted or has the weight 0."""
+    USED = 1
+    SHORTENED = 2
+    """The update was clipped to the median norm."""
+    REWEIGHTED = 3
+    """The update got a new weight, which depends on its distance from the other updates."""
+    PER_COORDINATE = 4
+    """The rule chose among the updates for each coordinate, so no single factor describes the update's part."""
+    LEFT_OUT = 5
+    """The update was too far from the other updates."""
+    TOO_LONG = 6
+    """The update was left out before any distance was computed (AGG-31)."""
+
+
 class Signed(Covered):
     """A message whose last field, ``signature``, covers all other fields.
 
@@ -154,8 +172,34 @@ class Timeout(Signed):
 
 
 @dataclasses.dataclass(frozen=True)
+class OptimizerState:
+    """The state of the server optimiser after ``steps`` steps (AGG-44).
+
+    Each moment is stored like a model, and ``moments`` has their digests. Before the first step, there are none.
+    """
+
+    steps: U64 = 0
+    moments: tuple[Digest, ...] = ()
+
+
+@dataclasses.dataclass(frozen=True)
+class RoundResult:
+    """The parts of a block that follow from aggregating the round's updates (ROUND-13).
+
+    ``rule`` names the rule that ran; it is empty if the round had no update to aggregate. ``shares`` and ``treatments``
+    have one item for each accepted update of positive weight, in log order (AGG-32).
+    """
+
+    model: Digest
+    optimizer: OptimizerState = OptimizerState()
+    rule: str = ""
+    shares: tuple[U32, ...] = ()
+    treatments: tuple[Treatment, ...] = ()
+
+
+@dataclasses.dataclass(frozen=True)
 class Ready(Signed):
-    """The validator aggregated the closed round and computed this header (ROUND-13).
+    """The validator aggregated the closed round, and computed this result and this header (ROUND-13).
 
     A ready is not binding: the validator may send another ready, and only its latest ready counts.
     """
@@ -165,7 +209,7 @@ class Ready(Signed):
     validator: Key
     height: U64
     header: Digest
-    model: Digest
+    result: RoundResult
     signature: Signature = NO_SIGNATURE
 
 

@@ -12,7 +12,16 @@ from flobc.ports.observing import Meter
 from flobc.protocol.blocks import Block, Reason
 from flobc.protocol.consensus.machine import Step
 from flobc.protocol.consensus.state import ChainState, get_active_trainers
-from flobc.protocol.messages import BaseReport, Evidence, Ready, Seal, UpdateHeader, decode_record, read_record
+from flobc.protocol.messages import (
+    BaseReport,
+    Evidence,
+    Ready,
+    RoundResult,
+    Seal,
+    UpdateHeader,
+    decode_record,
+    read_record,
+)
 from flobc.protocol.params import SCORE_ONE, Genesis, get_chain_id, get_quorum
 from flobc.protocol.trust_policies import compute_trust_shares
 
@@ -242,8 +251,8 @@ class Progress:
             self._end_stage("collect")
         elif closed.locked is not None and before.closed is not None and before.closed.locked is None:
             self._end_stage("aggregate")
-            for key, model in closed.readys.items():
-                self._compare(key, model, closed.locked)
+            for key, proposal in closed.readys.items():
+                self._compare(key, proposal.result, closed.locked.result)
             self._heard[-1].update(closed.readys)
 
     def on_refused(self, step: Step) -> None:
@@ -255,19 +264,20 @@ class Progress:
             self._on_late(step.after, step.record)
 
     def _on_late(self, state: ChainState, record: bytes) -> None:
-        """Count a validator as heard even if it is slower than the quorum, and check its model digest too."""
+        """Count a validator as heard even if it is slower than the quorum, and check its result too."""
         message = read_record(record)
         if not isinstance(message, Ready | Seal) or message.height < state.height:
             return
         self._heard[-1].add(message.validator)
         if isinstance(message, Ready):
             if state.closed is not None and message.height == state.closed.height:
-                self._compare(message.validator, message.model, state.closed.locked or message.model)
+                if state.closed.locked is not None:
+                    self._compare(message.validator, message.result, state.closed.locked.result)
             elif message.height == state.height:
-                self._compare(message.validator, message.model, state.head.header.model)
+                self._compare(message.validator, message.result, state.head.result)
 
-    def _compare(self, validator: bytes, model: bytes, agreed: bytes) -> None:
-        if self.live and model != agreed:
+    def _compare(self, validator: bytes, result: RoundResult, agreed: RoundResult) -> None:
+        if self.live and result != agreed:
             self._meter.add("flobc_ready_mismatches_total", validator=self._names[validator])
 
     def _end_stage(self, stage: str) -> None:

@@ -35,8 +35,9 @@ from flobc.node.fetching import FetchedModels, get_payload
 from flobc.node.scoring import LocalScorer
 from flobc.node.threads import prepare_worker
 from flobc.ports.observing import get_current_trace, within
+from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ClosedRound
-from flobc.protocol.messages import Vote
+from flobc.protocol.messages import RoundResult, Vote
 from flobc.protocol.params import Genesis, get_chain_id
 from flobc.protocol.roles.duties import BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.scoring import LOSS_LIMIT
@@ -116,8 +117,8 @@ class ScoringProcesses:
         """Return a vote for each update, or None if the model or payload is missing. **Raises** TransientError."""
         return self._call(_score, tuple(duties), elapsed_ms, frozenset().union(*self._settled))
 
-    def aggregate(self, closed: ClosedRound, parent: bytes) -> bytes:
-        """Compute and store the model of a closed round; return its digest. **Raises** NotHeld, TransientError."""
+    def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
+        """Aggregate a closed round, and store its model and moments. **Raises** NotHeld, TransientError."""
         return self._call(_aggregate, closed, parent)
 
     def keep_models(self, digests: frozenset[bytes]) -> None:
@@ -311,5 +312,5 @@ def _score(duties: tuple[ScoreUpdate, ...], elapsed_ms: int, settled: frozenset[
     return _Worker.scorer.score(duties, elapsed_ms)
 
 
-def _aggregate(closed: ClosedRound, parent: bytes) -> bytes:
+def _aggregate(closed: ClosedRound, parent: Header) -> RoundResult:
     return _Worker.scorer.aggregate(closed, parent)

@@ -33,9 +33,9 @@ from flobc.node.scoring import Scorer
 from flobc.node.topics import Outbox
 from flobc.ports.observing import MAX_TRACES, NO_SPAN, Span, Tracer, get_trace_id, spanning
 from flobc.ports.topics import Entry
-from flobc.protocol.blocks import Block, Reason
+from flobc.protocol.blocks import Block, Header, Reason
 from flobc.protocol.consensus.state import ClosedRound
-from flobc.protocol.messages import Ready, Record, Seal, Vote, VoteBatch, decode_record, read_record
+from flobc.protocol.messages import Ready, Record, RoundResult, Seal, Vote, VoteBatch, decode_record, read_record
 from flobc.protocol.roles.duties import BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.service.loop import Loop
 from flobc.service.settings import ServiceSettings
@@ -139,7 +139,7 @@ class TracedScorer:
                 spans.enter_context(spanning(span))
             return self._scorer.score(duties, elapsed_ms)
 
-    def aggregate(self, closed: ClosedRound, parent: bytes) -> bytes:
+    def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Call the scorer within a span."""
         traces, links = self._traces, self._traces.updates.list_accepted(closed)
         with spanning(traces.tracer.start("aggregate", links=links, height=closed.height)) as span:

@@ -265,7 +265,7 @@ class ValidatorService:
         """Start to read the log. When all of its current records are read, start to read the updates topic too."""
         self._on_caught_up = on_caught_up
         self._loop.step = self._step
-        self._retention.on_block(self._from.state.height, self._from.state.head.header.model)
+        self._retention.on_block(self._from.state.head.header)
         self._log.start({0: self._from.offset}, self._follower.expect)
 
     def stop(self) -> None:
@@ -349,7 +349,7 @@ class ValidatorService:
         self._node.on_payloads([header])
 
     def _on_commit(self, state: ChainState) -> None:
-        self._retention.on_block(state.height, state.head.header.model)
+        self._retention.on_block(state.head.header)
         if self._is_caught_up:
             self._retention.on_commit(state)
             self._receiver.forget_unwanted()

@@ -19,9 +19,21 @@ from flobc.node.followers import Appender
 from flobc.node.scoring import Scorer
 from flobc.node.seeds import derive_bits
 from flobc.ports.scheduler import Scheduler
+from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ChainState, ClosedRound
 from flobc.protocol.identity import Identity
-from flobc.protocol.messages import Fault, Ready, Record, Seal, Vote, VoteBatch, decode_record, encode_record, sign
+from flobc.protocol.messages import (
+    Fault,
+    Ready,
+    Record,
+    RoundResult,
+    Seal,
+    Vote,
+    VoteBatch,
+    decode_record,
+    encode_record,
+    sign,
+)
 from flobc.protocol.params import SCORE_ONE
 from flobc.protocol.roles.duties import BaseEvaluation, EvaluateBase, ScoreUpdate
 
@@ -62,8 +74,8 @@ class PassingScorer:
         """Return honest votes on the updates."""
         return self.scorer.score(duties, elapsed_ms)
 
-    def aggregate(self, closed: ClosedRound, parent: bytes) -> bytes:
-        """Compute the new model honestly, and return its digest."""
+    def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
+        """Aggregate the round honestly."""
         return self.scorer.aggregate(closed, parent)
 
 

@@ -318,7 +318,7 @@ class RunningWorld:
             moved = [node.step() for node in self._nodes]
 
     def _record_block(self, state: ChainState) -> None:
-        self._retention.on_block(state.height, state.head.header.model)
+        self._retention.on_block(state.head.header)
         self._basis.stores.blocks.append(state.head)
 
     def _on_commit(self, state: ChainState) -> None:

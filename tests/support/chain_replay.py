@@ -28,7 +28,7 @@ def replay(archive: ChainArchive) -> tuple[list[Block], dict[int, bytes]]:
     engine = LearningEngine(get_task(genesis.task), genesis, models, payloads.get, reader=reader)
     follower = SharedLog(log, state)
     follower.on_commit.append(lambda state: blocks.append(state.head))
-    made: dict[int, bytes] = {0: genesis.initial_model}
+    made = {0: state.head.header}
     for record in archive.records():
         log.append(record)
         follower.catch_up()
@@ -39,6 +39,6 @@ def replay(archive: ChainArchive) -> tuple[list[Block], dict[int, bytes]]:
             payload = archive.payload(decision.update)
             assert payload is not None, f"the payload of {decision.update.hex()[:12]} is not in {archive.name}"
             payloads.put(decision.update, payload)
-        made[closed.height] = engine.aggregate(closed, made[closed.height - 1])
+        made[closed.height] = closed.build_proposal(engine.aggregate(closed, made[closed.height - 1])).header
     found = [block for height in range(1, blocks.height + 1) if (block := blocks.get(height)) is not None]
-    return found, made
+    return found, {height: header.model for height, header in made.items()}

@@ -15,11 +15,11 @@ from typing import Any
 import pytest
 
 from flobc.errors import RemoteProtocolError
-from flobc.protocol.blocks import Block, compute_header_digest
+from flobc.protocol.blocks import Block, Header, compute_header_digest
 from flobc.protocol.chain_params import AdmissionParams, ChainParams
 from flobc.protocol.consensus.admission import build_evidence
 from flobc.protocol.consensus.machine import apply_record
-from flobc.protocol.consensus.state import ChainState, build_initial_state
+from flobc.protocol.consensus.state import ChainState, ClosedRound, build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import (
@@ -30,9 +30,11 @@ from flobc.protocol.messages import (
     Join,
     Ready,
     Record,
+    RoundResult,
     Seal,
     Signed,
     Timeout,
+    Treatment,
     UpdateHeader,
     Vote,
     VoteBatch,
@@ -94,6 +96,17 @@ def build_genesis(
         trainers=tuple(one.public_key for one in identities("trainer", trainers)),
         params=params,
     )
+
+
+def build_result(closed: ClosedRound, model: bytes) -> RoundResult:
+    """The result of ``weighted_mean`` without a server optimiser, if it gives this model."""
+    shares = tuple(item.weight * item.discount >> 16 for item in closed.body.decisions if item.is_aggregated)
+    rule = "weighted_mean" if shares else ""
+    return RoundResult(model, rule=rule, shares=shares, treatments=(Treatment.USED,) * len(shares))
+
+
+def build_header(closed: ClosedRound, model: bytes) -> Header:
+    return closed.build_proposal(build_result(closed, model)).header
 
 
 def fingerprint(state: ChainState) -> tuple[bytes, bytes, str]:
@@ -186,13 +199,15 @@ class Chain:
 
     def ready(self, validator: int, model: bytes) -> bytes:
         assert self.state.closed is not None, "no round is closed"
-        header = compute_header_digest(self.state.closed.build_header(model))
+        result = build_result(self.state.closed, model)
+        header = compute_header_digest(self.state.closed.build_proposal(result).header)
         who = self.validators[validator]
-        return self.say(Ready(self.state.chain, who.public_key, self.state.closed.height, header, model), who)
+        return self.say(Ready(self.state.chain, who.public_key, self.state.closed.height, header, result), who)
 
     def build_seal(self, validator: int, model: bytes) -> Seal:
         assert self.state.closed is not None, "no round is closed"
-        header = compute_header_digest(self.state.closed.build_header(model))
+        result = build_result(self.state.closed, model)
+        header = compute_header_digest(self.state.closed.build_proposal(result).header)
         who = self.validators[validator]
         return sign(Seal(self.state.chain, who.public_key, self.state.closed.height, header), who)
 

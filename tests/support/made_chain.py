@@ -22,7 +22,7 @@ from flobc.protocol.blocks import (
 )
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import compute_digest, encode
-from flobc.protocol.messages import Fault, Seal, UpdateHeader, compute_update_id, sign
+from flobc.protocol.messages import Fault, Seal, Treatment, UpdateHeader, compute_update_id, sign
 from flobc.protocol.params import get_quorum
 from tests.support.dialogue import Chain, digest
 
@@ -96,5 +96,7 @@ class MadeChain:
                 discount=65_536,
                 weight=2**20 // TRAINERS,
                 votes=compute_digest(votes),
+                share=2**20 // TRAINERS,
+                treatment=Treatment.USED,
             )
             yield header, decision, votes

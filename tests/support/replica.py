@@ -16,14 +16,14 @@ from flobc.protocol.messages import BaseReport, Seal, Signed, UpdateHeader, enco
 from flobc.protocol.params import Genesis
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duties import Aggregate, BaseEvaluation, Duty, EvaluateBase, Publish, RunTimer, ScoreUpdate
-from tests.support.dialogue import digest
+from tests.support.dialogue import build_result, digest
 
 Score = Callable[[int, UpdateHeader], int]
 
 
 def compute_model(closed: ClosedRound) -> bytes:
     """The model that every honest validator computes from a closed round."""
-    return digest("model of", closed.template.decisions_root, closed.template.parent)
+    return digest("model of", closed.template.log_digest, closed.template.parent)
 
 
 def get_duties(role: rules.ValidatorRole, state: ChainState) -> tuple[Duty, ...]:
@@ -93,7 +93,7 @@ class Replica:
                 vote = rules.build_score_vote(update, self.score(self.index, header), 1)
                 self.role = rules.on_scored(self.role, [vote])
             case Aggregate(closed):
-                self.role = rules.on_aggregated(self.role, closed.height, compute_model(closed))
+                self.role = rules.on_aggregated(self.role, closed.height, build_result(closed, compute_model(closed)))
             case RunTimer():
                 self.timers.append(duty)
             case Publish(message):

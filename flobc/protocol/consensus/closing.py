@@ -26,7 +26,6 @@ from flobc.protocol.blocks import (
     Decision,
     Header,
     Reason,
-    compute_decisions_root,
     compute_evidence_root,
 )
 from flobc.protocol.bounds import PPM, compute_lower_median
@@ -280,7 +279,7 @@ def _close(state: ChainState, closing: Closing) -> ChainState:
         closing_position=core.position,
         log_digest=core.log_digest,
         num_decisions=len(decisions),
-        decisions_root=compute_decisions_root(decisions),
+        decisions_root=NO_DIGEST,
         evidence_root=compute_evidence_root(core.evidence),
         state=compute_digest(next_core),
         model=NO_DIGEST,

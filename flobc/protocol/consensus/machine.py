@@ -10,8 +10,9 @@ A round has three phases:
 
 - *Open*: validators' votes and reports are collected. After each record the sync policy decides whether the round is
   over.
-- *Closed*: the decisions are fixed, and so is the block's header except for the model's digest. Validators aggregate
-  and publish the digest that they computed. When a quorum agrees on one digest, the header is *locked*.
+- *Closed*: the decisions are fixed, and so is the block except for the result of aggregating: the model, the state of
+  the server optimiser and each update's share. Validators aggregate and publish their results. When a quorum agrees on
+  one result, the header is *locked*.
 - *Locked*: validators seal the header. A quorum of seals certifies the block, and the next round is open.
 
 Votes for the next round count as soon as the current round closes. The seal that certifies a block may therefore close
@@ -66,35 +67,31 @@ def _get_closed(state: ChainState, height: int) -> ClosedRound:
     return state.closed
 
 
-def find_locked_model(readys: dict[bytes, bytes], quorum: int) -> bytes | None:
-    """Return the model digest on which ``quorum`` validators agree, or None (ROUND-14)."""
-    models = sorted(readys.values())
-    return next((model for model in models if models.count(model) >= quorum), None)
-
-
 def apply_ready(state: ChainState, ready: Ready) -> ChainState:
-    """Count the model digest that a validator computed.
+    """Count the result that a validator computed.
 
-    A quorum of equal digests locks the header (ROUND-13, ROUND-14).
+    A quorum of equal results locks the header (ROUND-13, ROUND-14).
 
     **Raises** RemoteProtocolError if one of these holds:
 
     - The height is not the height of the closed round.
-    - The header does not follow from the log and this model.
+    - The header does not follow from the log and this result.
     - The header is already locked.
-    - The validator has already sent the same digest.
+    - The validator has already sent the same result.
     """
     closed = _get_closed(state, ready.height)
-    if compute_header_digest(closed.build_header(ready.model)) != ready.header:
+    proposal = closed.build_proposal(ready.result)
+    if compute_header_digest(proposal.header) != ready.header:
         raise RemoteProtocolError(
-            "ROUND-13", "the header that the log and this model determine", ready.header.hex()[:12]
+            "ROUND-13", "the header that the log and this result determine", ready.header.hex()[:12]
         )
     if closed.locked is not None:
         raise RemoteProtocolError("ROUND-14", "a header not yet locked", "a locked one")
-    if closed.readys.get(ready.validator) == ready.model:
+    if closed.readys.get(ready.validator) == proposal:
         raise RemoteProtocolError("ROUND-13", "a new result", "the same ready again")
-    readys = {**closed.readys, ready.validator: ready.model}
-    locked = find_locked_model(readys, state.quorum)
+    readys = {**closed.readys, ready.validator: proposal}
+    agreeing = sum(item.header == proposal.header for item in readys.values())
+    locked = proposal if agreeing >= state.quorum else None
     return replace(state, closed=replace(closed, readys=readys, locked=locked))
 
 
@@ -107,7 +104,7 @@ def apply_seal(state: ChainState, seal: Seal) -> ChainState:
     closed = _get_closed(state, seal.height)
     if closed.locked is None:
         raise RemoteProtocolError("ROUND-15", "a seal after a quorum of readys", "a header not yet locked")
-    header = closed.build_header(closed.locked)
+    header = closed.locked.header
     if seal.header != compute_header_digest(header):
         raise RemoteProtocolError("ROUND-15", "the locked header", seal.header.hex()[:12])
     if seal.validator in closed.seals:
@@ -116,7 +113,7 @@ def apply_seal(state: ChainState, seal: Seal) -> ChainState:
     if len(seals) < state.quorum:
         return replace(state, closed=replace(closed, seals=seals))
     certificate = tuple(item for _, item in sorted(seals.items()))
-    return replace(state, head=Block(header, certificate, closed.body), closed=None)
+    return replace(state, head=Block(header, certificate, closed.locked.body), closed=None)
 
 
 MAX_RECORD_BYTES = 256 * 1024

@@ -34,7 +34,16 @@ from flobc.protocol.bounds import compute_lower_median
 from flobc.protocol.chain_params import ChainParams, PrivacyParams
 from flobc.protocol.copying import replace
 from flobc.protocol.encoding import I32, I64, U16, U32, U64, Digest, Key, compute_digest, decode, tagged
-from flobc.protocol.messages import BaseReport, Evidence, Fault, Seal, UpdateHeader
+from flobc.protocol.messages import (
+    BaseReport,
+    Evidence,
+    Fault,
+    OptimizerState,
+    RoundResult,
+    Seal,
+    Treatment,
+    UpdateHeader,
+)
 from flobc.protocol.params import Genesis, Parent, get_chain_id, get_quorum, validate_genesis
 from flobc.protocol.sync import RoundView
 from flobc.protocol.trust import TrustState
@@ -165,18 +174,27 @@ class CoreState:
 
 
 @dataclasses.dataclass(frozen=True)
+class Proposal:
+    """The header and the body that a closed round and one result of its aggregation determine (ROUND-13)."""
+
+    result: RoundResult
+    header: Header
+    body: Body
+
+
+@dataclasses.dataclass(frozen=True)
 class ClosedRound:
     """A round whose outcome is fixed and which waits for its certificate (ROUND-12..ROUND-16).
 
-    ``template`` is the next block's header without the model's digest, which is unknown until validators have
-    aggregated. ``readys`` maps each validator to the model digest that it computed. ``locked`` is the first digest on
-    which a quorum agreed.
+    ``template`` and ``body`` are the next block without the parts that are unknown until validators have aggregated:
+    the fields of a ``RoundResult``, and the root of the decisions, which contain the shares. ``readys`` maps each
+    validator to the block that it computed. ``locked`` is the first block on which a quorum agreed.
     """
 
     template: Header
     body: Body
-    readys: dict[bytes, bytes]
-    locked: bytes | None
+    readys: dict[bytes, Proposal]
+    locked: Proposal | None
     seals: dict[bytes, Seal]
 
     @property
@@ -184,9 +202,34 @@ class ClosedRound:
         """The height of the block that this round makes."""
         return self.template.height
 
-    def build_header(self, model: bytes) -> Header:
-        """Return the complete header for this model digest."""
-        return replace(self.template, model=model)
+    def build_proposal(self, result: RoundResult) -> Proposal:
+        """Return the complete header and body for this result.
+
+        **Raises** RemoteProtocolError unless the result has one share and one treatment for each aggregated update.
+        """
+        for proposal in self.readys.values():
+            if proposal.result == result:
+                return proposal  # this saves hashing all decisions again
+        decisions = list(self.body.decisions)
+        places = [place for place, item in enumerate(decisions) if item.is_aggregated]
+        if not len(places) == len(result.shares) == len(result.treatments):
+            found = f"{len(result.shares)} shares and {len(result.treatments)} treatments"
+            raise RemoteProtocolError("ROUND-13", f"a share and a treatment for each of {len(places)} updates", found)
+        for place, share, treatment in zip(places, result.shares, result.treatments, strict=True):
+            decisions[place] = replace(decisions[place], share=share, treatment=treatment)
+        body = replace(self.body, decisions=tuple(decisions))
+        root = compute_decisions_root(body.decisions)
+        header = replace(
+            self.template, decisions_root=root, model=result.model, rule=result.rule, optimizer=result.optimizer
+        )
+        return Proposal(result, header, body)
+
+
+def build_closed_round(block: Block) -> ClosedRound:
+    """Return the round of a block as it was when it closed."""
+    template = replace(block.header, decisions_root=NO_DIGEST, model=NO_DIGEST, rule="", optimizer=OptimizerState())
+    decisions = tuple(replace(item, share=0, treatment=Treatment.UNUSED) for item in block.body.decisions)
+    return ClosedRound(template, replace(block.body, decisions=decisions), {}, None, {})
 
 
 @dataclasses.dataclass(frozen=True)

@@ -297,7 +297,7 @@ def find_starts(genesis: Genesis, records: Iterable[bytes], beginning: ChainStat
             readys[record.validator] = record
     if state.closed is None or state.closed.locked is None:
         return (head,)
-    header = state.closed.build_header(state.closed.locked)
+    header = state.closed.locked.header
     digest = compute_header_digest(header)
     proof = tuple(item for _, item in sorted(readys.items()) if item.header == digest)
     return head, Start(header, closed_state, readys=proof)

@@ -15,9 +15,9 @@ from __future__ import annotations
 import dataclasses
 
 from flobc.errors import VerificationError
-from flobc.protocol.blocks import EMPTY_BODY, NO_DIGEST, Block, Header, find_body_defect
+from flobc.protocol.blocks import EMPTY_BODY, Block, Header, find_body_defect
 from flobc.protocol.consensus.machine import Step
-from flobc.protocol.consensus.state import ChainState, ClosedRound, CoreState, build_initial_state
+from flobc.protocol.consensus.state import ChainState, CoreState, build_closed_round, build_initial_state
 from flobc.protocol.encoding import U64, compute_digest
 from flobc.protocol.messages import Seal
 from flobc.protocol.params import Genesis
@@ -64,8 +64,7 @@ def resume(genesis: Genesis, checkpoint: Checkpoint) -> ChainState:
     if compute_digest(checkpoint.core) != header.state:
         raise VerificationError(block.height, "CHAIN-20", "the state in the checkpoint is not the one in the header")
     head = Block(checkpoint.parent, checkpoint.certificate, EMPTY_BODY) if header.height > 1 else initial.head
-    closed = ClosedRound(dataclasses.replace(header, model=NO_DIGEST), block.body, {}, None, {})
-    return dataclasses.replace(initial, head=head, core=checkpoint.core, closed=closed)
+    return dataclasses.replace(initial, head=head, core=checkpoint.core, closed=build_closed_round(block))
 
 
 class CheckpointKeeper:

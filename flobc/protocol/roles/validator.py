@@ -27,6 +27,7 @@ from flobc.protocol.messages import (
     Evidence,
     Fault,
     Ready,
+    RoundResult,
     Seal,
     Timeout,
     UpdateHeader,
@@ -58,7 +59,7 @@ class ValidatorRole:
     - ``bases``: its evaluations of certified models, by height.
     - ``headers``: updates with a complete payload, in order of arrival; ``identities`` finds them by identity.
     - ``votes``: its votes, by update; ``unlogged``: the votes that may not be in the log yet.
-    - ``results``: the model digest that it computed, by height.
+    - ``results``: the result of its aggregation, by height.
     - ``expired``: its expired timers, as (height, step).
     - ``evidence``: conflicting records that it found, by update identity or sealing key.
     - ``stray_seals``: other validators' seals that the chain did not count.
@@ -75,7 +76,7 @@ class ValidatorRole:
     identities: dict[bytes, bytes] = field(default_factory=dict)
     votes: dict[bytes, Vote] = field(default_factory=dict)
     unlogged: dict[bytes, Vote] = field(default_factory=dict)
-    results: dict[int, bytes] = field(default_factory=dict)
+    results: dict[int, RoundResult] = field(default_factory=dict)
     expired: tuple[tuple[int, int], ...] = ()
     evidence: dict[bytes, Evidence] = field(default_factory=dict)
     stray_seals: dict[bytes, Seal] = field(default_factory=dict)
@@ -162,9 +163,9 @@ def forget_logged(role: ValidatorRole, state: ChainState) -> ValidatorRole:
     return role if len(left) == len(role.unlogged) else replace(role, unlogged=left)
 
 
-def on_aggregated(role: ValidatorRole, height: int, model: bytes) -> ValidatorRole:
-    """Return the role after the validator computed the model of a closed round."""
-    return replace(role, results={height: model})
+def on_aggregated(role: ValidatorRole, height: int, result: RoundResult) -> ValidatorRole:
+    """Return the role after the validator aggregated a closed round."""
+    return replace(role, results={height: result})
 
 
 def on_timer_expired(role: ValidatorRole, height: int, step: int) -> ValidatorRole:
@@ -366,16 +367,17 @@ def _is_evidence_due(state: ChainState, evidence: Evidence) -> bool:
 
 
 def _get_sealing_duties(role: ValidatorRole, state: ChainState, closed: ClosedRound) -> list[Duty]:
-    model = role.results.get(closed.height)
-    if model is None:
+    result = role.results.get(closed.height)
+    if result is None:
         return [Aggregate(closed)]
-    digest = compute_header_digest(closed.build_header(model))
     if closed.locked is None:
-        if closed.readys.get(role.key) == model:
+        if role.key in closed.readys and closed.readys[role.key].result == result:
             return []
-        return [Publish(Ready(state.chain, role.key, closed.height, digest, model))]
-    if closed.locked != model or role.key in closed.seals:
+        digest = compute_header_digest(closed.build_proposal(result).header)
+        return [Publish(Ready(state.chain, role.key, closed.height, digest, result))]
+    if closed.locked.result != result or role.key in closed.seals:
         return []
+    digest = compute_header_digest(closed.locked.header)
     if role.seal is not None and role.seal.height >= closed.height:
         return [Publish(role.seal)] if role.seal.header == digest else []
     if role.has_approved:
