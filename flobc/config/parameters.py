@@ -15,17 +15,22 @@ from typing import Any
 from flobc.config import kinds
 from flobc.config.kinds import Kind, accept_plain
 from flobc.config.private_training import settle_privacy
-from flobc.config.settings import RunSettings, get_preset
+from flobc.config.settings import DEFAULT_OPTIMIZERS, RunSettings, get_preset
 from flobc.errors import UsageError
 from flobc.learning.settings import TrainSettings
 from flobc.learning.suggest import suggest
 from flobc.protocol.bounds import Declaration, get_type
-from flobc.protocol.chain_params import ChainParams
+from flobc.protocol.chain_params import OPTIMIZERS, ChainParams
 
 TRAINING = "local training"
 FEDERATION = "federation"
 _SHARE, _DURATION = "_ppm", "_ms"
 _PLACES = {"micro": 6, "pico": 12}
+_OPTIMIZER_OPTIONS = {
+    **dict.fromkeys(("server_learning_rate", "server_momentum"), OPTIMIZERS[1:]),
+    **dict.fromkeys(("server_beta2", "server_tau", "server_formula"), ("adam", "yogi")),
+}
+"""The server optimisers that use each hyperparameter."""
 
 
 @dataclass(frozen=True)
@@ -157,13 +162,63 @@ def read_values(values: Mapping[str, Any], others: Iterable[str] = ()) -> Given:
     return {name: PARAMETERS[name].read(value) for name, value in values.items() if value is not None}
 
 
-def build_settings(given: Given) -> RunSettings:
-    """Return the settings of the preset in ``given``, with all other given values applied. **Raises** UsageError."""
-    return settle_privacy(change_settings(get_preset(given.get("preset", "default")), given))
+def build_settings(given: Given, task: object = None) -> RunSettings:
+    """Return the settings of the preset in ``given``, with all other given values applied. **Raises** UsageError.
+
+    ``task`` is the task, if the caller has it as an object.
+    """
+    settings = get_preset(given.get("preset", "default"))
+    if settings.preset == "default":
+        settings = change_settings(settings, _choose_optimizer(given, task))
+    return settle_privacy(change_settings(settings, given))
+
+
+def _choose_optimizer(given: Given, task: object) -> Given:
+    """Return the server optimiser that replaces the default one, or nothing.
+
+    With differential privacy there is none, because the learning rate and its schedule were chosen without one. A
+    Flower app brings its own.
+    """
+    if given.get("dp_epsilon") or given.get("dp_noise"):
+        return {"server_optimizer": "none"}
+    if task is None and given.get("task", "").startswith("flower:"):
+        from flobc.learning.tasks import get_task  # noqa: PLC0415 - loads the app and its libraries
+
+        task = get_task(given["task"])
+    wanted = getattr(task, "server_optimizer", {})
+    if given.get("server_optimizer") not in (None, wanted.get("server_optimizer")):
+        return {}
+    try:
+        return read_values({name: wanted[name] for name in wanted if name == "server_optimizer" or name not in given})
+    except UsageError as error:
+        raise UsageError(f"The task's strategy does not fit the chain's server optimiser: {error}") from error
+
+
+def _start_optimizer(settings: RunSettings, given: Given) -> RunSettings:
+    """Return the settings. If ``given`` names another server optimiser, it starts with its own defaults.
+
+    **Raises** UsageError if the optimiser does not use a given hyperparameter.
+    """
+    current = settings.params.optimizer.name
+    name = given.get("server_optimizer", current)
+    for option, users in _OPTIMIZER_OPTIONS.items():
+        if option in given and name not in users:
+            raise UsageError(
+                f"{PARAMETERS[option].flag} has no effect with the server optimiser {name}; leave it out, or choose "
+                f"--server-optimizer {', '.join(users[:-1])} or {users[-1]}."
+            )
+    if name == current:
+        return settings
+    params = dataclasses.replace(settings.params, optimizer=DEFAULT_OPTIMIZERS[name])
+    return dataclasses.replace(settings, params=params)
 
 
 def change_settings(settings: RunSettings, given: Given) -> RunSettings:
-    """Return the settings with the values in ``given``. All other values stay the same."""
+    """Return the settings with the values in ``given``. **Raises** UsageError if one of them would have no effect.
+
+    All other values stay the same, except for the hyperparameters of a server optimiser that is replaced.
+    """
+    settings = _start_optimizer(settings, given)
     lengths = {"epochs", "steps"}
     if lengths & set(given):  # they exclude each other, so a new value for one removes the other
         training = {name: value for name, value in settings.training.items() if name not in lengths}

@@ -197,6 +197,20 @@ def describe_fault_tolerance(validators: int) -> str | None:
     return f"{subject} no failure: if a validator stops or lies, the chain stops. Use at least 4 to tolerate 1 failure."
 
 
+DEFAULT_OPTIMIZERS = {
+    "none": OptimizerParams(),
+    "momentum": OptimizerParams("momentum", learning_rate=PICO, momentum=7 * PICO // 10),
+    "nesterov": OptimizerParams("nesterov", learning_rate=PICO, momentum=7 * PICO // 10),
+    "adam": OptimizerParams("adam", learning_rate=PICO // 100),
+    "yogi": OptimizerParams("yogi", learning_rate=PICO // 100),
+}
+"""Each server optimiser with its default hyperparameters.
+
+The rate of ``adam`` and ``yogi`` is about the largest change of one parameter in a round. The rate of the others
+multiplies the aggregate. So no single default fits both.
+"""
+
+
 def build_default() -> RunSettings:
     """Return the default preset: six trainers and four validators, of which one may fail.
 
@@ -208,7 +222,26 @@ def build_default() -> RunSettings:
     params = ChainParams(
         sync=SyncParams(scheme="bsp"),
         aggregation=AggregationParams(norm_factor_ppm=16 * PPM),
-        optimizer=OptimizerParams("nesterov", learning_rate=PICO, momentum=7 * PICO // 10),
+        optimizer=DEFAULT_OPTIMIZERS["nesterov"],
+        payloads="encrypted",
+    )
+    return RunSettings(params=params)
+
+
+def build_fedavg() -> RunSettings:
+    """Return plain FedAvg, the baseline: the next model is the mean of all trainers' models, weighted by examples.
+
+    No update is rejected for its score or its norm, and there is no trust. Updates are sent without loss.
+
+    **Source**: McMahan and others, AISTATS 2017 (arXiv 1602.05629), algorithm 1, with all clients in each round.
+    """
+    params = ChainParams(
+        sync=SyncParams(scheme="bsp"),
+        trust=TrustParams(policy="none"),
+        weights=WeightParams(alpha_halves=2, max_examples=2**40, min_mass_ppm=0, max_share_ppm=PPM),
+        scoring=ScoringParams(accept_tolerance=PPM),
+        aggregation=AggregationParams(norm_factor_ppm=0),
+        codec="float32",
         payloads="encrypted",
     )
     return RunSettings(params=params)
@@ -266,6 +299,7 @@ def build_prototype() -> RunSettings:
 
 PRESETS: dict[str, Callable[[], RunSettings]] = {
     "default": build_default,
+    "fedavg": build_fedavg,
     "paper": build_paper,
     "prototype": build_prototype,
 }

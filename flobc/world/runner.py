@@ -196,7 +196,7 @@ def choose_settings(
     if isinstance(task, str):
         given["task"] = task
     if settings is None:
-        settings = end_schedule(build_settings(given))
+        settings = end_schedule(build_settings(given, None if isinstance(task, str) else task))
         if task is not None and not isinstance(task, str):
             settings = dataclasses.replace(settings, task=task.name)
     elif "preset" in given:

@@ -7,6 +7,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
+from types import MappingProxyType, ModuleType
 from typing import Any, NoReturn
 
 import numpy as np
@@ -15,8 +16,10 @@ from flwr import serverapp
 from flwr.app import Array, ArrayRecord, ConfigRecord, Message, MetricRecord, RecordDict
 from flwr.compat.common import recorddict_compat as classic
 from flwr.compat.common.typing import EvaluateIns, Parameters
+from flwr.server import strategy as classic_strategies
 from flwr.server.client_manager import ClientManager
 from flwr.server.strategy import FedAvg as ClassicFedAvg
+from flwr.serverapp import strategy as strategies
 from flwr.serverapp.strategy import FedAvg, Strategy
 from flwr.supercore.run import Run
 
@@ -34,6 +37,8 @@ NODES = 1_000
 """Number of clients that a strategy sees. It never reaches any of them."""
 _FEW_NODES = 100
 """The same for strategies that say how many clients they need. They prepare a message for each, which takes time."""
+_PLACES = 12
+"""The chain's hyperparameters have so many decimal places."""
 _NEEDS = ("min_available_nodes", "min_train_nodes", "min_evaluate_nodes")
 
 
@@ -71,6 +76,29 @@ def _split(message: Message) -> Instructions:
     return Instructions(kind, names[0], copy.deepcopy({**content.config_records, **content.metric_records}))
 
 
+def _find_optimizer(strategy: Any, library: ModuleType, method: str) -> dict[str, str | float]:
+    """Return the chain's parameters for a FedAvgM, FedAdam or FedYogi of ``library``; nothing for other strategies.
+
+    ``method`` is the name of the method that aggregates. A subclass that overrides it may compute anything.
+    """
+    aggregate = getattr(type(strategy), method)
+    if aggregate is getattr(library.FedAvgM, method):
+        numbers = {"server_learning_rate": strategy.server_learning_rate, "server_momentum": strategy.server_momentum}
+        chosen = {"server_optimizer": "momentum"}
+    elif aggregate in (getattr(library.FedAdam, method), getattr(library.FedYogi, method)):
+        numbers = {
+            "server_learning_rate": strategy.eta,
+            "server_momentum": strategy.beta_1,
+            "server_beta2": strategy.beta_2,
+            "server_tau": strategy.tau,
+        }
+        name = "adam" if aggregate is getattr(library.FedAdam, method) else "yogi"
+        chosen = {"server_optimizer": name, "server_formula": "flower"}
+    else:
+        return {}
+    return {**chosen, **{name: round(float(value), _PLACES) for name, value in numbers.items()}}
+
+
 class ServerPlan:
     """What a ServerApp wants its clients to do.
 
@@ -80,6 +108,8 @@ class ServerPlan:
 
     replaced: str | None = None
     """The name of a strategy whose aggregation differs from that of FedAvg. The chain's aggregation replaces it."""
+    optimizer: Mapping[str, str | float] = MappingProxyType({})
+    """The parameters with which the chain's server optimiser computes what the strategy computes, if there are any."""
 
     def __init__(self, variables: Variables, arrays: ArrayRecord) -> None:
         self._variables = variables
@@ -135,7 +165,8 @@ class StrategyPlan(ServerPlan):
     def __init__(self, variables: Variables, arguments: Mapping[str, Any]) -> None:
         super().__init__(variables, arguments["initial_arrays"])
         self._strategy: Strategy = arguments["self"]
-        if type(self._strategy).aggregate_train is not FedAvg.aggregate_train:
+        self.optimizer = _find_optimizer(self._strategy, strategies, "aggregate_train")
+        if not self.optimizer and type(self._strategy).aggregate_train is not FedAvg.aggregate_train:
             self.replaced = type(self._strategy).__name__
         self._evaluate_fn = arguments.get("evaluate_fn")
         self._configs = {
@@ -170,7 +201,8 @@ class ClassicPlan(ServerPlan):
 
     def __init__(self, variables: Variables, strategy: Any, get_parameters: Callable[[], Parameters]) -> None:
         self._strategy = strategy
-        if type(strategy).aggregate_fit is not ClassicFedAvg.aggregate_fit:
+        self.optimizer = _find_optimizer(strategy, classic_strategies, "aggregate_fit")
+        if not self.optimizer and type(strategy).aggregate_fit is not ClassicFedAvg.aggregate_fit:
             self.replaced = type(strategy).__name__
         self._parameters = strategy.initialize_parameters(_Clients()) or get_parameters()
         super().__init__(variables, classic.parameters_to_arrayrecord(self._parameters, keep_input=True))

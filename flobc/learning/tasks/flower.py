@@ -105,9 +105,26 @@ class FlowerTask:
         return info
 
     @property
+    def server_optimizer(self) -> Mapping[str, str | float]:
+        """The parameters of the server optimiser that this app gets by default; empty for the preset's own.
+
+        If the arrays have only numbers as names, running variances cannot be told from trained parameters. Momentum
+        would make them negative, so only the app itself can ask for it.
+        """
+        is_unnamed = all(name.isdecimal() for name in self._plan.arrays)
+        return self._plan.optimizer or ({"server_optimizer": "none"} if is_unnamed else {})
+
+    @property
     def notes(self) -> Sequence[str]:
-        """A sentence if the app's strategy has an aggregation of its own, because it is not used."""
+        """A sentence about what becomes of the app's strategy, if it has an aggregation of its own."""
         name = self._plan.replaced
+        if self._plan.optimizer:
+            options = " ".join(f"--{key.replace('_', '-')} {value}" for key, value in self._plan.optimizer.items())
+            has_statistics = any(tensor.kind in _STATISTICS.values() for tensor in self._info.tensors)
+            apart = "; unlike Flower, the chain only averages running statistics" if has_statistics else ""
+            return (
+                f"the app's strategy corresponds to {options}, which the preset default uses unless changed{apart}",
+            )
         if name is None:
             return ()
         lost = ", so nothing adds its noise for differential privacy" if name.startswith("DifferentialPrivacy") else ""

@@ -34,6 +34,7 @@ SAMPLES = {
     "preset": "paper",
     "max_staleness": "9",
     "dp_delta": "0.000001",
+    "server_optimizer": "yogi",
 }
 """What parameters take that no default of another one is an example of."""
 by_name = pytest.mark.parametrize("parameter", PARAMETERS.values(), ids=lambda parameter: parameter.name)
@@ -62,6 +63,8 @@ def test_an_option_changes_its_setting_and_no_other(parameter: Parameter) -> Non
     if parameter.name == "preset":
         return
     before = get_preset("default")
+    if parameter.name.startswith("server_"):  # adam uses all hyperparameters, and has the same defaults as yogi
+        before = change_settings(before, {"server_optimizer": "adam"})
     given = read(parameter.flag, sample(parameter))
     after = change_settings(before, given)
     changed = [other.name for other in PARAMETERS.values() if other.get(before) != other.get(after)]

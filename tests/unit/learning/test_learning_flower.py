@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import uuid
 from pathlib import Path
 from typing import Any
 
@@ -12,14 +13,20 @@ import pytest
 
 pytest.importorskip("flwr", reason="flwr is not installed; install it with: pip install 'flobc[flower]'")
 
+from flwr.common import Code, FitRes, Status, ndarrays_to_parameters, parameters_to_ndarrays
+from flwr.server import strategy as classic_strategies
 from flwr.serverapp.strategy import FedAvg
 
 from flobc.chain.node_data import ShardPlace, build_shards, load_training_shards, load_validation_shard
 from flobc.cli.main import main
+from flobc.config.parameters import build_settings, read_values
 from flobc.config.settings import RunSettings
 from flobc.errors import UsageError
 from flobc.learning.task import DataSource, Task
 from flobc.learning.tasks import get_task
+from flobc.node.aggregation import build_optimizer
+from flobc.numerics.optimizers import Moments, apply_optimizer
+from flobc.numerics.vectors import Layout
 
 APPS = Path(__file__).resolve().parents[2] / "support" / "flower_apps"
 MESSAGES, CLASSIC, CENTRAL = (f"flower:{APPS / name}" for name in ("messages", "classic", "central"))
@@ -248,3 +255,61 @@ def test_invalid_use_of_what_belongs_to_the_app(messages: Task) -> None:
 def test_invalid_configuration_is_not_blamed_on_the_app(given: str, why: str) -> None:
     with pytest.raises(UsageError, match=why):
         get_task(f"{MESSAGES} {given}")
+
+
+HYPERPARAMETERS = {
+    "FedAvgM": {"server_learning_rate": 0.8, "server_momentum": 0.6},
+    "FedAdam": {"eta": 0.05, "beta_1": 0.8, "beta_2": 0.95, "tau": 1e-9},
+    "FedYogi": {"eta": 0.05, "beta_1": 0.8, "beta_2": 0.95, "tau": 1e-3},
+}
+
+
+def write_app(folder: Path, strategy: str) -> str:
+    """Return the task of the app with messages, with another strategy."""
+    package = f"app_{uuid.uuid4().hex}"  # Python imports each name only once
+    for path in (APPS / "messages" / "pyproject.toml", *(APPS / "messages" / "tiny").glob("*.py")):
+        source = path.read_text().replace("= FedAvg(),", f"= strategies.{strategy},")
+        source = source.replace("app = ServerApp", "from flwr.serverapp import strategy as strategies\napp = ServerApp")
+        target = folder / str(path.relative_to(APPS / "messages")).replace("tiny", package)
+        target.parent.mkdir(exist_ok=True)
+        target.write_text(source.replace("tiny.", f"{package}."))
+    return f"flower:{folder}"
+
+
+@pytest.mark.parametrize("name", HYPERPARAMETERS)
+def test_the_apps_server_optimiser_computes_what_flower_computes(name: str, tmp_path: Path) -> None:
+    """AGG-41, AGG-43."""
+    task = write_app(tmp_path, f"{name}(**{HYPERPARAMETERS[name]})")
+    optimizer = build_optimizer(build_settings({"task": task}).params.optimizer)
+    parent, *changes = np.random.default_rng(0).normal(0, 0.1, (6, 20)).astype(np.float32)
+    theirs = getattr(classic_strategies, name)(
+        initial_parameters=ndarrays_to_parameters([parent]), **HYPERPARAMETERS[name]
+    )
+    moments = Moments()
+    for number, change in enumerate(changes, 1):
+        model = parent + change
+        answer = FitRes(Status(Code.OK, ""), ndarrays_to_parameters([model]), 1, {})
+        expected = parameters_to_ndarrays(theirs.aggregate_fit(number, [(None, answer)], [])[0])[0]
+        moments = apply_optimizer(optimizer, parent, model, moments, Layout.uniform(20))
+        np.testing.assert_allclose(model, expected, atol=1e-5)
+        parent = model
+
+
+def test_options_and_presets_override_the_apps_server_optimiser(tmp_path: Path) -> None:
+    task = write_app(tmp_path, "FedAdam(eta=0.05)")
+
+    def choose(**values: Any) -> tuple[str, float, str]:
+        found = build_optimizer(build_settings(read_values({"task": task, **values})).params.optimizer)
+        return found.name, found.learning_rate, found.formula
+
+    assert choose() == ("adam", 0.05, "flower")
+    assert choose(server_learning_rate=0.2) == ("adam", 0.2, "flower")
+    assert choose(server_optimizer="yogi") == ("yogi", 0.01, "reddi")
+    assert choose(preset="fedavg")[0] == "none"
+    assert "--server-optimizer adam" in get_task(task).notes[0]
+    assert build_settings({"task": CLASSIC}).params.optimizer.name == "none"
+
+
+def test_invalid_hyperparameter_of_the_apps_strategy(tmp_path: Path) -> None:
+    with pytest.raises(UsageError, match=r"strategy does not fit .*server.tau"):
+        build_settings({"task": write_app(tmp_path, "FedAdam(tau=0.0)")})
