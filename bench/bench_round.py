@@ -2,7 +2,7 @@
 
 There are ten trainers, four validators and 1.2 M parameters, encoded as int16. As in Flower's FedAvg, updates are not
 encrypted, and the rule is the weighted mean. ``--protected`` also measures the defaults of ``flobc run``: encryption
-and the coherence filter. The output is the median round with a table of its stages, or JSON with ``--json``.
+and the server optimiser. The output is the median round with a table of its stages, or JSON with ``--json``.
 """
 
 from __future__ import annotations
@@ -106,13 +106,13 @@ def main() -> None:
     parser.add_argument("--codec", default="int16")
     parser.add_argument("--parameters", type=int, default=PARAMETERS)
     parser.add_argument("--trainers", type=int, default=TRAINERS)
-    parser.add_argument("--protected", action="store_true", help="also measure with encryption and coherence filter")
+    parser.add_argument("--protected", action="store_true", help="also measure with encryption and server optimiser")
     parser.add_argument("--stages", action="store_true", help="add the stages to the JSON object")
     options = parser.parse_args()
     seconds, cpu = measure(options)
     report = {"round_s": statistics.median(seconds), "round_s_min": min(seconds), "round_cpu_s": cpu}
     if options.protected:
-        seconds, _ = measure(options, payloads="encrypted", aggregator="coherence_filter")
+        seconds, _ = measure(options, payloads="encrypted", server_optimizer="nesterov")
         report["protected_round_s"] = statistics.median(seconds)
     if options.json:
         print(json.dumps(report | (measure_stages(options) if options.stages else {})))

@@ -14,6 +14,7 @@ from flobc.adapters.redis.stores import KEPT_MODELS
 from flobc.config.settings import get_preset
 from flobc.node.retention import LINGERING_ROUNDS, compute_updates_window_s
 from flobc.numerics.codecs.block import get_codec
+from flobc.numerics.optimizers import MOMENTS
 from flobc.protocol.params import get_quorum
 from flobc.protocol.roles.validator import MAX_BASES
 from flobc.protocol.sync import SyncParams
@@ -57,15 +58,20 @@ class Deployment:
         return 4 * self.parameters
 
     @property
+    def moments_bytes(self) -> int:
+        """The size of the server optimiser's state after one block: each moment is as large as a model."""
+        return MOMENTS[PARAMS.optimizer.name] * self.model_bytes
+
+    @property
     def update_bytes(self) -> int:
         """The size of an update: 2 bytes per parameter with the default codec ``int16``, and its header."""
         return get_codec(PARAMS.codec).count_bytes(self.parameters) + 400
 
 
 def compute_block_bytes(chain: Deployment) -> int:
-    """A block: 250 bytes, 168 per validator of the quorum, 335 per update, and 41 per vote on an update."""
+    """A block: 310 bytes, 168 per validator of the quorum, 340 per update, and 41 per vote on an update."""
     votes = chain.trainers * chain.validators
-    return 250 + 168 * get_quorum(chain.validators) + 335 * chain.trainers + 41 * votes
+    return 310 + 168 * get_quorum(chain.validators) + 340 * chain.trainers + 41 * votes
 
 
 def compute_state_bytes(chain: Deployment) -> int:
@@ -74,9 +80,9 @@ def compute_state_bytes(chain: Deployment) -> int:
 
 
 def compute_log_bytes(chain: Deployment) -> int:
-    """The log per block: 370 bytes per validator, 245 per update, 180 per vote, and what Kafka adds to each record."""
+    """The log per block: 440 bytes per validator, 245 per update, 185 per vote, and what Kafka adds to each record."""
     votes = chain.trainers * chain.validators
-    size_bytes = 370 * chain.validators + 180 * votes + 245 * chain.trainers
+    size_bytes = 440 * chain.validators + 185 * votes + 245 * chain.trainers
     return size_bytes + RECORD_BYTES * (2 * chain.validators + votes)
 
 
@@ -92,9 +98,9 @@ def compute_kafka_disk(chain: Deployment) -> float:
 
 
 def compute_redis_memory(chain: Deployment) -> float:
-    """Redis's memory: the kept blocks and an eighth more, with their states, and the first and 16 newest models."""
+    """Redis's memory: the kept blocks and an eighth more, their states, the first model, and 16 models with moments."""
     entry_bytes = compute_block_bytes(chain) + compute_state_bytes(chain) + ENTRY_BYTES
-    return chain.most_blocks * entry_bytes + (1 + KEPT_MODELS) * chain.model_bytes
+    return chain.most_blocks * entry_bytes + chain.model_bytes + KEPT_MODELS * (chain.model_bytes + chain.moments_bytes)
 
 
 def compute_redis_disk(chain: Deployment) -> float:
@@ -103,10 +109,10 @@ def compute_redis_disk(chain: Deployment) -> float:
 
 
 def compute_validator_disk(chain: Deployment) -> float:
-    """A validator's disk: the updates of the last three rounds, and the last four models."""
+    """A validator's disk: the updates of the last three rounds, the last four models, and three moments."""
     updates = (chain.late_rounds + 1 + LINGERING_ROUNDS) * chain.trainers
     models = min(chain.late_rounds + 1, MAX_BASES) + 3
-    return updates * chain.update_bytes + models * chain.model_bytes
+    return updates * chain.update_bytes + models * chain.model_bytes + 3 * chain.moments_bytes
 
 
 def compute_trainer_disk(chain: Deployment) -> float:
@@ -120,8 +126,8 @@ def compute_trainer_memory(chain: Deployment) -> float:
 
 
 def compute_validator_memory(chain: Deployment) -> float:
-    """A validator's memory: 880 MiB with torch, 16 times the model, and two models per update of a round."""
-    return 880 * MIB + (16 + 2 * chain.trainers) * chain.model_bytes
+    """A validator's memory: 880 MiB with torch, 16 times the model, two moments, and two models per update."""
+    return 880 * MIB + (16 + 2 * chain.trainers) * chain.model_bytes + 2 * chain.moments_bytes
 
 
 def compute_ledger_memory(chain: Deployment) -> float:
@@ -135,14 +141,20 @@ def compute_trainer_traffic(chain: Deployment) -> float:
 
 
 def compute_validator_traffic(chain: Deployment) -> float:
-    """A validator's traffic per round: all updates and the log from Kafka, and a model to each ledger."""
-    return chain.trainers * chain.update_bytes + compute_log_bytes(chain) + chain.ledgers * chain.model_bytes
+    """A validator's traffic per round: all updates and the log from Kafka, and a model with moments to each ledger."""
+    return (
+        chain.trainers * chain.update_bytes
+        + compute_log_bytes(chain)
+        + chain.ledgers * (chain.model_bytes + chain.moments_bytes)
+    )
 
 
 def compute_ledger_traffic(chain: Deployment) -> float:
-    """A ledger's traffic per round: the log, a model from a validator, and this model to Redis and to its trainers."""
+    """A ledger's traffic per round: the log, a model with moments in and to Redis, and the model to its trainers."""
     models = 2 + chain.trainers / chain.ledgers
-    return compute_log_bytes(chain) + models * (chain.model_bytes + compute_block_bytes(chain))
+    return (
+        compute_log_bytes(chain) + models * (chain.model_bytes + compute_block_bytes(chain)) + 2 * chain.moments_bytes
+    )
 
 
 def compute_kafka_traffic(chain: Deployment) -> float:

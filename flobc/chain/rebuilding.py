@@ -164,6 +164,7 @@ class _Rebuild:
         self._waiting: deque[Recorded] = deque()
         self._written = 0
         self._models: set[bytes] = set()
+        self._moments: set[bytes] = set()
 
     def run(self) -> RebuildReport:
         """Copy all blocks, states and models that the stores lack."""
@@ -196,6 +197,9 @@ class _Rebuild:
                     f"block {recorded.block.height}. All earlier blocks are written. Start a validator or ledger that "
                     "has the model and run the same command again."
                 )
+            for digest in recorded.block.header.optimizer.moments:
+                self._moments.add(digest)
+                self._put_model(digest)
             self._write(recorded)
         head = self._light.head
         return RebuildReport(
@@ -204,7 +208,7 @@ class _Rebuild:
             self._light.head_digest,
             self._written,
             head.height - self._source.first + 1 - self._written,
-            len(self._models),
+            len(self._models - self._moments),
         )
 
     def _check(self, recorded: Recorded) -> None:

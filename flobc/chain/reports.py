@@ -99,6 +99,8 @@ def describe_outcome(decision: Decision | None) -> str:
     """Return one word that says how a block decided a trainer's update, or ``none`` if there is no decision."""
     if decision is None:
         return "none"
+    if decision.is_left_out:
+        return "left_out"
     return decision.fault.name.lower() if decision.reason is Reason.FAULT else decision.reason.name.lower()
 
 
@@ -122,7 +124,7 @@ def build_trainer_reports(
                 trust_share=shares[key],
                 score=None if found is None else found.score / SCORE_ONE,
                 outcome=describe_outcome(found),
-                weight_share=0.0 if found is None else found.weight / WEIGHT_ONE,
+                weight_share=0.0 if found is None else found.share / WEIGHT_ONE,
                 attack=attackers.get(key),
             )
         )
@@ -143,6 +145,9 @@ def describe_block(block: Block) -> dict[str, object]:
         "parent": header.parent.hex(),
         "model_digest": header.model.hex(),
         "state_digest": header.state.hex(),
+        "rule": header.rule or None,
+        "restart": header.restart,
+        "optimizer_steps": header.optimizer.steps,
         "closing": header.closing.name.lower(),
         "closing_position": header.closing_position,
         "loss": None if header.loss is None else header.loss / SCORE_ONE,
@@ -153,14 +158,14 @@ def describe_block(block: Block) -> dict[str, object]:
         "unused": [
             describe_decision(item)
             for item in block.body.decisions
-            if item.reason in (Reason.SUPERSEDED, Reason.DUPLICATE)
+            if item.is_left_out or item.reason in (Reason.SUPERSEDED, Reason.DUPLICATE)
         ],
         "evidence": len(block.body.evidence),
     }
 
 
 def describe_decision(decision: Decision) -> dict[str, object]:
-    """Return one decision as JSON data."""
+    """Return one decision as JSON data. ``weight`` is the update's real share of the round's aggregate."""
     return {
         "update": decision.update.hex(),
         "trainer": decision.trainer.hex(),
@@ -169,5 +174,6 @@ def describe_decision(decision: Decision) -> dict[str, object]:
         "score": decision.score / SCORE_ONE,
         "reason": describe_outcome(decision),
         "staleness": decision.staleness,
-        "weight": decision.weight / WEIGHT_ONE,
+        "weight": decision.share / WEIGHT_ONE,
+        "treatment": decision.treatment.name.lower(),
     }

@@ -100,6 +100,11 @@ class Decision:
         """Whether the aggregation rule gets this update. The rule may still leave it out."""
         return self.reason is Reason.ACCEPTED and self.weight > 0
 
+    @property
+    def is_left_out(self) -> bool:
+        """Whether the aggregation rule got this update, but left it out of the model."""
+        return self.treatment in (Treatment.LEFT_OUT, Treatment.TOO_LONG)
+
 
 @dataclasses.dataclass(frozen=True)
 class Header:
@@ -164,13 +169,13 @@ class Block:
 
     @property
     def accepted(self) -> tuple[Decision, ...]:
-        """The updates that the votes accepted, in log order. Their ``share`` says how much the model got of each."""
-        return tuple(item for item in self.body.decisions if item.reason is Reason.ACCEPTED)
+        """The updates that the votes accepted and the aggregation rule did not leave out, in log order."""
+        return tuple(item for item in self.body.decisions if item.reason is Reason.ACCEPTED and not item.is_left_out)
 
     @property
     def left_out(self) -> tuple[Decision, ...]:
-        """The accepted updates that the aggregation rule left out."""
-        return tuple(item for item in self.body.decisions if item.treatment in (Treatment.LEFT_OUT, Treatment.TOO_LONG))
+        """The updates that the votes accepted, but the aggregation rule left out."""
+        return tuple(item for item in self.body.decisions if item.is_left_out)
 
     @property
     def result(self) -> RoundResult:

@@ -171,7 +171,7 @@ def _build_row(block: Block, log_bytes: int, test: dict[str, float], virtual_s: 
 def _count(block: Block, counts: dict[str, Counter[bytes]]) -> None:
     for decision in block.accepted:
         counts["accepted"][decision.trainer] += 1
-        counts["weight"][decision.trainer] += decision.weight
+        counts["weight"][decision.trainer] += decision.share
     for decision in block.rejected:
         counts["rejected"][decision.trainer] += 1
 

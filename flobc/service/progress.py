@@ -76,7 +76,7 @@ class TrustGauges:
         if decisions:
             scores = sorted(decision.score for decision in decisions)
             self._set_quantiles("flobc_score_ratio", [score / SCORE_ONE for score in scores])
-        self._set_tops("flobc_weight_top_share_ratio", divide_whole(decision.weight for decision in decisions))
+        self._set_tops("flobc_weight_top_share_ratio", divide_whole(decision.share for decision in decisions))
         self._set_trust(state)
         if live:
             self._count(state.head)
@@ -100,7 +100,7 @@ class TrustGauges:
 
     def _count(self, block: Block) -> None:
         for decision in block.body.decisions:
-            outcome = _OUTCOMES.get(decision.reason, "unused")
+            outcome = "left_out" if decision.is_left_out else _OUTCOMES.get(decision.reason, "unused")
             self._meter.add("flobc_trainer_updates_total", trainer=self._name(decision.trainer), outcome=outcome)
 
     def _name(self, key: bytes) -> str:

@@ -24,6 +24,9 @@ WATCH_MS = 2_000
 GROW_MS = 600_000
 """After the store was full, the recorder waits this long before it keeps twice as many models again."""
 
+_Vectors = tuple[bytes, ...]
+"""The digests of a block's model and of the server optimiser's moments."""
+
 logger = logging.getLogger(__name__)
 
 
@@ -55,7 +58,8 @@ class Recorder:
 
     Every write is idempotent, so the recorder retries after any failure, and several ledgers can write at the same
     time. It fetches only the newest models from validators. The newest model is required, because trainers need it for
-    the next block. Older models may be missing.
+    the next block. Older models may be missing. So may the moments of the server optimiser, which are stored with each
+    model, because later models can only be recomputed from both.
 
     A ledger that reads the log from the beginning may be behind the store. It deletes no models until it has caught up.
     ``on_behind`` is called if the store has lost recorded blocks. The caller must then add them again.
@@ -96,7 +100,7 @@ class Recorder:
     def remember(self, height: int, past: Sequence[Block]) -> None:
         """Continue after ``height``. Blocks up to that height are already stored; ``past`` contains the newest ones."""
         self._recorded = height
-        self._models.extend(block.header.model for block in past)
+        self._models.extend(block.header.vectors for block in past)
 
     def add(self, block: Block, state: bytes, on_recorded: Callable[[], None] = lambda: None) -> None:
         """Add the next certified block, and the encoded core state to which it commits.
@@ -104,7 +108,7 @@ class Recorder:
         ``on_recorded`` is called when the block is stored.
         """
         self._waiting.append(_Waiting(block, state, on_recorded))
-        self._models.append(block.header.model)
+        self._models.append(block.header.vectors)
         self.go_on()
 
     def go_on(self) -> None:
@@ -131,7 +135,7 @@ class Recorder:
     def _forget(self) -> None:
         self._recorded = 0
         self._waiting: deque[_Waiting] = deque()
-        self._models: deque[bytes] = deque([self._genesis.initial_model], maxlen=KEPT_MODELS)
+        self._models: deque[_Vectors] = deque([(self._genesis.initial_model,)], maxlen=KEPT_MODELS)
 
     def _finish(self, outcome: Written) -> None:
         self._is_busy = False
@@ -154,37 +158,38 @@ class Recorder:
             if self._waiting:
                 self.go_on()
 
-    def _write_timed(self, batch: tuple[_Waiting, ...], models: tuple[bytes, ...], recorded: int) -> Written:
+    def _write_timed(self, batch: tuple[_Waiting, ...], models: Sequence[_Vectors], recorded: int) -> Written:
         start_s = time.monotonic()
         outcome = self._write(batch, models, recorded)
         if outcome.complete:
             self._loop.metrics.observe("flobc_job_seconds", time.monotonic() - start_s, work="record")
         return outcome
 
-    def _write(self, batch: tuple[_Waiting, ...], models: tuple[bytes, ...], recorded: int) -> Written:
+    def _write(self, batch: tuple[_Waiting, ...], models: Sequence[_Vectors], recorded: int) -> Written:
         written = 0
+        newest = models[-1][0]
         try:
             height = self._stores.blocks.height
             if height < recorded:
                 return Written(behind=True)
             if not batch and recorded:
                 return Written(complete=True)
-            self._sound.intersection_update((*models, self._genesis.initial_model))
+            self._sound.intersection_update(self._list_kept(models))
             self._put_model(self._genesis.initial_model)
             for item in batch:
                 block = item.block
                 if block.height > height:
                     self._stores.states.put(block.header.state, item.state)
-                    if block.header.model == models[-1]:
-                        self._put_model(models[-1])
-                    elif block.header.model in models:
-                        self._put_model_if_held(block.header.model)
+                    if block.header.model == newest:
+                        self._put_model(newest)
+                    if block.header.vectors in models:
+                        self._put_vectors_if_held(block.header.vectors)
                     if not self._stores.blocks.append(block) and self._stores.blocks.height < block.height:
                         return Written(written, behind=True)
                 written += 1
             if batch and batch[-1].block.height >= self._stores.blocks.height:
-                self._stores.models.keep_only(frozenset(models) | {self._genesis.initial_model})
-                self._put_model(models[-1])  # a slower ledger may have deleted it
+                self._stores.models.keep_only(self._list_kept(models))
+                self._put_model(newest)  # a slower ledger may have deleted it
         except FlobcError as error:
             self._tell(logging.WARNING, f"not recorded yet: {error}")
             if isinstance(error, StoreFullError):
@@ -193,13 +198,25 @@ class Recorder:
             return Written(written)
         return Written(written, complete=True)
 
+    def _list_kept(self, models: Sequence[_Vectors]) -> frozenset[bytes]:
+        """Return the digests to keep. A store that has room for only one model keeps no moments."""
+        kept = models if self._kept_models > 1 else [vectors[:1] for vectors in models]
+        return frozenset({self._genesis.initial_model}).union(*kept)
+
+    def _put_vectors_if_held(self, vectors: _Vectors) -> None:
+        """Write a model and its moments, as far as validators have them. Trainers need no moments."""
+        model, *moments = vectors
+        if self._put_model_if_held(model) and self._kept_models > 1:
+            for digest in moments:
+                self._put_model_if_held(digest)
+
     def _tell(self, level: int, message: str) -> None:
         """Log a cause once, because writes are retried twice a second."""
         if message not in self._told:
             self._told.add(message)
             logger.log(level, message)
 
-    def _make_room(self, models: tuple[bytes, ...]) -> None:
+    def _make_room(self, models: Sequence[_Vectors]) -> None:
         """Delete the older half of the models in the store, or old blocks if only one model is left."""
         self._grow_ms = self._loop.scheduler.now_ms + GROW_MS
         if self._kept_models == 1:
@@ -215,7 +232,7 @@ class Recorder:
         self._kept_models //= 2
         logger.warning("The store is full; from now on it keeps only the newest %d models.", self._kept_models)
         with suppress(TransientError):
-            self._stores.models.keep_only(frozenset(models[-self._kept_models :]) | {self._genesis.initial_model})
+            self._stores.models.keep_only(self._list_kept(models[-self._kept_models :]))
 
     def _put_model(self, digest: bytes) -> None:
         if not self._put_model_if_held(digest):

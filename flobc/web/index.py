@@ -323,7 +323,7 @@ class Index:
                     describe_outcome(item),
                     item.score,
                     item.staleness,
-                    item.weight,
+                    item.share,
                     *size,
                 )
                 for place, (item, size) in enumerate(zip(body.decisions, sizes, strict=True))
@@ -392,6 +392,8 @@ def _fit(value: int) -> int:
 
 
 def describe_outcome(decision: Decision) -> str:
-    """Return a decision's reason; if the reason is a fault, return the kind of fault."""
+    """Return a decision's reason, or the kind of its fault, or that the aggregation rule left the update out."""
+    if decision.is_left_out:
+        return "left out"
     name = decision.fault.name if decision.reason is Reason.FAULT else decision.reason.name
     return name.lower().replace("_", " ")

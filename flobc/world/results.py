@@ -188,7 +188,7 @@ class Census:
         for decision in state.head.body.decisions:
             if decision.reason is Reason.ACCEPTED:
                 self._accepted[decision.trainer] += 1
-                self._weights[decision.trainer] += decision.weight
+                self._weights[decision.trainer] += decision.share
             elif decision.reason in (Reason.FAULT, Reason.LOW_SCORE):
                 self._rejected[decision.trainer] += 1
         report = RoundReport(

@@ -87,8 +87,9 @@ class RunResult:
     def updates(self) -> list[Row]:
         """One row per decided update.
 
-        ``weight`` is the update's share of the new model, and ``trust`` the trainer's share of all trust after the
-        round. The outcome is ``accepted``, or the reason why the update was not used.
+        ``weight`` is the update's real share of the round's aggregate, from which the server optimiser computes the new
+        model. ``trust`` is the trainer's share of all trust after the round. The outcome is ``accepted``, or the reason
+        why the update was not used. ``treatment`` says what the aggregation rule ``rule`` did with the update (AGG-32).
         """
         rows = []
         archive = self.open_archive()
@@ -103,9 +104,11 @@ class RunResult:
                         "height": step.committed.height,
                         "trainer": number,
                         "score": decision.score / SCORE_ONE,
-                        "weight": decision.weight / WEIGHT_ONE,
+                        "weight": decision.share / WEIGHT_ONE,
                         "trust": shares.get(decision.trainer),
                         "outcome": describe_outcome(decision),
+                        "treatment": decision.treatment.name.lower(),
+                        "rule": step.committed.header.rule or None,
                         "staleness": decision.staleness,
                         "attack": None if number is None else self.attacks.get(number),
                     }

@@ -100,7 +100,7 @@ LEARNING = (
     Metric("flobc_trainer_epsilon", "Epsilon of differential privacy that a trainer has spent.", ("trainer",)),
     Metric(
         "flobc_trainer_updates_total",
-        "A trainer's decided updates: accepted, rejected, or unused.",
+        "A trainer's decided updates: accepted, rejected, left_out by the aggregation rule, or unused.",
         ("trainer", "outcome"),
     ),
     Metric("flobc_updates_received_total", "Updates whose complete payload a validator has received."),

@@ -8,9 +8,13 @@ const CLOSINGS = ["genesis", "complete", "majority", "deadline"];
 
 const REASONS = ["accepted", "low score", "fault", "superseded", "duplicate"];
 const FAULTS = ["none", "bad length", "bad encoding", "non finite", "out of range", "norm mismatch", "norm bound"];
+const TREATMENTS = ["unused", "used", "shortened", "reweighted", "per coordinate", "left out", "too long"];
 const WEIGHT_ONE = 2 ** 20;
 
-export const describeOutcome = ({ reason, fault }) => (REASONS[reason] === "fault" ? FAULTS[fault] : REASONS[reason]);
+export function describeOutcome({ reason, fault, treatment }) {
+  if (treatment === "left out" || treatment === "too long") return "left out";
+  return REASONS[reason] === "fault" ? FAULTS[fault] : REASONS[reason];
+}
 
 // Numbers on a page are rounded, so they may differ from the exact value by half of their last digit.
 export const isMillionths = (shown, value) => Math.abs(Number(shown) - Number(value) / 1e6) <= 0.00005001;
@@ -32,7 +36,8 @@ class Reader {
   u64() { return this.view.getBigUint64(this.move(8)).toString(); }
   optionalI64() { return this.u8() ? this.view.getBigInt64(this.move(8)).toString() : null; }
   signature() { const start = this.move(64); return bytesToHex(this.data.subarray(start, start + 64)); }
-  text() { this.move(this.u32()); }
+  text() { const size = this.u32(), start = this.move(size); return new TextDecoder().decode(this.data.subarray(start, start + size)); }
+  digests() { const found = []; for (let left = this.u32(); left > 0; left--) found.push(this.digest()); return found; }
   end(value) { if (this.offset !== this.data.length) throw new Error("there are extra bytes at the end"); return value; }
 }
 
@@ -42,7 +47,8 @@ export function readHeader(hex) {
     chain: reader.digest(), height: reader.u64(), parent: reader.digest(), closing_position: reader.u64(),
     log_digest: reader.digest(), num_decisions: reader.u32(), decisions_root: reader.digest(),
     evidence_root: reader.digest(), state: reader.digest(), model: reader.digest(), closing: CLOSINGS[reader.u8()],
-    step: reader.u32(), loss: reader.optionalI64(), accuracy: reader.optionalI64(),
+    step: reader.u32(), loss: reader.optionalI64(), accuracy: reader.optionalI64(), restart: reader.u8() === 1,
+    rule: reader.text() || "none", optimizer_steps: reader.u64(), moments: reader.digests(),
   };
   return reader.end(header);
 }
@@ -52,7 +58,7 @@ export function readDecision(hex) {
   const decision = {
     update: reader.digest(), trainer: reader.digest(), base_height: reader.u64(), k: reader.u16(), reason: reader.u8(),
     fault: reader.u8(), score: reader.i32(), staleness: reader.u32(), discount: reader.u32(), weight: reader.u32(),
-    votes: reader.digest(),
+    votes: reader.digest(), share: reader.u32(), treatment: TREATMENTS[reader.u8()],
   };
   return reader.end(decision);
 }

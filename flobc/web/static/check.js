@@ -36,7 +36,7 @@ function requireRows(decisions) {
     const [update, , base, outcome, score, weight, staleness] = [...row.cells].map((cell) => cell.textContent.trim());
     const trainer = row.cells[1].querySelector("code").textContent; // its name is not part of the chain
     const same = decision.update.startsWith(update) && decision.trainer.startsWith(trainer) && base === decision.base_height
-      && outcome === describeOutcome(decision) && isMillionths(score, decision.score) && isWeight(weight, decision.weight)
+      && outcome === describeOutcome(decision) && isMillionths(score, decision.score) && isWeight(weight, decision.share)
       && staleness === String(decision.staleness);
     require(same, `this page shows update ${update} with other values than the signed block`);
   });
@@ -86,7 +86,7 @@ async function checkUpdate(bytes, genesis) {
   requireShown("decision", decision);
   requireMillionths(decision);
   require(document.querySelector("[data-outcome]").textContent.trim() === describeOutcome(decision), "this page shows another outcome than the signed block");
-  require(isWeight(document.querySelector("[data-weight]").textContent, decision.weight), "this page shows another weight than the signed block");
+  require(isWeight(document.querySelector("[data-weight]").textContent, decision.share), "this page shows another weight than the signed block");
   require(document.querySelector("[data-height]").textContent === header.height, "the proof belongs to another block");
   require(bytes.size === header.num_decisions, "the proof belongs to another Merkle tree");
   require(isIncluded(bytes.decision, bytes.index, bytes.size, bytes.path, header.decisions_root), "the Merkle proof does not lead to the header's root");

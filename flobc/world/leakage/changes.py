@@ -6,12 +6,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 import numpy as np
+from numpy.typing import NDArray
 
 from flobc.errors import DataError, NotHeld, PayloadFault
 from flobc.learning.batches import count_steps
 from flobc.learning.leakage import Change
 from flobc.learning.task import TrainSettings, Vector
-from flobc.node.aggregation import UpdateEngine, get_used
+from flobc.node.aggregation import UpdateEngine, build_optimizer
 from flobc.numerics.codecs.transfer import decode_update
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.machine import fold_log
@@ -32,7 +33,10 @@ class KnownChange:
 
 @dataclass(frozen=True, eq=False)
 class PublicRound:
-    """The last round of a chain: its block, and the models before and after it. Everybody can see them."""
+    """The last round of a chain: its block, the model before it, and this model plus the round's aggregate.
+
+    Everybody can compute them. A server optimiser hides nothing, because its moments follow from the public models.
+    """
 
     block: Block
     before: Vector
@@ -41,13 +45,32 @@ class PublicRound:
 
 def read_last_round(genesis: Genesis, log: Iterable[bytes], get_model: Callable[[bytes], Vector | None]) -> PublicRound:
     """Read the last round from the log. **Raises** DataError if there is no block or no model."""
-    steps = fold_log(build_initial_state(genesis), log)
-    blocks = [step.committed for step in steps if step.committed is not None]
-    digests = [genesis.initial_model, *(block.header.model for block in blocks)]
-    models = [get_model(digest) for digest in digests[-2:]]
-    if not blocks or models[0] is None or models[1] is None:
-        raise DataError("Leakage is measured in a chain's last round, but this chain has no block or lacks its models.")
-    return PublicRound(blocks[-1], models[0], models[1])
+    steps = [step for step in fold_log(build_initial_state(genesis), log) if step.committed is not None]
+    missing = DataError("Leakage is measured in a chain's last round, but this chain has no block or lacks its models.")
+    if not steps:
+        raise missing
+
+    def load(digest: bytes) -> Vector:
+        vector = get_model(digest)
+        if vector is None:
+            raise missing
+        return vector
+
+    parent, block = steps[-1].before.head.header, steps[-1].after.head
+    before, after = load(parent.model), load(block.header.model)
+    if block.header.optimizer.steps > parent.optimizer.steps:
+        old = load(parent.optimizer.moments[0]) if parent.optimizer.moments else np.zeros_like(before)
+        change = _find_pseudo_gradient(genesis, old, load(block.header.optimizer.moments[0]))
+        trained = genesis.model.count("train")
+        after = np.concatenate([(before + change)[:trained], after[trained:]], dtype=np.float32)
+    return PublicRound(block, before, after)
+
+
+def _find_pseudo_gradient(genesis: Genesis, old: Vector, new: Vector) -> NDArray[np.float64]:
+    """Return the round's aggregate, from the server optimiser's first moment before and after it (AGG-41..AGG-43)."""
+    optimizer = build_optimizer(genesis.params.optimizer)
+    added = new.astype(np.float64) - optimizer.momentum * old.astype(np.float64)
+    return added / (1 - optimizer.momentum) if optimizer.name in ("adam", "yogi") else added
 
 
 def list_changes(genesis: Genesis, holdings: Holdings, training: TrainSettings, last: PublicRound) -> list[KnownChange]:
@@ -56,7 +79,7 @@ def list_changes(genesis: Genesis, holdings: Holdings, training: TrainSettings, 
     Updates with an older base than the last block's parent are ignored.
     """
     engine, known = UpdateEngine(genesis, holdings.reader), []
-    weights = {decision.update: decision.weight / WEIGHT_ONE for decision, _ in get_used(last.block.body)}
+    weights = {item.update: item.share / WEIGHT_ONE for item in last.block.body.decisions if item.share}
     rest, hidden = last.after - last.before, []
     for decision, header in zip(last.block.body.decisions, last.block.body.headers, strict=True):
         update = _read_update(engine, holdings, decision.update)
