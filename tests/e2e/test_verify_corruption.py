@@ -6,6 +6,7 @@ from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
+import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -199,7 +200,7 @@ def flip_genesis(root: Path) -> None:
 
 
 def wrong_model_by_all(root: Path) -> None:
-    chain.commit_wrong_model(root, 3, bytes(32))
+    chain.commit_wrong_result(root, 3, model=bytes(32))
 
 
 def change_body(block: Block, **changes: object) -> Block:
@@ -299,11 +300,10 @@ def test_second_process_recomputes_all_models(small_chain: Path, monkeypatch: py
     monkeypatch.setattr(replay_queue, "MOST_SENT", 1)
     with closing(Verification(open_archive(small_chain), full=True, apart=True)) as apart:
         assert apart.run() == verify(small_chain)
-        found = apart.model
-    model = open_archive(small_chain).model(apart.state.head.header.model)
-    assert model is not None
-    assert found is not None
-    assert found.tobytes() == model.tobytes()
+        found = apart.vectors
+    stored = {digest: open_archive(small_chain).model(digest) for digest in apart.state.head.header.vectors}
+    assert len(stored) == 2
+    np.testing.assert_equal(found, stored)
 
 
 def test_a_second_process_that_was_killed_is_told_in_one_sentence(

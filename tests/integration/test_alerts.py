@@ -21,7 +21,7 @@ import yaml
 from flobc.adapters.grpc import LedgerClient, Patience
 from flobc.adapters.redis.client import RedisClient
 from flobc.errors import FlobcError
-from flobc.protocol.messages import Ready, UpdateHeader, encode_record, sign
+from flobc.protocol.messages import Ready, RoundResult, UpdateHeader, encode_record, sign
 from flobc.protocol.params import get_chain_id
 from tests.integration.test_dashboards import RULES, SERVED, publish_garbage
 from tests.support.faults import FaultySystem, faulty_system
@@ -157,7 +157,7 @@ def claim_another_model(stage: Stage) -> Iterator[None]:
         with stage.system.open_topics() as (log, _):
             while not ending.is_set():
                 height = stage.system.read_height()
-                ready = Ready(chain, who.public_key, height, header=bytes(32), model=bytes(32))
+                ready = Ready(chain, who.public_key, height, header=bytes(32), result=RoundResult(bytes(32)))
                 log.append(b"", encode_record(sign(ready, who))).result(10)
                 stage.system.wait_for_height(height + 1)
 

@@ -24,7 +24,7 @@ from flobc.protocol.messages import (
     sign,
 )
 from flobc.protocol.roles.light_client import LightClient
-from tests.support.dialogue import Chain, build_params
+from tests.support.dialogue import Chain, build_header, build_params, build_result
 from tests.support.replica import Replica, compute_model, run
 
 LIAR = 3
@@ -116,8 +116,8 @@ class LyingBroker(RuleBasedStateMachine):
         if closed is None:
             return
         model = compute_model(closed)
-        header = compute_header_digest(closed.build_header(model))
-        self.liar_says(view, Ready(view.state.chain, key, closed.height, header, model))
+        header = compute_header_digest(build_header(closed, model))
+        self.liar_says(view, Ready(view.state.chain, key, closed.height, header, build_result(closed, model)))
         seal = sign(Seal(view.state.chain, key, closed.height, header), self.chain.validators[LIAR])
         self.lies.append(seal)
         view.log.append(encode_record(seal))

@@ -16,7 +16,7 @@ from flobc.protocol.messages import NO_SIGNATURE, Fault, Ready, Vote, VoteBatch,
 from flobc.protocol.params import SCORE_ONE
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.trust import TRUST_ONE, WEIGHT_ONE
-from tests.support.dialogue import Chain, build_params, digest, fingerprint, identity
+from tests.support.dialogue import Chain, build_header, build_params, build_result, digest, fingerprint, identity
 from tests.support.replica import compute_model
 
 LIAR = 3
@@ -104,8 +104,8 @@ class AttackedChain(RuleBasedStateMachine):
         for validator in order[:count]:
             closed = self.chain.state.closed
             if closed is not None and closed.height == height and closed.locked is not None:
-                assert closed.locked == compute_model(closed)
-                self.attempt(encode_record(self.chain.build_seal(validator, closed.locked)))
+                assert closed.locked.header.model == compute_model(closed)
+                self.attempt(encode_record(self.chain.build_seal(validator, closed.locked.header.model)))
 
     @rule(score=honest_scores, lie=st.sampled_from([None, -SCORE_ONE, SCORE_ONE]), copied=st.booleans())
     def play_a_round(self, score, lie, copied):
@@ -155,8 +155,10 @@ class AttackedChain(RuleBasedStateMachine):
     @rule(model=st.sampled_from([digest("lie", 1), digest("lie", 2)]), right_header=st.booleans())
     def liar_is_ready_with_lies(self, model, right_header):
         closed, who = self.chain.state.closed, self.chain.validators[LIAR]
-        header = compute_header_digest(closed.build_header(model)) if right_header else digest("header")
-        self.attempt_say(Ready(self.chain.state.chain, who.public_key, closed.height, header, model), who)
+        header = compute_header_digest(build_header(closed, model)) if right_header else digest("header")
+        self.attempt_say(
+            Ready(self.chain.state.chain, who.public_key, closed.height, header, build_result(closed, model)), who
+        )
 
     @precondition(lambda self: self.chain.state.closed is not None)
     @rule(report=st.booleans())

@@ -1,13 +1,16 @@
+from dataclasses import replace
+from functools import partial
+
 import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.numerics.distances import inner_products, squared_distances
-from flobc.numerics.rules import CLIPPED_MEAN, RULE_NAMES, RuleSpec, minimum_updates
+from flobc.numerics.rules import CLIPPED_MEAN, RULE_NAMES, RuleSpec, are_shares_possible, minimum_updates
 from flobc.numerics.vectors import Layout, tabulate
 from tests.support import aggregation_reference as reference
-from tests.support.updates import aggregate, measure_norms
+from tests.support.updates import aggregate, get_selected, measure_norms
 
 SIZES = [2.0**-126, 1e-20, 3e-6, 1.0, 6.4e9]
 
@@ -131,7 +134,7 @@ def test_weighted_mean_is_the_definition(given_round):
 def test_median_is_the_definition(given_round):
     """AGG-21."""
     result = run(RuleSpec("median"), given_round)
-    if result.rule_used == "median":
+    if result.shares.rule_used == "median":
         assert result.model.tolist() == expected_model(given_round, reference.median_step)
 
 
@@ -139,7 +142,7 @@ def test_median_is_the_definition(given_round):
 def test_trimmed_mean_is_the_definition(given_round, trim_ppm):
     """AGG-22."""
     result = run(RuleSpec("trimmed_mean", trim_ppm=trim_ppm), given_round)
-    if result.rule_used == "trimmed_mean":
+    if result.shares.rule_used == "trimmed_mean":
         expected = expected_model(given_round, lambda c, w: reference.trimmed_step(c, w, trim_ppm))
         assert result.model.tolist() == expected
 
@@ -166,11 +169,11 @@ def test_krum_selects_by_the_definition(given_round, byzantine, selected):
     taking = find_taking(given_round)
     seen = measured(given_round, taking)
     if len(taking) < minimum_updates(rule):
-        assert result.rule_used == CLIPPED_MEAN
+        assert result.shares.rule_used == CLIPPED_MEAN
         return
     order = reference.krum_order(seen, [weights[i] for i in taking], [keys[i] for i in taking], byzantine)
     chosen = order[: selected or len(taking) - byzantine]
-    assert result.selected == tuple(sorted(taking[i] for i in chosen))
+    assert get_selected(result) == tuple(sorted(taking[i] for i in chosen))
 
 
 @pytest.mark.parametrize(
@@ -184,7 +187,7 @@ def test_krum_selects_by_the_definition(given_round, byzantine, selected):
 def test_centers_are_the_definition(name, shares_of, given_round):
     """AGG-27, AGG-28: from inner products as from the vectors themselves."""
     result = run(RuleSpec(name), given_round)
-    if result.rule_used != name:
+    if result.shares.rule_used != name:
         return
     taking = find_taking(given_round)
     seen = measured(given_round, taking)
@@ -196,19 +199,37 @@ def test_centers_are_the_definition(name, shares_of, given_round):
     assert result.model.tolist() == expected_mean(given_round, taking, mine)
 
 
-@given(rounds(least=5, most=9))
-def test_coherence_is_the_definition(given_round):
-    """AGG-30: from inner products as from the vectors themselves."""
-    _, _, weights, _, keys, _ = given_round
-    result = run(RuleSpec("coherence_filter"), given_round)
-    taking = find_taking(given_round)
-    given_round = clipped(given_round, taking, 2) if taking else given_round
-    seen = measured(given_round, taking)
-    kept = reference.incoherent_rows(seen, [weights[i] for i in taking], [keys[i] for i in taking])
-    assert result.selected == tuple(taking[i] for i in kept)
-    mass, left = sum(weights[i] for i in taking), sum(weights[taking[i]] for i in kept)
-    mine = [weights[i] * mass // left if i in result.selected else 0 for i in taking]
-    assert result.model.tolist() == expected_mean(given_round, taking, mine)
+@pytest.mark.parametrize("name", [name for name in RULE_NAMES if name not in ("median", "trimmed_mean")])
+@given(given_round=rounds(), data=st.data())
+def test_the_stated_share_is_the_real_share(name, given_round, data):
+    """AGG-32: each update alone changes one coordinate, which therefore shows its real share."""
+    _, others, weights, discounts, keys, _ = given_round
+    count = len(weights)
+    marks = data.draw(st.lists(st.sampled_from([0.5, 1.0, 3.0, 1e5]), min_size=count, max_size=count))
+    updates = np.hstack([np.diag(marks), np.clip(others, -4, 4)]).astype(np.float32)
+    rule = RuleSpec(name, byzantine=data.draw(st.integers(0, 2)))
+    result = aggregate(rule, updates, weights, discounts, keys=keys)
+    real = result.model[:count].astype(np.float64) / marks * 2**20
+    assert np.abs(real - np.array(result.shares.values) - 0.5).max() <= 0.6  # stated shares are rounded down
+    for at, treatment in enumerate(result.shares.treatments):
+        assert (treatment == "unused") == (weights[at] == 0)
+        if treatment in ("unused", "left_out", "too_long"):
+            assert real[at] == 0
+        if treatment == "shortened":
+            assert real[at] < weights[at] * discounts[at] / 65536
+
+
+@pytest.mark.parametrize("name", RULE_NAMES)
+@given(given_round=rounds())
+def test_a_verifier_without_payloads_accepts_true_shares_and_no_inflated_one(name, given_round):
+    """AGG-33."""
+    _, updates, weights, discounts, _, layout = given_round
+    norms = measure_norms([as_array(update) for update in updates], layout)
+    is_possible = partial(are_shares_possible, RuleSpec(name), weights=weights, discounts=discounts, norms=norms)
+    stated = run(RuleSpec(name), given_round).shares
+    assert is_possible(stated)
+    assert not is_possible(replace(stated, rule_used="another"))
+    assert not is_possible(replace(stated, values=(sum(weights) + 1, *stated.values[1:])))
 
 
 @pytest.mark.parametrize("name", RULE_NAMES)
@@ -219,8 +240,8 @@ def test_order_does_not_matter(name, given_round, data):
     rule = RuleSpec(name, trim_ppm=200_000, byzantine=1, selected=2)
     first, second = run(rule, given_round), run(rule, given_round, order)
     assert first.model.tobytes() == second.model.tobytes()
-    assert first.selected == tuple(sorted(order[at] for at in second.selected))
-    assert first.rule_used == second.rule_used
+    assert get_selected(first) == tuple(sorted(order[at] for at in get_selected(second)))
+    assert first.shares.rule_used == second.shares.rule_used
 
 
 @pytest.mark.parametrize("name", RULE_NAMES)
@@ -238,7 +259,7 @@ def test_fallback_clips_to_the_lower_median_norm(given_round):
     """AGG-25, AGG-26."""
     weights = given_round[2]
     result = run(RuleSpec("median"), given_round)
-    assert result.rule_used == CLIPPED_MEAN
+    assert result.shares.rule_used == CLIPPED_MEAN
     taking = [i for i, weight in enumerate(weights) if weight > 0]
     if not taking:
         return

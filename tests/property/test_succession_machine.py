@@ -27,7 +27,7 @@ from flobc.protocol.consensus.succession import (
 )
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.identity import Identity
-from flobc.protocol.messages import Approve, Ready, Seal, sign
+from flobc.protocol.messages import Approve, Ready, RoundResult, Seal, sign
 from flobc.protocol.params import get_fault_tolerance, get_quorum
 from tests.support.dialogue import Chain, build_genesis, digest, identities
 from tests.support.succession import approve, build_plan, build_seal
@@ -81,7 +81,7 @@ class AttackedSuccession(RuleBasedStateMachine):
 
     def get_ready(self, who: Identity, header: bytes) -> None:
         height = self.headers[header].height
-        ready = sign(Ready(self.chain, who.public_key, height, header, digest("model")), who)
+        ready = sign(Ready(self.chain, who.public_key, height, header, RoundResult(digest("model"))), who)
         self.readys.setdefault(header, {})[who.public_key] = ready
 
     def seal(self, who: Identity, header: bytes) -> None:

@@ -197,22 +197,22 @@ class Chain:
         for validator in range(self.state.quorum):
             self.timeout(validator)
 
-    def ready(self, validator: int, model: bytes) -> bytes:
+    def ready(self, validator: int, model: bytes, **changes: Any) -> bytes:
         assert self.state.closed is not None, "no round is closed"
-        result = build_result(self.state.closed, model)
+        result = replace(build_result(self.state.closed, model), **changes)
         header = compute_header_digest(self.state.closed.build_proposal(result).header)
         who = self.validators[validator]
         return self.say(Ready(self.state.chain, who.public_key, self.state.closed.height, header, result), who)
 
-    def build_seal(self, validator: int, model: bytes) -> Seal:
+    def build_seal(self, validator: int, model: bytes, **changes: Any) -> Seal:
         assert self.state.closed is not None, "no round is closed"
-        result = build_result(self.state.closed, model)
+        result = replace(build_result(self.state.closed, model), **changes)
         header = compute_header_digest(self.state.closed.build_proposal(result).header)
         who = self.validators[validator]
         return sign(Seal(self.state.chain, who.public_key, self.state.closed.height, header), who)
 
-    def seal(self, validator: int, model: bytes) -> bytes:
-        return self.send(self.build_seal(validator, model))
+    def seal(self, validator: int, model: bytes, **changes: Any) -> bytes:
+        return self.send(self.build_seal(validator, model, **changes))
 
     def invite(
         self, secret: Identity, max_joins: int = 1, expires_height: int = 100, operator: Identity = OPERATOR
@@ -242,14 +242,14 @@ class Chain:
         while self.state.closed is None:
             self.expire()
 
-    def commit(self, model: bytes | None = None) -> Block:
-        """A quorum gets ready with the closed round's model and seals it."""
+    def commit(self, model: bytes | None = None, **changes: Any) -> Block:
+        """A quorum gets ready with the closed round's model and seals it. ``changes`` alter the result."""
         assert self.state.closed is not None, "no round is closed"
         model = model or digest("model", self.state.closed.height)
         for validator in range(self.state.quorum):
-            self.ready(validator, model)
+            self.ready(validator, model, **changes)
         for validator in range(self.state.quorum):
-            self.seal(validator, model)
+            self.seal(validator, model, **changes)
         return self.blocks[-1]
 
     def play_round(self, *trainers: int, score: int = 100_000) -> Block:

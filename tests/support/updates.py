@@ -37,3 +37,9 @@ def aggregate(
         layout=layout,
         **options,
     )
+
+
+def get_selected(result: RuleResult) -> tuple[int, ...]:
+    """The positions of the updates that the rule used."""
+    ignored = ("unused", "left_out", "too_long")
+    return tuple(at for at, treatment in enumerate(result.shares.treatments) if treatment not in ignored)

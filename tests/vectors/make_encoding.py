@@ -190,7 +190,6 @@ def build_invalid() -> list[dict[str, str]]:
     timeout = values["timeout"]
     batch = encode_record(values["vote batch with a fault"])
     no_report = batch.index(b"\x00", 65)
-    header = encode(dataclasses.replace(values["header"], accuracy=None))
     trust = encode(TrustState(dict(sorted(core.trust.entries.items())[:2])))
     pairs = (len(trust) - 8) // 2
     first, second, end = trust[4 : 4 + pairs], trust[4 + pairs : -4], trust[-4:]
@@ -205,7 +204,7 @@ def build_invalid() -> list[dict[str, str]]:
         ("invalid_truncated_by_one_byte", "record", timeout[:-1], "WIRE-3"),
         ("invalid_type_without_a_body", "record", timeout[:1], "WIRE-3"),
         ("invalid_optional_marker_2", "record", batch[:no_report] + b"\x02" + batch[no_report + 1 :], "WIRE-4"),
-        ("invalid_last_optional_marker_255", "Header", header[:-1] + b"\xff", "WIRE-4"),
+        ("invalid_last_optional_marker_255", "Genesis", genesis[:-1] + b"\xff", "WIRE-4"),
         ("invalid_enum_code", "Decision", decision[:reason] + b"\x05" + decision[reason + 1 :], "WIRE-4"),
         ("invalid_utf_8", "UpdateHeader", update.replace(word, word[:4] + b"\xff\xfe\xfd\xfc\xfb"), "WIRE-4"),
         ("invalid_utf_8_overlong", "UpdateHeader", update.replace(word, word[:4] + b"\xc0\xafabc"), "WIRE-4"),

@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import json
 import sys
+from dataclasses import asdict
 from pathlib import Path
 
 import numpy as np
@@ -19,8 +20,9 @@ sys.path.insert(0, str(HERE.parents[1]))
 from flobc.errors import PayloadFault  # noqa: E402
 from flobc.numerics.codecs.block import CODEC_NAMES  # noqa: E402
 from flobc.numerics.codecs.transfer import decode_update, encode_update  # noqa: E402
+from flobc.numerics.optimizers import Moments, OptimizerSpec, apply_optimizer  # noqa: E402
 from flobc.numerics.rules import RuleSpec, apply_rule  # noqa: E402
-from flobc.numerics.vectors import Layout  # noqa: E402
+from flobc.numerics.vectors import Layout, build_candidate  # noqa: E402
 
 # values, and how many of them are learnt parameters; the others are running statistics
 CODEC_INPUTS = {
@@ -72,7 +74,6 @@ RULES = [
     {"name": "geometric_median"},
     {"name": "centered_clipping"},
     {"name": "norm_clip"},
-    {"name": "coherence_filter"},
 ]
 
 
@@ -136,13 +137,14 @@ def build_aggregation() -> dict[str, object]:
                     "rule": parameters,
                     "weights": weights,
                     "discounts": discounts,
-                    "rule_used": result.rule_used,
-                    "selected": list(result.selected),
+                    "rule_used": result.shares.rule_used,
+                    "shares": list(result.shares.values),
+                    "treatments": list(result.shares.treatments),
                     "model": encode_floats(result.model),
                 }
             )
     return {
-        "spec": "AGG-5 to AGG-30",
+        "spec": "AGG-5 to AGG-32",
         "layout": {"trained": TRAINED, "signed": SIGNED, "size": len(MODEL)},
         "model": encode_floats(np.array(MODEL, np.float32)),
         "updates": [encode_floats(update) for update in updates],
@@ -150,6 +152,25 @@ def build_aggregation() -> dict[str, object]:
         "keys": [key.hex() for key in keys],
         "cases": cases,
     }
+
+
+def build_optimizers() -> dict[str, object]:
+    """Every server optimiser for as many steps as there are updates. ``plain`` is the model that a rule has given."""
+    layout, cases = Layout(TRAINED, SIGNED, len(MODEL)), []
+    variants = [(name, formula) for name in ("adam", "yogi") for formula in ("reddi", "flower", "kingma")]
+    for name, formula in [("momentum", "reddi"), ("nesterov", "reddi"), *variants]:
+        optimizer = OptimizerSpec(name, 0.7, 0.9, 0.99, 0.001, formula)
+        parent, moments, steps = np.array(MODEL, np.float32), Moments(), []
+        for update in UPDATES:
+            plain = build_candidate(parent, np.array(update, np.float32), layout)
+            model = plain.copy()
+            moments = apply_optimizer(optimizer, parent, model, moments, layout)
+            vectors = [encode_floats(vector) for vector in moments.vectors]
+            steps.append({"plain": encode_floats(plain), "model": encode_floats(model), "moments": vectors})
+            parent = model
+        cases.append({"optimizer": asdict(optimizer), "steps": steps})
+    model = encode_floats(np.array(MODEL, np.float32))
+    return {"spec": "AGG-40 to AGG-44", "layout": asdict(layout), "model": model, "cases": cases}
 
 
 def render(document: dict[str, object]) -> str:
@@ -169,7 +190,12 @@ def main() -> int:
     parser.add_argument("--check", action="store_true", help="compare instead of writing")
     options = parser.parse_args()
     differing = []
-    for name, document in (("codecs.json", build_codecs()), ("aggregation.json", build_aggregation())):
+    documents = {
+        "codecs.json": build_codecs(),
+        "aggregation.json": build_aggregation(),
+        "optimizers.json": build_optimizers(),
+    }
+    for name, document in documents.items():
         path, text = HERE / name, render(document)
         if not options.check:
             path.write_text(text, encoding="utf-8")

@@ -16,7 +16,7 @@ def test_plain_rules_are_federated_averaging() -> None:
     validate_parameters(plain)
     assert (plain.trust.policy, plain.aggregation.rule) == ("none", "weighted_mean")
     assert (plain.scoring.accept_tolerance, plain.aggregation.norm_factor_ppm) == (1_000_000, 0)
-    assert build_params("default").aggregation.rule == "coherence_filter"
+    assert build_params("default").aggregation.rule == "weighted_mean"
 
 
 def test_three_of_ten_attack_in_every_cell_but_the_quiet_ones() -> None:

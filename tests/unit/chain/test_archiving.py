@@ -100,8 +100,7 @@ def recompute_models(root: Path) -> dict[bytes, Vector | None]:
     replay, models = ModelReplay(chain), {initial: chain.model(initial)}
     for block in read_blocks(chain):
         assert replay.advance(block) is None
-        assert replay.model is not None
-        models[block.header.model] = replay.model
+        models |= replay.vectors
     return models
 
 

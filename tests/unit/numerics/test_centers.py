@@ -35,7 +35,7 @@ def clip(points: Vectors, weights: Vectors) -> Vectors:
 
 def apply(name: str, points: NDArray[np.float32], weights: list[int]) -> NDArray[np.float32]:
     result = aggregate(RuleSpec(name), points, weights)
-    assert result.rule_used == name
+    assert result.shares.rule_used == name
     return result.model
 
 

@@ -7,6 +7,7 @@ from flobc.numerics.codecs.transfer import EncodedSource, decode_update, encode_
 from flobc.numerics.rules import CLIPPED_MEAN, RULE_NAMES, RuleSpec, apply_rule, minimum_updates
 from flobc.numerics.vectors import Layout, tabulate
 from tests.support.updates import aggregate as apply
+from tests.support.updates import get_selected
 
 FULL = 65536
 
@@ -89,9 +90,9 @@ def test_ties_fall_to_weight_then_key():
     """AGG-24."""
     updates = vectors(10, 10, 10)
     rule = RuleSpec("krum", byzantine=0)
-    assert apply(rule, updates, [1000, 1001, 1000], keys=[b"a", b"b", b"c"]).selected == (1,)
-    assert apply(rule, updates, [1000, 1000, 1000], keys=[b"c", b"b", b"a"]).selected == (2,)
-    assert apply(rule, updates, [1000, 1000, 1000]).selected == (0,)
+    assert get_selected(apply(rule, updates, [1000, 1001, 1000], keys=[b"a", b"b", b"c"])) == (1,)
+    assert get_selected(apply(rule, updates, [1000, 1000, 1000], keys=[b"c", b"b", b"a"])) == (2,)
+    assert get_selected(apply(rule, updates, [1000, 1000, 1000])) == (0,)
 
 
 def test_krum_sees_through_tiny_updates():
@@ -106,7 +107,7 @@ def test_krum_sees_through_tiny_updates():
     spread = [3e-6] * honest + [6e-6] * liars
     deltas = [generator.normal(0, s, size).astype(np.float32) for s in spread]
     result = apply(RuleSpec("multi_krum", byzantine=liars, selected=honest), deltas)
-    assert result.selected == tuple(range(honest))
+    assert get_selected(result) == tuple(range(honest))
 
     base = generator.normal(0, 0.05, size).astype(np.float32)
     models = np.stack([base + delta for delta in deltas])
@@ -137,7 +138,6 @@ def test_median_bears_attackers():
         (RuleSpec("geometric_median"), 3),
         (RuleSpec("centered_clipping"), 3),
         (RuleSpec("norm_clip"), 1),
-        (RuleSpec("coherence_filter"), 0),
     ],
 )
 def test_minimum_updates(rule, least):
@@ -146,21 +146,21 @@ def test_minimum_updates(rule, least):
     for count in (least - 1, least):
         if count > 0:
             expected = rule.name if count >= least else CLIPPED_MEAN
-            assert apply(rule, vectors(*range(count))).rule_used == expected
+            assert apply(rule, vectors(*range(count))).shares.rule_used == expected
 
 
 @pytest.mark.parametrize("name", RULE_NAMES)
 def test_no_updates_leave_the_model(name):
     model = np.array([3, 4], np.float32)
     result = apply_rule(RuleSpec(name), model, [], weights=[], discounts=[], norms=[], layout=Layout.uniform(2))
-    assert (result.model.tolist(), result.selected) == ([3, 4], ())
+    assert (result.model.tolist(), get_selected(result)) == ([3, 4], ())
 
 
 def test_fallback_bounds_an_attacker():
     """AGG-26: an update five million times as long as the other one is cut to nothing."""
     result = apply(RuleSpec("median"), vectors(100, 2**29), [2**19, 2**19])
     assert result.model[0] == pytest.approx(50, abs=1)
-    assert result.rule_used == CLIPPED_MEAN
+    assert result.shares.rule_used == CLIPPED_MEAN
     result = apply(RuleSpec("median"), vectors(100, 800), [2**19, 2**19])
     assert result.model[0] == pytest.approx(100, abs=0.1)
 
@@ -211,7 +211,7 @@ def test_one_enormous_variance_does_not_silence_a_neuron():
     assert apply(RuleSpec("weighted_mean"), raw, layout=layout).model[1] == pytest.approx(6.13e9, rel=0.01)
 
 
-@pytest.mark.parametrize("name", ["krum", "multi_krum", "geometric_median", "centered_clipping", "coherence_filter"])
+@pytest.mark.parametrize("name", ["krum", "multi_krum", "geometric_median", "centered_clipping"])
 def test_one_enormous_number_does_not_make_all_others_alike(name):
     """AGG-31: an accomplice beside it would win by its key."""
     honest = draw(6, 500)

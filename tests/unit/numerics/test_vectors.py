@@ -10,7 +10,7 @@ import pytest
 
 from flobc.errors import PayloadFault
 from flobc.numerics.codecs.transfer import decode_update, encode_update
-from flobc.numerics.rules import RuleSpec, apply_rule
+from flobc.numerics.rules import RuleSpec, Shares, apply_rule
 from flobc.numerics.vectors import Layout
 
 FOLDER = Path(__file__).parents[2] / "vectors"
@@ -47,7 +47,7 @@ def test_invalid_chunks(case):
 
 @pytest.mark.parametrize("case", AGGREGATION["cases"], ids=lambda case: f"{case['rule']['name']}-{case['case']}")
 def test_aggregation(case):
-    """AGG-5 to AGG-30."""
+    """AGG-5 to AGG-32."""
     result = apply_rule(
         RuleSpec(**case["rule"]),
         read_floats(AGGREGATION["model"]),
@@ -59,7 +59,7 @@ def test_aggregation(case):
         layout=Layout(**AGGREGATION["layout"]),
     )
     assert result.model.tolist() == read_floats(case["model"]).tolist()
-    assert (result.rule_used, list(result.selected)) == (case["rule_used"], case["selected"])
+    assert result.shares == Shares(case["rule_used"], tuple(case["shares"]), tuple(case["treatments"]))
 
 
 def test_files_are_what_the_script_gives():

@@ -8,22 +8,27 @@ from hypothesis import strategies as st
 
 from flobc.protocol.blocks import Closing, compute_header_digest
 from flobc.protocol.bounds import compute_lower_median
-from flobc.protocol.chain_params import ScoringParams
+from flobc.protocol.chain_params import MAX_TRAINERS, ScoringParams
+from flobc.protocol.consensus.machine import MAX_RECORD_BYTES
 from flobc.protocol.messages import (
     NO_SIGNATURE,
     Fault,
+    OptimizerState,
     Ready,
+    RoundResult,
     Seal,
     Timeout,
+    Treatment,
     UpdateChunk,
     Vote,
     VoteBatch,
     compute_update_id,
+    encode_record,
     sign,
 )
 from flobc.protocol.params import SCORE_ONE
 from flobc.protocol.scoring import LOSS_LIMIT, compute_score
-from tests.support.dialogue import Chain, build_params, digest, identity
+from tests.support.dialogue import Chain, build_header, build_params, build_result, digest, identity
 
 GOOD = 100_000
 MODEL = digest("model")
@@ -454,7 +459,7 @@ def test_readys_may_change_until_a_quorum_agrees():
     with chain.refuses("ROUND-13"):
         chain.ready(0, MODEL)
     chain.ready(1, MODEL)
-    assert chain.state.closed.locked == MODEL
+    assert chain.state.closed.locked.header.model == MODEL
     with chain.refuses("ROUND-14"):
         chain.ready(3, MODEL)
     with chain.refuses("ROUND-14"):
@@ -465,7 +470,7 @@ def test_invalid_readys():
     """ROUND-13: no closed round, another height, or a header that does not follow from the log."""
     chain = Chain()
     who = chain.validators[0]
-    ready = Ready(chain.state.chain, who.public_key, 1, digest("header"), MODEL)
+    ready = Ready(chain.state.chain, who.public_key, 1, digest("header"), RoundResult(MODEL))
     with chain.refuses("ROUND-13"):
         chain.say(ready, who)
     chain.close_round()
@@ -495,7 +500,7 @@ def test_the_quorums_last_seal_commits():
     """ROUND-16: any quorum will do, ready or not; the certificate is in ascending order of keys."""
     chain = Chain()
     chain.close_round()
-    header = chain.state.closed.build_header(MODEL)
+    header = build_header(chain.state.closed, MODEL)
     for validator in (0, 1, 2):
         chain.ready(validator, MODEL)
     for validator in (3, 1):
@@ -546,3 +551,44 @@ def test_payloads_are_no_records_of_the_log():
     for record in (update, UpdateChunk(compute_update_id(update), 0, (), b"payload")):
         with chain.refuses("WIRE-12"):
             chain.send(record)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"shares": (1, 2)},
+        {"treatments": (Treatment.LEFT_OUT,) * 2},
+        {"rule": "krum"},
+        {"optimizer": OptimizerState(1)},
+    ],
+)
+def test_readys_with_one_model_agree_only_if_the_whole_result_is_the_same(change):
+    """ROUND-13, ROUND-14."""
+    chain = Chain()
+    chain.close_round()
+    result = build_result(chain.state.closed, MODEL)
+    chain.ready(0, MODEL, **change)
+    chain.ready(1, MODEL)
+    chain.ready(2, MODEL)
+    assert chain.state.closed.locked is None
+    chain.ready(3, MODEL)
+    for validator in (1, 2, 3):
+        chain.seal(validator, MODEL)
+    assert chain.blocks[-1].result == result
+
+
+def test_invalid_ready_with_too_few_shares():
+    """ROUND-13."""
+    chain = Chain()
+    chain.close_round()
+    result, who = build_result(chain.state.closed, MODEL), chain.validators[0]
+    header = compute_header_digest(build_header(chain.state.closed, MODEL))
+    with chain.refuses("ROUND-13"):
+        chain.say(Ready(chain.state.chain, who.public_key, 1, header, replace(result, shares=result.shares[1:])), who)
+
+
+def test_the_ready_of_the_largest_chain_fits_into_a_record():
+    """WIRE-11."""
+    shares, treatments = (1,) * MAX_TRAINERS, (Treatment.USED,) * MAX_TRAINERS
+    result = RoundResult(MODEL, OptimizerState(1, (MODEL, MODEL)), "norm_clipped_weighted_mean", shares, treatments)
+    assert len(encode_record(Ready(MODEL, MODEL, 1, MODEL, result))) <= MAX_RECORD_BYTES

@@ -23,7 +23,7 @@ from flobc.protocol.params import Genesis, get_chain_id
 from flobc.protocol.roles.checkpoint import CheckpointKeeper, resume
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.trust import INITIAL_TRUST, TRUST_ONE, Reference, TrustEntry, TrustState
-from tests.support.dialogue import Chain, build_params, digest, identities, identity
+from tests.support.dialogue import Chain, build_header, build_params, digest, identities, identity
 from tests.support.succession import (
     NEW_VALIDATORS,
     approve,
@@ -166,7 +166,7 @@ def test_a_sealed_block_is_not_left_behind():
     chain.seal(0, build_locked(chain))
     plan = build_plan(chain.genesis)
     child = build(chain, plan, approve_all(chain, plan, 0, 1, 2))
-    assert child.parent.header == chain.state.closed.build_header(digest("model", "locked"))
+    assert child.parent.header == build_header(chain.state.closed, digest("model", "locked"))
     assert (len(child.parent.readys), child.parent.seals) == (3, ())
     assert child.initial_model == digest("model", "locked")
     validate_successor(chain.genesis, child)

@@ -20,7 +20,7 @@ from flobc.protocol.messages import (
 from flobc.protocol.params import get_chain_id
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duties import Publish, ScoreUpdate
-from tests.support.dialogue import Chain, build_params, digest, identity
+from tests.support.dialogue import Chain, build_params, build_result, digest, identity
 from tests.support.replica import Replica, compute_model, get_duties, run
 from tests.support.succession import succeed
 
@@ -244,7 +244,7 @@ def test_who_approved_a_successor_seals_nothing_but_says_again_what_it_sealed():
     own = chain.build_seal(0, model)
     for sealed, has_approved, owed in ((None, False, 1), (None, True, 0), (own, True, 1)):
         role = rules.build_role(chain.genesis, key, sealed, has_approved=has_approved)
-        role = rules.on_aggregated(role, chain.state.closed.height, model)
+        role = rules.on_aggregated(role, chain.state.closed.height, build_result(chain.state.closed, model))
         owing = [duty.message for duty in get_duties(role, chain.state) if isinstance(duty, Publish)]
         seals = [message for message in owing if isinstance(message, Seal)]
         assert len(seals) == owed

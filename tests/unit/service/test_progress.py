@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 
@@ -51,8 +52,8 @@ class Follower:
 def build_ready(chain: Chain, validator: int, model: bytes) -> bytes:
     """A genuine ready for the newest block, from one that was slow."""
     key = chain.validators[validator]
-    header = chain.state.head_digest
-    return encode_record(sign(Ready(chain.state.chain, key.public_key, chain.state.height, header, model), key))
+    header, result = chain.state.head_digest, replace(chain.state.head.result, model=model)
+    return encode_record(sign(Ready(chain.state.chain, key.public_key, chain.state.height, header, result), key))
 
 
 def test_blocks_are_counted_by_height_closing_and_outcome() -> None:

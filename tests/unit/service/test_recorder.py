@@ -20,6 +20,7 @@ from flobc.errors import StoreFullError, TransientError
 from flobc.ports.topics import Entry, Topic
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.messages import OptimizerState
 from flobc.service.history import History
 from flobc.service.ledger import LedgerService
 from flobc.service.loop import Loop, Topics
@@ -54,6 +55,7 @@ class World:
     fail_at: frozenset[int] = frozenset()
     fetched: list[bytes] = field(default_factory=list)
     everything_is_held: bool = True
+    missing: frozenset[bytes] = frozenset()
 
     def __post_init__(self) -> None:
         self.blocks = MemoryBlocks(build_initial_state(self.chain.genesis).head_digest)
@@ -78,7 +80,7 @@ class World:
     def fetch(self, model: bytes) -> NDArray[np.float32] | None:
         self.count()
         self.fetched.append(model)
-        return MODEL
+        return None if model in self.missing else MODEL
 
     def count(self) -> None:
         self.calls += 1
@@ -166,6 +168,19 @@ def test_blocks_stand_in_their_order_after_their_state_and_model() -> None:
     world.require_complete()
     assert world.recorded == [block.height for block in LONG.blocks]
     assert len(set(world.models._models)) == KEPT_MODELS + 1
+
+
+@pytest.mark.parametrize("is_held", [True, False])
+def test_moments_are_kept_with_their_models_but_no_block_waits_for_them(is_held: bool) -> None:
+    """AGG-44."""
+    chain, moments = Chain(), [digest("moment", height) for height in range(ROUNDS)]
+    for steps, moment in enumerate(moments, 1):
+        chain.close_round()
+        chain.commit(optimizer=OptimizerState(steps, (moment,)))
+    world = World(chain, missing=frozenset(() if is_held else moments))
+    record_all(world)
+    world.require_complete()
+    assert [moment for moment in moments if world.models.has(moment)] == moments[-KEPT_MODELS:] * is_held
 
 
 def count_calls() -> int:

@@ -14,6 +14,7 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.messages import (
     Fault,
     Ready,
+    RoundResult,
     Seal,
     Timeout,
     UpdateHeader,
@@ -141,7 +142,7 @@ def test_who_equivocates_signs_both_of_what_excludes_each_other() -> None:
     log = Kept()
     wrapped = Equivocating().wrap_log(log, build_accomplice())
     seal = sign(Seal(CHAIN, ME, 1, b"h" * 32), IDENTITY)
-    ready = sign(Ready(CHAIN, ME, 1, b"h" * 32, MODEL), IDENTITY)
+    ready = sign(Ready(CHAIN, ME, 1, b"h" * 32, RoundResult(MODEL)), IDENTITY)
     timeout = sign(Timeout(CHAIN, ME, 1, 0), IDENTITY)
     for record in (seal, ready, timeout):
         wrapped.append(b"", encode_record(record))
