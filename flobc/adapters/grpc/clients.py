@@ -29,8 +29,8 @@ from flobc.protocol.roles.checkpoint import Checkpoint
 
 NUM_DECISIONS_AT = 112
 HEADER_BYTES = 249
-"""Size of a block's header without its last two fields, loss and accuracy, which are optional."""
-SEAL_BYTES, DECISION_BYTES, VOTE_BYTES = 168, 124, 41
+"""Size of a block's header up to the loss, which is the first field that varies in size."""
+SEAL_BYTES, DECISION_BYTES, VOTE_BYTES = 168, 129, 41
 CODEC_AT, AFTER_CODEC_BYTES = 82, 120
 """Offset of the codec's name in an update header, and size of the fields after it. Only the name varies in size."""
 EVIDENCE_BYTES = 2 * 32
@@ -67,6 +67,10 @@ def require_outline(data: bytes) -> None:
     walk.skip(HEADER_BYTES)
     walk.skip_optional(8)
     walk.skip_optional(8)
+    walk.skip(1)  # restart
+    walk.skip(walk.count())  # the rule's name
+    walk.skip(8)  # the optimiser's steps
+    walk.skip(walk.count() * DIGEST_BYTES)
     walk.skip(walk.count() * SEAL_BYTES)
     decisions = walk.count()
     walk.skip(decisions * DECISION_BYTES)

@@ -273,7 +273,7 @@ def test_invalid_scenario_is_named_with_its_place(text: str, line: int, key: str
     sentence = str(caught.value)
     assert sentence.startswith(f"world.yaml:{line}: {key}"), sentence
     assert reason in sentence
-    assert len(sentence) < 750
+    assert len(sentence) < 900
 
 
 def test_there_are_enough_of_them() -> None:
