@@ -9,6 +9,7 @@ import torch
 
 from flobc import run
 from flobc.adapters.filesystem.stores import get_model_name
+from flobc.adapters.grpc.clients import require_outline
 from flobc.adapters.memory import MemoryModels
 from flobc.chain.archives import open_archive
 from flobc.chain.export import export_chain
@@ -25,6 +26,7 @@ from flobc.node.fetching import FetchedModels
 from flobc.numerics.optimizers import Moments
 from flobc.protocol.chain_params import PICO
 from flobc.protocol.consensus.state import build_closed_round
+from flobc.protocol.encoding import encode
 from flobc.protocol.messages import OptimizerState, Treatment
 from flobc.world.leakage.changes import read_last_round
 from tests.support import small_chain
@@ -117,6 +119,10 @@ def test_a_late_validator_fetches_the_moments_like_a_model():
     engine = LearningEngine(Regression(), genesis, models, stores.payloads.get, reader=reader)
     assert engine.aggregate(build_closed_round(block), parent.header) == block.result
     assert all(map(own.has, block.header.vectors))
+
+
+def test_clients_accept_the_outline_of_a_block_with_moments():
+    require_outline(encode(run_regression(rounds=1, server_optimizer="adam").blocks[0]))
 
 
 def test_an_old_model_is_not_recomputed_from_a_model_whose_moments_are_gone(tmp_path: Path):
