@@ -8,17 +8,18 @@ ARGS ?=
 TAG ?= 0.1.0
 TRAINERS ?= 6
 PLAN ?= examples/load/ratio.yaml
+FLOWER_VENV ?= .venv-flower
 BIN := $(VENV)/bin
 READY := $(if $(filter .venv,$(VENV)),.venv/.ready)
 IMAGES := $(foreach role,ledger explorer validator trainer,flobc-$(role):$(TAG))
 LOCKS := requirements/uv.txt requirements/lock.txt requirements/torch.txt
 
-.PHONY: help setup demo run kafka test test-all soak e2e-cluster cluster-tools check bench proto docs site charts dashboards images kind-up up scale load down lock clean
+.PHONY: help setup demo run kafka test test-all test-flower soak e2e-cluster cluster-tools check bench proto docs site charts dashboards images kind-up up scale load down lock clean
 .DEFAULT_GOAL := help
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-13s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
-	@echo "  ARGS=\"...\" is handed to the command of demo, run, kafka, test, test-all, soak and bench"
+	@echo "  ARGS=\"...\" is handed to the command of demo, run, kafka, test, test-all, test-flower, soak and bench"
 
 setup: ## make or repair .venv (the other targets do it by themselves)
 	@command -v $(PYTHON) >/dev/null || { echo "FLoBC needs Python 3.11 or newer, and there is no $(PYTHON) here: install it (Debian, Ubuntu: sudo apt install python3 python3-venv) and try again." >&2; exit 1; }
@@ -45,6 +46,13 @@ test: $(READY) ## the quick tests, about 5 minutes on 2 cores: make test ARGS="t
 
 test-all: $(READY) ## every test that CI runs, with four times as many random examples
 	@$(PYTEST) $(ARGS)
+
+$(FLOWER_VENV)/.ready: $(READY) requirements/flower.txt
+	@$(BIN)/python -m tools.setup_flower $(FLOWER_VENV)
+
+# The list of allowed skips is empty: this environment exists so that these tests run.
+test-flower: $(FLOWER_VENV)/.ready ## the tests of Flower apps, in an environment of their own
+	@OMP_NUM_THREADS=1 $(FLOWER_VENV)/bin/python -m pytest --allowed-skips=/dev/null tests/unit/learning/test_learning_flower.py $(ARGS)
 
 soak: $(READY) ## hurt a whole system again and again, and try every model of the zoo: about two hours
 	@$(BIN)/uv pip install -q --python $(BIN)/python -c requirements/lock.txt -c requirements/torch.txt -r tests/zoo/requirements.txt
@@ -114,4 +122,4 @@ lock: $(READY) ## resolve the dependencies anew: make lock ARGS="--upgrade"
 	@PATH="$(BIN):$$PATH" $(BIN)/python tools/lock.py $(ARGS)
 
 clean: ## remove .venv, .bench and caches
-	rm -rf .venv .venv.old .bench build *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	rm -rf .venv .venv.old .venv-flower .bench build *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

@@ -10,9 +10,13 @@ There is one resolution, with hashes, for every supported platform and Python. I
     ledger.txt  `requirements/ledger.in` with dependencies, without torch
     explorer.txt the same for `requirements/explorer.in`
 
+`flower.txt` is a second resolution, with flwr and without the development tools. It lists only the packages that the
+first resolution lacks or has in another version, because `.venv-flower` takes all others from `.venv`.
+
 Usage: python tools/lock.py [--upgrade]
 """
 
+import re
 import subprocess
 import sys
 import tempfile
@@ -60,6 +64,22 @@ def resolve_part(resolution: str, source: Path, *extras: str) -> str:
         return split(output.read_text())["lock.txt"]
 
 
+def resolve_flower(resolution: str, previous: str) -> str:
+    """Resolve FLoBC with flwr. Return the requirements that `resolution` does not contain in the same version.
+
+    Versions of `resolution` are kept where possible, and for the other packages those of `previous`.
+    """
+    with tempfile.TemporaryDirectory() as directory:
+        output = Path(directory) / "flower.txt"
+        output.write_text(resolution + previous)
+        command = ["uv", "pip", "compile", "--quiet", "--universal", "--python-version", "3.11"]
+        command += ["--generate-hashes", "--no-header", "--no-annotate", "--extra=flower"]
+        subprocess.run([*command, "--output-file", output, ROOT / "pyproject.toml"], check=True)
+        requirements = re.findall(r"(?m)^\w.*\n(?: .*\n)*", output.read_text())
+    locked = set(re.findall(r"(?m)^\w\S*", resolution))
+    return HEADER + "".join(each for each in requirements if each.split()[0] not in locked)
+
+
 def file_for(requirement: str) -> str:
     """Return the name of the lock file that must contain a requirement."""
     name = requirement.partition("==")[0]
@@ -93,6 +113,9 @@ def main(arguments: list[str]) -> None:
     texts["learner.txt"] = resolve_part(resolution, ROOT / "pyproject.toml", "tracing")
     for part in ("ledger", "explorer"):
         texts[f"{part}.txt"] = resolve_part(resolution, REQUIREMENTS / f"{part}.in")
+    flower = REQUIREMENTS / "flower.txt"
+    keeps_flower = flower.exists() and "--upgrade" not in arguments
+    texts[flower.name] = resolve_flower(resolution, flower.read_text() if keeps_flower else "")
     for name, text in texts.items():
         (REQUIREMENTS / name).write_text(text)
         print(f"{name}: {sum(line[0] not in '# ' for line in text.splitlines())} packages")

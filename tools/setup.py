@@ -88,19 +88,20 @@ def run_step(label: str, *command: str, environment: dict[str, str] | None = Non
     print(f"  {label}: {time.monotonic() - started:.1f} s     ", flush=True)
 
 
-def read_pip_settings() -> dict[str, str]:
+def read_pip_settings(python: str) -> dict[str, str]:
     """Return the user's pip settings (mirror, certificates, local wheels) by option name."""
-    command = [PYTHON, "-m", "pip", "config", "list"]
+    command = [python, "-m", "pip", "config", "list"]
     listed = subprocess.run(command, capture_output=True, text=True, check=False).stdout
     pairs = [line.partition("=") for line in listed.splitlines() if "=" in line]
     return {key.rpartition(".")[2]: ast.literal_eval(value) for key, _, value in pairs}
 
 
 class Installer:
-    """Installs packages into `.venv` with uv, or with pip if uv is not available or fails."""
+    """Installs packages into the environment of `python` with uv, or with pip if uv is not available or fails."""
 
-    def __init__(self) -> None:
-        pip_settings = read_pip_settings()
+    def __init__(self, python: str = PYTHON) -> None:
+        self.python = python
+        pip_settings = read_pip_settings(python)
         handed_on = {PIP_TO_UV[key]: value for key, value in pip_settings.items() if key in PIP_TO_UV}
         self.uv_environment = handed_on | dict(os.environ)
         self.wheel_folders = self.uv_environment.get("UV_FIND_LINKS", "").replace(",", " ").split()
@@ -118,12 +119,12 @@ class Installer:
             # Python normally writes bytecode at the first import. If that is disabled, compile now, because otherwise
             # every process would compile again.
             compiled = ("--compile-bytecode",) if os.environ.get("PYTHONDONTWRITEBYTECODE") else ()
-            command = (PYTHON, "-m", "uv", "pip", *arguments, *compiled, "--python", PYTHON)
+            command = (self.python, "-m", "uv", "pip", *arguments, *compiled, "--python", self.python)
             try:
                 return run_step(f"{label} with uv", *command, environment=self.uv_environment)
             except StepError as error:
                 print(f"  uv failed, so pip is tried; uv's output:\n{error}")
-        return run_step(f"{label} with pip", PYTHON, "-m", "pip", *arguments)
+        return run_step(f"{label} with pip", self.python, "-m", "pip", *arguments)
 
     def install_torch(self) -> None:
         """Install torch's CPU wheel if one is available, otherwise the ordinary wheel with its GPU libraries."""
