@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
+from flobc.learning.secret_seed import get_public_seed
 from flobc.learning.shards import split_three_ways
 from flobc.learning.task import (
     DataSource,
@@ -47,7 +48,8 @@ class SoftmaxRegression:
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
         """Minimise the cross-entropy by gradient descent, batch by batch."""
-        rng = np.random.default_rng(seed)
+        # The order of batches protects nothing. Noise that hides examples must come from the secret ``seed`` itself.
+        rng = np.random.default_rng(get_public_seed(seed))
         vector = vector.copy()
         for _ in range(settings.epochs or 1):
             order = rng.permutation(len(examples))

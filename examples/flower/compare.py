@@ -122,7 +122,9 @@ def main() -> None:
         found["first"].append(task.evaluate(first, test).accuracy)
         found["flower"].append(task.evaluate(last, test).accuracy)
         with tempfile.TemporaryDirectory() as folder:
-            result = flobc.run(task=task, seed=seed, rounds=rounds, directory=f"{folder}/run", **options)
+            result = flobc.run(
+                task=task, seed=seed, rounds=rounds, directory=f"{folder}/run", task_noise="seeded", **options
+            )
             result.verify(full=True)  # raises if the chain is invalid
         if not np.array_equal(result.federation.initial_model, first):
             raise SystemExit(f"Seed {seed}: the two sides started from different models, so they cannot be compared.")

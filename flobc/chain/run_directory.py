@@ -6,7 +6,7 @@
     DIR/genesis         block 0                   DIR/blocks/   certified blocks
     DIR/payloads/       every update's chunks     DIR/models/   the newest models
     DIR/seals/          each validator's last seal             DIR/rounds.jsonl  test results per round
-    DIR/noise.key       the secret behind the noise of private updates, with differential privacy only
+    DIR/noise.key       the secret behind all noise that trainers add to their updates
     DIR/machines.txt    processor and package versions of each machine that worked on the run
 """
 
@@ -142,7 +142,7 @@ def save_settings(root: Path, settings: RunSettings) -> None:
 
 
 def open_noise_key(root: Path) -> Identity:
-    """Return the run's key for the noise of private updates, and create it if there is none."""
+    """Return the run's key for the noise of updates, and create it if there is none."""
     path, unfinished = root / NOISE, root / f".{NOISE}.part"
     if not path.exists():
         unfinished.unlink(missing_ok=True)
@@ -251,8 +251,8 @@ class Stores:
 
     - ``keeps_payloads``: whether payloads are kept after their round, so that models can be recomputed.
     - ``keep_test``: function that stores the result of a model's test.
-    - ``noise_key``: the key from which the noise of private updates follows. The trainers' keys follow from the seed,
-      which others can guess (PRIV-14). It is None in simulations, which are repeatable.
+    - ``noise_key``: the key from which all noise of trainings follows. The trainers' keys follow from the seed,
+      which others can guess (PRIV-14). It is None in simulations and with ``--task-noise seeded``.
     """
 
     log: RecordLog

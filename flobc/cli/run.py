@@ -118,7 +118,9 @@ def print_end(settings: RunSettings, result: RunResult, root: Path, seconds: flo
 
 def describe_privacy(settings: RunSettings, found: Mapping[str, object]) -> str:
     """Return who can read the updates, and whether noise hides single examples in them."""
-    readers = "only validators can read updates" if settings.params.payloads == "encrypted" else "updates are public"
+    readers = "updates are public"
+    if settings.params.payloads == "encrypted":
+        readers = "keys follow from the seed, so anyone with the files can read updates"
     if "epsilon" not in found:
         return f"{readers}; no differential privacy"
     return f"{readers}; each trainer spent at most epsilon {found['epsilon']:.4g}"

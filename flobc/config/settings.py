@@ -20,6 +20,7 @@ from flobc.protocol.trust import TrustParams, WeightParams
 
 Clock = Literal["virtual", "wall"]
 Device = Literal["auto", "cpu", "cuda"]
+TaskNoise = Literal["secret", "seeded"]
 Monitor = Literal["loss", "accuracy"]
 
 
@@ -99,6 +100,14 @@ class RunSettings:
         _RUN, "loss", "the median that patience watches", choices=get_args(Monitor), node=True, run_only=_ENDLESS
     )
     seed: int = _set(_RUN, 0, "random seed; the same seed gives the same chain", most=2**63 - 1)
+    task_noise: TaskNoise = _set(
+        _RUN,
+        "secret",
+        "source of the random numbers that a task's own code draws in training; secret: others cannot compute them; "
+        "seeded: they follow from the seed, so the run is repeatable, but its noise protects nothing",
+        choices=get_args(TaskNoise),
+        run_only="each trainer derives them from its secret key",
+    )
     params: ChainParams = field(default_factory=ChainParams)
     dp_epsilon: float = _set(
         "chain: differential privacy",

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import copy
 import itertools
-import random
 import sys
 import types
 import weakref
@@ -27,7 +26,7 @@ from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
 
 from flobc.errors import FlobcError, UsageError, describe_origin
-from flobc.learning.determinism import own_randomness
+from flobc.learning.determinism import AnyGenerator, own_randomness, seed_generator, separate_seed
 from flobc.learning.task import ModelInfo, TensorInfo, Vector, compute_tensor_digest
 
 ModelBuilder = Callable[[], nn.Module]
@@ -185,7 +184,7 @@ class ModuleState:
         self._sets: list[tuple[set[Any], set[Any]]] = []
         self._tensors: list[tuple[Tensor, Tensor]] = []
         self._arrays: list[tuple[np.ndarray, np.ndarray]] = []
-        self._generators: list[Callable[[int], object]] = []
+        self._generators: list[AnyGenerator] = []
         waiting: list[Any] = [module]
         while waiting:
             value = waiting.pop()
@@ -217,8 +216,8 @@ class ModuleState:
                     tensor.copy_(contents)
         for array, values in self._arrays:
             np.copyto(array, values)
-        for seed_generator in self._generators:
-            seed_generator(seed)
+        for index, generator in enumerate(self._generators):
+            seed_generator(generator, separate_seed(seed, f"module/{index}"))
 
     def has_changed(self) -> bool:
         """Return whether anything changed since it was recorded. Always True if the module owns a generator."""
@@ -250,8 +249,8 @@ class ModuleState:
             self._sets.append((value, set(value)))
         elif isinstance(value, tuple | frozenset):
             yield from value
-        elif (seed_generator := _find_seeding(value)) is not None:
-            self._generators.append(seed_generator)
+        elif isinstance(value, AnyGenerator):
+            self._generators.append(value)
         elif isinstance(value, nn.Module) or _is_owned(value):
             self._dicts.append((vars(value), dict(vars(value))))
             yield from vars(value).values()
@@ -260,24 +259,6 @@ class ModuleState:
 def _are_same(found: Collection[Any], saved: Collection[Any]) -> bool:
     """Return whether two collections hold the same objects in the same order."""
     return len(found) == len(saved) and all(map(is_, found, saved))
-
-
-def _find_seeding(value: object) -> Callable[[int], object] | None:
-    """Return the function that seeds a random generator, or None for any other object."""
-    if isinstance(value, torch.Generator):
-        return value.manual_seed
-    if isinstance(value, random.Random):
-        return value.seed
-    if isinstance(value, np.random.RandomState):
-        return lambda seed: value.seed(seed % 2**32)
-    if isinstance(value, np.random.Generator):
-        bits = value.bit_generator
-
-        def seed_bits(seed: int) -> None:
-            bits.state = type(bits)(seed % 2**63).state
-
-        return seed_bits
-    return None
 
 
 def _is_owned(value: object) -> bool:

@@ -9,6 +9,9 @@ Most models draw no random numbers, or only in ``torch.nn.Dropout``. They run in
 :class:`SeededDropout` takes its masks from a generator of the current call. :func:`~flobc.learning.traits.probe` finds
 out whether other parts of a model draw random numbers.
 
+A :class:`~flobc.learning.secret_seed.SecretSeed` fills the whole state of each generator. ``torch.manual_seed`` on a
+CPU and ``numpy.random.seed`` use only 32 bits of an integer, and an attacker can try all of them.
+
 The result of a sum depends on how many threads compute it. So a worker pool for training calls :func:`single_threaded`
 in each worker.
 """
@@ -16,6 +19,7 @@ in each worker.
 from __future__ import annotations
 
 import random
+import secrets
 import threading
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -23,12 +27,21 @@ from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
+import numpy.typing as npt
 import torch
 from torch import Tensor, nn
 from torch.utils._python_dispatch import TorchDispatchMode
 
+from flobc.errors import UsageError
+from flobc.learning.secret_seed import SecretSeed
+
+AnyGenerator = torch.Generator | random.Random | np.random.RandomState | np.random.Generator
+
 _SEED_SPACE = 2**63
 _NUMPY_SEED_SPACE = 2**32
+_TWISTER_WORDS = 624
+"""The state of the Mersenne Twister, in words of 32 bits."""
+_SECRET_WORDS = 8
 
 _turn = threading.RLock()
 """A thread holds this lock while it uses the process's default random generators."""
@@ -126,10 +139,62 @@ class RandomStream:
 
 
 def _seed_all(seed: int) -> None:
-    for generator in _list_torch_generators():
+    for index, generator in enumerate(_list_torch_generators()):
+        seed_generator(generator, separate_seed(seed, f"torch/{index}"))
+    np.random.seed(_convert_for_numpy(separate_seed(seed, "numpy")))
+    random.seed(_widen(separate_seed(seed, "python")))
+
+
+def seed_from_system() -> None:
+    """Seed the default generators of this process with randomness from the operating system."""
+    _seed_all(SecretSeed(0, secrets.token_bytes(32)))
+
+
+def separate_seed(seed: int, label: str) -> int:
+    """Return an independent seed for ``label`` if ``seed`` is secret. A public seed is returned as it is."""
+    return seed.derive(label) if isinstance(seed, SecretSeed) else seed
+
+
+def seed_generator(generator: AnyGenerator, seed: int) -> None:
+    """Seed a generator of torch, numpy or Python. A secret seed gives it 256 secret bits; on a GPU, 63.
+
+    **Raises** UsageError if the seed is secret and this version of torch stores its state in an unknown form.
+    """
+    if isinstance(generator, random.Random):
+        generator.seed(_widen(seed))
+    elif isinstance(generator, np.random.RandomState):
+        generator.seed(_convert_for_numpy(seed))
+    elif isinstance(generator, np.random.Generator):
+        generator.bit_generator.state = type(generator.bit_generator)(_widen(seed)).state
+    elif isinstance(seed, SecretSeed) and generator.device.type == "cpu":
+        _fill_twister(generator, seed.generate_state(_TWISTER_WORDS))
+    else:
         generator.manual_seed(seed % _SEED_SPACE)
-    np.random.seed(seed % _NUMPY_SEED_SPACE)
-    random.seed(seed % _SEED_SPACE)
+
+
+def _widen(seed: int) -> int:
+    if isinstance(seed, SecretSeed):
+        return int.from_bytes(seed.generate_state(_SECRET_WORDS).astype("<u4").tobytes(), "little")
+    return seed % _SEED_SPACE
+
+
+def _convert_for_numpy(seed: int) -> int | npt.NDArray[np.uint32]:
+    return seed.generate_state(_SECRET_WORDS) if isinstance(seed, SecretSeed) else seed % _NUMPY_SEED_SPACE
+
+
+def _fill_twister(generator: torch.Generator, words: npt.NDArray[np.uint32]) -> None:
+    """Replace all words in the state of a CPU generator. **Shapes**: (624,)."""
+    state = bytearray(generator.manual_seed(0).get_state().numpy().tobytes())
+    # torch does not document where the words are. But after a known seed they are the standard ones, so search them.
+    standard = np.random.RandomState(0).get_state(legacy=False)["state"]["key"].astype(np.uint64).tobytes()
+    start = state.find(standard)
+    if start < 0:
+        raise UsageError(
+            f"FLoBC cannot give the random generator of torch {torch.__version__} a secret state, so others could "
+            "compute a task's noise; install the version of torch in requirements/torch.txt."
+        )
+    state[start : start + len(standard)] = words.astype(np.uint64).tobytes()
+    generator.set_state(torch.frombuffer(state, dtype=torch.uint8))
 
 
 def own_randomness(seed: int) -> AbstractContextManager[None]:

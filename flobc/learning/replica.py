@@ -178,9 +178,12 @@ class Replica:
                 item.view.copy_(view_as_floats(item.tensor))
 
     @contextmanager
-    def seeded(self, seed: int, draws: bool) -> Iterator[None]:
-        """Context manager: all random numbers that the module draws inside ``drawing`` come from ``seed``."""
-        self._slot.generator = build_generator(seed, self.flat.device)
+    def seeded(self, seed: int, draws: bool, *, dropout_seed: int) -> Iterator[None]:
+        """Context manager: all random numbers that the module draws inside ``drawing`` come from ``seed``.
+
+        Only the masks of ``nn.Dropout`` come from ``dropout_seed``. They protect nothing, so this seed may be public.
+        """
+        self._slot.generator = build_generator(dropout_seed, self.flat.device)
         self._stream = RandomStream(seed) if draws else None
         try:
             yield

@@ -332,7 +332,11 @@ class Task(Protocol):
         """Return the data set. **Raises** DataError if it is missing or malformed."""
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
-        """Train from ``vector`` on ``examples``; ``seed`` determines the order of the batches."""
+        """Train from ``vector`` on ``examples``, and draw all random numbers from ``seed``.
+
+        A trainer passes a :class:`~flobc.learning.secret_seed.SecretSeed`, so that others cannot compute the noise
+        that the task adds. ``get_public_seed(seed)`` is the same in every run with the same seed.
+        """
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
         """Score ``vector`` on ``examples``."""

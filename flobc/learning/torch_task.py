@@ -26,6 +26,7 @@ from flobc.learning.metrics import AnswerSheet, Metrics
 from flobc.learning.objectives import OBJECTIVES, Objective
 from flobc.learning.own_training import LoopingModule, TrainModel, train_with
 from flobc.learning.replica import Replica
+from flobc.learning.secret_seed import SecretSeed, get_public_seed
 from flobc.learning.task import (
     DataSource,
     Evaluation,
@@ -62,7 +63,8 @@ class TorchTask(RestorableModule, DifferentiableModule, LoopingModule):
 
     Training is deterministic: equal vector, examples, settings and seed give bit-identical results, whatever other
     threads do. This requires that torch computes with one thread per worker
-    (:func:`~flobc.learning.determinism.single_threaded`).
+    (:func:`~flobc.learning.determinism.single_threaded`). The order of batches and the masks of ``nn.Dropout`` come
+    from the public part of the seed, all other random numbers from its secret (:mod:`~flobc.learning.secret_seed`).
     """
 
     name: str
@@ -140,9 +142,12 @@ class TorchTask(RestorableModule, DifferentiableModule, LoopingModule):
     def _train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
         replica, traits = self._replica(vector, examples, seed), self._find_traits(examples)
         batch = load_batch(examples, replica.flat.device, self.input_shape, replica.dtype)
-        batches = Batches(batch, settings, seed)
+        batches = Batches(batch, settings, get_public_seed(seed))
         replica.module.train()
-        with replica.seeded(seed + _NOISE_STREAM, traits.draws_training or self.train_model is not None):
+        dropout_seed = get_public_seed(seed) + _NOISE_STREAM
+        noise_seed = seed if isinstance(seed, SecretSeed) else dropout_seed
+        draws = traits.draws_training or self.train_model is not None
+        with replica.seeded(noise_seed, draws, dropout_seed=dropout_seed):
             if self.train_model is not None:
                 train_with(self.train_model, replica, batches, settings)
                 return TrainResult(replica.read(), len(examples), math.nan)
@@ -196,7 +201,8 @@ class TorchTask(RestorableModule, DifferentiableModule, LoopingModule):
             parts = split_for_evaluation(batch, replica.size, self.default_settings.batch_size)
             if judged and normalise_by_examples(replica.module):
                 parts = split_for_statistics(batch)
-            with replica.seeded(_EVALUATION_SEED, traits.draws_evaluation), replica.drawing():
+            seeded = replica.seeded(_EVALUATION_SEED, traits.draws_evaluation, dropout_seed=_EVALUATION_SEED)
+            with seeded, replica.drawing():
                 loss, correct, answers = sum_scores(replica, self._objective, parts, keep)
         if not answers:
             raise DataError(f"Cannot score {self.name}, because none of the examples has a label; check the shard.")
@@ -233,7 +239,8 @@ class TorchTask(RestorableModule, DifferentiableModule, LoopingModule):
         # Clipping the gradient of a stack would use one norm for all its models together.
         plain = not settings.clip_norm and settings.autocast == "none"
         if len(vectors) > 1 and plain and self.prefers_many(shards[0]):
-            found = self._ensemble().train_many(vectors, shards, settings, seeds, self._objective.loss)
+            public = [get_public_seed(seed) for seed in seeds]  # these models draw nothing but the order of batches
+            found = self._ensemble().train_many(vectors, shards, settings, public, self._objective.loss)
         if found is None:
             pairs = zip(vectors, shards, seeds, strict=True)
             found = [self.train(vector, shard, settings, seed) for vector, shard, seed in pairs]

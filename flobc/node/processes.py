@@ -46,7 +46,7 @@ from flobc.learning.task import (
 from flobc.learning.tasks import get_task
 from flobc.memory import keep_freed_memory
 from flobc.node.forking import ForkedProcess
-from flobc.node.threads import prepare_worker
+from flobc.node.threads import prepare_worker, renew_default_generators
 from flobc.node.training import TrainedUpdate, Training, UpdateCoding, train_updates
 
 
@@ -281,6 +281,7 @@ def serve(channel: ArrayChannel, task: Task) -> None:
     """Answer requests until the other end closes the connection or ends."""
     os.nice(_NICENESS)
     prepare_worker()
+    renew_default_generators()
     try:
         while True:
             work, arguments = channel.receive()

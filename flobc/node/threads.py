@@ -1,10 +1,12 @@
-"""Limits the threads that libraries use, so that results do not depend on the number of cores."""
+"""Prepares workers: limits the threads that libraries use, so that results do not depend on the number of cores."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+
+import numpy as np
 
 from flobc.numerics.parallel import run_inline
 
@@ -36,3 +38,16 @@ def prepare_worker() -> None:
     """Make each worker compute on its own thread only, so that results do not depend on the number of cores."""
     limit_threads()
     run_inline()
+
+
+def renew_default_generators() -> None:
+    """Seed the default generators of numpy and torch from the operating system.
+
+    A forked process inherits their states. Two workers would otherwise add the same noise to different updates, and
+    the difference of these updates would have no noise.
+    """
+    np.random.seed()
+    if "torch" in sys.modules:
+        from flobc.learning.determinism import seed_from_system  # noqa: PLC0415
+
+        seed_from_system()

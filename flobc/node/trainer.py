@@ -51,7 +51,7 @@ class Learning:
     the payload to publish. ``know`` returns the other trainers' updates, which some attacks need. ``ahead``: whether to
     compute the candidates of updates too, because validators in this process will need them. ``hold`` gets each vector
     that the trainer needs again later, and returns it or a copy, for example in a file. ``most_updates`` is how many
-    updates each trainer's privacy budget allows, or None if there is no budget (PRIV-17). The noise of private updates
+    updates each trainer's privacy budget allows, or None if there is no budget (PRIV-17). All noise of a training
     follows from ``noise_key``, or from each trainer's own key if it is None.
     """
 
@@ -100,7 +100,7 @@ _NOTHING = LocalResult(None, None, None)
 
 
 def derive_noise_secret(key: Identity, chain: bytes, trainer: bytes, base_height: int, k: int) -> bytes:
-    """Return the secret from which the noise of one private update follows (PRIV-14).
+    """Return the secret from which all noise of one training follows (PRIV-14).
 
     Only the owner of ``key`` can compute it. In a simulation, all keys follow from the seed, so whoever knows the seed
     can remove the noise.

@@ -16,6 +16,7 @@ from flobc.errors import PayloadFault, UsageError
 from flobc.learning.layout import build_layout
 from flobc.learning.many import train_many
 from flobc.learning.privacy import Mechanism, train_privately
+from flobc.learning.secret_seed import SecretSeed
 from flobc.learning.task import Examples, Task, TrainSettings, Vector
 from flobc.numerics.codecs.block import get_codec
 from flobc.numerics.codecs.transfer import EncodedUpdate, chunk_bounds, count_chunk_bytes, decode_update, encode_update
@@ -59,7 +60,8 @@ class Training:
       of the previous update.
     - ``ahead``: whether to compute the update's candidate too, because validators in the same process will need it.
     - ``continues``: whether the next training may start from the trained vector.
-    - ``secret``: 32 bytes from which the noise of a private update follows.
+    - ``seed``: the public seed, for the order of batches.
+    - ``secret``: 32 bytes from which all noise follows, that of a private update and that of the task's own code.
     """
 
     model: bytes
@@ -76,6 +78,11 @@ class Training:
     def get_start(self, base: Vector) -> Vector:
         """Return the vector to start from; ``base`` is the certified model. **Shapes**: (D,)."""
         return base if self.start is None else self.start
+
+    def build_task_seed(self) -> int:
+        """Return the seed that the task gets (PRIV-14). Without a secret, this is the public seed."""
+        # With the model's digest, a chain that starts again from the same genesis gets new noise for other models.
+        return SecretSeed(self.seed, self.secret).derive(self.model.hex()) if self.secret else self.seed
 
 
 @dataclass(frozen=True)
@@ -112,7 +119,7 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
         ]
     else:
         starts, shards = [each.get_start(base) for each in trainings], [each.shard for each in trainings]
-        seeds = [each.seed for each in trainings]
+        seeds = [each.build_task_seed() for each in trainings]
         # No variable holds the results, because they would count as references to their vectors.
         vectors = [result.vector for result in train_many(task, starts, shards, trainings[0].settings, seeds)]
     if len(vectors) != len(trainings):

@@ -231,11 +231,11 @@ def open_stores(
 
     **Raises** UsageError if the directory holds a run with another genesis, or is in use.
     """
-    is_private = scenario is None and federation.genesis.params.privacy.noise > 0
+    is_secret = scenario is None and (federation.genesis.params.privacy.noise > 0 or settings.task_noise == "secret")
     if root is None:
         updates_bytes = 4 * federation.genesis.model.size * settings.trainers * settings.rounds
         keeps = scenario is None and updates_bytes <= KEPT_BYTES
-        noise_key = Identity.from_seed(secrets.token_bytes(SEED_BYTES)) if is_private else None
+        noise_key = Identity.from_seed(secrets.token_bytes(SEED_BYTES)) if is_secret else None
         stores = dataclasses.replace(build_memory_stores(federation.genesis, keeps_payloads=keeps), noise_key=noise_key)
         yield stores if has_room(federation.genesis, settings.trainers) else move_to_disk(stores)
         return
@@ -252,6 +252,6 @@ def open_stores(
             write_atomically(root / SCENARIO, [scenario.encode()])
         with open_file_stores(root, federation.genesis) as stores:
             if scenario is None:
-                yield dataclasses.replace(stores, noise_key=open_noise_key(root) if is_private else None)
+                yield dataclasses.replace(stores, noise_key=open_noise_key(root) if is_secret else None)
             else:  # simulations are not resumed, so payloads need not survive a power failure
                 yield dataclasses.replace(stores, payloads=FilePayloads(root / "payloads", flush=False))

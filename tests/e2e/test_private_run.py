@@ -45,7 +45,7 @@ def test_the_budget_sets_the_noise_and_ends_the_run(tmp_path):
 def test_a_run_says_who_can_read_updates_and_what_noise_hides(tmp_path, capsys):
     private = ["--task=digits:softmax", "--trainers=3", "--dp-epsilon=8"]
     for name, options, said in (
-        ("private", private, "only validators can read updates; each trainer spent at most epsilon 8"),
+        ("private", private, "so anyone with the files can read updates; each trainer spent at most epsilon 8"),
         ("open", ["--task=synthetic", "--payloads=open"], "updates are public; no differential privacy"),
     ):
         assert main(["run", *options, "--validators=1", "--rounds=1", "--quiet", "--dir", str(tmp_path / name)]) == 0

@@ -11,6 +11,7 @@ from pathlib import Path
 import numpy as np
 
 from flobc.adapters.kafka import writer
+from flobc.learning.secret_seed import get_public_seed
 from flobc.learning.task import Evaluation, Examples, ModelInfo, TensorInfo, TrainResult, TrainSettings, Vector
 from tests.support.paced_task import TRAINING_S, PacedRegression
 
@@ -34,7 +35,7 @@ class GatedRegression(PacedRegression):
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
         result = super().train(vector[:-BALLAST], examples, settings, seed)
-        noise = 1e-4 * np.random.default_rng(seed).standard_normal(BALLAST, dtype=np.float32)
+        noise = 1e-4 * np.random.default_rng(get_public_seed(seed)).standard_normal(BALLAST, dtype=np.float32)
         return TrainResult(np.concatenate([result.vector, vector[-BALLAST:] + noise]), result.examples, result.loss)
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:

@@ -64,7 +64,7 @@ class Comparison:
 def build_settings(architecture: Architecture, seed: int = 0, workers: int = 2) -> RunSettings:
     """Return the small run that every model gets."""
     settings = dataclasses.replace(get_preset("default"), trainers=3, validators=4, seed=seed, workers=workers)
-    return dataclasses.replace(settings, rounds=architecture.rounds)
+    return dataclasses.replace(settings, rounds=architecture.rounds, task_noise="seeded")
 
 
 def compare(architecture: Architecture, seeds: int) -> Comparison:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from flobc.errors import UsageError
+from flobc.learning.secret_seed import get_public_seed
 from flobc.learning.shards import split_three_ways
 from flobc.learning.task import (
     DataSource,
@@ -122,7 +123,7 @@ class TrivialTask:
         """Move a tenth of the way to zero and add a little noise to the first block."""
         _wait(self.options.training_ms)
         trained = np.float32(1.0 - _TRIVIAL_RATE) * vector
-        noise = self._draw_block(seed)
+        noise = self._draw_block(get_public_seed(seed))
         trained[: len(noise)] += np.float32(_TRIVIAL_NOISE) * noise
         return TrainResult(trained, len(examples), self._loss(vector))
 

@@ -14,6 +14,7 @@ pytest.importorskip("flwr", reason="flwr is not installed; install it with: pip 
 
 from flwr.serverapp.strategy import FedAvg
 
+from flobc import run
 from flobc.chain.node_data import ShardPlace, build_shards, load_training_shards, load_validation_shard
 from flobc.cli.main import main
 from flobc.config.settings import RunSettings
@@ -22,7 +23,7 @@ from flobc.learning.task import DataSource, Task
 from flobc.learning.tasks import get_task
 
 APPS = Path(__file__).resolve().parents[2] / "support" / "flower_apps"
-MESSAGES, CLASSIC, CENTRAL = (f"flower:{APPS / name}" for name in ("messages", "classic", "central"))
+MESSAGES, CLASSIC, CENTRAL, NOISY = (f"flower:{APPS / name}" for name in ("messages", "classic", "central", "noisy"))
 
 
 @pytest.fixture(scope="module")
@@ -39,12 +40,20 @@ def test_a_run_trains_verifies_and_repeats(tmp_path: Path, capsys: pytest.Captur
     heads = []
     for name, workers in (("one", "1"), ("two", "2")):  # with two workers, the app runs in two processes
         command = ["run", "--task", MESSAGES, "--trainers=3", "--validators=1", "--rounds=2", "--json", "--quiet"]
-        assert main([*command, "--workers", workers, "--dir", str(tmp_path / name)]) == 0
+        assert main([*command, "--task-noise=seeded", "--workers", workers, "--dir", str(tmp_path / name)]) == 0
         found = json.loads(capsys.readouterr().out)  # although the app prints
         heads.append(found["head"])
         assert found["test_accuracy"] > 0.9 > found["accuracy_by_height"]["0"]
     assert heads[0] == heads[1]
     assert main(["verify", "--full", str(tmp_path / "one")]) == 0
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_a_stranger_who_repeats_a_run_cannot_subtract_a_clients_noise(workers: int) -> None:
+    """PRIV-14: the model is only noise. For 4,000 independent numbers, a correlation of 0.1 is six standard errors."""
+    own, repeated = (run(task=NOISY, trainers=1, validators=1, rounds=1, workers=workers).vector for _ in range(2))
+    assert own.std() > 0.1
+    assert abs(np.corrcoef(own, repeated)[0, 1]) < 0.1
 
 
 def test_an_app_without_accuracy_reports_none(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -56,7 +56,7 @@ def test_a_training_loop_of_ones_own_learns_and_is_reproducible():
     task = TorchTask("own", build, load, SETTINGS, train_model=accumulate)
     heads = []
     for workers in (1, 2):
-        result = run(task=task, trainers=3, rounds=3, workers=workers)
+        result = run(task=task, trainers=3, rounds=3, workers=workers, task_noise="seeded")
         assert result.test_accuracy > 0.9
         assert all(row["accepted"] == 3 for row in result.history)
         heads.append(result.history[-1]["loss"])

@@ -164,7 +164,7 @@ def test_dropout_is_active_and_scaled():
     layer = replica.module[0]
     assert isinstance(layer, nn.Dropout)
     assert layer.p == 0.25
-    with replica.seeded(4, draws=False):
+    with replica.seeded(4, draws=False, dropout_seed=4):
         replica.module.train()
         masked = layer(torch.ones(100_000))
     assert abs(float((masked == 0).float().mean()) - 0.25) < 0.01

@@ -16,6 +16,7 @@ from flobc.chain.spending import read_spending
 from flobc.config.settings import RunSettings
 from flobc.errors import UsageError
 from flobc.learning.accountant import compute_epsilon, count_updates
+from flobc.learning.secret_seed import get_public_seed
 from flobc.learning.task import DataSource
 from flobc.node.engine import LearningEngine
 from flobc.node.followers import Environment, Follower
@@ -126,3 +127,20 @@ def test_a_successor_counts_updates_that_its_parent_never_saw(tmp_path: Path) ->
     assert publish_one(genesis, member).header.updates == 9
     assert count_earlier(tmp_path, genesis, chain.trainers[1].public_key) == 0
     assert count_earlier(tmp_path, chain.genesis, trainer.public_key) == 0
+
+
+def test_the_seed_of_a_tasks_own_noise_needs_the_trainers_key() -> None:
+    """PRIV-14: an attacker knows the genesis, FLOBC_SEED and the trainer's number, but has another key."""
+    genesis, shard = replace(build_genesis(), training="{}"), task.load(DataSource()).train
+    trainer, attacker = Chain().trainers[:2]
+    trainings: list[Training] = []
+    service = build_learning(build_engine(genesis), build_settings())
+    for learning in (service, replace(service, noise_key=trainer), replace(service, noise_key=attacker)):
+        follower = Follower()
+        follower.state = build_initial_state(genesis)
+        environment = Environment(follower, VirtualScheduler(None), Durations(0))  # type: ignore[arg-type]
+        member = Member(0, trainer, shard)
+        TrainerNode(environment, learning, member, print, joint=lambda training, *_: trainings.append(training)).step()
+    own, with_key, guessed = (training.build_task_seed() for training in trainings)
+    assert own == with_key != guessed
+    assert get_public_seed(own) == get_public_seed(guessed)
