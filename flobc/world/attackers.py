@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
+
+import numpy as np
 
 from flobc.chain.genesis import Federation
 from flobc.config.settings import RunSettings
 from flobc.errors import NotHeld
 from flobc.learning.attacks import Attack, Knowledge, choose_attackers, parse_attack
+from flobc.learning.many import prefers_many
 from flobc.learning.task import Examples, Vector
 from flobc.node.engine import ByteBoundedMemo, LearningEngine
 from flobc.node.seeds import derive_seed
@@ -46,24 +49,31 @@ class Omniscience:
         """Return what an attacker knows when it trains. **Raises** NotHeld if the model to train from was deleted."""
         base = self.engine.get_model(duty.model)
         honest = [index for index in range(len(self.federation.trainers)) if index not in self.attackers]
-        updates = [self._train(index, duty) - base for index in honest[:MAX_KNOWN] or [0]]
+        known = honest[:MAX_KNOWN] or [0]
+        # Small models train several times faster in one pass.
+        is_stacked = prefers_many(self.engine.task, self.get_shard(known[0]))
+        groups = [known] if is_stacked else [[index] for index in known]
+        updates = [vector - base for group in groups for vector in self._train(group, duty)]
         return Knowledge(updates, len(self.attackers), base - self._get_previous(duty, base))
 
-    def _train(self, index: int, duty: Train) -> Vector:
-        """Return the model that a trainer gets from its first training at this height."""
-        height = duty.base_height
-        seed = derive_seed(self.seed, "train", index, height, 0)
+    def _train(self, indices: Sequence[int], duty: Train) -> Vector:
+        """Return the models that trainers get from their first training at this height. **Shapes**: (trainers, D)."""
 
         def compute() -> Vector:
-            chain, trainer = get_chain_id(self.federation.genesis), self.federation.trainers[index]
-            secret = derive_noise_secret(self.noise_key or trainer, chain, trainer.public_key, height, 0)
-            settings = self.federation.training.at_round(height)
-            training = Training(duty.model, None, self.get_shard(index), settings, seed, secret=secret)
-            vector = self.engine.train_updates(duty.model, [training])[1][0].vector
-            assert vector is not None  # because no update was requested
-            return vector
+            trainings = [self._build_training(index, duty) for index in indices]
+            trained = self.engine.train_updates(duty.model, trainings)[1]
+            # Every result has its vector, because no update was requested.
+            return np.stack([each.vector for each in trained if each.vector is not None])
 
-        return self._trained.get(seed.to_bytes(8, "big"), compute)
+        return self._trained.get(f"{duty.base_height}/{indices[0]}".encode(), compute)
+
+    def _build_training(self, index: int, duty: Train) -> Training:
+        height = duty.base_height
+        chain, trainer = get_chain_id(self.federation.genesis), self.federation.trainers[index]
+        secret = derive_noise_secret(self.noise_key or trainer, chain, trainer.public_key, height, 0)
+        seed = derive_seed(self.seed, "train", index, height, 0)
+        settings = self.federation.training.at_round(height)
+        return Training(duty.model, None, self.get_shard(index), settings, seed, secret=secret)
 
     def _get_previous(self, duty: Train, base: Vector) -> Vector:
         """Return the model one height before ``base``, or ``base`` if that model does not exist or was deleted."""
