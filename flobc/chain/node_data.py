@@ -13,8 +13,8 @@ import numpy.typing as npt
 from flobc.config.settings import RunSettings
 from flobc.errors import UsageError
 from flobc.learning.data.files import find_gap
-from flobc.learning.shards import assign_indices, parse_scheme
-from flobc.learning.task import DataSource, Examples, NotingTask, PartitionedTask, Splits, Task
+from flobc.learning.shards import BY_LABELS, assign_indices, parse_scheme
+from flobc.learning.task import DataSource, Examples, NotingTask, PartitionedTask, Splits, Task, Vector
 from flobc.node.seeds import derive_seed
 
 _SHOWN_GROUPS = 20
@@ -36,7 +36,7 @@ class DealtExamples(Sequence[Examples]):
     ) -> None:
         scheme = parse_scheme(sharding)
         self._examples = examples
-        self._is_shared = scheme.name == "shared"
+        self.scheme = scheme
         self._rows = assign_indices(examples.labels, shards, scheme, seed, groups)
         by_group = groups is not None and scheme.name == "groups"
         self.groups = (
@@ -47,7 +47,7 @@ class DealtExamples(Sequence[Examples]):
         return len(self._rows)
 
     def __getitem__(self, index: int) -> Examples:  # type: ignore[override]
-        return self._examples if self._is_shared else self._examples[self._rows[index]]
+        return self._examples if self.scheme.name == "shared" else self._examples[self._rows[index]]
 
     def find_gap(self, index: int) -> str | None:
         """Return the place of a value in a shard that is not finite, or None. Rows are counted in the whole data."""
@@ -61,16 +61,50 @@ class Shards:
     trainers: Sequence[Examples]
     validators: Sequence[Examples]
     test: Examples
+    test_groups: npt.NDArray[np.str_] | None = None
 
     def describe(self, task: Task) -> list[str]:
         """Return sentences about the data: how the task read it, and which trainer has which groups of it."""
         notes = list(task.notes) if isinstance(task, NotingTask) else []
-        groups = self.trainers.groups if isinstance(self.trainers, DealtExamples) else []
+        groups = _describe_groups("trainer", self.trainers) + _describe_groups("validator", self.validators)
         if groups:
-            shown = [f"trainer {index} {', '.join(names)}" for index, names in enumerate(groups[:_SHOWN_GROUPS])]
-            more = "; ..." if len(groups) > _SHOWN_GROUPS else ""
-            notes.append(f"whole groups: {'; '.join(shown)}{more}. Validators and test have a part of every group")
+            is_alike = isinstance(self.validators, DealtExamples) and self.validators.scheme.name in ("iid", "shared")
+            rest = "Validators and test have" if is_alike else "The test set has"
+            notes.append(f"whole groups: {'; '.join(groups)}. {rest} a part of every group")
         return notes
+
+    def measure_sites(self, task: Task, vector: Vector) -> list[float] | None:
+        """Return a model's accuracy, from 0 to 1, on test data that is distributed like each trainer's shard.
+
+        With whole groups, these are the test examples of the trainer's groups. If the scheme divides by labels, the
+        accuracy of each class is weighted by the class's frequency in the shard. With all other schemes, every shard is
+        a sample of the same data, so it is the whole test set. The result is None if the task divides its data itself,
+        or if the test set lacks the groups or classes. An accuracy is NaN if the task reports none.
+        """
+        trainers, test = self.trainers, self.test
+        if not isinstance(trainers, DealtExamples):
+            return None
+        if trainers.scheme.name == "groups":
+            if self.test_groups is None:
+                return None
+            rows = [np.flatnonzero(np.isin(self.test_groups, names)) for names in trainers.groups]
+            return [task.evaluate(vector, test[each]).accuracy for each in rows] if all(map(len, rows)) else None
+        if trainers.scheme.name not in BY_LABELS:
+            return [task.evaluate(vector, test).accuracy] * len(trainers)
+        if test.labels.ndim != 1 or test.labels.dtype.kind not in "iub":
+            return None
+        classes = np.unique(test.labels)
+        counts = np.array([(shard.labels[:, None] == classes).sum(axis=0) for shard in trainers])  # (trainers, classes)
+        if not counts.sum(axis=1).all():
+            return None
+        by_class = [task.evaluate(vector, test[np.flatnonzero(test.labels == label)]).accuracy for label in classes]
+        return [float(np.average(by_class, weights=row)) for row in counts]
+
+
+def _describe_groups(role: str, shards: Sequence[Examples]) -> list[str]:
+    groups = shards.groups if isinstance(shards, DealtExamples) else []
+    shown = [f"{role} {index} {', '.join(names)}" for index, names in enumerate(groups[:_SHOWN_GROUPS])]
+    return shown + ["..."] * (len(groups) > _SHOWN_GROUPS)
 
 
 @dataclass(frozen=True)
@@ -85,6 +119,7 @@ class ShardPlace:
     sharding: str
     seed: int
     data_directory: Path | None
+    validator_sharding: str = "iid"
 
 
 def load_training_shards(task: Task, place: ShardPlace, count: int) -> list[Examples]:
@@ -128,16 +163,18 @@ def load_validation_shard(task: Task, place: ShardPlace, trainers: int) -> Examp
         partitions = dataclasses.replace(place, shards=max(trainers, 1))
         return _get_partition(_load_partitions(task, partitions).validation, place.index)
     splits = _load_splits(task, place.data_directory, place.seed)
-    return _deal_validation(splits, place.shards, place.seed)[place.index]
+    return _deal_validation(splits, place.shards, place.validator_sharding, place.seed)[place.index]
 
 
 def build_shards(settings: RunSettings, task: Task) -> Shards:
-    """Load the data set and divide it: training data by the sharding scheme, validation data evenly.
+    """Load the data set and divide its training and validation data by their sharding schemes.
 
     **Raises** DataError if the data is missing or too small for this number of nodes.
     """
     if isinstance(task, PartitionedTask):
-        place = ShardPlace(0, settings.trainers, settings.sharding, settings.seed, settings.data_directory)
+        place = ShardPlace(
+            0, settings.trainers, settings.sharding, settings.seed, settings.data_directory, settings.validator_sharding
+        )
         splits = _load_partitions(task, place)
         return Shards(
             [_get_partition(splits.train, index) for index in range(settings.trainers)],
@@ -147,14 +184,16 @@ def build_shards(settings: RunSettings, task: Task) -> Shards:
     splits = _load_splits(task, settings.data_directory, settings.seed)
     return Shards(
         _deal_training(splits, settings.trainers, settings.sharding, settings.seed),
-        _deal_validation(splits, settings.validators, settings.seed),
+        _deal_validation(splits, settings.validators, settings.validator_sharding, settings.seed),
         splits.test,
+        splits.test_groups,
     )
 
 
 def _load_partitions(task: PartitionedTask, place: ShardPlace) -> Splits:
-    if parse_scheme(place.sharding).name != "iid":
-        raise UsageError(f"This task divides its data itself, so it takes no sharding {place.sharding}; leave it out.")
+    for sharding in (place.sharding, place.validator_sharding):
+        if parse_scheme(sharding).name != "iid":
+            raise UsageError(f"This task divides its data itself, so it takes no sharding {sharding}; leave it out.")
     return task.load_partitions(find_source(place.data_directory, place.seed), place.shards)
 
 
@@ -181,5 +220,17 @@ def _deal_training(splits: Splits, shards: int, sharding: str, seed: int) -> Dea
     return DealtExamples(splits.train, shards, sharding, derive_seed(seed, "train shards"), splits.groups)
 
 
-def _deal_validation(splits: Splits, shards: int, seed: int) -> DealtExamples:
-    return DealtExamples(splits.validation, shards, "iid", derive_seed(seed, "validation shards"))
+def _deal_validation(splits: Splits, shards: int, sharding: str, seed: int) -> DealtExamples:
+    groups = splits.validation_groups
+    count = 0 if groups is None else len(np.unique(groups))
+    if sharding == "groups" and count < shards:
+        raise UsageError(
+            f"With --validator-sharding groups, each of the {shards} validators needs a group, but the validation data "
+            f"has {count}; use fewer validators, --partition-by for a table, or validation_groups in your own Splits."
+        )
+    try:
+        return DealtExamples(splits.validation, shards, sharding, derive_seed(seed, "validation shards"), groups)
+    except UsageError as error:
+        if sharding == "iid":
+            raise
+        raise UsageError(f"--validator-sharding {sharding} does not fit the validation data: {error}") from error

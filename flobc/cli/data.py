@@ -14,6 +14,7 @@ from flobc.config.settings import PRESETS, get_preset
 from flobc.errors import UsageError
 from flobc.learning.data.fetch import SOURCES, fetch_data_set
 from flobc.learning.data.files import MANIFEST_NAME, read_examples, split_to_directory
+from flobc.learning.data.images import find_image_set
 from flobc.learning.data.own import TABLES, Wishes, split_table
 from flobc.learning.shards import parse_scheme
 from flobc.learning.task import DataSource, Examples
@@ -31,8 +32,9 @@ def execute_data_list(arguments: Namespace) -> int:
     """Print the data sets that can be fetched, and whether each is on this machine."""
     directory = arguments.data_dir or get_data_directory()
     sources = {name: [source.name for source in found] for name, found in SOURCES.items()}
+    folders = {name: find_image_set(name, directory) or directory / name for name in sources}
     sets = [
-        {"name": name, "present": (directory / name).is_dir(), "path": str(directory / name), "sources": found}
+        {"name": name, "present": folders[name].is_dir(), "path": str(folders[name]), "sources": found}
         for name, found in sources.items()
     ]
     rows = [[show_value(item[name]) for name in ("name", "present", "sources")] for item in sets]

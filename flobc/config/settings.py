@@ -122,6 +122,12 @@ class RunSettings:
         "groups (whole groups, see --partition-by)",
         text("a scheme", _check_scheme, metavar="SCHEME"),
     )
+    validator_sharding: str = _set(
+        _DATA,
+        "iid",
+        "how to split the validation data among the validators, by the same schemes; groups: each holds whole sites",
+        text("a scheme", _check_scheme, metavar="SCHEME"),
+    )
     training: dict[str, Any] = field(default_factory=dict)
     attacks: tuple[str, ...] = _set(
         "attacks",

@@ -9,8 +9,12 @@
 ``groups``         each party gets one or several whole groups of the data, such as hospitals
 =================  ========================================================================================
 
+Two more schemes repeat the partitions of NIID-Bench. ``capped-dirichlet:0.5`` is like ``dirichlet``, but a party
+gets no further labels once it has its share of all examples. With ``random-label:2``, party i gets label i and random
+other ones, so labels differ in how many parties have them.
+
 **Source**: dirichlet: Hsu, Qi and Brown 2019; label: McMahan et al. 2017, section 3; quantity: Li et al. 2022, section
-4.3.
+4.3; NIID-Bench: the same paper, section 4.1, and its published code.
 """
 
 from __future__ import annotations
@@ -71,7 +75,10 @@ def _number(labels: npt.NDArray[Any]) -> Indices:
     return found
 
 
-_NAMES = ("iid", "shared", "dirichlet", "label", "quantity", "groups")
+_NAMES = ("iid", "shared", "dirichlet", "label", "quantity", "groups", "capped-dirichlet", "random-label")
+_BY_COUNT = ("label", "random-label")
+BY_LABELS = ("dirichlet", "capped-dirichlet", *_BY_COUNT)
+"""The schemes that give parties different frequencies of labels."""
 _PLAIN = ("iid", "shared", "groups")
 
 
@@ -105,8 +112,8 @@ def parse_scheme(text: str) -> ShardScheme:
     except ValueError:
         parameter = -1.0
     whole = parameter == int(parameter) if np.isfinite(parameter) else False
-    if not (np.isfinite(parameter) and parameter > 0 and (whole or name != "label")):
-        kind = "a whole number of labels" if name == "label" else "a number above 0"
+    if not (np.isfinite(parameter) and parameter > 0 and (whole or name not in _BY_COUNT)):
+        kind = "a whole number of labels" if name in _BY_COUNT else "a number above 0"
         raise UsageError(f"The shard scheme {name} needs {kind}, such as {name}:2, not {text!r}.")
     return ShardScheme(name, parameter)
 
@@ -140,12 +147,14 @@ def assign_indices(
     if scheme.name == "groups":
         return _assign_groups(groups, parties)
     rng = np.random.Generator(np.random.PCG64(seed))
-    if scheme.name in ("dirichlet", "label"):
+    if scheme.name in BY_LABELS:
         members = _list_members(labels, scheme)
-        if scheme.name == "dirichlet":
-            shards = _assign_dirichlet(members, parties, scheme.parameter, rng)
-        else:
+        if scheme.name == "label":
             shards = _assign_labels(members, parties, int(scheme.parameter), rng)
+        elif scheme.name == "random-label":
+            shards = _assign_random_labels(members, parties, int(scheme.parameter), rng)
+        else:
+            shards = _assign_dirichlet(members, parties, scheme, rng)
     else:
         sizes = _draw_sizes(len(labels), parties, scheme, rng)
         shards = np.split(rng.permutation(len(labels)), np.cumsum(sizes)[:-1])
@@ -213,11 +222,19 @@ def _apportion(count: int, shares: npt.NDArray[np.float64]) -> Indices:
     return sizes
 
 
-def _assign_dirichlet(classes: list[Indices], parties: int, alpha: float, rng: np.random.Generator) -> list[Indices]:
+def _assign_dirichlet(
+    classes: list[Indices], parties: int, scheme: ShardScheme, rng: np.random.Generator
+) -> list[Indices]:
     pieces: list[list[Indices]] = [[] for _ in range(parties)]
+    cap = sum(map(len, classes)) / parties if scheme.name == "capped-dirichlet" else np.inf
+    held = np.zeros(parties, dtype=np.int64)
     for each in classes:
         members = rng.permutation(each)
-        sizes = _apportion(len(members), _draw_shares(parties, alpha, rng))
+        # Renormalised shares of some parties are again a symmetric Dirichlet draw, so draw only for those with room.
+        has_room = held < cap
+        sizes = np.zeros(parties, dtype=np.int64)
+        sizes[has_room] = _apportion(len(members), _draw_shares(int(has_room.sum()), scheme.parameter, rng))
+        held += sizes
         for party, piece in enumerate(np.split(members, np.cumsum(sizes)[:-1])):
             pieces[party].append(piece)
     return [np.concatenate(piece) for piece in pieces]
@@ -240,6 +257,28 @@ def _assign_labels(members: list[Indices], parties: int, per_party: int, rng: np
         for party, piece in zip(owners, np.array_split(rng.permutation(members[label]), len(owners)), strict=True):
             shards[party] = np.concatenate([shards[party], piece])
     return shards
+
+
+def _assign_random_labels(
+    members: list[Indices], parties: int, per_party: int, rng: np.random.Generator
+) -> list[Indices]:
+    """Give party i the label i and ``per_party`` - 1 random others. Parties with the same label share its examples."""
+    count = len(members)
+    if parties < count or per_party > count:
+        raise UsageError(
+            f"random-label:{per_party} needs at least {per_party} labels and a party for each label, but there are "
+            f"{count} labels and {parties} parties; use the scheme label instead."
+        )
+    holds = np.zeros((parties, count), dtype=bool)
+    for party in range(parties):
+        holds[party, party % count] = True
+        holds[party, rng.choice(np.flatnonzero(~holds[party]), per_party - 1, replace=False)] = True
+    pieces: list[list[Indices]] = [[] for _ in range(parties)]
+    for label, each in enumerate(members):
+        owners = np.flatnonzero(holds[:, label])
+        for owner, piece in zip(owners, np.array_split(rng.permutation(each), len(owners)), strict=True):
+            pieces[owner].append(piece)
+    return [np.concatenate(piece) for piece in pieces]
 
 
 def _fill_empty(shards: list[Indices]) -> None:

@@ -190,13 +190,16 @@ class Splits:
 
     Trainers learn from ``train``, and validators score updates on ``validation``. ``test`` only measures the accuracy
     that people see. ``groups`` names the group of each training example, such as its hospital, for the sharding scheme
-    ``groups``. **Shapes**: ``groups`` (N,).
+    ``groups``. ``validation_groups`` does the same for ``--validator-sharding groups``, and ``test_groups`` for the
+    accuracy at each site. **Shapes**: (N,) each, for the N examples of that part.
     """
 
     train: Examples
     validation: Examples
     test: Examples
     groups: npt.NDArray[np.str_] | None = field(default=None, kw_only=True)
+    validation_groups: npt.NDArray[np.str_] | None = field(default=None, kw_only=True)
+    test_groups: npt.NDArray[np.str_] | None = field(default=None, kw_only=True)
 
     def __post_init__(self) -> None:
         for name in ("train", "validation", "test"):
@@ -206,14 +209,20 @@ class Splits:
                     f"The {name} data should be Examples, but is a {type(part).__name__}. Convert a dataset of torch "
                     "or another library with collect_examples from flobc.learning.data.datasets."
                 )
-        if self.groups is not None:
-            names = np.asarray(self.groups).astype(np.str_)
-            if names.shape != (len(self.train),):
-                raise DataError(
-                    f"The groups should name the group of each training example, so {len(self.train)} names, but have "
-                    f"the shape {names.shape}."
-                )
-            object.__setattr__(self, "groups", names)
+        self._convert_groups("groups", "training", len(self.train))
+        self._convert_groups("validation_groups", "validation", len(self.validation))
+        self._convert_groups("test_groups", "test", len(self.test))
+
+    def _convert_groups(self, name: str, part: str, count: int) -> None:
+        if getattr(self, name) is None:
+            return
+        names = np.asarray(getattr(self, name)).astype(np.str_)
+        if names.shape != (count,):
+            raise DataError(
+                f"The {name} should name the group of each {part} example, so {count} names, but have the shape "
+                f"{names.shape}."
+            )
+        object.__setattr__(self, name, names)
 
 
 @dataclass(frozen=True)

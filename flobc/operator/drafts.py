@@ -126,7 +126,7 @@ def seal_draft(draft: Draft, root: Path) -> Genesis:
 
 
 FORMAT, VERSION = "flobc-genesis-draft", 1
-AGREED = ("task", "seed", "sharding", "training", "chunk_size", "preset", "dp_epsilon")
+AGREED = ("task", "seed", "sharding", "validator_sharding", "training", "chunk_size", "preset", "dp_epsilon")
 """Settings that are the same for all parties. Each party chooses the other settings for itself."""
 _MAX_BYTES = 1 << 26
 

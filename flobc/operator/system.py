@@ -233,6 +233,7 @@ def _build_environment(root: Path, settings: RunSettings, plan: SystemPlan, role
     if role == "validator":
         others = ",".join(address for place, address in enumerate(plan.validators) if place != index)
         environment |= {"LISTEN": plan.validators[index], "VALIDATORS": others, "INITIAL_MODEL": str(root / "initial")}
+        environment["VALIDATOR_SHARDING"] = settings.validator_sharding
     if role == "trainer":
         environment["LEDGERS"] = ",".join(plan.ledgers)
         environment["DP_EPSILON"] = str(settings.dp_epsilon)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import re
 from collections.abc import Collection
 from pathlib import Path
@@ -155,6 +156,13 @@ class ValidatorSettings(ServerSettings, LearnerSettings):
     validators: str = Field(default="", description="gRPC addresses of other validators, to fetch models from")
     scorers: int = Field(default=1, description="number of processes that score updates", ge=1)
     keep_payloads: bool = Field(default=False, description="also keep settled updates on this node's disk")
+    validator_sharding: str = Field(
+        default="iid", description="how the validation data is split; see --validator-sharding of flobc run"
+    )
+
+    def get_place(self) -> ShardPlace:
+        """Return this validator's shard of the data. **Raises** UsageError if there is no such shard."""
+        return dataclasses.replace(super().get_place(), validator_sharding=self.validator_sharding)
 
 
 class LedgerSettings(ServerSettings, RedisAccess, ServiceSettings):

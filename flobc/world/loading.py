@@ -198,6 +198,7 @@ def build_world_settings(scenario: Scenario) -> RunSettings:
     settings = dataclasses.replace(
         settings,
         sharding=scenario.data.sharding or settings.sharding,
+        validator_sharding=scenario.data.validator_sharding or settings.validator_sharding,
         data_directory=scenario.data.directory,
         attacks=scenario.attacks.trainers,
     )

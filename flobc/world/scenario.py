@@ -65,9 +65,10 @@ def _read_training(source: SourceFile, path: str, node: Node) -> Given:
 
 @dataclass(frozen=True)
 class DataScenario:
-    """How the training data is split, and the directory of the data sets."""
+    """How the training and validation data are split, and the directory of the data sets."""
 
     sharding: str | None = key(PARAMETERS["sharding"].kind, None)
+    validator_sharding: str | None = key(PARAMETERS["validator_sharding"].kind, None)
     directory: Path | None = key(PARAMETERS["data_dir"].kind, None)
 
 

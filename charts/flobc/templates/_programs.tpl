@@ -26,7 +26,7 @@
 {{- define "flobc.checkOptions" -}}
 {{- $set := dict "--task" "chain.task" "--seed" "chain.seed" "--trainers" "genesis.founders" "--validators" "validators.replicas" -}}
 {{- $set = merge $set (dict "--admission" "genesis.admission" "--operator" "genesis.operator" "--sharding" "data.sharding") -}}
-{{- $set = merge $set (dict "--dir" "" "--draft" "" "--data-dir" "data.existingClaim") -}}
+{{- $set = merge $set (dict "--dir" "" "--draft" "" "--data-dir" "data.existingClaim" "--validator-sharding" "FLOBC_VALIDATOR_SHARDING in validators.extraEnv") -}}
 {{- $open := "" -}}
 {{- $flags := list -}}
 {{- range $item := .given -}}

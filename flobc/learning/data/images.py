@@ -21,6 +21,27 @@ _PIXELS = 28 * 28
 _CLASSES = 10
 _IDX_UINT8 = 0x08
 _MAX_RANK = 8
+SYSTEM_DATA_SETS = Path("/usr/share/datasets")
+"""Where Debian and Ubuntu install data sets, such as the package ``dataset-fashion-mnist``."""
+
+
+def find_image_set(name: str, directory: Path | None) -> Path | None:
+    """Return the folder of a data set in ``directory``, or else among the system's data sets, or None."""
+    places = (place / name for place in (directory, SYSTEM_DATA_SETS) if place is not None)
+    return next((place for place in places if place.is_dir()), None)
+
+
+def require_image_set(name: str, directory: Path | None) -> Path:
+    """Like :func:`find_image_set`. **Raises** DataError that says how to fetch a missing data set."""
+    found = find_image_set(name, directory)
+    if found is not None:
+        return found
+    if directory is None:
+        raise DataError(
+            f"The task {name} reads its images from a data directory, but none was given; "
+            f"set FLOBC_DATA_DIR and run: flobc data fetch {name}"
+        )
+    raise DataError(f"There is no {name} in {directory}; run: flobc data fetch {name} --data-dir {directory}")
 
 
 def read_idx(path: Path) -> Bytes:
@@ -49,6 +70,11 @@ def read_idx(path: Path) -> Bytes:
 
 def read_idx_pair(directory: Path, prefix: str) -> Examples:
     """Read ``PREFIX-images-idx3-ubyte`` and ``PREFIX-labels-idx1-ubyte``, with or without ``.gz``."""
+    return build_image_examples(*read_idx_bytes(directory, prefix))
+
+
+def read_idx_bytes(directory: Path, prefix: str) -> tuple[Bytes, Bytes]:
+    """Like :func:`read_idx_pair`, but return the stored bytes. **Shapes**: images (N, 28, 28), labels (N,)."""
     images_path = find_idx(directory, f"{prefix}-images-idx3-ubyte")
     labels_path = find_idx(directory, f"{prefix}-labels-idx1-ubyte")
     if images_path is None or labels_path is None:
@@ -61,7 +87,7 @@ def read_idx_pair(directory: Path, prefix: str) -> Examples:
         raise DataError(f"{labels_path} should be a list of labels 0 to 9, but has other values or another shape.")
     if len(images) != len(labels):
         raise DataError(f"{images_path} has {len(images)} images, but {labels_path} has {len(labels)} labels.")
-    return build_image_examples(images, labels)
+    return images, labels
 
 
 def find_idx(directory: Path, name: str) -> Path | None:

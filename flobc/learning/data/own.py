@@ -154,7 +154,7 @@ def _load_table(whole: Table, wishes: Wishes, *, by_file: bool = False, given: N
         labels = schema.encode_labels(table)
         rows = divide(labels, groups, given)
     parts = [schema.encode_examples(table.select(part.tolist())) for part in rows]
-    splits = Splits(*parts, groups=None if groups is None else groups[rows[0]])
+    splits = _build_splits(parts, rows, groups)
     return OwnData(splits, schema.to_json(), tuple(_describe_table(whole, table, schema, labels)))
 
 
@@ -164,6 +164,12 @@ def read_schema(path: Path) -> TableEncoding:
         return read_encoding(json.loads(path.read_text(encoding="utf-8")), str(path))
     except (OSError, ValueError) as error:
         raise DataError(f"Cannot read the schema {path} ({error}); write one with flobc data describe.") from error
+
+
+def _build_splits(parts: Sequence[Examples], rows: Sequence[Indices], groups: Names | None) -> Splits:
+    """Return training, validation and test data with their groups. ``rows`` are each part's places in ``groups``."""
+    train, validation, test = (None if groups is None else groups[part] for part in rows)
+    return Splits(*parts, groups=train, validation_groups=validation, test_groups=test)
 
 
 def _find_groups(table: Table, column: str) -> Names | None:
@@ -289,7 +295,7 @@ def _standardise(
     encoding = {"format": ARRAYS, "shape": list(values.shape[1:]), **encoding}
     scaled = ((values - np.array(encoding["mean"])) / np.array(encoding["scale"])).astype(np.float32)
     encoded = Examples(scaled, examples.labels)
-    splits = Splits(*(encoded[part] for part in rows), groups=None if groups is None else groups[rows[0]])
+    splits = _build_splits([encoded[part] for part in rows], rows, groups)
     classes = encoding.get("classes", [])
     what = f"{len(classes)} classes ({', '.join(classes[:5])}{', ...' if len(classes) > 5 else ''})"
     size = "x".join(map(str, values.shape[1:]))

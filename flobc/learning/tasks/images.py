@@ -18,7 +18,7 @@ import numpy.typing as npt
 
 from flobc.errors import DataError, UsageError
 from flobc.learning.blueprint import ModelBuilder
-from flobc.learning.data.images import find_idx, read_digit_json, read_idx_pair
+from flobc.learning.data.images import find_idx, read_digit_json, read_idx_pair, require_image_set
 from flobc.learning.models import (
     build_centred_softmax,
     build_mlp,
@@ -30,6 +30,7 @@ from flobc.learning.models import (
 from flobc.learning.shards import split_stratified, split_three_ways
 from flobc.learning.suggest import suggest
 from flobc.learning.task import DataSource, Examples, Splits, TrainSettings
+from flobc.learning.tasks.benchmarks import DATA_SET, VARIANTS, build_benchmark_task
 from flobc.learning.torch_task import TorchTask
 
 _SMALL: dict[str, ModelBuilder] = {
@@ -67,7 +68,7 @@ def _read_bundled_table() -> tuple[npt.NDArray[np.float64], npt.NDArray[np.float
 
 
 def load_images(name: str, source: DataSource) -> Splits:
-    """Load the data set ``name`` from ``DIRECTORY/name``.
+    """Load the data set ``name`` from ``DIRECTORY/name``, or else from the system's data sets.
 
     - IDX files contain an official test set. A sixth of their training set becomes validation data.
     - JSON files (``digits/0.json`` to ``digits/9.json``) have no test set. A tenth of the examples becomes validation
@@ -77,19 +78,14 @@ def load_images(name: str, source: DataSource) -> Splits:
 
     **Raises** DataError if the directory or the data set is missing or malformed.
     """
-    if source.directory is None:
-        raise DataError(
-            f"The task {name} reads its images from a data directory, but none was given; "
-            f"set FLOBC_DATA_DIR and run: flobc data fetch {name}"
-        )
-    directory = source.directory / name
+    directory = require_image_set(name, source.directory)
     if find_idx(directory, "train-images-idx3-ubyte") is not None:
         return _load_idx(directory)
     if (directory / "digits").is_dir():
         examples = read_digit_json(directory / "digits")
         return split_three_ways(examples, len(examples) // 10, len(examples) // 10)
     raise DataError(
-        f"There is no {name} in {source.directory}; run: flobc data fetch {name} --data-dir {source.directory}"
+        f"There is no {name} in {directory.parent}; run: flobc data fetch {name} --data-dir {directory.parent}"
     )
 
 
@@ -103,7 +99,8 @@ def _load_idx(directory: Path) -> Splits:
 
 def list_models(name: str) -> tuple[str, ...]:
     """Return the models of the task ``digits``, ``mnist`` or ``fashion-mnist``; the first is the default."""
-    return tuple(_SMALL if name == "digits" else _LARGE)
+    variants = VARIANTS if name == DATA_SET else ()
+    return (*(_SMALL if name == "digits" else _LARGE), *variants)
 
 
 def build_image_task(name: str, model: str) -> TorchTask:
@@ -114,8 +111,11 @@ def build_image_task(name: str, model: str) -> TorchTask:
     is_small = name == "digits"
     models = _SMALL if is_small else _LARGE
     first, chosen = next(iter(models)), model or next(iter(models))
+    known = list_models(name)
+    if chosen not in known:
+        raise UsageError(f"The task {name} has no model {model!r}{suggest(model, known)} Use {', '.join(known)}.")
     if chosen not in models:
-        raise UsageError(f"The task {name} has no model {model!r}{suggest(model, models)} Use {', '.join(models)}.")
+        return build_benchmark_task(chosen)
     # Adam and batches of 32 for one epoch, like the published prototype.
     settings = TrainSettings(optimizer="adam", learning_rate=0.001, batch_size=32, epochs=1)
     return TorchTask(

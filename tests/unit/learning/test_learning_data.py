@@ -13,7 +13,7 @@ import pytest
 from flobc.errors import DataError, UsageError
 from flobc.learning.data import fetch
 from flobc.learning.data.files import MANIFEST_NAME, read_examples, split_to_directory
-from flobc.learning.data.images import read_digit_json, read_idx, read_idx_pair
+from flobc.learning.data.images import find_image_set, read_digit_json, read_idx, read_idx_pair
 from flobc.learning.data.tables import read_csv
 from flobc.learning.shards import parse_scheme
 from flobc.learning.task import DataSource, Examples
@@ -70,7 +70,15 @@ def test_json_sets_restore_the_pixels(tmp_path):
     assert again.validation.digest() == splits.validation.digest()
 
 
-def test_missing_data_says_how_to_fetch_it(tmp_path):
+def test_the_data_directory_comes_before_the_systems_data_sets(tmp_path, monkeypatch):
+    monkeypatch.setattr("flobc.learning.data.images.SYSTEM_DATA_SETS", tmp_path / "system")
+    for place in ("system", "own"):
+        (tmp_path / place / "fashion-mnist").mkdir(parents=True)
+        assert find_image_set("fashion-mnist", tmp_path / "own") == tmp_path / place / "fashion-mnist"
+
+
+def test_missing_data_says_how_to_fetch_it(tmp_path, monkeypatch):
+    monkeypatch.setattr("flobc.learning.data.images.SYSTEM_DATA_SETS", tmp_path / "system")
     with pytest.raises(DataError, match="set FLOBC_DATA_DIR and run: flobc data fetch mnist"):
         get_task("mnist").load(DataSource())
     with pytest.raises(DataError, match="run: flobc data fetch fashion-mnist"):
