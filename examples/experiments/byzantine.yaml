@@ -14,7 +14,8 @@ notes:
     sources are in flobc/learning/attacks/.
   - >
     The success of a backdoor is measured on test digits of all classes but the target class, after the mark was added. It is
-    the share of them that the last model assigns to the target class.
+    the share of them that the last model assigns to the target class. A backdoor hardly lowers the accuracy, so a high
+    accuracy does not show that it failed.
   - >
     In the part "grid", updates with low scores are rejected and norms are bounded under every rule. Only the aggregation rule
     and the trust policy change.
@@ -32,32 +33,42 @@ parts:
           - {name: none}
           - {name: noise_ramp, world: {attacks: {trainers: ["noise_ramp@0.3"]}}}
           - {name: noise_step, world: {attacks: {trainers: ["noise_step@0.3"]}}}
-          - {name: gaussian, world: {attacks: {trainers: ["gaussian:std=0.05@0.3"]}}}
-          - {name: sign_flip, world: {attacks: {trainers: ["sign_flip@0.3"]}}}
-          - {name: sign_flip x3, world: {attacks: {trainers: ["sign_flip:factor=3@0.3"]}}}
-          - {name: scaling, world: {attacks: {trainers: ["scaling@0.3"]}}}
+          - {name: gaussian, worst_of: ["gaussian:std=0.01@0.3", "gaussian:std=0.05@0.3"]}
+          - {name: sign_flip, worst_of: ["sign_flip:factor=1@0.3", "sign_flip:factor=3@0.3"]}
+          - {name: scaling, worst_of: ["scaling:factor=3@0.3", "scaling:factor=10@0.3"]}
           - {name: label_flip, world: {attacks: {trainers: ["label_flip@0.3"]}}}
-          - {name: backdoor, world: {attacks: {trainers: ["backdoor@0.3"]}}}
-          - {name: backdoor x3, world: {attacks: {trainers: ["backdoor:boost=3@0.3"]}}}
           - {name: copycat, world: {attacks: {trainers: ["copycat@0.3"]}}}
           - {name: free_rider, world: {attacks: {trainers: ["free_rider@0.3"]}}}
           - {name: zero, world: {attacks: {trainers: ["zero@0.3"]}}}
-          - {name: alie, world: {attacks: {trainers: ["alie@0.3"]}}}
-          - {name: ipm, world: {attacks: {trainers: ["ipm@0.3"]}}}
+          - {name: alie, worst_of: ["alie:z=0.5@0.3", "alie:z=1.5@0.3"]}
+          - {name: ipm, worst_of: ["ipm:epsilon=0.5@0.3", "ipm:epsilon=1.5@0.3"]}
           - {name: min_max, world: {attacks: {trainers: ["min_max@0.3"]}}}
           - {name: nan, world: {attacks: {trainers: ["nan@0.3"]}}}
           - {name: stale_pumping, world: {attacks: {trainers: ["stale_pumping@0.3"]}}}
-          - {name: alie z1.5, world: {attacks: {trainers: ["alie:z=1.5@0.3"]}}}
-          - {name: ipm x1.5, world: {attacks: {trainers: ["ipm:epsilon=1.5@0.3"]}}}
       - name: rules
         points:
           - {name: default}
           - {name: plain, world: {run: {trust: none, aggregator: weighted_mean, norm_factor: 0%, accept_tolerance: 100%, max_share: 100%}}}
-    measures: [settled_accuracy, final_accuracy, backdoor_success, attackers_trust, attackers_weight, rejected_share, lowest_honest_trust]
+    measures: [settled_accuracy, final_accuracy, attackers_trust, attackers_weight, rejected_share, lowest_honest_trust]
     charts:
       - {kind: heat_map, title: 30 % attackers, measure: settled_accuracy, x: rules, y: attack}
       - {kind: heat_map, title: 30 % attackers, measure: attackers_weight, x: rules, y: attack}
-      - {kind: heat_map, title: Backdoors, measure: backdoor_success, x: rules, y: attack}
+  - name: backdoor
+    title: Backdoors, by their success rate
+    seeds: 5
+    axes:
+      - name: attackers
+        points:
+          - {name: none, world: {attacks: {trainers: ["backdoor:rate=0@0.1"]}}}
+          - {name: one, worst_of: ["backdoor@0.1", "backdoor:boost=3@0.1"]}
+          - {name: three, worst_of: ["backdoor@0.3", "backdoor:boost=3@0.3"]}
+      - name: rules
+        points:
+          - {name: default}
+          - {name: median, world: {run: {aggregator: median}}}
+    measures: [backdoor_success, settled_accuracy, attackers_weight]
+    charts:
+      - {kind: heat_map, title: Backdoors, measure: backdoor_success, x: rules, y: attackers}
   - name: grid
     title: Every attack, rule and trust policy at 30 %
     axes:
@@ -202,7 +213,7 @@ parts:
     charts:
       - {kind: heat_map, title: Attack by data, measure: settled_accuracy, x: data, y: attack, panels: rules}
 paper:
-  - claim: With the default rules, no attack by 30 % of the trainers costs more than two points of accuracy.
+  - claim: With the default rules, no attack on the accuracy by 30 % of the trainers costs more than two points.
     source: ours (the only attack in the paper is noise)
     part: default
     measure: settled_accuracy
@@ -210,10 +221,17 @@ paper:
     less: {rules: default, attack: none}
     over: attack
     at_least: -2
-  - claim: Plain federated averaging fails. The attack "sign_flip x3" costs it at least ten points of accuracy.
+  - claim: Plain federated averaging fails. The attack sign_flip costs it at least ten points of accuracy.
     source: ours
     part: default
     measure: settled_accuracy
     of: {rules: plain, attack: none}
-    less: {rules: plain, attack: sign_flip x3}
+    less: {rules: plain, attack: sign_flip}
     at_least: 10
+  - claim: With the default rules, no backdoor succeeds on more than 10 % of the marked digits.
+    source: ours
+    part: backdoor
+    measure: backdoor_success
+    of: {rules: default}
+    over: attackers
+    at_most: 10

@@ -126,6 +126,7 @@ RUNNING = (
         ),
         Argument("--output", DIR, "directory for results and report; cells with a result there are not run again"),
         Argument("--seeds", whole(1, 1_000), "run seeds 1 to N instead of the experiment's own seeds"),
+        Argument("--rounds", PARAMETERS["rounds"].kind, "number of rounds instead of the experiment's own"),
         Argument(
             "--only",
             text("a cell", metavar="CELL"),

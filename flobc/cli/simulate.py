@@ -115,7 +115,9 @@ _VERDICTS = {True: "met", False: "NOT met", None: "open"}
 
 def execute_experiment(arguments: Namespace) -> int:
     """Run an experiment, or list experiments or cells; return 1 if a cell failed."""
-    extent = Extent(seeds=arguments.seeds, quick=arguments.quick, data_directory=get_data_directory())
+    extent = Extent(
+        seeds=arguments.seeds, quick=arguments.quick, data_directory=get_data_directory(), rounds=arguments.rounds
+    )
     if arguments.experiment is None:
         if not arguments.list:
             raise UsageError("flobc experiment needs the name of an experiment or a file; --list shows the names.")
@@ -168,7 +170,7 @@ def run_cells(loaded: Loaded, extent: Extent, arguments: Namespace) -> int:
 def build_command(arguments: Namespace) -> str:
     """Return the command line that repeats this experiment, without ``--output``."""
     words = ["flobc", "experiment", Path(arguments.experiment).name]
-    for name in ("seeds", "only"):
+    for name in ("seeds", "rounds", "only"):
         if getattr(arguments, name) is not None:
             words += [f"--{name}", str(getattr(arguments, name))]
     return shlex.join([*words, *(["--quick"] if arguments.quick else [])])

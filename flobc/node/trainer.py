@@ -191,7 +191,8 @@ class TrainerNode:
         A running training is abandoned if its base is too old, or if a block already contains an update of this trainer
         from that base. Several updates from one base count only if they are decided in the same round.
         """
-        if duty.base_height == self._diverged_base or self._exceeds_budget(duty):
+        is_absent = self._member.attack is not None and self._member.attack.is_absent
+        if is_absent or duty.base_height == self._diverged_base or self._exceeds_budget(duty):
             return False
         current = self._current
         return current is None or not rules.is_of_use(self._role, self._state, current.base_height)

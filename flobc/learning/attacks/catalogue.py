@@ -11,6 +11,7 @@ import numpy as np
 from flobc.errors import UsageError
 from flobc.learning.attacks.knowing import Copycat, FreeRider, InnerProduct, LittleIsEnough, MinMax
 from flobc.learning.attacks.updates import (
+    Absent,
     Attack,
     Backdoor,
     Gaussian,
@@ -43,6 +44,7 @@ _KINDS: tuple[type[Attack], ...] = (
     InnerProduct,
     MinMax,
     StalePumping,
+    Absent,
 )
 ATTACKS: dict[str, type[Attack]] = {kind.name: kind for kind in _KINDS}
 

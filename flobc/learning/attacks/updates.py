@@ -19,6 +19,8 @@ class Attack:
     name: ClassVar[str] = ""
     holds_back: ClassVar[bool] = False
     """Whether the trainer delays each update for as long as the chain still accepts it."""
+    is_absent: ClassVar[bool] = False
+    """Whether the trainer never trains."""
 
     def poison_examples(self, examples: Examples, rng: np.random.Generator) -> Examples:
         """Return the examples to train on."""
@@ -232,6 +234,14 @@ class Zero(Attack):
     def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
         """Return zeros."""
         return np.zeros_like(delta)
+
+
+@dataclass(frozen=True)
+class Absent(Attack):
+    """Publishes nothing. The other trainers keep their shards, so this is the baseline for every other attack."""
+
+    name: ClassVar[str] = "absent"
+    is_absent: ClassVar[bool] = True
 
 
 @dataclass(frozen=True)

@@ -22,13 +22,14 @@ from flobc.adapters.filesystem.files import read_regular, remove_unfinished, wri
 from flobc.chain.run_directory import settings_to_json
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.fetch import SOURCES
+from flobc.learning.data.images import find_image_set
 from flobc.version import __version__
 from flobc.world.document import SourceFile, build_node, merge, write_node
 from flobc.world.experiments.experiment import Experiment, Part, Point
 from flobc.world.experiments.measures import Outcome, Record
 from flobc.world.loading import World, check_world
 
-FORMAT = 1
+FORMAT = 2
 """Increase this when the content of records changes, so that older records are not reused."""
 _QUICK_ROUNDS = 3
 _MACHINE = ("data_directory", "workers", "device")
@@ -53,23 +54,28 @@ class Cell:
     digest: str
     data_set: Path | None = None
     """Directory of the public data set that the task reads; None if the task has its own data."""
+    attack: str | None = None
+    """The attack that this cell tries, if its point has ``worst_of``."""
 
     @property
     def name(self) -> str:
         """The name that users see, such as ``sync/bsp/seed-1``."""
-        return "/".join((self.part, *(point for _, point in self.points), f"seed-{self.seed}"))
+        attack = () if self.attack is None else (self.attack,)
+        return "/".join((self.part, *(point for _, point in self.points), *attack, f"seed-{self.seed}"))
 
 
 @dataclass(frozen=True)
 class Extent:
     """How much of an experiment to run.
 
-    ``seeds``: number of seeds instead of the experiment's own. ``quick``: few rounds.
+    ``seeds``: number of seeds instead of the experiment's own. ``quick``: few rounds. ``rounds``: number of rounds
+    instead of each world's own.
     """
 
     seeds: int | None = None
     quick: bool = False
     data_directory: Path | None = None
+    rounds: int | None = None
 
 
 def list_cells(name: str, experiment: Experiment, extent: Extent) -> list[Cell]:
@@ -95,12 +101,24 @@ def count_seeds(experiment: Experiment, part: Part, extent: Extent) -> int:
     return extent.seeds or (1 if extent.quick else part.seeds or experiment.seeds)
 
 
+def _iterate_attacks(part: Part) -> Iterator[tuple[tuple[Point, ...], str | None]]:
+    """Yield each combination of points with each attack of its ``worst_of``, or with None if it has none."""
+    for points in list_combinations(part):
+        attacks: list[str | None] = [attack for point in points for attack in point.worst_of]
+        for attack in attacks or [None]:
+            yield points, attack
+
+
 def _iterate_cells(name: str, experiment: Experiment, part: Part, extent: Extent) -> Iterator[Cell]:
     names = [axis.name for axis in part.axes]
-    for points in list_combinations(part):
+    for points, attack in _iterate_attacks(part):
         pieces = [experiment.world, part.world, *(point.world for point in points)]
+        if attack is not None:
+            pieces.append(build_node({"attacks": {"trainers": [attack]}}))
         if extent.quick:
             pieces += [build_node({"run": {"rounds": _QUICK_ROUNDS}}), experiment.quick]
+        if extent.rounds is not None:
+            pieces.append(build_node({"run": {"rounds": extent.rounds}}))
         for seed in range(1, count_seeds(experiment, part, extent) + 1):
             node = build_node({})
             for piece in (*pieces, build_node({"run": {"seed": seed}})):
@@ -113,13 +131,15 @@ def _iterate_cells(name: str, experiment: Experiment, part: Part, extent: Extent
             world = check_world(SourceFile(name), node, data_directory=extent.data_directory)
             digest = compute_digest(world, centralised, leakage)
             kinds = centralised, leakage, position
-            yield Cell(part.name, named, seed, write_node(node), *kinds, digest, find_data_set(world))
+            yield Cell(part.name, named, seed, write_node(node), *kinds, digest, find_data_set(world), attack)
 
 
 def find_data_set(world: World) -> Path | None:
     """Return the directory of the task's public data set, which may not exist yet; None if the task needs no files."""
     name, directory = world.settings.task.partition(":")[0], world.settings.data_directory
-    return directory / name if name in SOURCES and directory is not None else None
+    if name not in SOURCES or directory is None:
+        return None
+    return find_image_set(name, directory) or directory / name
 
 
 def compute_digest(world: World, centralised: str | None, leakage: str | None = None) -> str:

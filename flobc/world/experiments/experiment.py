@@ -12,11 +12,12 @@ from typing import Any
 
 import flobc
 from flobc.config.kinds import Kind, choice, number, text, truth, whole
+from flobc.config.parameters import PARAMETERS
 from flobc.errors import UsageError
 from flobc.learning.leakage import PRIVACY_ATTACKS
 from flobc.learning.suggest import suggest
 from flobc.world.document import Node, SourceFile, list_items, load_text, nest, parse_document, require_tree
-from flobc.world.experiments.measures import LEAKAGE_MEASURES, MEASURES
+from flobc.world.experiments.measures import BASELINE_MEASURE, LEAKAGE_MEASURES, MEASURES
 from flobc.world.leakage.positions import POSITIONS
 from flobc.world.reading import custom, key, keys, listed, read_plain, read_record, sections
 
@@ -60,6 +61,9 @@ class Point:
     each round, as in a federation.
 
     ``leakage`` names a privacy attack on the finished chain, and ``position`` the party that attacks.
+
+    ``worst_of`` lists attacks by trainers, usually one attack with several factors. Each is run, and the point shows
+    the one that does the most harm.
     """
 
     name: str = key(_NAME)
@@ -67,6 +71,7 @@ class Point:
     centralised: str | None = key(choice("kept", "restarted"), None)
     leakage: str | None = key(choice(*PRIVACY_ATTACKS), None)
     position: str | None = key(choice(*POSITIONS), None)
+    worst_of: tuple[str, ...] = keys(PARAMETERS["attack"].kind)
     world: Node | None = tree()
 
 
@@ -119,6 +124,8 @@ class Part:
     seeds: int | None = key(whole(1, MOST_SEEDS), None)
     target: float | None = key(number(above=True), None)
     """Test accuracy in percent that ``target_round`` and ``target_s`` refer to."""
+    baseline: tuple[tuple[str, str], ...] = custom(_read_choices, ())
+    """The points with which ``rounds_to_baseline`` compares a cell. On all other axes, it keeps the cell's points."""
     fixed_time: bool = key(truth(), False)
     """Whether every world is meant to run until its ``time_limit``. If not, reaching the limit is a failure."""
     world: Node | None = tree()
@@ -272,6 +279,10 @@ def _check_part(source: SourceFile, path: str, part: Part) -> Part:
     axes = tuple(_check_axis(source, f"{path}.axes.{place}", axis) for place, axis in enumerate(part.axes))
     part = dataclasses.replace(part, axes=axes)
     _check_leakage(source, path, part)
+    others = [axis.name for axis in axes if axis.name not in dict(part.baseline)]
+    _check_choices(source, f"{path}.baseline", part.baseline, part, others)
+    searched = [axis for axis in axes if any(point.worst_of for point in axis.points)]
+    source.require(len(searched) <= 1, f"{path}.axes", "have worst_of on several axes; keep it on one of them.")
     for place, name in enumerate(part.measures):
         _check_target(source, f"{path}.measures.{place}", name, part)
     for place, chart in enumerate(part.charts):
@@ -306,6 +317,8 @@ def _check_leakage(source: SourceFile, path: str, part: Part) -> None:
 def _check_target(source: SourceFile, path: str, measure: str | None, part: Part) -> None:
     sentence = f"is {measure}, which requires a target; add the key target to the part."
     source.require(measure not in _TARGETED or part.target is not None, path, sentence)
+    sentence = f"is {measure}, which requires a baseline; add the key baseline to the part."
+    source.require(measure != BASELINE_MEASURE or part.baseline, path, sentence)
 
 
 def _check_chart(source: SourceFile, path: str, chart: Chart, part: Part) -> None:

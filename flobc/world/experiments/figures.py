@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import bisect
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from flobc.report.tables import PERCENT, Estimate, estimate_mean, show_count
 from flobc.world.experiments.experiment import Claim, Experiment, Part
-from flobc.world.experiments.measures import MEASURES, Outcome
+from flobc.world.experiments.measures import BASELINE_MEASURE, MEASURES, Outcome
 
 Points = tuple[str, ...]
 """One point of each axis, in the order of the axes."""
@@ -29,8 +29,12 @@ class Found:
 
     def get_values(self, points: Points, measure: str) -> dict[int, float]:
         """Return a measure's value at ``points`` by seed. Seeds whose cell lacks the measure are left out."""
-        compute, target = MEASURES[measure].compute, self.part.target
-        values = {seed: compute(outcome, target) for seed, outcome in self.get_seeds(points).items()}
+        outcomes = self.get_seeds(points)
+        targets: Mapping[int, float | None] = dict.fromkeys(outcomes, self.part.target)
+        if measure == BASELINE_MEASURE:
+            own = {axis.name: point for axis, point in zip(self.part.axes, points, strict=True)}
+            targets = self.get_values(self.place(own | dict(self.part.baseline)), "final_accuracy")
+        values = {seed: MEASURES[measure].compute(outcome, targets.get(seed)) for seed, outcome in outcomes.items()}
         return {seed: value for seed, value in values.items() if value is not None}
 
     def estimate(self, points: Points, measure: str) -> Estimate | None:
@@ -41,6 +45,23 @@ class Found:
     def place(self, chosen: Mapping[str, str]) -> Points:
         """Return one point for every axis: the selected point, or the axis's first point if none is selected."""
         return tuple(chosen.get(axis.name, axis.points[0].name) for axis in self.part.axes)
+
+
+def choose_worst(attacks: Mapping[str | None, Mapping[int, Outcome]]) -> dict[int, Outcome]:
+    """Return the results, by seed, of the attack that does the most harm. ``attacks`` has the results of each attack.
+
+    A backdoor's harm is its success rate, and that of other attacks the loss of settled accuracy. The mean over the
+    seeds decides, because the worst result of each single seed would also collect chance. Only seeds that have a result
+    for every attack count, so an unfinished search never looks like a defence.
+    """
+    seeds = sorted(set.intersection(*(set(found) for found in attacks.values())))
+    worst = max(attacks, key=lambda attack: sum(_measure_harm(attacks[attack][seed]) for seed in seeds))
+    return {seed: replace(attacks[worst][seed], attack=worst) for seed in seeds}
+
+
+def _measure_harm(outcome: Outcome) -> float:
+    success = MEASURES["backdoor_success"].compute(outcome, None)
+    return -(MEASURES["settled_accuracy"].compute(outcome, None) or 0.0) if success is None else success
 
 
 def gather(experiment: Experiment, outcomes: Mapping[tuple[str, Points, int], Outcome]) -> list[Found]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import math
 import statistics
 from collections import defaultdict
 from collections.abc import Callable
@@ -11,14 +12,13 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from flobc.chain.genesis import Federation
-from flobc.chain.node_data import build_shards
+from flobc.chain.node_data import Shards, build_shards
 from flobc.chain.reports import Observer, RoundReport
 from flobc.chain.run_directory import Stores, StoresArchive
 from flobc.chain.verification import verify_chain
 from flobc.errors import FlobcError
 from flobc.learning.attacks import Backdoor
-from flobc.learning.task import Examples, Task, concatenate
+from flobc.learning.task import Examples, Task, Vector, concatenate
 from flobc.learning.tasks import get_task
 from flobc.node.seeds import derive_seed
 from flobc.protocol.messages import Seal, decode_record
@@ -38,6 +38,8 @@ Record = dict[str, Any]
 
 LAST_ROUNDS = 5
 """``settled_accuracy`` is the mean accuracy of this many last rounds, because the accuracy of one model fluctuates."""
+BASELINE_MEASURE = "rounds_to_baseline"
+"""The measure whose target is the final accuracy of the part's baseline with the same seed."""
 _PERCENT = 100
 _POINTS = "points"
 _MINUTE_MS = 60_000
@@ -47,13 +49,15 @@ _MINUTE_MS = 60_000
 class Outcome:
     """The result of one cell: its record, and the time and memory of the run that produced it.
 
-    ``position`` selects an attacker's results, if the cell measures leakage.
+    ``position`` selects an attacker's results, if the cell measures leakage. ``attack`` is the attack
+    that was selected as the worst, if the cell's point has ``worst_of``.
     """
 
     record: Record
     seconds: float | None = None
     memory_bytes: int | None = None
     position: str | None = None
+    attack: str | None = None
 
     def get_column(self, name: str) -> list[Any]:
         """Return one value per round."""
@@ -158,6 +162,17 @@ def _of_leakage(*names: str) -> Compute:
     return compute
 
 
+def _count_rounds_to_baseline(cell: Outcome, baseline: float | None) -> float | None:
+    """Return the first round with the accuracy ``baseline``. Without one, return the last round plus 1.
+
+    Leaving out the seeds that never reach the baseline would make the mean look better.
+    """
+    tests = cell.list_tests()
+    if baseline is None or not tests:
+        return None
+    return next((height for height, _, accuracy in tests if accuracy >= baseline), tests[-1][0] + 1)
+
+
 def _count_rejected(cell: Outcome) -> int:
     return sum(sum(found.values()) for found in cell.get_column("rejected"))
 
@@ -171,6 +186,8 @@ MEASURES: dict[str, Measure] = {
     ),
     "best_accuracy": Measure("best test accuracy", "%", _of_tests(lambda tests: max(test[2] for test in tests))),
     "best_round": Measure("round of the best", "", _of_tests(lambda tests: max(tests, key=lambda test: test[2])[0])),
+    "worst_site_accuracy": Measure("accuracy at the worst honest site", "%", _of_record("worst_site", _PERCENT)),
+    BASELINE_MEASURE: Measure("rounds to the baseline's final accuracy", "", _count_rounds_to_baseline),
     "target_round": Measure("first round at the target", "", _of_tests(lambda tests: tests[0][0], at_target=True)),
     "target_s": Measure("virtual time to the target", "s", _of_tests(lambda tests: tests[0][1] / 1000, at_target=True)),
     "virtual_s": Measure("virtual time in all", "s", lambda cell, _: float(cell.record["virtual_ms"]) / 1000),
@@ -276,11 +293,13 @@ def measure_world(world: World, task: Task, directory: Path | None = None) -> Re
         verify_chain(StoresArchive(federation.genesis, stores), full=False)
         results = build_results(world, simulated, shards)
         is_over = simulated.clock.now_ms >= world.scenario.run.time_limit  # otherwise no node could continue
+        vector = stores.models.get(simulated.state.head.header.model)
         return {
             **_describe(results, watcher),
             "status": ("time over" if is_over else "stopped") if stopped else "finished",
             "reason": stopped,
-            "backdoor": measure_backdoor(world, federation, stores, simulated.state.head.header.model, shards.test),
+            "backdoor": None if vector is None else measure_backdoor(world, task, vector, shards.test),
+            "worst_site": None if vector is None else measure_worst_site(world, task, vector, shards),
             "forks": count_forks(federation.genesis, stores),
             "evidence": len(simulated.state.core.convicted),
         }
@@ -306,18 +325,23 @@ def _get_value(row: RoundRow | TrainerRow, name: str) -> Any:
     return round(value, _DIGITS) if isinstance(value, float) else value
 
 
-def measure_backdoor(
-    world: World, federation: Federation, stores: Stores, model: bytes, test: Examples
-) -> float | None:
+def measure_worst_site(world: World, task: Task, vector: Vector, shards: Shards) -> float | None:
+    """Return the lowest accuracy of ``Shards.measure_sites`` among the honest trainers, or None if there is none."""
+    attackers = build_attacks(world.settings)
+    sites = enumerate(shards.measure_sites(task, vector) or ())
+    honest = [accuracy for index, accuracy in sites if index not in attackers and not math.isnan(accuracy)]
+    return round(min(honest), _DIGITS) if honest else None
+
+
+def measure_backdoor(world: World, task: Task, vector: Vector, test: Examples) -> float | None:
     """Return the share of marked test examples that the last model assigns to the backdoor's target class.
 
     Without a backdoor, return None.
     """
     attack = next((item for item in build_attacks(world.settings).values() if isinstance(item, Backdoor)), None)
-    vector = stores.models.get(model)
-    if attack is None or vector is None:
+    if attack is None:
         return None
-    return round(federation.task.evaluate(vector, attack.build_probe(test)).accuracy, _DIGITS)
+    return round(task.evaluate(vector, attack.build_probe(test)).accuracy, _DIGITS)
 
 
 def count_forks(genesis: Genesis, stores: Stores) -> int:

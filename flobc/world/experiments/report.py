@@ -210,7 +210,8 @@ def _iterate_cells(found: Found) -> Iterator[dict[str, Any]]:
     for points in _list_points(found):
         for seed, outcome in found.get_seeds(points).items():
             record = outcome.record
-            row = {"part": found.part.name, "point": "/".join(points), "seed": seed}
+            point = "/".join(points if outcome.attack is None else (*points, outcome.attack))
+            row = {"part": found.part.name, "point": point, "seed": seed}
             row |= {name: record[name] for name in ("status", "height", "head")}
             for name in found.part.measures:
                 value = found.get_values(points, name).get(seed)
@@ -281,12 +282,17 @@ def _build_claims(verdicts: Sequence[Verdict]) -> list[str]:
 def _build_part(found: Found) -> list[str]:
     axes = [axis.name for axis in found.part.axes]
     titles = [*axes, *(MEASURES[name].label for name in found.part.measures), "seeds"]
+    is_searched = any(point.worst_of for axis in found.part.axes for point in axis.points)
     rows = []
     for points in _list_points(found):
         outcomes = found.get_seeds(points)
         cells = [_show(found, points, name, len(outcomes)) for name in found.part.measures]
-        rows.append([*points, *cells, str(len(outcomes))])
-    lines = build_table(titles, rows)
+        worst = next((outcome.attack for outcome in outcomes.values()), None) or "-"
+        rows.append([*points, *cells, str(len(outcomes))] + [worst] * is_searched)
+    lines = build_table(titles + ["worst attack tried"] * is_searched, rows)
+    if found.part.baseline:
+        named = ", ".join(point for _, point in found.part.baseline)
+        lines += ["", f"The baseline is {named}. A run that never reaches it counts with its last round plus 1."]
     if found.part.target is not None:
         lines += ["", f"The target is a test accuracy of {found.part.target:g} %."]
     stopped = [

@@ -33,7 +33,7 @@ from flobc.numerics.vectors import Layout, build_candidate
 from flobc.report.tables import describe_machine
 from flobc.world.experiments.cells import Cell, CellStore, Extent, Run, count_seeds, has_cell, list_cells
 from flobc.world.experiments.experiment import Loaded
-from flobc.world.experiments.figures import Points, gather, judge
+from flobc.world.experiments.figures import Points, choose_worst, gather, judge
 from flobc.world.experiments.measures import Outcome, Record, measure
 from flobc.world.experiments.report import Summary, write_report
 
@@ -189,14 +189,20 @@ def require_data_sets(cells: Sequence[Cell]) -> None:
 
 def report(loaded: Loaded, order: Order, cells: Sequence[Cell], store: CellStore) -> Summary:
     """Write the report about every cell that has a result."""
-    outcomes: dict[tuple[str, Points, int], Outcome] = {}
+    tried: dict[tuple[str, Points], dict[str | None, dict[int, Outcome]]] = {}
     spent: dict[str, float] = {}
     for cell in cells:
         outcome = store.find(cell)
+        points = tuple(point for _, point in cell.points)
+        by_seed = tried.setdefault((cell.part, points), {}).setdefault(cell.attack, {})
         if outcome is not None:
-            points = tuple(point for _, point in cell.points)
-            outcomes[cell.part, points, cell.seed] = dataclasses.replace(outcome, position=cell.position)
+            by_seed[cell.seed] = dataclasses.replace(outcome, position=cell.position)
             spent[cell.digest] = outcome.seconds or 0.0
+    outcomes = {
+        (part, points, seed): outcome
+        for (part, points), attacks in tried.items()
+        for seed, outcome in choose_worst(attacks).items()
+    }
     found = gather(loaded.experiment, outcomes)
     parts = {part.part.name: part for part in found}
     finding = Summary(

@@ -1,0 +1,155 @@
+# Honest parties whose data differ: the default rules beside plain federated averaging.
+title: Parties whose data differ
+question: >
+  All ten trainers are honest, but they differ in their labels, in how many examples they have, or in how their images look.
+  Do the default rules learn as well as federated averaging (FedAvg), overall and at the worst site? Does that also hold if
+  the four validators differ?
+seeds: 3
+notes:
+  - >
+    The data is Fashion-MNIST at 14x14 pixels: 20,000 images for trainers, 2,000 for validators and 10,000 for the test. The
+    model is a perceptron 196-64-10. In the rows rotated and low-contrast, three of the ten sites have such images.
+  - >
+    Validators that are alike each hold a random quarter of the validation data. Skewed validators are divided like the
+    trainers, but have three labels each in the rows iid, label-2 and label-1. In the rows rotated and low-contrast, one
+    validator has all changed images and no others.
+  - >
+    The accuracy at a site is that of the last model on test data that is distributed like the site's own: the site's test
+    images, or all test images weighted by the site's class frequencies.
+  - FedAvg does not use the validators' scores, so both parts share its cells.
+world:
+  run: {task: "fashion-mnist:small", trainers: 10, validators: 4, rounds: 40}
+parts:
+  - name: alike
+    title: Validators are alike
+    baseline: {rules: fedavg}
+    axes:
+      - name: data
+        points:
+          - {name: iid, world: {data: {sharding: "iid"}}}
+          - {name: dirichlet-0.5, world: {data: {sharding: "dirichlet:0.5"}}}
+          - {name: dirichlet-0.1, world: {data: {sharding: "dirichlet:0.1"}}}
+          - {name: label-2, world: {data: {sharding: "label:2"}}}
+          - {name: label-1, world: {data: {sharding: "label:1"}}}
+          - {name: quantity-0.3, world: {data: {sharding: "quantity:0.3"}}}
+          - {name: rotated, world: {run: {task: "fashion-mnist:rotated"}, data: {sharding: "groups"}}}
+          - {name: low-contrast, world: {run: {task: "fashion-mnist:low-contrast"}, data: {sharding: "groups"}}}
+      - &rules
+        name: rules
+        points:
+          - {name: fedavg, world: {run: {preset: fedavg}, data: {validator_sharding: iid}}}
+          - {name: default}
+          - {name: no-optimizer, world: {run: {server_optimizer: none}}}
+    measures: &measures [final_accuracy, settled_accuracy, worst_site_accuracy, rounds_to_baseline, rejected_share]
+    charts: &charts
+      - {kind: heat_map, title: Overall, measure: final_accuracy, x: rules, y: data}
+      - {kind: heat_map, title: Worst site, measure: worst_site_accuracy, x: rules, y: data}
+      - {kind: curves, title: Test accuracy, x: round, lines: rules, panels: data}
+  - name: skewed
+    title: Validators are skewed
+    baseline: {rules: fedavg}
+    axes:
+      - name: data
+        points:
+          - {name: iid, world: {data: {sharding: "iid", validator_sharding: "label:3"}}}
+          - {name: dirichlet-0.5, world: {data: {sharding: "dirichlet:0.5", validator_sharding: "dirichlet:0.5"}}}
+          - {name: dirichlet-0.1, world: {data: {sharding: "dirichlet:0.1", validator_sharding: "dirichlet:0.1"}}}
+          - {name: label-2, world: {data: {sharding: "label:2", validator_sharding: "label:3"}}}
+          - {name: label-1, world: {data: {sharding: "label:1", validator_sharding: "label:3"}}}
+          - {name: quantity-0.3, world: {data: {sharding: "quantity:0.3", validator_sharding: "quantity:0.3"}}}
+          - {name: rotated, world: {run: {task: "fashion-mnist:rotated"}, data: {sharding: "groups", validator_sharding: "groups"}}}
+          - {name: low-contrast, world: {run: {task: "fashion-mnist:low-contrast"}, data: {sharding: "groups", validator_sharding: "groups"}}}
+      - *rules
+    measures: *measures
+    charts: *charts
+paper:
+  - claim: With validators that are alike, the default rules are at most 1 point below FedAvg.
+    source: ours
+    part: alike
+    measure: final_accuracy
+    of: {rules: default}
+    less: {rules: fedavg}
+    over: data
+    at_least: -1
+  - claim: With validators that are alike, the default rules are at most 3 points below FedAvg at the worst site.
+    source: ours
+    part: alike
+    measure: worst_site_accuracy
+    of: {rules: default}
+    less: {rules: fedavg}
+    over: data
+    at_least: -3
+  - claim: With validators that are alike, the rules without a server optimiser are at most 1 point below FedAvg.
+    source: ours
+    part: alike
+    measure: final_accuracy
+    of: {rules: no-optimizer}
+    less: {rules: fedavg}
+    over: data
+    at_least: -1
+  - claim: With validators that are alike, the rules without a server optimiser are at most 3 points below FedAvg at the worst site.
+    source: ours
+    part: alike
+    measure: worst_site_accuracy
+    of: {rules: no-optimizer}
+    less: {rules: fedavg}
+    over: data
+    at_least: -3
+  - claim: With skewed validators, the default rules are at most 1 point below FedAvg.
+    source: ours
+    part: skewed
+    measure: final_accuracy
+    of: {rules: default}
+    less: {rules: fedavg}
+    over: data
+    at_least: -1
+  - claim: With skewed validators, the default rules are at most 3 points below FedAvg at the worst site.
+    source: ours
+    part: skewed
+    measure: worst_site_accuracy
+    of: {rules: default}
+    less: {rules: fedavg}
+    over: data
+    at_least: -3
+  - claim: With skewed validators, the rules without a server optimiser are at most 1 point below FedAvg.
+    source: ours
+    part: skewed
+    measure: final_accuracy
+    of: {rules: no-optimizer}
+    less: {rules: fedavg}
+    over: data
+    at_least: -1
+  - claim: With skewed validators, the rules without a server optimiser are at most 3 points below FedAvg at the worst site.
+    source: ours
+    part: skewed
+    measure: worst_site_accuracy
+    of: {rules: no-optimizer}
+    less: {rules: fedavg}
+    over: data
+    at_least: -3
+  - claim: In the row dirichlet-0.1, the default rules are at least 2 points above FedAvg.
+    source: ours
+    part: alike
+    measure: final_accuracy
+    of: {data: dirichlet-0.1, rules: default}
+    less: {data: dirichlet-0.1, rules: fedavg}
+    at_least: 2
+  - claim: In the row dirichlet-0.1, the default rules reach FedAvg's final accuracy within 24 of its 40 rounds.
+    source: ours
+    part: alike
+    measure: rounds_to_baseline
+    of: {data: dirichlet-0.1, rules: default}
+    at_most: 24
+  - claim: In the row label-2, the default rules are at least 2 points above FedAvg.
+    source: ours
+    part: alike
+    measure: final_accuracy
+    of: {data: label-2, rules: default}
+    less: {data: label-2, rules: fedavg}
+    at_least: 2
+  - claim: In the row label-2, the default rules reach FedAvg's final accuracy within 24 of its 40 rounds.
+    source: ours
+    part: alike
+    measure: rounds_to_baseline
+    of: {data: label-2, rules: default}
+    at_most: 24
