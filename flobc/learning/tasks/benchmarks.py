@@ -40,7 +40,7 @@ _MEAN, _DEVIATION = 0.286, 0.32
 _SHIFTS: dict[str, Shift] = {
     "small": lambda pixels: pixels,
     "rotated": lambda pixels: np.rot90(pixels, axes=(1, 2)),
-    "low-contrast": lambda pixels: pixels / 2,
+    "low-contrast": lambda pixels: pixels / np.float32(2),
 }
 _NIID_BENCH = "niid-bench"
 VARIANTS = (*_SHIFTS, _NIID_BENCH)
@@ -70,8 +70,8 @@ def _build_sites(
 ) -> tuple[Examples, npt.NDArray[np.str_]]:
     """Return halved and standardised images, and the site of each. **Shapes**: images (N, 28, 28), labels (N,)."""
     rows = images[:, 0::2].astype(np.uint16) + images[:, 1::2]
-    pixels = (rows[:, :, 0::2] + rows[:, :, 1::2]).astype(np.float32) / (4 * 255)
-    pixels = (pixels - _MEAN) / _DEVIATION
+    pixels = (rows[:, :, 0::2] + rows[:, :, 1::2]).astype(np.float32) / np.float32(4 * 255)
+    pixels = (pixels - np.float32(_MEAN)) / np.float32(_DEVIATION)
     sites = np.arange(len(labels)) % SITES
     is_shifted = np.isin(sites, SHIFTED_SITES)
     pixels[is_shifted] = shift(pixels[is_shifted])

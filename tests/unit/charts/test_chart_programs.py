@@ -8,7 +8,16 @@ from flobc.config.parameters import PARAMETERS
 from flobc.config.settings import build_default
 from tests.support.chart import CHART, get_environment, get_pod, refuse, render
 
-SET_BY_THE_CHART = {"--task", "--seed", "--trainers", "--validators", "--admission", "--sharding", "--data-dir"}
+SET_BY_THE_CHART = {
+    "--task",
+    "--seed",
+    "--trainers",
+    "--validators",
+    "--admission",
+    "--sharding",
+    "--validator-sharding",
+    "--data-dir",
+}
 PROGRAMS = json.loads((CHART / "files" / "programs.json").read_text())
 
 
