@@ -20,6 +20,7 @@ from flobc.protocol.trust import TrustParams, WeightParams
 
 Clock = Literal["virtual", "wall"]
 Device = Literal["auto", "cpu", "cuda"]
+TaskNoise = Literal["secret", "seeded"]
 Monitor = Literal["loss", "accuracy"]
 
 
@@ -99,6 +100,14 @@ class RunSettings:
         _RUN, "loss", "the median that patience watches", choices=get_args(Monitor), node=True, run_only=_ENDLESS
     )
     seed: int = _set(_RUN, 0, "random seed; the same seed gives the same chain", most=2**63 - 1)
+    task_noise: TaskNoise = _set(
+        _RUN,
+        "secret",
+        "source of the random numbers that a task's own code draws in training; secret: others cannot compute them; "
+        "seeded: they follow from the seed, so the run is repeatable, but its noise protects nothing",
+        choices=get_args(TaskNoise),
+        run_only="each trainer derives them from its secret key",
+    )
     params: ChainParams = field(default_factory=ChainParams)
     dp_epsilon: float = _set(
         "chain: differential privacy",
@@ -111,6 +120,12 @@ class RunSettings:
         "iid",
         "how to split the training data: iid, shared (each trainer gets all), dirichlet:0.5, label:2, quantity:0.5 or "
         "groups (whole groups, see --partition-by)",
+        text("a scheme", _check_scheme, metavar="SCHEME"),
+    )
+    validator_sharding: str = _set(
+        _DATA,
+        "iid",
+        "how to split the validation data among the validators, by the same schemes; groups: each holds whole sites",
         text("a scheme", _check_scheme, metavar="SCHEME"),
     )
     training: dict[str, Any] = field(default_factory=dict)
