@@ -146,7 +146,7 @@ def describe_block(block: Block) -> dict[str, object]:
         "model_digest": header.model.hex(),
         "state_digest": header.state.hex(),
         "rule": header.rule or None,
-        "restart": header.restart,
+        "backstop": header.backstop.name.lower(),
         "optimizer_steps": header.optimizer.steps,
         "closing": header.closing.name.lower(),
         "closing_position": header.closing_position,

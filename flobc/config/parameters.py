@@ -15,7 +15,7 @@ from typing import Any
 from flobc.config import kinds
 from flobc.config.kinds import Kind, accept_plain
 from flobc.config.private_training import settle_privacy
-from flobc.config.settings import DEFAULT_OPTIMIZERS, RunSettings, get_preset
+from flobc.config.settings import DEFAULT_OPTIMIZERS, DEFAULT_SCORING, RunSettings, get_preset
 from flobc.errors import UsageError
 from flobc.learning.settings import TrainSettings
 from flobc.learning.suggest import suggest
@@ -31,6 +31,18 @@ _OPTIMIZER_OPTIONS = {
     **dict.fromkeys(("server_beta2", "server_tau", "server_formula"), ("adam", "yogi")),
 }
 """The server optimisers that use each hyperparameter."""
+_DEPENDENT_OPTIONS: dict[str, dict[str, tuple[str, ...]]] = {
+    "scoring": {
+        **dict.fromkeys(("score_metric", "score_step", "loss_floor", "probe_shift", "norm_cap"), ("alone",)),
+        **dict.fromkeys(("lone_validator", "max_regression"), ("joint",)),
+        "accept_tolerance": ("joint", "alone"),
+    },
+    "trust": dict.fromkeys(
+        ("trust_rate", "trust_decay", "trust_cap", "credit_cap", "reference_window"), ("flobc_plus",)
+    ),
+    "weight_by": {"claims_share": ("examples",)},
+}
+"""For some parameters, the options that have an effect only with certain values of them."""
 
 
 @dataclass(frozen=True)
@@ -213,12 +225,34 @@ def _start_optimizer(settings: RunSettings, given: Given) -> RunSettings:
     return dataclasses.replace(settings, params=params)
 
 
+def _start_scoring(settings: RunSettings, given: Given) -> Given:
+    """Return ``given``. If it names another way of scoring, add the defaults of this way.
+
+    **Raises** UsageError if a given option has no effect with the chosen scoring, trust policy or weights.
+    """
+    asked = set(given)
+    if given.get("scoring") not in (None, settings.params.scoring.mode):
+        given = {**DEFAULT_SCORING[given["scoring"]], **given}
+    for name, options in _DEPENDENT_OPTIONS.items():
+        chosen, flag = given.get(name, PARAMETERS[name].get(settings)), PARAMETERS[name].flag
+        for option, users in options.items():
+            parameter = PARAMETERS[option]
+            # A file that lists all parameters repeats their values. That changes nothing, so it is no mistake.
+            if chosen not in users and given.get(option) not in (None, parameter.get(settings)) and option in asked:
+                raise UsageError(
+                    f"{parameter.flag} has no effect with {flag} {chosen}; leave it out, or choose {flag} "
+                    f"{' or '.join(users)}."
+                )
+    return given
+
+
 def change_settings(settings: RunSettings, given: Given) -> RunSettings:
     """Return the settings with the values in ``given``. **Raises** UsageError if one of them would have no effect.
 
-    All other values stay the same, except for the hyperparameters of a server optimiser that is replaced.
+    All other values stay the same, except for those that belong to a server optimiser or a way of scoring that is
+    replaced.
     """
-    settings = _start_optimizer(settings, given)
+    settings, given = _start_optimizer(settings, given), _start_scoring(settings, given)
     lengths = {"epochs", "steps"}
     if lengths & set(given):  # they exclude each other, so a new value for one removes the other
         training = {name: value for name, value in settings.training.items() if name not in lengths}

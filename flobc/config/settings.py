@@ -226,17 +226,30 @@ multiplies the aggregate. So no single default fits both.
 """
 
 
+DEFAULT_SCORING: dict[str, dict[str, Any]] = {
+    "joint": {"accept_tolerance": 0, "norm_factor": 4 * PPM, "trust": "penalty"},
+    "alone": {"accept_tolerance": 20_000, "norm_factor": 16 * PPM, "trust": "flobc_plus"},
+    "none": {"accept_tolerance": 0, "norm_factor": 0, "trust": "none"},
+}
+"""The values of other parameters that fit each way of scoring. They apply when a user chooses another way.
+
+Scoring alone rejects a long update instead of shortening it. So its limit is loose, or it would reject honest trainers
+when a model suddenly begins to learn.
+"""
+
+
 def build_default() -> RunSettings:
     """Return the default preset: six trainers and four validators, of which one may fail.
 
-    Rounds are bulk synchronous, and the trust policy is ``flobc_plus``.
-
-    The limit for norms is loose, because a strict limit would reject honest trainers when a model suddenly begins to
-    learn. The server optimiser is Nesterov momentum (docs/adr/0031).
+    Rounds are bulk synchronous. Updates are weighted by examples and judged together, and only harm lowers trust
+    (docs/adr/0030). The server optimiser is Nesterov momentum (docs/adr/0031).
     """
     params = ChainParams(
         sync=SyncParams(scheme="bsp"),
-        aggregation=AggregationParams(norm_factor_ppm=16 * PPM),
+        trust=TrustParams(policy="penalty"),
+        weights=WeightParams(weight_by="examples", max_share_ppm=PPM),
+        scoring=ScoringParams(mode="joint", accept_tolerance=0),
+        aggregation=AggregationParams(norm_factor_ppm=4 * PPM),
         optimizer=DEFAULT_OPTIMIZERS["nesterov"],
         payloads="encrypted",
     )
@@ -253,8 +266,8 @@ def build_fedavg() -> RunSettings:
     params = ChainParams(
         sync=SyncParams(scheme="bsp"),
         trust=TrustParams(policy="none"),
-        weights=WeightParams(alpha_halves=2, max_examples=2**40, min_mass_ppm=0, max_share_ppm=PPM),
-        scoring=ScoringParams(accept_tolerance=PPM),
+        weights=WeightParams(weight_by="examples", claims_share_ppm=PPM, min_mass_ppm=0, max_share_ppm=PPM),
+        scoring=ScoringParams(mode="none", accept_tolerance=0),
         aggregation=AggregationParams(norm_factor_ppm=0),
         codec="float32",
         payloads="encrypted",
@@ -304,7 +317,7 @@ def build_prototype() -> RunSettings:
             barrier_only_at_period=True,
         ),
         trust=TrustParams(policy="flobc"),
-        weights=WeightParams(alpha_halves=0, min_mass_ppm=PPM, max_share_ppm=PPM),
+        weights=WeightParams(min_mass_ppm=PPM, max_share_ppm=PPM),
         scoring=ScoringParams(metric="accuracy", score_step=1, accept_tolerance=PPM, probe_shift=0),
         aggregation=AggregationParams(norm_factor_ppm=0),
         codec="float32",

@@ -24,9 +24,10 @@ from flobc.numerics import rules
 from flobc.numerics.codecs.transfer import EncodedSource, decode_update
 from flobc.numerics.optimizers import MOMENTS, Moments, OptimizerSpec, apply_optimizer
 from flobc.numerics.rules import RuleResult, RuleSpec, Shares, apply_rule, are_shares_possible
+from flobc.numerics.similarity import take_sketch
 from flobc.numerics.vectors import Onto
 from flobc.ports.stores import Payload
-from flobc.protocol.blocks import Block, Body, Decision, Header
+from flobc.protocol.blocks import FACTOR_ONE, Block, Body, Decision, Header
 from flobc.protocol.bounds import PPM
 from flobc.protocol.chain_params import PICO, AggregationParams, ChainParams, OptimizerParams
 from flobc.protocol.merkle import payload_root
@@ -37,22 +38,25 @@ from flobc.protocol.scoring import find_probe_shift
 
 @dataclass(frozen=True)
 class CheckedPayload:
-    """The result of decoding a payload: either the update's candidate, or the fault for which validators reject it.
+    """The result of decoding a payload: what validators need to score the update, or its fault.
 
-    The candidate is the model that validators evaluate to score the update (ROUND-6).
+    If updates are scored alone, validators evaluate the ``candidate`` (ROUND-6). Otherwise they keep only a ``sketch``
+    of the update, to compare it with others (JOINT-10).
     """
 
     candidate: Vector | None
     fault: Fault
+    sketch: Vector | None = None
 
 
 class WeightedUpdate(NamedTuple):
-    """An update as the aggregation rule gets it. ``weight`` is in units of 2^-20, and ``discount`` in 2^-16."""
+    """An update as the aggregation rule gets it. ``weight`` is in units of 2^-20, the two factors in 2^-16."""
 
     update: bytes
     header: UpdateHeader
     weight: int
     discount: int
+    clip: int = FACTOR_ONE
 
 
 @dataclass(frozen=True)
@@ -97,7 +101,9 @@ def get_used(body: Body) -> list[tuple[Decision, UpdateHeader]]:
 
 def get_inputs(body: Body) -> list[WeightedUpdate]:
     """Return what the aggregation rule gets from a round's decisions, in log order."""
-    return [WeightedUpdate(item.update, header, item.weight, item.discount) for item, header in get_used(body)]
+    return [
+        WeightedUpdate(item.update, header, item.weight, item.discount, item.clip) for item, header in get_used(body)
+    ]
 
 
 def build_unchanged_result(parent: Header, *, restart: bool) -> RoundResult:
@@ -124,6 +130,7 @@ def find_result_defect(params: ChainParams, parent: Header, block: Block) -> tup
         weights=[item.weight for item in inputs],
         discounts=[item.discount for item in inputs],
         norms=[item.header.norm for item in inputs],
+        clips=[item.clip for item in inputs],
     )
     return None if is_possible else ("AGG-33", "the chain's rule cannot give the rule and the shares in the block")
 
@@ -144,21 +151,34 @@ class UpdateEngine:
         """Return the chunks of a payload as its trainer encoded them; see ``PayloadReader.read``."""
         return self._reader.read(payload, recipients)
 
-    def check(self, header: UpdateHeader, base: Vector, read: Callable[[], Sequence[bytes]]) -> CheckedPayload:
+    def check(self, header: UpdateHeader, base: Vector | None, read: Callable[[], Sequence[bytes]]) -> CheckedPayload:
         """Return the candidate of an update from the model ``base``, or the update's objective fault (ROUND-8).
 
-        ``read`` returns the update's readable chunks. It may raise PayloadFault.
+        Without ``base``, return the update's sketch instead of a candidate. ``read`` returns the update's readable
+        chunks. It may raise PayloadFault.
 
         **Shapes**: ``base`` and candidate (D,).
         """
-        onto = Onto(base, find_probe_shift(self.genesis, header.norm))
+        onto = None if base is None else Onto(base, find_probe_shift(self.genesis, header.norm))
         try:
             decoded = decode_update(read(), *self._coding, onto)
         except PayloadFault as error:
             return CheckedPayload(None, Fault[error.code.upper()])
         if decoded.norm != header.norm:
             return CheckedPayload(None, Fault.NORM_MISMATCH)
+        if base is None:
+            return CheckedPayload(None, Fault.NONE, take_sketch(decoded.update, self.layout.trained))
         return CheckedPayload(decoded.update, Fault.NONE)
+
+    def add(self, model: Vector, chunks: Sequence[bytes], factor: float) -> Vector:
+        """Return ``model`` plus ``factor`` times an update, as a new array. This is not exact, and only for scoring.
+
+        **Shapes**: (D,). **Raises** LocalProtocolError if the payload is faulty.
+        """
+        try:
+            return decode_update(chunks, *self._coding, Onto(model, 0, factor=factor)).update
+        except PayloadFault as fault:
+            raise LocalProtocolError("ROUND-8", "an accepted payload without fault", fault.code.upper()) from fault
 
     def aggregate(
         self, inputs: Sequence[WeightedUpdate], parent: Vector, moments: Moments, read: ReadUpdate, *, restart: bool
@@ -170,24 +190,47 @@ class UpdateEngine:
 
         **Shapes**: parent (D,). **Raises** LocalProtocolError if the payload of an update is faulty.
         """
+        return self.aggregate_with_mean(inputs, parent, moments, read, restart=restart, wanted=False)[0]
+
+    def aggregate_with_mean(
+        self,
+        inputs: Sequence[WeightedUpdate],
+        parent: Vector,
+        moments: Moments,
+        read: ReadUpdate,
+        *,
+        restart: bool,
+        wanted: bool,
+    ) -> tuple[Aggregated, Vector]:
+        """Return the result of ``aggregate``, and ``parent`` plus the weighted mean of the updates (JOINT-3).
+
+        The second is the result's model itself if the two are equal, or if the mean is not ``wanted``.
+        """
+        params = self.genesis.params
         if restart:
             moments = Moments()
         if not inputs:
-            return Aggregated(parent, moments, Shares("", (), ()))
-        result = self._apply_rule(inputs, parent, read)
+            return Aggregated(parent, moments, Shares("", (), ())), parent
+        result = self._apply_rule(build_rule(params.aggregation, len(inputs)), inputs, parent, read)
+        mean, optimizes = result.model, not restart and params.optimizer.name != "none"
+        if wanted and params.aggregation.rule != "weighted_mean":
+            mean = self._apply_rule(RuleSpec("weighted_mean"), inputs, parent, read).model
+        elif wanted and optimizes:
+            mean = mean.copy()  # the optimiser overwrites its input
         if not restart:
-            optimizer = build_optimizer(self.genesis.params.optimizer)
-            moments = apply_optimizer(optimizer, parent, result.model, moments, self.layout)
-        return Aggregated(result.model, moments, result.shares)
+            moments = apply_optimizer(build_optimizer(params.optimizer), parent, result.model, moments, self.layout)
+        return Aggregated(result.model, moments, result.shares), mean
 
-    def _apply_rule(self, inputs: Sequence[WeightedUpdate], parent: Vector, read: ReadUpdate) -> RuleResult:
+    def _apply_rule(
+        self, rule: RuleSpec, inputs: Sequence[WeightedUpdate], parent: Vector, read: ReadUpdate
+    ) -> RuleResult:
         norms = [item.header.norm for item in inputs]
         result = None
         try:
             source = EncodedSource([read(item.update, item.header) for item in inputs], *self._coding)
             with suppress(ValueError):  # a false norm can make a rule's integers overflow; it is reported below
                 result = apply_rule(
-                    build_rule(self.genesis.params.aggregation, len(inputs)),
+                    rule,
                     parent,
                     source,
                     weights=[item.weight for item in inputs],
@@ -195,6 +238,7 @@ class UpdateEngine:
                     layout=self.layout,
                     keys=[item.update for item in inputs],
                     norms=norms,
+                    clips=[item.clip for item in inputs],
                 )
             found = [source.compute_norm(position) for position in range(len(inputs))]
         except PayloadFault as fault:

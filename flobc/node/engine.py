@@ -8,14 +8,16 @@ bytes and evict the least recently used entries. Evicted results are computed ag
 
 from __future__ import annotations
 
+import hashlib
 import math
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
+from dataclasses import dataclass, field
 from typing import Generic, TypeAlias, TypeVar
 
-from flobc.errors import NotHeld
+from flobc.errors import LocalProtocolError, NotHeld
 from flobc.learning.many import judge_many
 from flobc.learning.task import Evaluation, Examples, Task, Vector
 from flobc.node.aggregation import (
@@ -33,7 +35,7 @@ from flobc.numerics.parallel import spread
 from flobc.ports.stores import ModelStore, Payload
 from flobc.protocol.blocks import Header, compute_header_digest
 from flobc.protocol.consensus.state import ClosedRound
-from flobc.protocol.messages import Fault, RoundResult, UpdateHeader
+from flobc.protocol.messages import Fault, Mark, RoundResult, UpdateHeader
 from flobc.protocol.params import SCORE_ONE, Genesis
 from flobc.protocol.scoring import LOSS_LIMIT
 
@@ -120,6 +122,7 @@ class ByteBoundedMemo(Generic[V]):
 
 CACHE_BYTES = 512 * 1024 * 1024
 """Default size of the cache for candidates. The other caches are smaller."""
+SKETCHES_BYTES = 128 * 1024 * 1024
 
 
 def to_micros(evaluation: Evaluation) -> tuple[int, int]:
@@ -136,6 +139,19 @@ def to_micros(evaluation: Evaluation) -> tuple[int, int]:
 
 _Readable: TypeAlias = tuple[int, Sequence[bytes]]
 """The size in bytes and the readable chunks of an update."""
+
+
+@dataclass(frozen=True)
+class BuiltRound:
+    """The models that some weighted updates make from one parent. ``key`` identifies these inputs.
+
+    ``mean`` (float32[D]) is the parent plus the weighted mean; it is only computed for joint scoring.
+    """
+
+    key: bytes
+    aggregated: Aggregated
+    result: RoundResult
+    mean: Vector = field(repr=False)
 
 
 class LearningEngine:
@@ -166,6 +182,13 @@ class LearningEngine:
         self._checked: ByteBoundedMemo[CheckedPayload] = ByteBoundedMemo(
             cache_bytes, lambda item: 0 if item.candidate is None else item.candidate.nbytes, least=1
         )
+        self._sketches: ByteBoundedMemo[CheckedPayload] = ByteBoundedMemo(
+            SKETCHES_BYTES, lambda item: 64 if item.sketch is None else item.sketch.nbytes
+        )
+        # Validators in one process are at nearly the same pass, so only the newest one is kept.
+        self._built: ByteBoundedMemo[BuiltRound] = ByteBoundedMemo(0, lambda _: 1, least=1)
+        self._probes: ByteBoundedMemo[Vector] = ByteBoundedMemo(cache_bytes, lambda vector: vector.nbytes, least=0)
+        self._marks: ByteBoundedMemo[tuple[Mark, ...]] = ByteBoundedMemo(0, lambda _: 1, least=1)
         self._readable: ByteBoundedMemo[_Readable] = ByteBoundedMemo(cache_bytes // 4, lambda item: item[0], least=0)
         self._results: ByteBoundedMemo[RoundResult] = ByteBoundedMemo(4096, lambda item: 32 + len(item.shares))
 
@@ -220,6 +243,41 @@ class LearningEngine:
 
         return self._checked.get(update, compute)
 
+    def inspect(self, update: bytes, header: UpdateHeader, recipients: Sequence[bytes] = ()) -> CheckedPayload:
+        """Return the sketch of an update, or its objective fault; otherwise like ``check`` (ROUND-8, JOINT-10)."""
+        return self._sketches.get(
+            update, lambda: self._updates.check(header, None, lambda: self._read_update(update, header, recipients))
+        )
+
+    def get_sketch(self, update: bytes, header: UpdateHeader) -> Vector:
+        """Return the sketch of an accepted update. **Raises** NotHeld, and LocalProtocolError if it is faulty."""
+        checked = self.inspect(update, header)
+        if checked.sketch is None:
+            raise LocalProtocolError("ROUND-8", "an accepted payload without fault", checked.fault.name)
+        return checked.sketch
+
+    def build_probe(
+        self, built: BuiltRound, start: Vector, update: bytes, header: UpdateHeader, factor: float
+    ) -> Vector:
+        """Return ``start`` plus ``factor`` times an accepted update, with the running statistics of the round's mean.
+
+        ``start`` is the mean or the parent of ``built``. **Shapes**: (D,). **Raises** like ``get_sketch``.
+        """
+
+        def compute() -> Vector:
+            probe, trained = (
+                self._updates.add(start, self._read_update(update, header), factor),
+                self.coding.layout.trained,
+            )
+            probe[trained:] = built.mean[trained:]
+            return probe
+
+        return self._probes.get(built.key + update + repr((start is built.mean, factor)).encode(), compute)
+
+    def get_marks(self, built: BuiltRound, compute: Callable[[], tuple[Mark, ...]]) -> tuple[Mark, ...]:
+        """Return the marks of a round's first pass. ``compute`` is called once for all validators of the process."""
+        return self._marks.get(built.key, compute)
+
     def _read_update(self, update: bytes, header: UpdateHeader, recipients: Sequence[bytes] = ()) -> Sequence[bytes]:
         """Return the readable chunks of an update. **Raises** PayloadFault, NotHeld.
 
@@ -247,13 +305,40 @@ class LearningEngine:
         inputs, restart = get_inputs(closed.body), closed.template.restart
         if not inputs:
             return build_unchanged_result(parent, restart=restart)
-        with spread():
-            aggregated = self.compute_aggregate(inputs, parent, restart=restart)
-            result = self._updates.compute_result(aggregated)
-        for digest, vector in zip((result.model, *result.optimizer.moments), aggregated.vectors, strict=True):
+        built = self.build_round(inputs, parent, restart=restart)
+        self._built.drop(lambda _: True)
+        self._probes.drop(lambda _: True)
+        result = built.result
+        for digest, vector in zip((result.model, *result.optimizer.moments), built.aggregated.vectors, strict=True):
             self._models.put(digest, vector)
-        self._certified.put(result.model, aggregated.model)
+        self._certified.put(result.model, built.aggregated.model)
         return result
+
+    def build_round(self, inputs: Sequence[WeightedUpdate], parent: Header, *, restart: bool) -> BuiltRound:
+        """Return the models that these updates make from the block ``parent``, and store nothing.
+
+        The last pass of joint scoring has the same inputs as the block, so the block's model is computed only once.
+
+        **Raises** like ``compute_aggregate``.
+        """
+        described = repr((restart, [(item.update, item.weight, item.discount, item.clip) for item in inputs]))
+        key = hashlib.sha256(compute_header_digest(parent) + described.encode()).digest()
+
+        def compute() -> BuiltRound:
+            self._built.drop(lambda _: True)  # first, so that the models of two passes are not in memory together
+            self._probes.drop(lambda _: True)
+            with spread():
+                aggregated, mean = self._updates.aggregate_with_mean(
+                    inputs,
+                    self.get_model(parent.model),
+                    self._load_moments(parent, restart=restart),
+                    self._read_update,
+                    restart=restart,
+                    wanted=self.genesis.params.scoring.mode == "joint",
+                )
+                return BuiltRound(key, aggregated, self._updates.compute_result(aggregated), mean)
+
+        return self._built.get(key, compute)
 
     def compute_aggregate(self, inputs: Sequence[WeightedUpdate], parent: Header, *, restart: bool) -> Aggregated:
         """Apply updates to the model of the block ``parent``, and store nothing; see ``UpdateEngine.aggregate``.
@@ -261,11 +346,13 @@ class LearningEngine:
         **Raises** NotHeld if a payload, the model or a moment is not stored, and LocalProtocolError if a payload is
         faulty.
         """
-        state = parent.optimizer
-        # Moments are read once in a round, so they would only evict models from the cache.
-        moments = Moments() if restart else Moments(state.steps, tuple(map(self._load_model, state.moments)))
-        model = self.get_model(parent.model)
+        model, moments = self.get_model(parent.model), self._load_moments(parent, restart=restart)
         return self._updates.aggregate(inputs, model, moments, self._read_update, restart=restart)
+
+    def _load_moments(self, parent: Header, *, restart: bool) -> Moments:
+        # Moments are read about once in a round, so they would only evict models from the cache.
+        state = parent.optimizer
+        return Moments() if restart else Moments(state.steps, tuple(map(self._load_model, state.moments)))
 
     def keep_models(self, digests: frozenset[bytes]) -> None:
         """Delete all models except these."""
@@ -275,4 +362,5 @@ class LearningEngine:
     def drop_updates(self, updates: Collection[bytes]) -> None:
         """Evict these updates."""
         self._checked.drop(lambda key: key in updates)
+        self._sketches.drop(lambda key: key in updates)
         self._readable.drop(lambda key: key in updates)

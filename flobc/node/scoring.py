@@ -8,18 +8,22 @@ from contextlib import suppress
 from typing import Protocol
 
 from flobc.errors import NotHeld
-from flobc.learning.task import Examples, Vector
-from flobc.node.engine import LearningEngine
+from flobc.learning.many import judge_many
+from flobc.learning.task import Evaluation, Examples, Vector
+from flobc.node.assessing import assess
+from flobc.node.engine import ByteBoundedMemo, LearningEngine, to_micros
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ClosedRound
-from flobc.protocol.messages import BaseReport, Fault, RoundResult, Vote
+from flobc.protocol.messages import BaseReport, Fault, Losses, RoundResult, Vote
 from flobc.protocol.params import Genesis
 from flobc.protocol.roles import validator as rules
-from flobc.protocol.roles.duties import BaseEvaluation, EvaluateBase, ScoreUpdate
+from flobc.protocol.roles.duties import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.scoring import compute_score
 
 MOST_AHEAD = 4096
 """So many evaluations wait for their update. Trainers abandon some updates, so those never arrive."""
+KNOWN_MODELS = 16
+"""The evaluations of so many models are remembered. A model is evaluated for its block, and twice as a parent."""
 
 
 class Scorer(Protocol):
@@ -40,6 +44,9 @@ class Scorer(Protocol):
         A vote is None if the update's payload or its base model is not available.
         """
 
+    def assess(self, duty: Assess) -> Losses:
+        """Return the losses for a pass of joint scoring (JOINT-3). **Raises** like ``aggregate``."""
+
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Aggregate a closed round onto its parent block, store model and moments, and return the result (AGG).
 
@@ -58,6 +65,7 @@ class LocalScorer:
         self._shard = shard
         self._scoring = genesis.params.scoring
         self._evaluated: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
+        self._by_model: ByteBoundedMemo[Evaluation] = ByteBoundedMemo(KNOWN_MODELS, lambda _: 1)
 
     def evaluate_ahead(self, update: bytes, candidate: Vector) -> None:
         """Evaluate the candidate of an update before this validator receives the update.
@@ -70,11 +78,21 @@ class LocalScorer:
 
     def evaluate(self, duty: EvaluateBase) -> BaseEvaluation:
         """Return loss and accuracy of a certified model."""
-        loss, accuracy = self._engine.evaluate(duty.model, self._shard)
+        loss, accuracy = to_micros(self._evaluate_model(duty.model, self._engine.get_model(duty.model)))
         return BaseEvaluation(duty.model, BaseReport(duty.height, loss, accuracy))
 
+    def _evaluate_model(self, digest: bytes, model: Vector) -> Evaluation:
+        # Never in a batch, which rounds differently: a resumed run must find the same loss without this cache.
+        return self._by_model.get(digest, lambda: judge_many(self._engine.task, [model], self._shard)[0])
+
+    def assess(self, duty: Assess) -> Losses:
+        """Return the losses for a pass of joint scoring (JOINT-3)."""
+        return assess(self._engine, duty, self._shard, self._evaluate_model)
+
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
-        """Return a vote for each update. All updates without a fault are evaluated in one batch."""
+        """Return a vote for each update. If updates are scored alone, all without a fault are evaluated together."""
+        if self._scoring.mode != "alone":
+            return [self._inspect(duty, elapsed_ms) for duty in duties]
         votes: dict[bytes, Vote] = {}
         evaluated: dict[bytes, tuple[int, int]] = {}
         candidates: dict[bytes, Vector] = {}
@@ -100,6 +118,15 @@ class LocalScorer:
                 score = compute_score(self._scoring, duty.unit_loss, base, evaluated[duty.update])
                 votes[duty.update] = rules.build_score_vote(duty.update, score, elapsed_ms)
         return [votes.get(duty.update) for duty in duties]
+
+    def _inspect(self, duty: ScoreUpdate, elapsed_ms: int) -> Vote | None:
+        try:
+            fault = self._engine.inspect(duty.update, duty.header, duty.recipients).fault
+        except NotHeld:
+            return None
+        if fault is Fault.NONE:
+            return rules.build_score_vote(duty.update, 0, elapsed_ms)
+        return rules.build_fault_vote(duty.update, fault, elapsed_ms)
 
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Aggregate a closed round onto its parent block, store model and moments, and return the result (AGG)."""

@@ -1,7 +1,7 @@
 """A running validator: it performs its role's duties and feeds the results back into the role.
 
 **Theory of operation.** The driver calls ``step`` after every event. ``step`` asks the role's rules
-(``flobc/protocol/roles/validator.py``) what to do, in this order: evidence and the closed round, the evaluation of the
+(``flobc/protocol/roles/validator.py``) what to do, in this order: evidence and the last round, the evaluation of the
 newest model, scores, votes, and the round's timer. Computations run on worker threads; their results update the
 role. Records are signed and published.
 
@@ -33,6 +33,7 @@ from flobc.protocol.consensus.forgetting import get_settled_before, is_forgotten
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import (
+    Losses,
     ReadingKey,
     Record,
     RoundResult,
@@ -47,6 +48,7 @@ from flobc.protocol.messages import (
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duties import (
     Aggregate,
+    Assess,
     BaseEvaluation,
     Duty,
     EvaluateBase,
@@ -143,6 +145,14 @@ class ValidatorNode:
             self._start(
                 [("evaluate", duty.height)], lambda: scorer.evaluate(duty), durations.evaluate_ms, self._on_base
             )
+        elif isinstance(duty, Assess):
+            scoring = duty.scoring
+            self._start(
+                [("assess", scoring.height, scoring.number)],
+                lambda: scorer.assess(duty),
+                durations.score_ms * (1 + len(scoring.current.probes)),
+                lambda losses: self._on_losses(scoring.height, scoring.number, losses),
+            )
         elif isinstance(duty, Aggregate):
             height, parent = duty.closed.height, self._state.head.header
             self._start(
@@ -170,7 +180,7 @@ class ValidatorNode:
             self._start(
                 [("score", duty.update) for duty in batch],
                 functools.partial(scorer.score, batch, elapsed_ms),
-                self._durations.score_ms * len(batch),
+                self._durations.score_ms * len(batch) if self._state.params.scoring.mode == "alone" else 1,
                 functools.partial(self._on_votes, batch),
             )
 
@@ -235,6 +245,9 @@ class ValidatorNode:
     def _release(self, keys: Sequence[tuple[object, ...]]) -> None:
         self._busy.difference_update(keys)
         self.wake()  # votes may have waited for this job
+
+    def _on_losses(self, height: int, number: int, losses: Losses) -> None:
+        self._role = rules.on_assessed(self._role, height, number, losses)
 
     def _on_result(self, height: int, result: RoundResult) -> None:
         mark("aggregated", height)

@@ -119,6 +119,7 @@ def apply_rule(
     norms: Sequence[int],
     layout: Layout,
     keys: Sequence[bytes] | None = None,
+    clips: Sequence[int] | None = None,
 ) -> RuleResult:
     """Return the result of applying ``rule`` to ``model`` (float32[D]) and ``updates`` (n x float32[D]).
 
@@ -128,6 +129,7 @@ def apply_rule(
     - ``weights``: in units of 2^-20, with a sum of at most 2^20. Updates of weight 0 are ignored.
     - ``discounts``: in units of 2^-16.
     - ``norms``: the norms of the decoded updates, before any discount (AGG-8).
+    - ``clips``: factors in units of 2^-16 that shorten the updates before the rule begins.
     - ``keys``: the digests of the updates. The least digest wins a tie. Without digests, the first position wins.
 
     **Raises** LocalProtocolError if an array, a weight or a discount is invalid.
@@ -136,7 +138,7 @@ def apply_rule(
         if given is not None and len(given) != len(updates):
             raise LocalProtocolError("AGG-24", f"{len(updates)} {name}", str(len(given)))
     check_weights(weights, discounts, len(updates))
-    mixture = _mix_by_norms(rule, weights, discounts, norms)
+    mixture = _mix_by_norms(rule, weights, discounts, norms, clips)
     rows = tabulate(updates, mixture.weights, mixture.discounts, layout)
     if mixture.name in _BY_DISTANCE:
         mixture = _mix_by_distances(rule, mixture, rows, norms, keys)
@@ -151,30 +153,44 @@ def apply_rule(
 
 
 def are_shares_possible(
-    rule: RuleSpec, shares: Shares, *, weights: Sequence[int], discounts: Sequence[int], norms: Sequence[int]
+    rule: RuleSpec,
+    shares: Shares,
+    *,
+    weights: Sequence[int],
+    discounts: Sequence[int],
+    norms: Sequence[int],
+    clips: Sequence[int] | None = None,
 ) -> bool:
     """Return whether ``apply_rule`` can report ``shares`` for some updates with these norms (AGG-33).
 
     The arguments determine all shares, unless the rule compares the updates' distances.
     """
-    mixture = _mix_by_norms(rule, weights, discounts, norms)
+    mixture = _mix_by_norms(rule, weights, discounts, norms, clips)
     expected = mixture.get_shares()
     if mixture.name not in _BY_DISTANCE:
         return shares == expected
-    kept = "used" if mixture.name in _KRUM else "reweighted"
+    selected = 0
     for before, treatment, value in zip(expected.treatments, shares.treatments, shares.values, strict=True):
-        if treatment not in ((kept, "left_out") if before == "used" else (before,)) or (value and treatment != kept):
+        is_given = before in ("used", "shortened")
+        is_kept = is_given and treatment == (before if mixture.name in _KRUM else "reweighted")
+        if not is_kept and (value or treatment != ("left_out" if is_given else before)):
             return False
-    if mixture.name in _KRUM and shares.treatments.count(kept) != _count_selected(rule, mixture.weights):
+        selected += is_kept
+    if mixture.name in _KRUM and selected != _count_selected(rule, mixture.weights):
         return False
     return shares.rule_used == mixture.name and sum(shares.values) <= sum(mixture.weights)
 
 
-def _mix_by_norms(rule: RuleSpec, weights: Sequence[int], discounts: Sequence[int], norms: Sequence[int]) -> _Mixture:
+def _mix_by_norms(
+    rule: RuleSpec, weights: Sequence[int], discounts: Sequence[int], norms: Sequence[int], clips: Sequence[int] | None
+) -> _Mixture:
     """Do the part of a rule that needs only the updates' norms."""
-    near = _leave_out_far(weights, discounts, norms) if rule.name in _BY_DISTANCE else weights
+    factors = discounts
+    if clips is not None:
+        factors = [discount * clip // DISCOUNT_ONE for discount, clip in zip(discounts, clips, strict=True)]
+    near = _leave_out_far(weights, factors, norms) if rule.name in _BY_DISTANCE else weights
     name = CLIPPED_MEAN if _count_positive(near) < minimum_updates(rule) else rule.name
-    clipped = _clip(near, discounts, norms) if name in (CLIPPED_MEAN, "norm_clip") else discounts
+    clipped = _clip(near, factors, norms) if name in (CLIPPED_MEAN, "norm_clip") else factors
 
     def get_treatment(at: int) -> Treatment:
         if not near[at]:

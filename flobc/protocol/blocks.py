@@ -1,9 +1,9 @@
 """Blocks with their certificates and bodies, and inclusion proofs of single decisions (CHAIN).
 
 A block has three parts. The *header* is small and holds digests of everything else. The *certificate* is a quorum of
-validators' seals on the header, which makes the block final. The *body* holds the decisions, votes and evidence behind
-the header's digests. A node can delete the body later and get a copy from any other node. The digests in the header
-prove that the copy is correct.
+validators' seals on the header, which makes the block final. The *body* holds the decisions, votes, losses and evidence
+behind the header's digests. A node can delete the body later and get a copy from any other node. The digests in the
+header prove that the copy is correct.
 """
 
 from __future__ import annotations
@@ -17,6 +17,8 @@ from flobc.protocol.merkle import inclusion_proof, merkle_root
 from flobc.protocol.messages import (
     Evidence,
     Fault,
+    Losses,
+    Mark,
     OptimizerState,
     RoundResult,
     Seal,
@@ -27,6 +29,9 @@ from flobc.protocol.messages import (
 )
 
 NO_DIGEST = bytes(32)
+NO_PASSES = merkle_root([])
+FACTOR_ONE = 1 << 16
+"""The value of a discount or a clipping factor that changes nothing."""
 BLOCK_VERSION = 1
 """Format version of stored and exported blocks (CHAIN-8)."""
 
@@ -39,6 +44,22 @@ class Reason(enum.IntEnum):
     FAULT = 2
     SUPERSEDED = 3
     DUPLICATE = 4
+    LOW_TRUST = 5
+    """The trainer's earlier updates did harm. This one was scored, so that its trust can return (JOINT-1)."""
+    BACKSTOP = 6
+    """The update was accepted, but the block takes no step (JOINT-11)."""
+
+
+class Backstop(enum.IntEnum):
+    """Which step the block takes, because validators found each longer one clearly harmful (JOINT-11)."""
+
+    NONE = 0
+    """The usual step."""
+    PLAIN_STEP = 1
+    """The aggregate without the server optimiser."""
+    SHORT_STEP = 2
+    """A quarter of the aggregate."""
+    NO_STEP = 3
 
 
 class Closing(enum.IntEnum):
@@ -74,11 +95,13 @@ class CountedVotes:
 class Decision:
     """What a block decided about one update. The block's Merkle tree has one leaf for each decision.
 
-    - ``score``: the lower median of all counted votes, in 1e-6 units.
+    - ``score``: the combination of all counted votes, in 1e-6 units (ROUND-10, JOINT-12).
     - ``weight``: the weight with which the aggregation rule got the update, in units of 2^-20.
     - ``discount``: the staleness discount in units of 2^-16; 65,536 means no discount.
     - ``share``: the factor with which the update really entered the round's aggregate, in units of 2^-20. It includes
       the discount and all that the rule did, but not the server optimiser. ``treatment`` gives the reason (AGG-32).
+    - ``clip``: the factor by which the update was shortened before the rule got it, in units of 2^-16 (JOINT-2).
+    - ``mark``: whether validators found the update to be a replay or a near copy (JOINT-10).
     """
 
     update: Digest
@@ -94,6 +117,18 @@ class Decision:
     votes: Digest
     share: U32 = 0
     treatment: Treatment = Treatment.UNUSED
+    clip: U32 = FACTOR_ONE
+    mark: Mark = Mark.NONE
+
+    @property
+    def is_scored(self) -> bool:
+        """Whether the update competed for a share: it has no fault, and is neither a duplicate nor superseded."""
+        return self.reason not in (Reason.FAULT, Reason.SUPERSEDED, Reason.DUPLICATE)
+
+    @property
+    def is_rejected(self) -> bool:
+        """Whether the update has no share because of a fault, its score, or its trainer's trust."""
+        return self.reason in (Reason.FAULT, Reason.LOW_SCORE, Reason.LOW_TRUST)
 
     @property
     def is_aggregated(self) -> bool:
@@ -102,8 +137,23 @@ class Decision:
 
     @property
     def is_left_out(self) -> bool:
-        """Whether the aggregation rule got this update, but left it out of the model."""
-        return self.treatment in (Treatment.LEFT_OUT, Treatment.TOO_LONG)
+        """Whether the votes accepted this update, but the aggregation rule or the backstop left it out."""
+        return self.reason is Reason.BACKSTOP or self.treatment in (Treatment.LEFT_OUT, Treatment.TOO_LONG)
+
+
+@dataclasses.dataclass(frozen=True)
+class ScoringPass:
+    """One pass of joint scoring: which models validators evaluated, and their losses by validator (JOINT-3).
+
+    ``weights`` has each decision's weight in this pass. ``probes`` has, for each decision, the weight with which its
+    update was added to the mean to score it: negative if it was taken out, and 0 if it was not scored. Both are in
+    units of 2^-20. A pass that only checks the block's model has no probes.
+    """
+
+    backstop: Backstop
+    weights: tuple[U32, ...]
+    probes: tuple[I32, ...]
+    losses: dict[Key, Losses]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -113,7 +163,8 @@ class Header:
     ``loss`` and ``accuracy`` describe the parent block's model, in 1e-6 units. Each is the median of the values that
     validators reported.
 
-    - ``restart``: the model is the plain aggregate, and the server optimiser starts again from zero (AGG-45).
+    - ``backstop``: whether the block takes a shorter step than usual (JOINT-11).
+    - ``passes_root``: the Merkle root of the passes of joint scoring.
     - ``rule``: the aggregation rule that ran, which is not the chain's rule if there were too few updates (AGG-26). It
       is empty if there were none.
     - ``optimizer``: the state of the server optimiser after this block (AGG-44).
@@ -133,9 +184,15 @@ class Header:
     step: U32
     loss: I64 | None
     accuracy: I64 | None
-    restart: bool = False
+    backstop: Backstop = Backstop.NONE
+    passes_root: Digest = NO_PASSES
     rule: str = ""
     optimizer: OptimizerState = OptimizerState()
+
+    @property
+    def restart(self) -> bool:
+        """Whether the model is the plain aggregate, and the server optimiser starts again from zero (AGG-45)."""
+        return self.backstop is not Backstop.NONE
 
     @property
     def vectors(self) -> tuple[bytes, ...]:
@@ -151,6 +208,7 @@ class Body:
     headers: tuple[UpdateHeader, ...]
     votes: tuple[CountedVotes, ...]
     evidence: tuple[Evidence, ...]
+    passes: tuple[ScoringPass, ...] = ()
 
 
 @dataclasses.dataclass(frozen=True)
@@ -174,7 +232,7 @@ class Block:
 
     @property
     def left_out(self) -> tuple[Decision, ...]:
-        """The updates that the votes accepted, but the aggregation rule left out."""
+        """The updates that the votes accepted, but the aggregation rule or the backstop left out."""
         return tuple(item for item in self.body.decisions if item.is_left_out)
 
     @property
@@ -187,8 +245,8 @@ class Block:
 
     @property
     def rejected(self) -> tuple[Decision, ...]:
-        """The updates that were rejected for a low score or a fault."""
-        return tuple(item for item in self.body.decisions if item.reason in (Reason.LOW_SCORE, Reason.FAULT))
+        """The updates that were rejected for a fault, a low score or low trust."""
+        return tuple(item for item in self.body.decisions if item.is_rejected)
 
 
 EMPTY_BODY = Body((), (), (), ())
@@ -210,6 +268,11 @@ def compute_evidence_root(evidence: tuple[Evidence, ...]) -> bytes:
     return merkle_root([encode(item) for item in evidence])
 
 
+def compute_passes_root(passes: tuple[ScoringPass, ...]) -> bytes:
+    """Return the Merkle root (RFC 6962) of the encoded passes of joint scoring (CHAIN-7)."""
+    return merkle_root([encode(item) for item in passes])
+
+
 def find_body_defect(header: Header, body: Body) -> tuple[str, str] | None:
     """Return why ``body`` does not belong to ``header``, as (rule id, reason), or None if they match (CHAIN-7)."""
     if len(body.decisions) != header.num_decisions:
@@ -221,6 +284,8 @@ def find_body_defect(header: Header, body: Body) -> tuple[str, str] | None:
         return "CHAIN-7", "the Merkle root of the decisions differs from the root in the header"
     if compute_evidence_root(body.evidence) != header.evidence_root:
         return "CHAIN-7", "the Merkle root of the evidence differs from the root in the header"
+    if compute_passes_root(body.passes) != header.passes_root:
+        return "CHAIN-7", "the Merkle root of the scoring passes differs from the root in the header"
     if len(body.votes) != len(body.decisions) or len(body.headers) != len(body.decisions):
         return "CHAIN-7", "the body does not have one update header and one list of votes for each decision"
     for decision, update, votes in zip(body.decisions, body.headers, body.votes, strict=True):

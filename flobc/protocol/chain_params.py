@@ -29,6 +29,8 @@ OPTIMIZERS = ("none", "momentum", "nesterov", "adam", "yogi")
 PICO = 10**12
 MAX_TRAINERS = 50_000
 """Upper limit of ``max_trainers``. A ready takes 5 bytes for each trainer, and must fit into a log record (WIRE-11)."""
+MAX_JOINT_TRAINERS = 25_000
+"""Upper limit of ``max_trainers`` with joint scoring. An assessment takes up to 9 bytes for each trainer."""
 MAX_VOTES_PER_BATCH = 512
 """Upper limit of ``max_votes_per_batch``.
 
@@ -39,18 +41,45 @@ _MAX_U32 = 2**32 - 1
 
 @dataclass(frozen=True)
 class ScoringParams:
-    """How validators score updates, and which scores are accepted (ROUND-6, ROUND-10).
+    """How validators score updates, and which scores are accepted.
 
-    Validators multiply an update by 2^-``probe_shift`` before they score it, because the next model also contains only
-    a part of each update. On a chain with differential privacy, ``accept_tolerance`` has no effect (PRIV-18).
+    - ``joint``: by what the round's model gains or loses through them (spec/JOINT.md). Only this mode uses
+      ``lone_validator`` and ``max_regression_ppm``.
+    - ``alone``: each by itself against a fixed tolerance, as in the FLoBC paper (ROUND-6, ROUND-10). Only this mode
+      uses ``metric``, ``score_step``, ``loss_floor`` and ``probe_shift``. Validators multiply an update by
+      2^-``probe_shift`` before they score it. With differential privacy, ``accept_tolerance`` has no effect (PRIV-18).
+    - ``none``: validators only check that payloads are well formed.
     """
 
+    mode: Literal["joint", "alone", "none"] = declare(
+        "alone",
+        "how updates are judged; joint: by what the round's model gains through them; alone: each by itself, as in the "
+        "paper; none: not at all",
+        name="scoring",
+        choices=("joint", "alone", "none"),
+    )
+    lone_validator: Literal["protects", "outvoted"] = declare(
+        "protects",
+        "if only one validator finds an update useful; protects: it is kept unless it does great harm, which serves "
+        "minorities but lets a lying validator slow the chain; outvoted: the other validators decide",
+        choices=("protects", "outvoted"),
+    )
+    max_regression_ppm: U32 = declare(
+        200_000,
+        "how far a model's loss may lie above the best so far, as a share of the first loss, before the block takes a "
+        "shorter step or none; 0%: no limit",
+        most=_MAX_U32,
+    )
     metric: Literal["loss", "accuracy"] = declare(
         "loss", "metric by which validators score updates", name="score_metric", choices=("loss", "accuracy")
     )
     score_step: U32 = declare(1_000, "step to which scores are rounded", least=1, most=PPM, unit="share")
     accept_tolerance: U32 = declare(
-        20_000, "how far below 0 the median score of an accepted update may lie", most=PPM, unit="share"
+        20_000,
+        "harm that an update may do without consequences, as a share of the loss; joint scoring adds the round's own "
+        "sampling error to it; 100%: no update is rejected for its score",
+        most=PPM,
+        unit="share",
     )
     loss_floor: U32 = declare(1_000, "smallest loss by which a score is divided, in 1e-6", least=1, most=_MAX_U32)
     probe_shift: U8 = declare(2, "how many times an update is halved before it is scored", most=30)
@@ -60,8 +89,9 @@ class ScoringParams:
 class AggregationParams:
     """Which rule computes the next model, and how the norms of updates are limited (AGG).
 
-    The largest allowed norm of an update is ``norm_factor_ppm`` (in 1e-6) times a median: the lower median norm of the
-    updates that were accepted in the update's base block.
+    The largest norm of an update is ``norm_factor_ppm`` (in 1e-6) times a median. If updates are scored alone, it is
+    the median of the update's base block, and a longer update is rejected (ROUND-7). Otherwise it is the median of the
+    update's own round, and a longer update is shortened (JOINT-2). Only scoring alone uses ``norm_cap``.
     """
 
     rule: str = declare("weighted_mean", "rule that computes the next model", name="aggregator", choices=RULES)
@@ -78,7 +108,7 @@ class AggregationParams:
         0, "number of updates that multi_krum averages; 0: all except the assumed bad ones", most=_MAX_U32
     )
     norm_factor_ppm: U32 = declare(
-        4 * PPM, "largest norm of an update, relative to the last block's median; 0%: no limit", most=_MAX_U32
+        4 * PPM, "largest norm of an update, relative to the median norm; 0%: no limit", most=_MAX_U32
     )
     norm_cap: U64 = declare(0, "largest norm of an update in the first round, in 2^-24; 0: no limit", most=2**64 - 1)
 

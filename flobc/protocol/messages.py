@@ -17,6 +17,7 @@ from flobc.protocol.bounds import CodecName
 from flobc.protocol.encoding import (
     I32,
     I64,
+    U8,
     U16,
     U32,
     U64,
@@ -53,7 +54,7 @@ class Treatment(enum.IntEnum):
     """The rule did not get the update, because it was not accepted or has the weight 0."""
     USED = 1
     SHORTENED = 2
-    """The update was clipped to the median norm."""
+    """The update was scaled down: by the limit for norms, by the backstop, or by the rule itself."""
     REWEIGHTED = 3
     """The update got a new weight, which depends on its distance from the other updates."""
     PER_COORDINATE = 4
@@ -62,6 +63,16 @@ class Treatment(enum.IntEnum):
     """The update was too far from the other updates."""
     TOO_LONG = 6
     """The update was left out before any distance was computed (AGG-31)."""
+
+
+class Mark(enum.IntEnum):
+    """A sign that an update did not come from training (JOINT-10)."""
+
+    NONE = 0
+    REPLAY = 1
+    """The update has nearly the direction of the chain's last step, unlike the other updates of the round."""
+    COPY = 2
+    """The update has nearly the direction of an earlier update of the same round, unlike the other updates."""
 
 
 class Signed(Covered):
@@ -129,7 +140,10 @@ class UpdateChunk:
 
 @dataclasses.dataclass(frozen=True)
 class Vote:
-    """One validator's judgement of one update: a score in 1e-6 units, or an objective fault (ROUND-5)."""
+    """One validator's judgement of one update: a score in 1e-6 units, or an objective fault (ROUND-5).
+
+    The score is 0 unless the chain scores each update alone.
+    """
 
     update: Digest
     score: I32
@@ -168,6 +182,42 @@ class Timeout(Signed):
     validator: Key
     height: U64
     step: U32
+    signature: Signature = NO_SIGNATURE
+
+
+@dataclasses.dataclass(frozen=True)
+class Losses:
+    """What one validator measured on its shard in one pass of joint scoring (JOINT-3).
+
+    Each loss is given as the bits of a finite IEEE 754 binary32.
+
+    - ``parent``: the loss of the newest certified model.
+    - ``mean``: of the parent plus the weighted mean of the updates.
+    - ``model``: of the model that the block would get, after the aggregation rule and the server optimiser.
+    - ``probed``: for each update that the pass scores, of the mean without this update. If the update is not in the
+      mean, of the mean with it.
+    - ``solo``: for some updates, of the parent plus this update alone. Only the first pass has them.
+    - ``marks``: one for each scored update. Only the first pass has them.
+    """
+
+    parent: U32
+    mean: U32
+    model: U32
+    probed: tuple[U32, ...] = ()
+    solo: tuple[U32, ...] = ()
+    marks: tuple[Mark, ...] = ()
+
+
+@dataclasses.dataclass(frozen=True)
+class Assessment(Signed):
+    """A validator's losses for pass ``number``, counted from 0, of the round that makes block ``height`` (JOINT-4)."""
+
+    SENDER = "validator"
+    chain: Digest
+    validator: Key
+    height: U64
+    number: U8
+    losses: Losses
     signature: Signature = NO_SIGNATURE
 
 
@@ -340,7 +390,7 @@ class Evidence:
     second: bytes
 
 
-LogRecord = VoteBatch | Timeout | Ready | Seal | Join | Evidence | ReadingKey | Forget | Forgotten | Grant
+LogRecord = VoteBatch | Assessment | Timeout | Ready | Seal | Join | Evidence | ReadingKey | Forget | Forgotten | Grant
 Record = LogRecord | UpdateHeader | UpdateChunk
 Request = Join | Forget | Grant
 """Records that members send on the updates topic, because only validators write to the log."""
@@ -356,6 +406,7 @@ _TYPES: dict[int, type[Any]] = {
     8: Forget,
     9: Forgotten,
     10: Grant,
+    11: Assessment,
     16: UpdateHeader,
     17: UpdateChunk,
 }

@@ -14,7 +14,7 @@ from typing import Literal, Protocol, TypeVar
 from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.blocks import Header
 from flobc.protocol.bounds import validate_parameters
-from flobc.protocol.chain_params import ChainParams
+from flobc.protocol.chain_params import MAX_JOINT_TRAINERS, ChainParams
 from flobc.protocol.encoding import U16, U32, U64, Digest, Key, compute_digest
 from flobc.protocol.identity import validate_public_key
 from flobc.protocol.messages import Approve, Ready, Seal
@@ -237,6 +237,11 @@ def validate_admission(params: ChainParams, members: int) -> None:
         )
     if admission.operator is not None:
         _validate_key("operator", admission.operator)
+    if params.scoring.mode == "joint" and admission.max_trainers > MAX_JOINT_TRAINERS:
+        raise UsageError(
+            f"Joint scoring works for at most {MAX_JOINT_TRAINERS} trainers, but max_trainers is "
+            f"{admission.max_trainers}; lower it, or choose --scoring alone."
+        )
     if members > admission.max_trainers:
         raise UsageError(
             f"The genesis names {members} trainers, but the limit is {admission.max_trainers}; raise max_trainers."

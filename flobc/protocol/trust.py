@@ -14,15 +14,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from math import isqrt
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
-from flobc.protocol.bounds import PPM, declare
+from flobc.protocol.bounds import PPM, compute_lower_median, declare
 
-POLICIES = ("none", "flobc", "flobc_plus")
+POLICIES = ("none", "flobc", "flobc_plus", "penalty")
 
 INITIAL_TRUST = 1_000_000
-"""The initial trust of a genesis member under the policy ``flobc_plus``. This value stands for a trust of 1."""
+"""The initial trust of a genesis member under ``flobc_plus`` and ``penalty``. It stands for a trust of 1."""
 
 TRUST_ONE = 10**9
 """The sum of all trainers' shares under the policies ``none`` and ``flobc``."""
@@ -32,7 +31,8 @@ TRUST_ONE = 10**9
 class TrustParams:
     """How trust changes; spec/TRUST.md explains the defaults.
 
-    The policies ``none`` and ``flobc`` ignore all fields except ``policy``.
+    The policies ``none`` and ``flobc`` ignore all fields except ``policy``. Only ``flobc_plus`` uses ``rate_ppm``,
+    ``decay_ppm``, ``cap``, ``credit_cap`` and ``reference_window``.
 
     **Units**: trust in 1e-6 of the initial trust, scores in 1e-6, ``_ppm`` in 1e-6 of a whole.
     """
@@ -48,7 +48,7 @@ class TrustParams:
     # Above 0, so that no trainer is excluded permanently.
     floor: int = declare(
         100_000,
-        "lowest trust; newcomers start with it",
+        "lowest trust; under flobc_plus, newcomers start with it",
         name="trust_floor",
         least=1,
         most=INITIAL_TRUST,
@@ -78,7 +78,7 @@ class TrustEntry:
     ``probation`` is the number of used updates that the trainer still needs to end its probation. 0 means that it is
     not on probation.
 
-    **Units**: under the policy ``flobc_plus``, ``trust`` is in 1e-6 of the initial trust. Under the policies ``none``
+    **Units**: under ``flobc_plus`` and ``penalty``, ``trust`` is in 1e-6 of the initial trust. Under ``none``
     and ``flobc``, it is a share in 1e-9 of the sum of all trust.
     """
 
@@ -116,6 +116,7 @@ class Scored:
     - ``fault``: whether validators agreed on an objective fault in the payload.
     - ``accepted``: whether the score passed the tolerance.
     - ``used``: whether the update entered the model.
+    - ``evidence``: how far the update speaks for or against its trainer, in 1e-6; only for the policy ``penalty``.
     """
 
     trainer: bytes
@@ -125,6 +126,7 @@ class Scored:
     fault: bool
     accepted: bool
     used: bool
+    evidence: int = 0
 
 
 def build_entries(entries: Mapping[bytes, TrustEntry]) -> dict[bytes, TrustEntry]:
@@ -159,24 +161,25 @@ def compute_shares(parts: Mapping[bytes, int], whole: int) -> dict[bytes, int]:
 WEIGHT_ONE = 2**20
 """Upper limit for the sum of all weights in a round."""
 
-# The square root is computed in units of 2^-20; as a plain integer it would be the same for 2 and 3 examples.
-_SQRT_SCALE_BITS = 40
-
 
 @dataclass(frozen=True)
 class WeightParams:
     """How trust and claimed examples determine a weight.
 
-    ``alpha_halves`` is twice the exponent of the claimed examples. Nobody can check these claims, so the default 0
-    ignores them.
+    Nobody can check a claim, so the largest claims are truncated; see ``find_claim_limit``.
     """
 
-    alpha_halves: int = declare(0, "twice the exponent of the claimed examples in an update's weight", most=2)
-    max_examples: int = declare(
-        100_000,
-        "a trainer's claimed number of examples counts only up to this number",
-        least=1,
-        most=2**40,
+    weight_by: Literal["equal", "examples"] = declare(
+        "equal",
+        "whether an update's weight follows the number of examples that its trainer claims",
+        choices=("equal", "examples"),
+    )
+    claims_share_ppm: int = declare(
+        800_000,
+        "largest share of all counted examples that the third of the trainers with the highest claims can hold; "
+        "100%: all claims count in full",
+        least=PPM // 2,
+        most=PPM,
     )
     # This limits how far a single submitter can move the model.
     min_mass_ppm: int = declare(
@@ -202,11 +205,19 @@ def compute_weights(
     """Return one integer weight per submitter, in the given order, in units of 2^-20.
 
     ``submitters`` are the trainers of the accepted updates, and ``active`` are all active trainers. An active trainer
-    that submitted nothing counts with the number of examples that it claimed last, or with 1. If all trust is 0, all
-    weights are 0.
+    that submitted nothing counts with the number of examples that it claimed last. If it has claimed none (0), it
+    counts with the median claim. If all trust is 0, all weights are 0.
     """
-    masses = [_compute_mass(params, *standing) for standing in submitters]
-    active_mass = sum(_compute_mass(params, *standing) for standing in active)
+    known = [standing.num_examples for standing in active if standing.num_examples] or [1]
+    usual = compute_lower_median(known)
+    claims = [standing.num_examples or usual for standing in active]
+    most = find_claim_limit(claims, params.claims_share_ppm) if params.weight_by == "examples" else 1
+
+    def compute_mass(standing: Standing) -> int:
+        return standing.trust * min(standing.num_examples or usual, most)
+
+    masses = [compute_mass(standing) for standing in submitters]
+    active_mass = sum(map(compute_mass, active))
     denominator = max(PPM * sum(masses), params.min_mass_ppm * active_mass)
     if denominator == 0:
         return (0,) * len(masses)
@@ -214,10 +225,27 @@ def compute_weights(
     return tuple(min(WEIGHT_ONE * PPM * mass // denominator, limit) for mass in masses)
 
 
-def _compute_mass(params: WeightParams, trust: int, num_examples: int) -> int:
-    examples = min(num_examples, params.max_examples)
-    if params.alpha_halves == 2:
-        return trust * examples
-    if params.alpha_halves == 1:
-        return trust * isqrt(examples << _SQRT_SCALE_BITS)
-    return trust
+def find_claim_limit(claims: Sequence[int], share_ppm: int) -> int:
+    """Return the number of examples up to which a claim counts (AGG-W3).
+
+    It is the largest limit with which the third of the trainers that claim most, rounded up, hold at most
+    ``share_ppm`` of all counted examples. A single claim counts in full.
+
+    >>> find_claim_limit([10**9, 100, 100], 800_000)
+    800
+
+    **Source**: weight truncation; Portnoy, Tirosh and Hendler, arXiv 2004.04986.
+    """
+    ordered, third = sorted(claims, reverse=True), -(-len(claims) // 3)
+
+    def is_allowed(limit: int) -> bool:
+        counted = [min(claim, limit) for claim in ordered]
+        return PPM * sum(counted[:third]) <= share_ppm * sum(counted)
+
+    low, high = 1, max(ordered, default=1)
+    if len(ordered) < 2 or is_allowed(high):
+        return high
+    while high - low > 1:  # the share of the largest claims grows with the limit
+        middle = (low + high) // 2
+        low, high = (middle, high) if is_allowed(middle) else (low, middle)
+    return low

@@ -1,10 +1,13 @@
 """Trust policies: how the scores of a round change the trust of its trainers (TRUST).
 
+``penalty`` only answers whether a trainer misbehaves: trust starts at its maximum, falls with evidence of harm, and
+returns with evidence of use. What a trainer contributes is a separate question (``flobc/chain/contribution.py``).
+
 ``flobc_plus`` compares each score with those of other updates from the same base. The score alone says little about the
 trainer, because scores shrink as the model converges and differ from base to base. ``flobc`` adds up the scores as the
 paper does, and ``none`` keeps all trainers equal.
 
-**Source**: spec/TRUST.md, TRUST-10 to TRUST-19.
+**Source**: spec/TRUST.md, TRUST-10 to TRUST-23.
 """
 
 from __future__ import annotations
@@ -29,6 +32,39 @@ from flobc.protocol.trust import (
 # The median of fewer updates is not used: the lower median of two scores is simply the worse one.
 _COHORT = 3
 _DISCOUNT_BITS = 16
+
+_WITH_PROBATION = ("flobc_plus", "penalty")
+"""The policies under which each trainer has a trust of its own. The others divide a whole."""
+DISTRUSTED_BELOW = 350_000
+"""Under ``penalty``, an update starts outside of the round's mean if its trainer has less trust (TRUST-22)."""
+_NEWCOMER_TRUST = 500_000
+_LARGEST_GAIN_PPM = 250_000
+
+
+def is_distrusted(params: TrustParams, entry: TrustEntry) -> bool:
+    """Return whether joint scoring gives this trainer's updates no weight until they have shown use (TRUST-22)."""
+    return params.policy == "penalty" and entry.trust < DISTRUSTED_BELOW
+
+
+def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Scored]) -> TrustState:
+    """Return the trust of all trainers after a round under the policy ``penalty`` (TRUST-20, TRUST-21).
+
+    Trust changes by a factor, and falls faster than it rises. So a trainer cannot pay for harm in one round with equal
+    use in the next. Waiting earns nothing.
+    """
+    entries = dict(state.entries)
+    for trainer, result in _select_counted(results).items():
+        entry = entries[trainer]
+        if result.fault:
+            entries[trainer] = _penalise(params, entry)
+            continue
+        if result.evidence < 0:
+            trust = entry.trust * PPM // (PPM - result.evidence)
+        else:
+            trust = entry.trust * (PPM + min(result.evidence, _LARGEST_GAIN_PPM)) // PPM
+        probation = entry.probation and (entry.probation - 1 if result.used else params.probation_rounds)
+        entries[trainer] = TrustEntry(max(params.floor, min(trust, INITIAL_TRUST)), probation, entry.admitted_height)
+    return TrustState(entries)
 
 
 def carry_members(params: TrustParams, state: TrustState, trainers: Sequence[bytes], height: int) -> TrustState:
@@ -195,8 +231,9 @@ def admit(params: TrustParams, state: TrustState, trainer: bytes, height: int) -
     """
     if trainer in state.entries:
         raise LocalProtocolError("TRUST-2", "a trainer that is not admitted yet", trainer.hex())
-    if params.policy == "flobc_plus":  # newcomers start with the least trust and on probation
-        newcomer = TrustEntry(params.floor, params.probation_rounds, height)
+    if params.policy in _WITH_PROBATION:
+        first = max(params.floor, _NEWCOMER_TRUST) if params.policy == "penalty" else params.floor
+        newcomer = TrustEntry(first, params.probation_rounds, height)
         return TrustState(build_entries({**state.entries, trainer: newcomer}), state.references)
     trust, heights = _read_shares(state)
     heights[trainer] = height
@@ -209,7 +246,7 @@ def admit(params: TrustParams, state: TrustState, trainer: bytes, height: int) -
 
 def admit_genesis(params: TrustParams, trainers: Sequence[bytes]) -> TrustState:
     """Return the trust state of a new chain, in which all genesis members have equal trust."""
-    if params.policy == "flobc_plus":
+    if params.policy in _WITH_PROBATION:
         return TrustState(build_entries({trainer: TrustEntry(INITIAL_TRUST, 0, 0) for trainer in trainers}))
     return build_shares(dict.fromkeys(trainers, 1), {})
 
@@ -225,7 +262,7 @@ def carry(
     known = [trainer for trainer in trainers if trainer in state.entries]
     if params.policy != old.policy or not known:
         return admit_genesis(params, trainers)
-    if params.policy == "flobc_plus":
+    if params.policy in _WITH_PROBATION:
         carried = carry_members(params, state, known, height)
     else:
         carried = build_shares({key: state.entries[key].trust for key in known}, {})
@@ -237,14 +274,16 @@ def carry(
 def credit(params: TrustParams, state: TrustState, results: Sequence[Scored], height: int) -> TrustState:
     """Return the trust state after a round. The round closed at ``height`` and decided the updates in ``results``.
 
-    ``flobc`` credits every update in the given order. ``flobc_plus`` credits one update per trainer, and the order does
-    not matter.
+    ``flobc`` credits every update in the given order. ``flobc_plus`` and ``penalty`` credit one update per trainer, and
+    the order does not matter.
 
     **Raises** LocalProtocolError (TRUST-3) if a result's trainer is not admitted.
     """
     _require_admitted(state, [result.trainer for result in results])
     if params.policy == "flobc_plus":
         return credit_members(params, state, results, height)
+    if params.policy == "penalty":
+        return apply_penalties(params, state, results)
     if params.policy == "none":
         return state
     trust, heights = _read_shares(state)
@@ -261,7 +300,7 @@ def effective_trust(params: TrustParams, state: TrustState, trainers: Sequence[b
     **Raises** LocalProtocolError (TRUST-3) if one of them is not admitted.
     """
     _require_admitted(state, trainers)
-    if params.policy == "flobc_plus":
+    if params.policy in _WITH_PROBATION:
         return limit_probation(params, state, trainers)
     return {trainer: state.entries[trainer].trust for trainer in sorted(trainers)}
 

@@ -37,9 +37,9 @@ from flobc.node.threads import prepare_worker
 from flobc.ports.observing import get_current_trace, within
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ClosedRound
-from flobc.protocol.messages import RoundResult, Vote
+from flobc.protocol.messages import Losses, RoundResult, Vote
 from flobc.protocol.params import Genesis, get_chain_id
-from flobc.protocol.roles.duties import BaseEvaluation, EvaluateBase, ScoreUpdate
+from flobc.protocol.roles.duties import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.scoring import LOSS_LIMIT
 from flobc.service.loop import Loop
 from flobc.service.program import set_up_logging
@@ -116,6 +116,10 @@ class ScoringProcesses:
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
         """Return a vote for each update, or None if the model or payload is missing. **Raises** TransientError."""
         return self._call(_score, tuple(duties), elapsed_ms, frozenset().union(*self._settled))
+
+    def assess(self, duty: Assess) -> Losses:
+        """Return the losses for a pass of joint scoring. **Raises** NotHeld, TransientError."""
+        return self._call(_assess, duty)
 
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Aggregate a closed round, and store its model and moments. **Raises** NotHeld, TransientError."""
@@ -310,6 +314,10 @@ def _explain() -> str:
 def _score(duties: tuple[ScoreUpdate, ...], elapsed_ms: int, settled: frozenset[bytes]) -> list[Vote | None]:
     _Worker.engine.drop_updates(settled)
     return _Worker.scorer.score(duties, elapsed_ms)
+
+
+def _assess(duty: Assess) -> Losses:
+    return _Worker.scorer.assess(duty)
 
 
 def _aggregate(closed: ClosedRound, parent: Header) -> RoundResult:

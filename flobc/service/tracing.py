@@ -8,6 +8,7 @@ publish    trainer      update    train        none
 receive    validator    update    publish      none
 score      validator    update    publish      none
 vote       validator    update    publish      none
+assess     validator    pass      none         accepted updates
 aggregate  validator    block     none         accepted updates
 ready      validator    block     aggregate    none
 seal       validator    block     aggregate    none
@@ -34,9 +35,19 @@ from flobc.node.topics import Outbox
 from flobc.ports.observing import MAX_TRACES, NO_SPAN, Span, Tracer, get_trace_id, spanning
 from flobc.ports.topics import Entry
 from flobc.protocol.blocks import Block, Header, Reason
-from flobc.protocol.consensus.state import ClosedRound
-from flobc.protocol.messages import Ready, Record, RoundResult, Seal, Vote, VoteBatch, decode_record, read_record
-from flobc.protocol.roles.duties import BaseEvaluation, EvaluateBase, ScoreUpdate
+from flobc.protocol.consensus.state import ClosedRound, ScoringRound
+from flobc.protocol.messages import (
+    Losses,
+    Ready,
+    Record,
+    RoundResult,
+    Seal,
+    Vote,
+    VoteBatch,
+    decode_record,
+    read_record,
+)
+from flobc.protocol.roles.duties import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.service.loop import Loop
 from flobc.service.settings import ServiceSettings
 
@@ -87,7 +98,7 @@ class KnownTraces:
         """Return the trace of a key, or ""."""
         return self._traces.get(key, "")
 
-    def list_accepted(self, block: Block | ClosedRound) -> list[str]:
+    def list_accepted(self, block: Block | ClosedRound | ScoringRound) -> list[str]:
         """Return the known traces of the updates that a block accepted."""
         accepted = (item.update for item in block.body.decisions if item.reason is Reason.ACCEPTED)
         return [trace for trace in map(self.get, accepted) if trace][:MAX_TRACES]
@@ -138,6 +149,13 @@ class TracedScorer:
                 span = traces.tracer.start("score", parent, update=duty.update.hex(), batch=len(duties))
                 spans.enter_context(spanning(span))
             return self._scorer.score(duties, elapsed_ms)
+
+    def assess(self, duty: Assess) -> Losses:
+        """Call the scorer within a span."""
+        scoring, traces = duty.scoring, self._traces
+        links = traces.updates.list_accepted(scoring)
+        with spanning(traces.tracer.start("assess", links=links, height=scoring.height, number=scoring.number)):
+            return self._scorer.assess(duty)
 
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Call the scorer within a span."""

@@ -295,9 +295,9 @@ class ValidatorService:
     def _wants(self, header: UpdateHeader) -> bool:
         """Return whether an update may still be voted on, or is part of a round that waits for its certificate."""
         state = self._follower.state
-        if state.closed is not None:
+        if (last := state.closed or state.scoring) is not None:
             update = compute_update_id(header)
-            if any(decision.update == update for decision in state.closed.body.decisions):
+            if any(decision.update == update for decision in last.body.decisions):
                 return True
         return is_wanted(state, header)
 

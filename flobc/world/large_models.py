@@ -61,7 +61,8 @@ def scores_ahead(genesis: Genesis, *, is_virtual: bool, in_processes: bool, lags
     most processes would have nothing to do. A simulated network (``lags``) never gains, because it may lose updates.
     """
     is_awaited = is_virtual and genesis.params.sync.scheme == "bsp"
-    return not lags and (in_processes or (is_awaited and 4 * genesis.model.size >= AHEAD_BYTES))
+    is_possible = genesis.params.scoring.mode == "alone" and not lags
+    return is_possible and (in_processes or (is_awaited and 4 * genesis.model.size >= AHEAD_BYTES))
 
 
 def move_to_file(vector: Vector) -> Vector:

@@ -22,12 +22,17 @@ from flobc.ports.scheduler import Scheduler
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ChainState, ClosedRound
 from flobc.protocol.identity import Identity
+from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, encode_loss, list_probed, read_loss
 from flobc.protocol.messages import (
+    Assessment,
     Fault,
+    Losses,
+    Mark,
     Ready,
     Record,
     RoundResult,
     Seal,
+    UpdateHeader,
     Vote,
     VoteBatch,
     decode_record,
@@ -35,7 +40,8 @@ from flobc.protocol.messages import (
     sign,
 )
 from flobc.protocol.params import SCORE_ONE
-from flobc.protocol.roles.duties import BaseEvaluation, EvaluateBase, ScoreUpdate
+from flobc.protocol.roles.duties import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
+from flobc.protocol.trust import WEIGHT_ONE
 
 
 @dataclass(frozen=True)
@@ -58,7 +64,7 @@ class Accomplice:
 
 @dataclass
 class PassingScorer:
-    """A scorer that passes every call to another scorer. Subclasses override ``score``."""
+    """A scorer that passes every call to another scorer. Subclasses override ``score`` and ``assess``."""
 
     scorer: Scorer
 
@@ -73,6 +79,10 @@ class PassingScorer:
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
         """Return honest votes on the updates."""
         return self.scorer.score(duties, elapsed_ms)
+
+    def assess(self, duty: Assess) -> Losses:
+        """Return the true losses."""
+        return self.scorer.assess(duty)
 
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Aggregate the round honestly."""
@@ -170,10 +180,16 @@ def _contradict(record: Record) -> VoteBatch | Ready | Seal | None:
 
 
 class _NoScorer(PassingScorer):
-    """Votes 0 on every update."""
+    """Votes 0 on every update, and finds the loss 0 for every model."""
 
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
         return [Vote(duty.update, 0, Fault.NONE, elapsed_ms) for duty in duties]
+
+    def assess(self, duty: Assess) -> Losses:
+        probed = len(list_probed(duty.scoring.current.probes))
+        return Losses(
+            0, 0, 0, (0,) * probed, (0,) * len(duty.solo), (Mark.NONE,) * (0 if duty.scoring.number else probed)
+        )
 
 
 @dataclass(frozen=True)
@@ -184,24 +200,34 @@ class _CopyLog:
 
     def append(self, key: bytes, value: bytes) -> Future[None]:
         record = decode_record(value)
-        if not isinstance(record, VoteBatch):
+        if not isinstance(record, VoteBatch | Assessment):
             return self.log.append(key, value)
-        batch, answer = record, Future[None]()
+        own, answer = record, Future[None]()
 
         def send() -> None:
-            copied = self._copy(batch)
-            if copied.votes:
+            copied = self._copy(own) if isinstance(own, VoteBatch) else self._copy_losses(own)
+            if copied is not None:
                 self.log.append(key, encode_record(sign(copied, self.who.identity)))
             answer.set_result(None)  # the validator votes again later on updates without a vote
 
         self.who.clock.call_later(self.wait_ms, send)
         return answer
 
-    def _copy(self, batch: VoteBatch) -> VoteBatch:
+    def _copy_losses(self, own: Assessment) -> Assessment | None:
+        """Return the assessment with another validator's losses. The solo losses are guessed."""
+        scoring = self.who.get_state().scoring
+        if scoring is None or (scoring.height, scoring.number) != (own.height, own.number):
+            return None
+        for key in sorted(set(scoring.current.losses).difference(self.who.validators)):
+            other = scoring.current.losses[key]
+            return replace(own, losses=replace(other, solo=(other.mean,) * len(own.losses.solo)))
+        return None
+
+    def _copy(self, batch: VoteBatch) -> VoteBatch | None:
         """Return the batch with copied votes. It needs no update headers, because the log already contains them."""
         state = self.who.get_state()
         votes = tuple(copy for vote in batch.votes if (copy := self._find_other(state, vote)) is not None)
-        return replace(batch, votes=votes, headers=())
+        return replace(batch, votes=votes, headers=()) if votes else None
 
     def _find_other(self, state: ChainState, vote: Vote) -> Vote | None:
         pending = state.core.pending.get(vote.update)
@@ -219,9 +245,13 @@ class FalseVotes(ValidatorAttack):
         """Return a scorer that falsifies the honest votes."""
         return _FalseScorer(scorer, self, who)
 
-    def falsify(self, duty: ScoreUpdate, vote: Vote, who: Accomplice) -> Vote:
-        """Return the vote that replaces an honest one."""
+    def choose_score(self, header: UpdateHeader, who: Accomplice) -> int | None:
+        """Return the false score of an update in 1e-6 units, or None to keep the true one."""
         raise NotImplementedError
+
+    def falsify_model(self, losses: Losses) -> Losses:
+        """Return the losses with a false loss of the round's model, or unchanged."""
+        return losses
 
 
 class RandomScores(FalseVotes):
@@ -229,10 +259,13 @@ class RandomScores(FalseVotes):
 
     name = "random"
 
-    def falsify(self, duty: ScoreUpdate, vote: Vote, who: Accomplice) -> Vote:
-        """Return the vote with a random score."""
-        steps, bits = SCORE_ONE // who.score_step, derive_bits(who.seed, "random score", who.index, vote.update.hex())
-        return replace(vote, score=(bits % (2 * steps + 1) - steps) * who.score_step, fault=Fault.NONE)
+    def choose_score(self, header: UpdateHeader, who: Accomplice) -> int | None:
+        """Return a random score."""
+        steps, bits = (
+            SCORE_ONE // who.score_step,
+            derive_bits(who.seed, "random score", who.index, header.update_id.hex()),
+        )
+        return (bits % (2 * steps + 1) - steps) * who.score_step
 
 
 class Inflation(FalseVotes):
@@ -240,9 +273,9 @@ class Inflation(FalseVotes):
 
     name = "inflation"
 
-    def falsify(self, duty: ScoreUpdate, vote: Vote, who: Accomplice) -> Vote:
-        """Return the vote, with the highest score if the trainer is an attacker."""
-        return _set_extreme(vote, who, 1) if duty.header.trainer in who.trainers else vote
+    def choose_score(self, header: UpdateHeader, who: Accomplice) -> int | None:
+        """Return the highest score if the trainer is an attacker."""
+        return _find_highest(who) if header.trainer in who.trainers else None
 
 
 class Deflation(FalseVotes):
@@ -250,13 +283,27 @@ class Deflation(FalseVotes):
 
     name = "deflation"
 
-    def falsify(self, duty: ScoreUpdate, vote: Vote, who: Accomplice) -> Vote:
-        """Return the vote, with the lowest score if the trainer is honest."""
-        return vote if duty.header.trainer in who.trainers else _set_extreme(vote, who, -1)
+    def choose_score(self, header: UpdateHeader, who: Accomplice) -> int | None:
+        """Return the lowest score if the trainer is honest."""
+        return None if header.trainer in who.trainers else -_find_highest(who)
 
 
-def _set_extreme(vote: Vote, who: Accomplice, sign: int) -> Vote:
-    return replace(vote, score=sign * (SCORE_ONE // who.score_step) * who.score_step, fault=Fault.NONE)
+class Collusion(FalseVotes):
+    """Gives attacking trainers the highest score and honest ones the lowest, and finds every model perfect."""
+
+    name = "collusion"
+
+    def choose_score(self, header: UpdateHeader, who: Accomplice) -> int | None:
+        """Return the highest score for an attacker, and otherwise the lowest."""
+        return _find_highest(who) if header.trainer in who.trainers else -_find_highest(who)
+
+    def falsify_model(self, losses: Losses) -> Losses:
+        """Return losses that never ask for the backstop, and that mark no update."""
+        return replace(losses, mean=encode_loss(0), model=encode_loss(0), marks=(Mark.NONE,) * len(losses.marks))
+
+
+def _find_highest(who: Accomplice) -> int:
+    return SCORE_ONE // who.score_step * who.score_step
 
 
 @dataclass
@@ -265,11 +312,35 @@ class _FalseScorer(PassingScorer):
     who: Accomplice
 
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
-        votes = zip(duties, super().score(duties, elapsed_ms), strict=True)
-        return [vote and self.attack.falsify(duty, vote, self.who) for duty, vote in votes]
+        votes = super().score(duties, elapsed_ms)
+        scores = [self.attack.choose_score(duty.header, self.who) for duty in duties]
+        return [
+            vote if vote is None or score is None else replace(vote, score=score, fault=Fault.NONE)
+            for vote, score in zip(votes, scores, strict=True)
+        ]
+
+    def assess(self, duty: Assess) -> Losses:
+        """Return losses from which the false scores follow. The highest score is ``_LIE`` times the parent's loss."""
+        losses, probes = self.attack.falsify_model(super().assess(duty)), duty.scoring.current.probes
+        mean, parent = (read_loss(bits) / 2**LOSS_UNIT_BITS for bits in (losses.mean, losses.parent))
+        probed = list(losses.probed)
+        for index, place in enumerate(list_probed(probes)):
+            score = self.attack.choose_score(duty.scoring.body.headers[place], self.who)
+            if score is not None:
+                probed[index] = encode_loss(mean - _LIE * abs(parent) * score / SCORE_ONE * probes[place] / WEIGHT_ONE)
+        return replace(losses, probed=tuple(probed))
 
 
-_KINDS: tuple[type[ValidatorAttack], ...] = (Silent, RandomScores, Inflation, Deflation, Equivocating, LazyCopy)
+_LIE = 100
+_KINDS: tuple[type[ValidatorAttack], ...] = (
+    Silent,
+    RandomScores,
+    Inflation,
+    Deflation,
+    Collusion,
+    Equivocating,
+    LazyCopy,
+)
 VALIDATOR_ATTACKS: dict[str, type[ValidatorAttack]] = {kind.name: kind for kind in _KINDS}
 
 

@@ -189,7 +189,7 @@ class Census:
             if decision.reason is Reason.ACCEPTED:
                 self._accepted[decision.trainer] += 1
                 self._weights[decision.trainer] += decision.share
-            elif decision.reason in (Reason.FAULT, Reason.LOW_SCORE):
+            elif decision.is_rejected:
                 self._rejected[decision.trainer] += 1
         report = RoundReport(
             height=row.height,
@@ -240,6 +240,11 @@ def explain_stop(state: ChainState) -> str:
             f"The chain stopped at height {state.height}: block {state.height + 1} has {len(state.closed.readys)} "
             f"readys and {len(state.closed.seals)} seals, but needs both from {quorum} of {validators} validators; "
             "start the missing validators."
+        )
+    if state.scoring is not None:
+        return (
+            f"The chain stopped at height {state.height}: {len(state.scoring.current.losses)} of {validators} "
+            f"validators assessed the round's model, but {quorum} must and then go on; start the missing validators."
         )
     voters = {key for item in state.core.pending.values() for key in item.votes} | set(state.core.timeouts)
     return (

@@ -57,7 +57,7 @@ NETWORK_MS = 5
 """Virtual time from publishing a payload until all validators have it."""
 TEST_MS = 1
 """Virtual time of a test, which does not affect the chain."""
-_COMPUTED = ("train", "evaluate", "score", "test")
+_COMPUTED = ("train", "evaluate", "score", "assess", "test")
 """The jobs that call the task, which can be in other processes."""
 
 
@@ -170,7 +170,7 @@ class RunningWorld:
                 seed,
                 on_signed=self._keep_own,
                 know=omniscience.know,
-                ahead=self._holds_updates or self._scores_ahead,
+                ahead=(self._holds_updates and self.state.params.scoring.mode == "alone") or self._scores_ahead,
                 hold=(lambda vector: vector) if self._holds_updates else move_to_file,
                 most_updates=count_affordable(federation.genesis.params.privacy, self._settings.dp_epsilon),
                 noise_key=stores.noise_key,
@@ -289,7 +289,7 @@ class RunningWorld:
         if self._scores_ahead and candidate is not None and not exceeds_norm_bound(self.state, header):
             for scorer in self._scorers:
                 scorer.evaluate_ahead(update, candidate)
-        if self._holds_updates and candidate is not None:
+        if self._holds_updates:
             self._engine.remember_own(update, made.chunks, None if self._scores_ahead else candidate)
         return payload
 

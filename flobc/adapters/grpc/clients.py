@@ -21,6 +21,7 @@ from flobc.errors import DataError, UsageError
 from flobc.learning.task import Vector
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import EMPTY_BODY, Block, UpdateProof
+from flobc.protocol.consensus.assessing import MAX_PASSES
 from flobc.protocol.consensus.state import compute_state_digest
 from flobc.protocol.encoding import encode
 from flobc.protocol.merkle import verify_inclusion
@@ -30,7 +31,7 @@ from flobc.protocol.roles.checkpoint import Checkpoint
 NUM_DECISIONS_AT = 112
 HEADER_BYTES = 249
 """Size of a block's header up to the loss, which is the first field that varies in size."""
-SEAL_BYTES, DECISION_BYTES, VOTE_BYTES = 168, 129, 41
+SEAL_BYTES, DECISION_BYTES, VOTE_BYTES = 168, 134, 41
 CODEC_AT, AFTER_CODEC_BYTES = 82, 120
 """Offset of the codec's name in an update header, and size of the fields after it. Only the name varies in size."""
 EVIDENCE_BYTES = 2 * 32
@@ -67,7 +68,7 @@ def require_outline(data: bytes) -> None:
     walk.skip(HEADER_BYTES)
     walk.skip_optional(8)
     walk.skip_optional(8)
-    walk.skip(1)  # restart
+    walk.skip(1 + DIGEST_BYTES)  # the backstop and the root of the passes
     walk.skip(walk.count())  # the rule's name
     walk.skip(8)  # the optimiser's steps
     walk.skip(walk.count() * DIGEST_BYTES)
@@ -86,8 +87,34 @@ def require_outline(data: bytes) -> None:
         raise DataError(f"the block's {decisions} decisions differ in number from its update headers or votes")
     for _ in range(votes):
         walk.skip(walk.count() * VOTE_BYTES)
-    if walk.count() * EVIDENCE_BYTES > walk.left_bytes:
+    evidence = walk.count()
+    if evidence * EVIDENCE_BYTES > walk.left_bytes:
         raise DataError("the block claims more evidence than fits into its size")
+    for _ in range(2 * evidence):
+        walk.skip(walk.count())
+    _require_passes(walk, decisions)
+
+
+def _require_passes(walk: _Walk, decisions: int) -> None:
+    """Check that a block has few scoring passes, and that none of their lists is longer than its decisions."""
+
+    def skip_list(item_bytes: int) -> None:
+        length = walk.count()
+        if length > decisions:
+            raise DataError(f"a scoring pass lists {length} values for the block's {decisions} decisions")
+        walk.skip(length * item_bytes)
+
+    passes = walk.count()
+    if passes > MAX_PASSES:
+        raise DataError(f"the block claims {passes} scoring passes, but a round has at most {MAX_PASSES}")
+    for _ in range(passes):
+        walk.skip(1)
+        skip_list(4)
+        skip_list(4)
+        for _ in range(walk.count()):
+            walk.skip(DIGEST_BYTES + 3 * 4)
+            for item_bytes in (4, 4, 1):
+                skip_list(item_bytes)
 
 
 DEFAULT_PATIENCE = Patience()

@@ -3,9 +3,11 @@
 **Theory of operation.** After every record ``close_if_due`` asks the sync policy whether the open round is over. If so,
 every update on which a quorum has voted is decided, in this order:
 
-- The median of its votes accepts or rejects it. An update with the same payload as another one is marked as a
-  duplicate. Of each trainer's accepted updates, only the newest stays.
-- The weights of accepted updates are computed from the trust *before* this round.
+- The votes say whether its payload is faulty. If the chain scores updates alone, their median also accepts or rejects
+  it. An update with the same payload as another one is marked as a duplicate. Of each trainer's accepted updates, only
+  the newest stays.
+- The weights of accepted updates are computed from the trust *before* this round (``weighing.py``).
+- If the chain scores updates jointly, validators now assess them together (``assessing.py``). This takes more records.
 - The trust policy rewards and penalises trainers, which gives the trust for the next round.
 
 The results are the next core state and a header that commits to it. Everything is computed from the state alone, with
@@ -15,10 +17,11 @@ lie, they cannot move a median outside the range of the honest votes.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from flobc.protocol.blocks import (
     NO_DIGEST,
+    Backstop,
     Body,
     Closing,
     CountedVote,
@@ -27,8 +30,10 @@ from flobc.protocol.blocks import (
     Header,
     Reason,
     compute_evidence_root,
+    compute_passes_root,
 )
 from flobc.protocol.bounds import PPM, compute_lower_median
+from flobc.protocol.consensus.assessing import end_pass_if_due, start_scoring
 from flobc.protocol.consensus.reading import forget_reading_keys
 from flobc.protocol.consensus.state import (
     ChainState,
@@ -36,17 +41,18 @@ from flobc.protocol.consensus.state import (
     CoreState,
     KnownHeader,
     PendingUpdate,
-    get_active_trainers,
     is_decided,
 )
+from flobc.protocol.consensus.weighing import clip, weigh
 from flobc.protocol.copying import replace
 from flobc.protocol.encoding import compute_digest
+from flobc.protocol.joint_scoring import GROSS_EVIDENCE, RECOVERY_EVIDENCE
 from flobc.protocol.messages import Fault
 from flobc.protocol.params import SCORE_ONE
 from flobc.protocol.scoring import compute_tolerance
 from flobc.protocol.sync import compute_discount, decide, is_base_allowed
-from flobc.protocol.trust import Scored, Standing, compute_weights
-from flobc.protocol.trust_policies import credit, effective_trust
+from flobc.protocol.trust import Scored
+from flobc.protocol.trust_policies import credit
 
 MAX_NORM = 2**64 - 1
 
@@ -55,8 +61,19 @@ def close_if_due(state: ChainState) -> ChainState:
     """Close the open round if the sync policy says that it is over (ROUND-12). This runs after every record."""
     if state.closed is not None:
         return state
+    if state.scoring is not None:
+        state, is_final = end_pass_if_due(state, state.scoring)
+        if not is_final or (scoring := state.scoring) is None:
+            return state
+        return _close(state, scoring.closing, scoring.body, scoring.evidence, scoring.current.backstop)
     reason = decide(state.params.sync, state.round_view)
-    return state if reason is None else _close(state, Closing[reason.upper()])
+    if reason is None:
+        return state
+    closing, body, mode = Closing[reason.upper()], _decide_updates(state), state.params.scoring.mode
+    if mode == "joint" and any(item.reason is Reason.ACCEPTED for item in body.decisions):
+        return replace(state, scoring=start_scoring(state, body, closing))
+    body = weigh(state, body)
+    return _close(state, closing, body if mode == "alone" else clip(state, body), {}, Backstop.NONE)
 
 
 def _judge(state: ChainState, update: PendingUpdate) -> tuple[Reason, Fault, int]:
@@ -65,7 +82,7 @@ def _judge(state: ChainState, update: PendingUpdate) -> tuple[Reason, Fault, int
     faults = [int(vote.fault) for vote in update.votes.values() if vote.fault is not Fault.NONE]
     if 2 * len(faults) > len(update.votes):
         return Reason.FAULT, Fault(compute_lower_median(faults)), -SCORE_ONE
-    if score < -compute_tolerance(state.genesis, update.header):
+    if state.params.scoring.mode == "alone" and score < -compute_tolerance(state.genesis, update.header):
         return Reason.LOW_SCORE, Fault.NONE, score
     return Reason.ACCEPTED, Fault.NONE, score
 
@@ -106,20 +123,21 @@ def _supersede(decisions: list[Decision]) -> list[Decision]:
     ]
 
 
-def _decide_updates(state: ChainState) -> tuple[list[Decision], tuple[CountedVotes, ...]]:
+def _decide_updates(state: ChainState) -> Body:
     """Judge all updates on which a quorum has voted, in log order (ROUND-9..ROUND-11).
 
-    Return the decisions and the counted votes. The weights are still 0; ``_weigh`` sets them.
+    The weights are still 0, and the body has no evidence yet.
     """
     core = state.core
     decided = [(update, item) for update, item in core.pending.items() if is_decided(state, item)]
-    decisions, votes = [], []
+    decisions, headers, votes = [], [], []
     for update, item in sorted(decided, key=lambda pair: (pair[1].position, pair[1].place)):
         header, staleness = item.header, core.height - item.header.base_height
         reason, fault, score = _judge(state, item)
         counted = [
             CountedVote(key, vote.score, vote.fault, vote.elapsed_ms) for key, vote in sorted(item.votes.items())
         ]
+        headers.append(header)
         votes.append(CountedVotes(tuple(counted)))
         decisions.append(
             Decision(
@@ -136,32 +154,16 @@ def _decide_updates(state: ChainState) -> tuple[list[Decision], tuple[CountedVot
                 votes=compute_digest(votes[-1]),
             )
         )
-    return _supersede(_mark_copies(core, decisions)), tuple(votes)
+    return Body(tuple(_supersede(_mark_copies(core, decisions))), tuple(headers), tuple(votes), ())
 
 
-def _weigh(state: ChainState, decisions: list[Decision]) -> tuple[Decision, ...]:
-    """Compute the accepted updates' weights from the trust before this round and the claimed examples (AGG-W2)."""
-    core = state.core
-    used = [item for item in decisions if item.reason is Reason.ACCEPTED]
-    examples = {item.trainer: core.pending[item.update].header.num_examples for item in used}
-    active = sorted(examples.keys() | set(get_active_trainers(state)))
-    trust = effective_trust(state.params.trust, core.trust, tuple(active))
-    weights = compute_weights(
-        state.params.weights,
-        [Standing(trust[item.trainer], examples[item.trainer]) for item in used],
-        [Standing(trust[key], examples.get(key, core.trainers[key].num_examples)) for key in active],
-    )
-    by_update = {item.update: weight for item, weight in zip(used, weights, strict=True)}
-    return tuple(replace(item, weight=by_update.get(item.update, 0)) for item in decisions)
-
-
-def _credit_trust(state: ChainState, decisions: Sequence[Decision], height: int) -> CoreState:
+def _credit_trust(state: ChainState, decisions: Sequence[Decision], evidence: Mapping[int, int]) -> CoreState:
     """Apply the trust policy (ROUND-12). A convicted trainer is treated as if it had sent only one faulty update.
 
     An update above the norm bound counts as rejected, not as a fault, because the bound depends on other trainers'
-    norms.
+    norms. ``evidence`` is that of joint scoring, by position. Without it, only acceptance and rejection are evidence.
     """
-    convicted = state.core.convicted
+    convicted, height = state.core.convicted, state.core.height + 1
     results = [
         Scored(
             trainer=item.trainer,
@@ -169,10 +171,11 @@ def _credit_trust(state: ChainState, decisions: Sequence[Decision], height: int)
             score=item.score,
             discount=item.discount,
             fault=item.reason is Reason.FAULT and item.fault is not Fault.NORM_BOUND,
-            accepted=item.reason not in (Reason.FAULT, Reason.LOW_SCORE),
-            used=item.weight > 0,
+            accepted=not item.is_rejected,
+            used=item.weight > 0 or item.reason is Reason.BACKSTOP,
+            evidence=evidence.get(place, GROSS_EVIDENCE if item.is_rejected else RECOVERY_EVIDENCE),
         )
-        for item in decisions
+        for place, item in enumerate(decisions)
         if item.trainer not in convicted
     ]
     results += [
@@ -181,7 +184,7 @@ def _credit_trust(state: ChainState, decisions: Sequence[Decision], height: int)
     return replace(state.core, trust=credit(state.params.trust, state.core.trust, results, height))
 
 
-def _update_norm_bounds(state: ChainState, decisions: Sequence[Decision]) -> dict[int, int]:
+def _update_norm_bounds(state: ChainState, body: Body) -> dict[int, int]:
     """Return the norm bound for each base height, including the height of the block that this round makes (ROUND-7).
 
     A bound falls by at most half per block, and never to 0, which would mean "no bound". The new bound is also computed
@@ -192,11 +195,11 @@ def _update_norm_bounds(state: ChainState, decisions: Sequence[Decision]) -> dic
     bound = core.norm_bounds[core.height]
     factor = params.aggregation.norm_factor_ppm
     norms = [
-        core.pending[item.update].header.norm
-        for item in decisions
+        header.norm
+        for item, header in zip(body.decisions, body.headers, strict=True)
         if item.reason is Reason.ACCEPTED or item.fault is Fault.NORM_BOUND
     ]
-    if norms and factor:
+    if norms and factor and params.scoring.mode == "alone":
         median = compute_lower_median(norms)
         bound = min(max(median * factor // PPM, bound // 2, 1), MAX_NORM)
     kept = {
@@ -221,20 +224,22 @@ def _update_known(state: ChainState, decisions: Sequence[Decision]) -> dict[byte
     }
 
 
-def _open_next_round(state: ChainState, core: CoreState, decisions: Sequence[Decision]) -> CoreState:
+def _open_next_round(state: ChainState, core: CoreState, body: Body) -> CoreState:
     """Return the core state of the next round (ROUND-12).
 
     Decided and stale updates are removed, and the counters of the round start at 0 again.
     """
-    height = core.height + 1
+    height, decisions = core.height + 1, body.decisions
     trainers = dict(core.trainers)
-    for item in decisions:
+    for item, header in zip(decisions, body.headers, strict=True):
+        if item.is_scored and body.passes:
+            trainers[item.trainer] = replace(trainers[item.trainer], last_scored_height=height)
         if item.reason is Reason.ACCEPTED:
             trainers[item.trainer] = replace(
                 trainers[item.trainer],
                 last_accepted_height=height,
                 last_used_base=item.base_height,
-                num_examples=core.pending[item.update].header.num_examples,
+                num_examples=header.num_examples,
             )
     decided = {item.update for item in decisions}
     sync = state.params.sync
@@ -250,7 +255,7 @@ def _open_next_round(state: ChainState, core: CoreState, decisions: Sequence[Dec
             and item.header.base_height > trainers[item.header.trainer].last_used_base
         },
         known=_update_known(state, decisions),
-        norm_bounds=_update_norm_bounds(state, decisions),
+        norm_bounds=_update_norm_bounds(state, body),
         reports={},
         timeouts=(),
         step=0,
@@ -260,16 +265,17 @@ def _open_next_round(state: ChainState, core: CoreState, decisions: Sequence[Dec
         evidence=(),
         convicted=(),
         reading_keys=forget_reading_keys(sync, core),
+        previous_model=state.head.header.model,
     )
 
 
-def _close(state: ChainState, closing: Closing) -> ChainState:
-    core = state.core
-    judged, votes = _decide_updates(state)
-    decisions = _weigh(state, judged)
+def _close(
+    state: ChainState, closing: Closing, body: Body, evidence: Mapping[int, int], backstop: Backstop
+) -> ChainState:
+    core, decisions = state.core, body.decisions
     reports = [report for _, report in sorted(core.reports.items())]
     loss = compute_lower_median([report.loss for report in reports]) if reports else None
-    next_core = _open_next_round(state, _credit_trust(state, decisions, core.height + 1), decisions)
+    next_core = _open_next_round(state, _credit_trust(state, decisions, evidence), body)
     if core.initial_loss is None:
         next_core = replace(next_core, initial_loss=loss)
     template = Header(
@@ -287,7 +293,8 @@ def _close(state: ChainState, closing: Closing) -> ChainState:
         step=core.step,
         loss=loss,
         accuracy=compute_lower_median([report.accuracy for report in reports]) if reports else None,
+        backstop=backstop,
+        passes_root=compute_passes_root(body.passes),
     )
-    headers = tuple(core.pending[item.update].header for item in decisions)
-    body = Body(decisions, headers, votes, core.evidence)
-    return replace(state, core=next_core, closed=ClosedRound(template, body, {}, None, {}))
+    closed = ClosedRound(template, replace(body, evidence=core.evidence), {}, None, {})
+    return replace(state, core=next_core, closed=closed, scoring=None)

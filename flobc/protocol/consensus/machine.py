@@ -6,10 +6,11 @@ closed round that waits for its certificate. No clock, disk or randomness is inv
 same records reaches the same state. An invalid record raises an error and changes nothing. A valid record advances the
 position by one.
 
-A round has three phases:
+A round has up to four phases:
 
 - *Open*: validators' votes and reports are collected. After each record the sync policy decides whether the round is
   over.
+- *Scoring*, if the chain scores updates jointly: the round's updates are fixed, and validators assess them together.
 - *Closed*: the decisions are fixed, and so is the block except for the result of aggregating: the model, the state of
   the server optimiser and each update's share. Validators aggregate and publish their results. When a quorum agrees on
   one result, the header is *locked*.
@@ -32,6 +33,7 @@ from typing import Any
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.admission import apply_evidence, apply_join
+from flobc.protocol.consensus.assessing import apply_assessment, apply_scoring_timeout
 from flobc.protocol.consensus.closing import close_if_due
 from flobc.protocol.consensus.forgetting import apply_forget, apply_forgotten
 from flobc.protocol.consensus.granting import apply_grant
@@ -40,6 +42,7 @@ from flobc.protocol.consensus.state import ChainState, ClosedRound
 from flobc.protocol.consensus.voting import apply_vote_batch
 from flobc.protocol.copying import replace
 from flobc.protocol.messages import (
+    Assessment,
     Evidence,
     Forget,
     Forgotten,
@@ -142,6 +145,8 @@ def apply_record(state: ChainState, data: bytes) -> ChainState:
         position=state.core.position + 1,
         log_digest=compute_log_digest(state.core.log_digest, data),
     )
+    if isinstance(record, Signed) and record.sender in core.absent:  # JOINT-5
+        core = replace(core, absent=tuple(key for key in core.absent if key != record.sender))
     return close_if_due(replace(moved, core=core))
 
 
@@ -208,6 +213,8 @@ def apply_timeout(state: ChainState, timeout: Timeout) -> ChainState:
 
     **Raises** RemoteProtocolError unless this is the validator's first timeout for the current step of the open round.
     """
+    if state.scoring is not None:
+        return apply_scoring_timeout(state, state.scoring, timeout)
     core = state.core
     if state.closed is not None or timeout.height != core.height + 1 or timeout.step != core.step:
         open_round = "none open" if state.closed is not None else f"height {core.height + 1}, step {core.step}"
@@ -234,6 +241,7 @@ class Phase(enum.Enum):
     """The phase of the round that makes the next block."""
 
     OPEN = "open"
+    SCORING = "scoring"
     CLOSED = "closed"
     LOCKED = "locked"
 
@@ -246,13 +254,16 @@ class Transition:
     moves: tuple[tuple[Phase, Phase], ...] = ()
 
 
+_FROM_OPEN = ((Phase.OPEN, Phase.SCORING), (Phase.OPEN, Phase.CLOSED))
+
 TRANSITIONS: Mapping[type[Any], Transition] = {
-    VoteBatch: Transition(apply_vote_batch, ((Phase.OPEN, Phase.CLOSED),)),
-    Timeout: Transition(apply_timeout, ((Phase.OPEN, Phase.CLOSED),)),
+    VoteBatch: Transition(apply_vote_batch, _FROM_OPEN),
+    Timeout: Transition(apply_timeout, (*_FROM_OPEN, (Phase.SCORING, Phase.CLOSED))),
+    Assessment: Transition(apply_assessment, ((Phase.SCORING, Phase.CLOSED),)),
     Ready: Transition(apply_ready, ((Phase.CLOSED, Phase.LOCKED),)),
-    Seal: Transition(apply_seal, ((Phase.LOCKED, Phase.OPEN), (Phase.LOCKED, Phase.CLOSED))),
+    Seal: Transition(apply_seal, tuple((Phase.LOCKED, to) for to in (Phase.OPEN, Phase.SCORING, Phase.CLOSED))),
     Join: Transition(apply_join),
-    Evidence: Transition(apply_evidence),
+    Evidence: Transition(apply_evidence, ((Phase.SCORING, Phase.CLOSED),)),
     ReadingKey: Transition(apply_reading_key),
     Forget: Transition(apply_forget),
     Forgotten: Transition(apply_forgotten),

@@ -1,10 +1,11 @@
 """The state of a chain: everything that follows from the records read so far (CHAIN-10).
 
 **Theory of operation.** ``build_initial_state`` derives the first state from the genesis. From then on
-``machine.apply_record`` makes the next state from each record. A ``ChainState`` has three main parts:
+``machine.apply_record`` makes the next state from each record. A ``ChainState`` has four main parts:
 
 - ``head``: the newest certified block.
 - ``core``: the trainers, their trust and the votes of the open round.
+- ``scoring``: a round whose updates are fixed and which validators are assessing, if there is one.
 - ``closed``: a round whose outcome is fixed and which waits for its certificate, if there is one.
 
 When a round closes, its header commits to the digest of the whole core state. Validators seal a header only if they
@@ -26,6 +27,7 @@ from flobc.protocol.blocks import (
     Body,
     Closing,
     Header,
+    ScoringPass,
     compute_decisions_root,
     compute_evidence_root,
     compute_header_digest,
@@ -34,6 +36,7 @@ from flobc.protocol.bounds import compute_lower_median
 from flobc.protocol.chain_params import ChainParams, PrivacyParams
 from flobc.protocol.copying import replace
 from flobc.protocol.encoding import I32, I64, U16, U32, U64, Digest, Key, compute_digest, decode, tagged
+from flobc.protocol.joint_scoring import LossHistory
 from flobc.protocol.messages import (
     BaseReport,
     Evidence,
@@ -58,15 +61,17 @@ class TrainerEntry:
     """The chain's data about one admitted trainer.
 
     ``last_used_base`` is the base height of the trainer's newest update that was used in a model. It is -1 if there is
-    no such update. ``updates`` is how many updates the trainer has published (PRIV-16).
+    no such update. ``updates`` is how many updates the trainer has published (PRIV-16). ``num_examples`` is its last
+    claim, or 0. ``last_scored_height`` is the last block in which joint scoring judged one of its updates.
     """
 
     admitted_height: U64
     by_genesis: bool
     last_accepted_height: U64 | None = None
     last_used_base: I64 = -1
-    num_examples: U64 = 1
+    num_examples: U64 = 0
     updates: U32 = 0
+    last_scored_height: U64 | None = None
 
 
 @dataclasses.dataclass(frozen=True)
@@ -145,7 +150,9 @@ class CoreState:
     validators' median loss of the untrained model. Scores are measured relative to it (ROUND-6). ``reading_keys``
     contains the keys that each validator announced, oldest first. ``forgets`` contains each member's request to forget
     updates, and ``forgotten`` the number of the newest request that each validator has carried out. ``grants`` contains
-    each validator's newest approval for an auditor.
+    each validator's newest approval for an auditor. Joint scoring keeps three things from round to round:
+    ``loss_history`` for the backstop, the ``absent`` validators, for which no pass waits, and ``previous_model``, the
+    model from which the last closed round started.
     """
 
     height: U64
@@ -171,6 +178,31 @@ class CoreState:
     forgets: dict[Key, ForgetEntry] = dataclasses.field(default_factory=dict)
     forgotten: dict[Key, U32] = dataclasses.field(default_factory=dict)
     grants: dict[Key, GrantEntry] = dataclasses.field(default_factory=dict)
+    loss_history: LossHistory | None = None
+    absent: tuple[Key, ...] = ()
+    previous_model: Digest | None = None
+
+
+@dataclasses.dataclass(frozen=True)
+class ScoringRound:
+    """A round whose updates are fixed, and whose decisions still depend on the validators' assessments (JOINT-1).
+
+    ``body`` is the block's body as the ``current`` pass assumes it, with the passes that have ended. ``evidence`` has
+    the input of the trust policy by the position of the decision. ``timeouts`` are the validators that no longer wait
+    for missing assessments.
+    """
+
+    height: int
+    closing: Closing
+    body: Body
+    current: ScoringPass
+    evidence: dict[int, int]
+    timeouts: tuple[bytes, ...] = ()
+
+    @property
+    def number(self) -> int:
+        """The number of the current pass, counted from 0."""
+        return len(self.body.passes)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -234,13 +266,17 @@ def build_closed_round(block: Block) -> ClosedRound:
 
 @dataclasses.dataclass(frozen=True)
 class ChainState:
-    """The state of a chain: its newest certified block, its core state, and the closed round that waits for seals."""
+    """The state of a chain: its newest certified block, its core state, and the round that is being finished.
+
+    At most one of ``scoring`` and ``closed`` is set.
+    """
 
     genesis: Genesis
     chain: bytes
     head: Block
     core: CoreState
     closed: ClosedRound | None = None
+    scoring: ScoringRound | None = None
 
     @property
     def params(self) -> ChainParams:
@@ -251,6 +287,11 @@ class ChainState:
     def quorum(self) -> int:
         """The number of validators that must agree."""
         return get_quorum(len(self.genesis.validators))
+
+    @property
+    def faulty(self) -> int:
+        """The number of faulty validators that the chain tolerates."""
+        return len(self.genesis.validators) - self.quorum
 
     @functools.cached_property
     def round_view(self) -> RoundView:
@@ -289,7 +330,8 @@ def get_active_trainers(state: ChainState) -> tuple[bytes, ...]:
     A trainer is active if one of its updates was accepted within the last ``liveness_rounds`` blocks. Genesis members
     and invited trainers are also active for that many blocks after their admission. An invited trainer counts only
     after the round of its admission has closed, because it cannot know of its admission earlier. Under ``open``
-    admission only an accepted update makes a trainer active.
+    admission only an accepted update makes a trainer active. With joint scoring, a scored update counts like an
+    accepted one, because a trainer whose updates always came too late could never regain its trust.
 
     This function runs after every record. It uses only one loop, so that it is fast.
     """
@@ -300,6 +342,7 @@ def get_active_trainers(state: ChainState) -> tuple[bytes, ...]:
         trainer
         for trainer, entry in state.core.trainers.items()
         if (entry.last_accepted_height is not None and entry.last_accepted_height > before)
+        or (entry.last_scored_height is not None and entry.last_scored_height > before)
         or ((entry.by_genesis or (by_invitation and entry.admitted_height < height)) and entry.admitted_height > before)
     ]
     return tuple(sorted(active))
@@ -320,7 +363,7 @@ def find_arrivals(body: Body) -> tuple[int, ...]:
 
 def exceeds_norm_bound(state: ChainState, header: UpdateHeader) -> bool:
     """Return whether an update's norm exceeds the bound of its base (ROUND-7). A bound of 0 means no limit."""
-    return 0 < state.core.norm_bounds.get(header.base_height, 0) < header.norm
+    return state.params.scoring.mode == "alone" and 0 < state.core.norm_bounds.get(header.base_height, 0) < header.norm
 
 
 def is_decided(state: ChainState, update: PendingUpdate) -> bool:

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from flobc.protocol.consensus.state import ClosedRound
+from flobc.protocol.blocks import Header
+from flobc.protocol.consensus.state import ClosedRound, ScoringRound
 from flobc.protocol.messages import (
+    Assessment,
     BaseReport,
     Evidence,
     Forgotten,
@@ -54,7 +56,7 @@ class EvaluateBase:
 
 @dataclass(frozen=True)
 class ScoreUpdate:
-    """Check a complete payload and evaluate the base model with this update on the validator's own shard.
+    """Check a complete payload. If the chain scores updates alone, evaluate the base model with this update too.
 
     ``exceeds_norm_bound`` says whether the update's norm is too large (ROUND-7). ``unit_loss`` is the loss of the
     untrained model in 1e-6 units. ``recipients`` contains each validator's reading key for this update; it is empty if
@@ -67,6 +69,20 @@ class ScoreUpdate:
     exceeds_norm_bound: bool
     unit_loss: int
     recipients: tuple[bytes, ...] = ()
+
+
+@dataclass(frozen=True)
+class Assess:
+    """Measure the losses for the current pass of joint scoring, on the validator's own shard (JOINT-3).
+
+    ``parent`` is the newest certified header, and ``previous_model`` the model before it. ``solo`` are the positions of
+    the decisions whose updates this validator also evaluates alone.
+    """
+
+    scoring: ScoringRound
+    parent: Header
+    previous_model: bytes | None
+    solo: tuple[int, ...]
 
 
 @dataclass(frozen=True)
@@ -100,7 +116,7 @@ class Publish:
     stored durably first (PRIV-7).
     """
 
-    message: VoteBatch | Timeout | Ready | Seal | Evidence | Join | ReadingKey | Forgotten
+    message: VoteBatch | Assessment | Timeout | Ready | Seal | Evidence | Join | ReadingKey | Forgotten
 
 
-Duty = Train | EvaluateBase | ScoreUpdate | Aggregate | RunTimer | ForgetUpdates | Publish
+Duty = Train | EvaluateBase | ScoreUpdate | Assess | Aggregate | RunTimer | ForgetUpdates | Publish

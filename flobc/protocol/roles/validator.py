@@ -1,4 +1,4 @@
-"""The validator's duties: evaluate, score, vote, time out, aggregate, seal, report equivocation (ROUND-4..ROUND-17).
+"""The validator's duties: evaluate, score, vote, assess, time out, aggregate, seal, report equivocation (ROUND, JOINT).
 
 **Theory of operation.** A validator has two sources of truth: the chain's state, which all nodes share, and its
 ``ValidatorRole``, which holds its own results until the log has them. The runtime reports events through the ``on_...``
@@ -19,13 +19,23 @@ from itertools import islice, zip_longest
 from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.admission import apply_evidence, build_evidence, is_equivocation
+from flobc.protocol.consensus.assessing import GRACE_PARTS, get_solo, get_timer_step
 from flobc.protocol.consensus.reading import get_recipients
-from flobc.protocol.consensus.state import ChainState, ClosedRound, build_identity_key, exceeds_norm_bound, is_decided
+from flobc.protocol.consensus.state import (
+    ChainState,
+    ClosedRound,
+    ScoringRound,
+    build_identity_key,
+    exceeds_norm_bound,
+    is_decided,
+)
 from flobc.protocol.consensus.voting import is_base_open, is_well_formed
 from flobc.protocol.copying import replace
 from flobc.protocol.messages import (
+    Assessment,
     Evidence,
     Fault,
+    Losses,
     Ready,
     RoundResult,
     Seal,
@@ -39,7 +49,16 @@ from flobc.protocol.messages import (
     verify_message,
 )
 from flobc.protocol.params import SCORE_ONE, Genesis, get_chain_id
-from flobc.protocol.roles.duties import Aggregate, BaseEvaluation, Duty, EvaluateBase, Publish, RunTimer, ScoreUpdate
+from flobc.protocol.roles.duties import (
+    Aggregate,
+    Assess,
+    BaseEvaluation,
+    Duty,
+    EvaluateBase,
+    Publish,
+    RunTimer,
+    ScoreUpdate,
+)
 from flobc.protocol.roles.reading import get_reading_duties
 from flobc.protocol.sync import decide, get_target, get_timer_ms, is_base_allowed
 
@@ -59,6 +78,7 @@ class ValidatorRole:
     - ``bases``: its evaluations of certified models, by height.
     - ``headers``: updates with a complete payload, in order of arrival; ``identities`` finds them by identity.
     - ``votes``: its votes, by update; ``unlogged``: the votes that may not be in the log yet.
+    - ``losses``: its newest losses for joint scoring, by (height, number of the pass).
     - ``results``: the result of its aggregation, by height.
     - ``expired``: its expired timers, as (height, step).
     - ``evidence``: conflicting records that it found, by update identity or sealing key.
@@ -76,6 +96,7 @@ class ValidatorRole:
     identities: dict[bytes, bytes] = field(default_factory=dict)
     votes: dict[bytes, Vote] = field(default_factory=dict)
     unlogged: dict[bytes, Vote] = field(default_factory=dict)
+    losses: dict[tuple[int, int], Losses] = field(default_factory=dict)
     results: dict[int, RoundResult] = field(default_factory=dict)
     expired: tuple[tuple[int, int], ...] = ()
     evidence: dict[bytes, Evidence] = field(default_factory=dict)
@@ -163,6 +184,13 @@ def forget_logged(role: ValidatorRole, state: ChainState) -> ValidatorRole:
     return role if len(left) == len(role.unlogged) else replace(role, unlogged=left)
 
 
+def on_assessed(role: ValidatorRole, height: int, number: int, losses: Losses) -> ValidatorRole:
+    """Return the role after the validator measured the losses for a pass. A result that comes too late is dropped."""
+    if any(known > (height, number) for known in role.losses):
+        return role
+    return replace(role, losses={(height, number): losses})
+
+
 def on_aggregated(role: ValidatorRole, height: int, result: RoundResult) -> ValidatorRole:
     """Return the role after the validator aggregated a closed round."""
     return replace(role, results={height: result})
@@ -232,8 +260,10 @@ def forget_old(role: ValidatorRole, state: ChainState) -> ValidatorRole:
 
 
 def get_first_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
-    """Return the duties that precede scoring: report evidence, finish the closed round, evaluate the newest model."""
+    """Return the duties that precede scoring: report evidence, finish the last round, evaluate the newest model."""
     duties: list[Duty] = [Publish(item) for _, item in sorted(role.evidence.items()) if _is_evidence_due(state, item)]
+    if state.scoring is not None:
+        duties += _get_assessing_duties(role, state, state.scoring)
     if state.closed is not None:
         duties += _get_sealing_duties(role, state, state.closed)
     if state.height not in role.bases:
@@ -366,6 +396,16 @@ def _is_evidence_due(state: ChainState, evidence: Evidence) -> bool:
     return True
 
 
+def _get_assessing_duties(role: ValidatorRole, state: ChainState, scoring: ScoringRound) -> list[Duty]:
+    if role.key in scoring.current.losses or role.key in state.core.muted:
+        return []
+    losses = role.losses.get((scoring.height, scoring.number))
+    if losses is None:
+        solo = tuple(get_solo(state, scoring, role.key))
+        return [Assess(scoring, state.head.header, state.core.previous_model, solo)]
+    return [Publish(Assessment(state.chain, role.key, scoring.height, scoring.number, losses))]
+
+
 def _get_sealing_duties(role: ValidatorRole, state: ChainState, closed: ClosedRound) -> list[Duty]:
     result = role.results.get(closed.height)
     if result is None:
@@ -386,10 +426,14 @@ def _get_sealing_duties(role: ValidatorRole, state: ChainState, closed: ClosedRo
 
 
 def _get_timer_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
-    height, step = state.core.height + 1, state.core.step
+    height, scoring, sync = state.core.height + 1, state.scoring, state.params.sync
+    step = state.core.step if scoring is None else get_timer_step(state, scoring)
+    if step is None:
+        return []
     if (height, step) in role.expired:
-        if role.key in state.core.timeouts or role.key in state.core.muted:
+        counted = state.core.timeouts if scoring is None else scoring.timeouts
+        if role.key in counted or role.key in state.core.muted:
             return []
         return [Publish(Timeout(state.chain, role.key, height, step))]
-    duration_ms = get_timer_ms(state.params.sync, state.round_view)
+    duration_ms = get_timer_ms(sync, state.round_view) if scoring is None else -(-sync.period_ms // GRACE_PARTS)
     return [] if duration_ms is None else [RunTimer(height, step, duration_ms)]

@@ -1,0 +1,223 @@
+"""Judge updates by what the round's model gains or loses through them (JOINT-6..JOINT-11).
+
+**Theory of operation.** If parties differ, each update alone can raise the loss although their mean lowers it. So
+validators measure the loss of the round's weighted mean, and of this mean without each update. The difference, divided
+by the update's weight, is the validator's *score* of the update. This module combines the scores of all validators.
+
+No threshold here is a fixed loss, because a round of fine-tuning changes the loss a hundred times less than a first
+round from random weights. The thresholds come from the round itself:
+
+- the *scale* is the mean size of the scores, which follows the round's progress;
+- the *disagreement* is how far validators' scores lie apart, which includes the sampling error of their shards;
+- the *spread* is how far the scores of the updates lie apart, which is large if the trainers differ.
+
+An update that is far worse than all of these explain is rejected at once. A smaller deficit only lowers the trainer's
+trust, so it has an effect if it repeats. With up to f faulty validators, each statistic is the (f+1)-th largest or
+smallest of the validators' values, so it lies between two honest values.
+
+Losses travel as IEEE 754 binary32 and are read as exact integers, so all nodes get the same results.
+
+**Source**: spec/JOINT.md; docs/adr/0030-updates-are-judged-together.md has the measurements behind the constants.
+"""
+
+from __future__ import annotations
+
+import math
+import struct
+from collections.abc import Container, Iterable, Sequence
+from dataclasses import dataclass
+
+from flobc.protocol.blocks import Decision, ScoringPass
+from flobc.protocol.bounds import PPM
+from flobc.protocol.chain_params import ScoringParams
+from flobc.protocol.encoding import U32
+from flobc.protocol.messages import Losses, Mark
+from flobc.protocol.trust import WEIGHT_ONE
+
+LOSS_UNIT_BITS = 149
+"""Each finite binary32 is a whole multiple of 2^-149. This is the unit of all losses in this module."""
+_LARGEST = float.fromhex("0x1.fffffep127")
+
+GROSS_EVIDENCE = -2 * PPM
+"""The evidence against a rejected update. No other update gets less."""
+RECOVERY_EVIDENCE = PPM // 20
+"""The evidence for a distrusted trainer whose update shows neither harm nor use."""
+REPLAY_EVIDENCE = -PPM // 2
+"""The evidence against an update that repeats the chain's last step."""
+_UNPROTECTED_PPM = 400_000
+"""A single validator cannot protect an update whose score is below minus this share of the parent's loss."""
+
+
+def encode_loss(loss: float) -> int:
+    """Return the bits of the binary32 nearest to ``loss``. A loss that is not finite counts as the largest one.
+
+    >>> hex(encode_loss(1.5))
+    '0x3fc00000'
+    """
+    finite = max(-_LARGEST, min(loss, _LARGEST)) if math.isfinite(loss) else _LARGEST
+    return int.from_bytes(struct.pack(">f", finite), "big")
+
+
+def is_finite(bits: int) -> bool:
+    """Return whether these bits are a finite binary32."""
+    return (bits >> 23) & 0xFF != 0xFF
+
+
+def read_loss(bits: int) -> int:
+    """Return the exact value of a finite binary32, in units of 2^-149 (JOINT-4).
+
+    >>> read_loss(encode_loss(1.5)) / 2**LOSS_UNIT_BITS
+    1.5
+    """
+    exponent, fraction = (bits >> 23) & 0xFF, bits & 0x7FFFFF
+    size = (fraction | 0x800000) << (exponent - 1) if exponent else fraction
+    return -size if bits >> 31 else size
+
+
+def list_probed(probes: Sequence[int]) -> list[int]:
+    """Return the positions of the decisions that a pass scores. ``Losses.probed`` has one loss for each of them."""
+    return [place for place, probe in enumerate(probes) if probe]
+
+
+def list_solo(decisions: Sequence[Decision], probes: Sequence[int], turn: int, validators: int) -> list[int]:
+    """Return the positions of the decisions whose updates one validator also evaluates alone (JOINT-3).
+
+    ``turn`` is the block's height plus the validator's position in the genesis. Each update gets one validator, and the
+    validators take turns from block to block. Only the contribution statement uses these losses.
+    """
+    by_trainer = sorted(list_probed(probes), key=lambda place: decisions[place].trainer)
+    return sorted(by_trainer[turn % validators :: validators])
+
+
+def compute_scores(probes: Sequence[int], losses: Losses) -> dict[int, int]:
+    """Return one validator's scores by the position of the decision (JOINT-6).
+
+    A score is the loss that the round's mean avoids through the update, per unit of its weight, in 2^-149.
+    """
+    mean = read_loss(losses.mean)
+    return {
+        place: (mean - read_loss(bits)) * WEIGHT_ONE // probes[place]
+        for place, bits in zip(list_probed(probes), losses.probed, strict=True)
+    }
+
+
+@dataclass(frozen=True)
+class LossHistory:
+    """The losses of the chain's first model and of its best model so far, as bits of binary32 (JOINT-11)."""
+
+    first: U32
+    best: U32
+
+
+def extend_history(history: LossHistory | None, assessed: Iterable[Losses], faulty: int) -> LossHistory:
+    """Return the history with the loss that these validators measured for the round's parent model."""
+    parent = sorted((losses.parent for losses in assessed), key=read_loss)[faulty]
+    if history is None:
+        return LossHistory(parent, parent)
+    return LossHistory(history.first, min(history.best, parent, key=read_loss))
+
+
+def is_regression(params: ScoringParams, history: LossHistory, pairs: Iterable[tuple[int, int]], faulty: int) -> bool:
+    """Return whether all but ``faulty`` validators find a model clearly worse than the chain's best (JOINT-11).
+
+    ``pairs`` has each validator's losses of the parent and of the model, as bits. The comparison is with the best model
+    so far, because many small steps back would otherwise add up. A validator never objects to a model that it finds no
+    worse than the parent, so that a chain can always recover.
+    """
+    if not params.max_regression_ppm:
+        return False
+    first, best = read_loss(history.first), read_loss(history.best)
+    limit = best + max(abs(first), first - best) * params.max_regression_ppm // PPM
+    return sum(read_loss(model) <= max(limit, read_loss(parent)) for parent, model in pairs) <= faulty
+
+
+@dataclass(frozen=True)
+class Judgement:
+    """What the validators' scores say about one update.
+
+    - ``score``: the combined score, in 2^-149.
+    - ``evidence``: how far the update speaks for or against its trainer, in 1e-6 of the round's scale.
+    - ``harm``: how far the score is below the reference if that justifies a rejection, and otherwise 0.
+    """
+
+    score: int
+    evidence: int
+    harm: int
+
+
+def judge_updates(
+    params: ScoringParams,
+    scored: ScoringPass,
+    lengths: Sequence[int],
+    established: Container[int],
+    history: LossHistory,
+    faulty: int,
+) -> dict[int, Judgement]:
+    """Return the judgement of each update that a finished pass scored, by the position of its decision (JOINT-7..9).
+
+    ``lengths`` has, for each decision, the norm of its update after discount and clipping, in any common unit.
+    ``established`` are the positions of the trainers that are not on probation. ``faulty`` is the number of faulty
+    validators that the chain tolerates.
+    """
+    assessed = list(scored.losses.values())
+    by_validator = [compute_scores(scored.probes, losses) for losses in assessed]
+    ranked = {place: sorted((own[place] for own in by_validator), reverse=True) for place in by_validator[0]}
+    scores = {place: values[faulty] for place, values in ranked.items()}
+    # Neither suspects outside of the mean nor a crowd of newcomers may define what is normal.
+    inside = [place for place in scores if scored.weights[place]] or list(scores)
+    normal = [place for place in inside if place in established] or inside
+    sizes = {place: abs(scored.probes[place]) for place in normal}
+    scale = max(1, sum(size * abs(scores[place]) for place, size in sizes.items()) // sum(sizes.values()))
+    median = _upper_median(scores[place] for place in normal)
+    spread = _upper_median(abs(scores[place] - median) for place in normal)
+    disagreement = sorted(measure_deviations(by_validator, normal), reverse=True)[faulty]
+    usual_length = max(1, _upper_median(lengths[place] for place in normal))
+    parent = abs(sorted(read_loss(losses.parent) for losses in assessed)[faulty])
+    allowance = parent * params.accept_tolerance // PPM
+    regresses = is_regression(params, history, ((losses.parent, losses.mean) for losses in assessed), faulty)
+
+    def judge(place: int) -> Judgement:
+        score = scores[place]
+        # If the mean overshoots, every update has a negative score. Only a score below the others' is then suspect.
+        excess = score - min(0, median)
+        # A short update has a small score and a small sampling error.
+        tolerance = 0 if regresses else disagreement * min(lengths[place], usual_length) // usual_length
+        is_protected = params.accept_tolerance >= PPM or (
+            params.lone_validator == "protects"
+            and not regresses
+            and ranked[place][0] > tolerance
+            and score * PPM > -_UNPROTECTED_PPM * parent
+        )
+        if is_protected or excess + tolerance + allowance >= 0:
+            least = 0 if scored.weights[place] else RECOVERY_EVIDENCE
+            return Judgement(score, max(least, excess * PPM // scale), 0)
+        deficit = excess + allowance + (tolerance if scored.weights[place] else 0)
+        is_gross = excess + allowance + 2 * disagreement < -min(scale, 3 * spread)
+        return Judgement(score, max(GROSS_EVIDENCE, deficit * PPM // scale), -excess if is_gross else 0)
+
+    return {place: judge(place) for place in scores}
+
+
+def measure_deviations(by_validator: Sequence[dict[int, int]], places: Sequence[int]) -> list[int]:
+    """Return each validator's root mean square distance from the validators' median scores of these updates."""
+    squares = [0] * len(by_validator)
+    for place in places:
+        ordered = sorted(own[place] for own in by_validator)
+        middle = (ordered[len(ordered) // 2] + ordered[(len(ordered) - 1) // 2]) // 2
+        for index, own in enumerate(by_validator):
+            squares[index] += (own[place] - middle) ** 2
+    return [math.isqrt(total // len(places)) for total in squares]
+
+
+def combine_marks(scored: ScoringPass, faulty: int) -> dict[int, Mark]:
+    """Return the marks that more than ``faulty`` validators gave in the first pass, by position (JOINT-10)."""
+    columns = zip(*(losses.marks for losses in scored.losses.values()), strict=True)
+    return {
+        place: next((mark for mark in (Mark.REPLAY, Mark.COPY) if given.count(mark) > faulty), Mark.NONE)
+        for place, given in zip(list_probed(scored.probes), columns, strict=True)
+    }
+
+
+def _upper_median(values: Iterable[int]) -> int:
+    ordered = sorted(values)
+    return ordered[len(ordered) // 2]
