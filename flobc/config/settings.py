@@ -215,14 +215,15 @@ def describe_fault_tolerance(validators: int) -> str | None:
 DEFAULT_OPTIMIZERS = {
     "none": OptimizerParams(),
     "momentum": OptimizerParams("momentum", learning_rate=PICO, momentum=7 * PICO // 10),
-    "nesterov": OptimizerParams("nesterov", learning_rate=PICO, momentum=7 * PICO // 10),
+    "nesterov": OptimizerParams("nesterov", learning_rate=555_556 * PICO // PPM, momentum=8 * PICO // 10),
     "adam": OptimizerParams("adam", learning_rate=PICO // 100),
     "yogi": OptimizerParams("yogi", learning_rate=PICO // 100),
 }
 """Each server optimiser with its default hyperparameters.
 
 The rate of ``adam`` and ``yogi`` is about the largest change of one parameter in a round. The rate of the others
-multiplies the aggregate. So no single default fits both.
+multiplies the aggregate. So no single default fits both. The rate of ``nesterov`` is 1 / (1 + momentum). An update then
+enters the next model with exactly the share that the block states, as it does with ``momentum``.
 """
 
 
