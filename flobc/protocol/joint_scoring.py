@@ -12,7 +12,7 @@ round from random weights. The thresholds come from the round itself:
 - the *spread* is how far the scores of the updates lie apart, which is large if the trainers differ.
 
 An update that is far worse than all of these explain is rejected at once. A smaller deficit only lowers the trainer's
-trust, so it has an effect if it repeats. With up to f faulty validators, each statistic is the (f+1)-th largest or
+weight, because an honest site whose classes are overrepresented has one too. With up to f faulty validators, each statistic is the (f+1)-th largest or
 smallest of the validators' values, so it lies between two honest values.
 
 Losses travel as IEEE 754 binary32 and are read as exact integers, so all nodes get the same results.
@@ -33,19 +33,20 @@ from flobc.protocol.chain_params import ScoringParams
 from flobc.protocol.encoding import U32
 from flobc.protocol.messages import Losses, Mark
 from flobc.protocol.trust import WEIGHT_ONE
+from flobc.protocol.trust_policies import RECOVERY_EVIDENCE
 
 LOSS_UNIT_BITS = 149
 """Each finite binary32 is a whole multiple of 2^-149. This is the unit of all losses in this module."""
 _LARGEST = float.fromhex("0x1.fffffep127")
 
 GROSS_EVIDENCE = -2 * PPM
-"""The evidence against a rejected update. No other update gets less."""
-RECOVERY_EVIDENCE = PPM // 20
-"""The evidence for a distrusted trainer whose update shows neither harm nor use."""
-REPLAY_EVIDENCE = -PPM // 2
-"""The evidence against an update that repeats the chain's last step."""
-_UNPROTECTED_PPM = 400_000
-"""A single validator cannot protect an update whose score is below minus this share of the parent's loss."""
+"""The evidence against an update whose harm justifies a rejection."""
+_MILD_EVIDENCE = -PPM
+"""The lowest evidence against any other update."""
+MARK_EVIDENCE = -PPM // 2
+"""The evidence against a replay of the chain's last step, and against a near copy that raises the loss."""
+_PROTECTION_PPM = 400_000
+"""The largest tolerance for an update that a single validator finds useful, as a share of the parent's loss."""
 
 
 def encode_loss(loss: float) -> int:
@@ -174,26 +175,24 @@ def judge_updates(
     usual_length = max(1, _upper_median(lengths[place] for place in normal))
     parent = abs(sorted(read_loss(losses.parent) for losses in assessed)[faulty])
     allowance = parent * params.accept_tolerance // PPM
+    # If trainers differ widely, few of them hold each class, and a protected attacker could outweigh them.
+    protection = parent * _PROTECTION_PPM // PPM - spread
     regresses = is_regression(params, history, ((losses.parent, losses.mean) for losses in assessed), faulty)
 
     def judge(place: int) -> Judgement:
         score = scores[place]
         # If the mean overshoots, every update has a negative score. Only a score below the others' is then suspect.
         excess = score - min(0, median)
-        # A short update has a small score and a small sampling error.
-        tolerance = 0 if regresses else disagreement * min(lengths[place], usual_length) // usual_length
-        is_protected = params.accept_tolerance >= PPM or (
-            params.lone_validator == "protects"
-            and not regresses
-            and ranked[place][0] > tolerance
-            and score * PPM > -_UNPROTECTED_PPM * parent
-        )
-        if is_protected or excess + tolerance + allowance >= 0:
-            least = 0 if scored.weights[place] else RECOVERY_EVIDENCE
-            return Judgement(score, max(least, excess * PPM // scale), 0)
-        deficit = excess + allowance + (tolerance if scored.weights[place] else 0)
-        is_gross = excess + allowance + 2 * disagreement < -min(scale, 3 * spread)
-        return Judgement(score, max(GROSS_EVIDENCE, deficit * PPM // scale), -excess if is_gross else 0)
+        # A short update has a small score, and so a small sampling error.
+        error = 0 if regresses else disagreement * min(lengths[place], usual_length) // usual_length
+        is_protected = params.lone_validator == "protects" and not regresses and ranked[place][0] > error
+        tolerance = allowance + max(error, protection if is_protected else 0)
+        if excess + tolerance >= 0 or params.accept_tolerance >= PPM:
+            return Judgement(score, max(RECOVERY_EVIDENCE, excess * PPM // scale), 0)
+        is_gross = excess + max(tolerance, allowance + 2 * disagreement) < -min(scale, 3 * spread)
+        if is_gross:
+            return Judgement(score, GROSS_EVIDENCE, -excess)
+        return Judgement(score, max(_MILD_EVIDENCE, (excess + tolerance) * PPM // scale), 0)
 
     return {place: judge(place) for place in scores}
 

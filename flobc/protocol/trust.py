@@ -117,6 +117,7 @@ class Scored:
     - ``accepted``: whether the score passed the tolerance.
     - ``used``: whether the update entered the model.
     - ``evidence``: how far the update speaks for or against its trainer, in 1e-6; only for the policy ``penalty``.
+    - ``is_severe``: whether the evidence can make its trainer distrusted; only for the policy ``penalty``.
     """
 
     trainer: bytes
@@ -127,6 +128,7 @@ class Scored:
     accepted: bool
     used: bool
     evidence: int = 0
+    is_severe: bool = False
 
 
 def build_entries(entries: Mapping[bytes, TrustEntry]) -> dict[bytes, TrustEntry]:

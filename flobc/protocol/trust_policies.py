@@ -37,6 +37,8 @@ _WITH_PROBATION = ("flobc_plus", "penalty")
 """The policies under which each trainer has a trust of its own. The others divide a whole."""
 DISTRUSTED_BELOW = 350_000
 """Under ``penalty``, an update starts outside of the round's mean if its trainer has less trust (TRUST-22)."""
+RECOVERY_EVIDENCE = PPM // 20
+"""The least evidence for an update whose score is within the tolerance (TRUST-20)."""
 _NEWCOMER_TRUST = 500_000
 _LARGEST_GAIN_PPM = 250_000
 
@@ -60,6 +62,8 @@ def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Sc
             continue
         if result.evidence < 0:
             trust = entry.trust * PPM // (PPM - result.evidence)
+            if not result.is_severe:  # being different may cost weight, but never all of it
+                trust = max(trust, min(entry.trust * (PPM + RECOVERY_EVIDENCE) // PPM, DISTRUSTED_BELOW))
         else:
             trust = entry.trust * (PPM + min(result.evidence, _LARGEST_GAIN_PPM)) // PPM
         probation = entry.probation and (entry.probation - 1 if result.used else params.probation_rounds)

@@ -25,8 +25,7 @@ from flobc.protocol.consensus.weighing import clip, select_established, set_deci
 from flobc.protocol.copying import replace
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.joint_scoring import (
-    GROSS_EVIDENCE,
-    REPLAY_EVIDENCE,
+    MARK_EVIDENCE,
     Judgement,
     LossHistory,
     combine_marks,
@@ -182,8 +181,7 @@ def _end_pass(state: ChainState, scoring: ScoringRound, history: LossHistory) ->
         body = _record_scores(state, body, judgements, history)
         rejected = _choose_rejected(state, body, judgements)
         evidence = evidence | {
-            place: GROSS_EVIDENCE if place in rejected else _add_marks(body.decisions[place].mark, item.evidence)
-            for place, item in judgements.items()
+            place: _add_marks(body.decisions[place].mark, item) for place, item in judgements.items()
         }
         if rejected:
             decisions = [
@@ -208,9 +206,14 @@ def _end_pass(state: ChainState, scoring: ScoringRound, history: LossHistory) ->
     return follow(set_decisions(body, unused), Backstop.NO_STEP), True
 
 
-def _add_marks(mark: Mark, evidence: int) -> int:
-    """Return the evidence, lowered for a replay. A near copy is not penalised, because it may be the original."""
-    return min(evidence, REPLAY_EVIDENCE) if mark is Mark.REPLAY else evidence
+def _add_marks(mark: Mark, judgement: Judgement) -> int:
+    """Return the evidence, lowered for a marked update (JOINT-10).
+
+    Several trainers that send the same harmful update can each stay within the tolerance. A near copy that validators
+    find useful is not penalised, because it may be the original.
+    """
+    is_penalised = mark is Mark.REPLAY or (mark is Mark.COPY and judgement.score < 0)
+    return min(judgement.evidence, MARK_EVIDENCE) if is_penalised else judgement.evidence
 
 
 def _choose_rejected(state: ChainState, body: Body, judgements: Mapping[int, Judgement]) -> set[int]:

@@ -46,13 +46,13 @@ from flobc.protocol.consensus.state import (
 from flobc.protocol.consensus.weighing import clip, weigh
 from flobc.protocol.copying import replace
 from flobc.protocol.encoding import compute_digest
-from flobc.protocol.joint_scoring import GROSS_EVIDENCE, RECOVERY_EVIDENCE
-from flobc.protocol.messages import Fault
+from flobc.protocol.joint_scoring import GROSS_EVIDENCE
+from flobc.protocol.messages import Fault, Mark
 from flobc.protocol.params import SCORE_ONE
 from flobc.protocol.scoring import compute_tolerance
 from flobc.protocol.sync import compute_discount, decide, is_base_allowed
 from flobc.protocol.trust import Scored
-from flobc.protocol.trust_policies import credit
+from flobc.protocol.trust_policies import RECOVERY_EVIDENCE, credit
 
 MAX_NORM = 2**64 - 1
 
@@ -174,6 +174,7 @@ def _credit_trust(state: ChainState, decisions: Sequence[Decision], evidence: Ma
             accepted=not item.is_rejected,
             used=item.weight > 0 or item.reason is Reason.BACKSTOP,
             evidence=evidence.get(place, GROSS_EVIDENCE if item.is_rejected else RECOVERY_EVIDENCE),
+            is_severe=evidence.get(place, GROSS_EVIDENCE) == GROSS_EVIDENCE or item.mark is not Mark.NONE,
         )
         for place, item in enumerate(decisions)
         if item.trainer not in convicted
