@@ -37,9 +37,7 @@ _DEPENDENT_OPTIONS: dict[str, dict[str, tuple[str, ...]]] = {
         **dict.fromkeys(("lone_validator", "max_regression"), ("joint",)),
         "accept_tolerance": ("joint", "alone"),
     },
-    "trust": dict.fromkeys(
-        ("trust_rate", "trust_decay", "trust_cap", "credit_cap", "reference_window"), ("flobc_plus",)
-    ),
+    "trust": dict.fromkeys(("trust_rate", "trust_decay", "credit_cap", "reference_window"), ("flobc_plus",)),
     "weight_by": {"claims_share": ("examples",)},
 }
 """For some parameters, the options that have an effect only with certain values of them."""

@@ -46,8 +46,6 @@ def assess(
     parent_loss = encode_loss(evaluate(duty.parent.model, parent).loss)
     model_loss = encode_loss(evaluate(built.result.model, built.aggregated.model).loss)
     probed = list_probed(current.probes)
-    if not probed:
-        return Losses(parent_loss, model_loss, model_loss)
 
     def build(task: tuple[int, Vector, float] | None) -> Vector:
         if task is None:
@@ -68,7 +66,7 @@ def assess(
         for start in range(0, len(tasks), size)
         for found in judge_many(engine.task, [build(task) for task in tasks[start : start + size]], shard)
     ]
-    mean_loss = losses.pop() if tasks[-1] is None else model_loss
+    mean_loss = model_loss if built.mean is built.aggregated.model else losses.pop()
     marks = () if duty.scoring.number else engine.get_marks(built, lambda: _find_marks(engine, duty, probed))
     return Losses(parent_loss, mean_loss, model_loss, tuple(losses[: len(probed)]), tuple(losses[len(probed) :]), marks)
 

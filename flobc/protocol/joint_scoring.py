@@ -39,9 +39,9 @@ LOSS_UNIT_BITS = 149
 """Each finite binary32 is a whole multiple of 2^-149. This is the unit of all losses in this module."""
 _LARGEST = float.fromhex("0x1.fffffep127")
 
-GROSS_EVIDENCE = -2 * PPM
+GROSS_EVIDENCE = -3 * PPM
 """The evidence against an update whose harm justifies a rejection."""
-_MILD_EVIDENCE = -PPM
+MILD_EVIDENCE = -PPM
 """The lowest evidence against any other update."""
 MARK_EVIDENCE = -PPM // 2
 """The evidence against a replay of the chain's last step, and against a near copy that raises the loss."""
@@ -172,6 +172,8 @@ def judge_updates(
     median = _upper_median(scores[place] for place in normal)
     spread = _upper_median(abs(scores[place] - median) for place in normal)
     disagreement = sorted(measure_deviations(by_validator, normal), reverse=True)[faulty]
+    if len(assessed) == 1:  # nothing shows the sampling error, so much of what the scores differ by may be one
+        disagreement = max(spread, scale // 4)
     usual_length = max(1, _upper_median(lengths[place] for place in normal))
     parent = abs(sorted(read_loss(losses.parent) for losses in assessed)[faulty])
     allowance = parent * params.accept_tolerance // PPM
@@ -188,13 +190,24 @@ def judge_updates(
         is_protected = params.lone_validator == "protects" and not regresses and ranked[place][0] > error
         tolerance = allowance + max(error, protection if is_protected else 0)
         if excess + tolerance >= 0 or params.accept_tolerance >= PPM:
-            return Judgement(score, max(RECOVERY_EVIDENCE, excess * PPM // scale), 0)
-        is_gross = excess + max(tolerance, allowance + 2 * disagreement) < -min(scale, 3 * spread)
+            least = RECOVERY_EVIDENCE if scored.weights[place] or excess >= 0 else 0
+            return Judgement(score, max(least, (excess - error) * PPM // scale), 0)
+        is_gross = excess + max(tolerance, allowance + 2 * disagreement) < -min(3 * scale // 2, 3 * spread)
         if is_gross:
             return Judgement(score, GROSS_EVIDENCE, -excess)
-        return Judgement(score, max(_MILD_EVIDENCE, (excess + tolerance) * PPM // scale), 0)
+        return Judgement(score, max(MILD_EVIDENCE, (excess + tolerance) * PPM // scale), 0)
 
     return {place: judge(place) for place in scores}
+
+
+def has_backfired(before: ScoringPass, after: ScoringPass, faulty: int) -> bool:
+    """Return whether more than ``faulty`` validators find the mean worse after some updates were rejected (JOINT-9).
+
+    Scores measure the removal of one update. If two honest sites share their classes, removing either can help while
+    removing both does harm.
+    """
+    both = before.losses.keys() & after.losses.keys()
+    return sum(read_loss(after.losses[key].mean) > read_loss(before.losses[key].mean) for key in both) > faulty
 
 
 def measure_deviations(by_validator: Sequence[dict[int, int]], places: Sequence[int]) -> list[int]:

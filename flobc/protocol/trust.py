@@ -32,7 +32,7 @@ class TrustParams:
     """How trust changes; spec/TRUST.md explains the defaults.
 
     The policies ``none`` and ``flobc`` ignore all fields except ``policy``. Only ``flobc_plus`` uses ``rate_ppm``,
-    ``decay_ppm``, ``cap``, ``credit_cap`` and ``reference_window``.
+    ``decay_ppm``, ``credit_cap`` and ``reference_window``.
 
     **Units**: trust in 1e-6 of the initial trust, scores in 1e-6, ``_ppm`` in 1e-6 of a whole.
     """

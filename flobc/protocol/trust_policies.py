@@ -1,7 +1,7 @@
 """Trust policies: how the scores of a round change the trust of its trainers (TRUST).
 
-``penalty`` only answers whether a trainer misbehaves: trust starts at its maximum, falls with evidence of harm, and
-returns with evidence of use. What a trainer contributes is a separate question (``flobc/chain/contribution.py``).
+``penalty`` only answers whether a trainer misbehaves. Every trainer starts with full trust, which falls with evidence
+of harm and returns with evidence of use. What a trainer brings is a separate question (docs/contribution.md).
 
 ``flobc_plus`` compares each score with those of other updates from the same base. The score alone says little about the
 trainer, because scores shrink as the model converges and differ from base to base. ``flobc`` adds up the scores as the
@@ -40,7 +40,7 @@ DISTRUSTED_BELOW = 350_000
 RECOVERY_EVIDENCE = PPM // 20
 """The least evidence for an update whose score is within the tolerance (TRUST-20)."""
 _NEWCOMER_TRUST = 500_000
-_LARGEST_GAIN_PPM = 250_000
+_DISTRUSTED_GAIN_PPM = 250_000
 
 
 def is_distrusted(params: TrustParams, entry: TrustEntry) -> bool:
@@ -51,8 +51,8 @@ def is_distrusted(params: TrustParams, entry: TrustEntry) -> bool:
 def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Scored]) -> TrustState:
     """Return the trust of all trainers after a round under the policy ``penalty`` (TRUST-20, TRUST-21).
 
-    Trust changes by a factor, and falls faster than it rises. So a trainer cannot pay for harm in one round with equal
-    use in the next. Waiting earns nothing.
+    Trust changes by a factor, and waiting earns nothing. Trust above the initial value gives no more weight. It is a
+    reserve, because an honest update's score can change its sign from round to round while the model oscillates.
     """
     entries = dict(state.entries)
     for trainer, result in _select_counted(results).items():
@@ -63,11 +63,12 @@ def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Sc
         if result.evidence < 0:
             trust = entry.trust * PPM // (PPM - result.evidence)
             if not result.is_severe:  # being different may cost weight, but never all of it
-                trust = max(trust, min(entry.trust * (PPM + RECOVERY_EVIDENCE) // PPM, DISTRUSTED_BELOW))
+                trust = max(trust, min(entry.trust, DISTRUSTED_BELOW))
         else:
-            trust = entry.trust * (PPM + min(result.evidence, _LARGEST_GAIN_PPM)) // PPM
+            most = _DISTRUSTED_GAIN_PPM if is_distrusted(params, entry) else PPM
+            trust = entry.trust * (PPM + min(result.evidence, most)) // PPM
         probation = entry.probation and (entry.probation - 1 if result.used else params.probation_rounds)
-        entries[trainer] = TrustEntry(max(params.floor, min(trust, INITIAL_TRUST)), probation, entry.admitted_height)
+        entries[trainer] = TrustEntry(max(params.floor, min(trust, params.cap)), probation, entry.admitted_height)
     return TrustState(entries)
 
 
@@ -113,7 +114,8 @@ def limit_probation(params: TrustParams, state: TrustState, trainers: Sequence[b
     The trust of trainers on probation is scaled down if together they would hold more than ``probation_share_ppm`` of
     the sum. Nothing is scaled if all of ``trainers`` are on probation.
     """
-    trust = {trainer: state.entries[trainer].trust for trainer in sorted(trainers)}
+    most = INITIAL_TRUST if params.policy == "penalty" else params.cap
+    trust = {trainer: min(state.entries[trainer].trust, most) for trainer in sorted(trainers)}
     on_probation = [trainer for trainer in trust if state.entries[trainer].probation]
     probation = sum(trust[trainer] for trainer in on_probation)
     established = sum(trust.values()) - probation

@@ -5,7 +5,8 @@ each pass, every validator evaluates some models on its shard and publishes the 
 pass ends, ``joint_scoring.py`` judges the losses, and one of three things follows:
 
 - Harmful updates are rejected, and the next pass assesses the rest. An attacker can hide behind a worse one, so the
-  second pass scores each update again. A third pass only checks the result.
+  second pass scores each update again. A third pass only checks the result. If the mean has become worse through a
+  rejection, the rejection is undone.
 - The model is clearly worse than the chain's best. The next pass tries a shorter step, and finally there is none.
 - Otherwise the round closes. With honest trainers, this is nearly always so after the first pass.
 
@@ -26,11 +27,13 @@ from flobc.protocol.copying import replace
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.joint_scoring import (
     MARK_EVIDENCE,
+    MILD_EVIDENCE,
     Judgement,
     LossHistory,
     combine_marks,
     compute_scores,
     extend_history,
+    has_backfired,
     is_finite,
     is_regression,
     judge_updates,
@@ -172,7 +175,11 @@ def _end_pass(state: ChainState, scoring: ScoringRound, history: LossHistory) ->
     def follow(body: Body, backstop: Backstop) -> ScoringRound:
         return ScoringRound(scoring.height, scoring.closing, body, _plan_pass(body, backstop), evidence)
 
-    if done.probes:
+    if scoring.unfiltered is not None and has_backfired(body.passes[-2], done, state.faulty):
+        restored = [place for place, item in enumerate(body.decisions) if item.is_rejected]
+        body, done = replace(scoring.unfiltered, passes=body.passes), body.passes[-2]
+        evidence = evidence | {place: MILD_EVIDENCE for place in restored if body.decisions[place].is_aggregated}
+    elif done.probes:
         pairs = zip(body.decisions, body.headers, strict=True)
         lengths = [header.norm * item.discount * item.clip for item, header in pairs]
         trainers = select_established(state, {item.trainer for item in body.decisions})
@@ -188,7 +195,7 @@ def _end_pass(state: ChainState, scoring: ScoringRound, history: LossHistory) ->
                 replace(item, reason=Reason.LOW_SCORE) if place in rejected else item
                 for place, item in enumerate(body.decisions)
             ]
-            return follow(weigh(state, set_decisions(body, decisions)), Backstop.NONE), False
+            return replace(follow(weigh(state, set_decisions(body, decisions)), Backstop.NONE), unfiltered=body), False
     results = ((losses.parent, losses.model) for losses in done.losses.values())
     if not is_regression(params.scoring, history, results, state.faulty):
         return follow(body, done.backstop), True

@@ -189,7 +189,7 @@ class ScoringRound:
 
     ``body`` is the block's body as the ``current`` pass assumes it, with the passes that have ended. ``evidence`` has
     the input of the trust policy by the position of the decision. ``timeouts`` are the validators that no longer wait
-    for missing assessments.
+    for missing assessments. If the last pass rejected updates, ``unfiltered`` is the body before this.
     """
 
     height: int
@@ -198,6 +198,7 @@ class ScoringRound:
     current: ScoringPass
     evidence: dict[int, int]
     timeouts: tuple[bytes, ...] = ()
+    unfiltered: Body | None = None
 
     @property
     def number(self) -> int:
