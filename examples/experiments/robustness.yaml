@@ -10,9 +10,11 @@ notes:
     The other seven trainers keep their shards.
   - >
     Attacks with a factor are run with several factors. The tables show the factor that does the most harm in the mean over the
-    seeds. Other factors, and attacks that adapt to the rules, may do more harm.
+    seeds. Other factors, and attacks that adapt to the rules, may do more harm. The three attackers of IPM, ALIE and min-max
+    send nearly the same update, as published. Validators mark such copies; attackers that add noise avoid the mark.
   - >
-    The colluding validator gives the attackers the best score and the honest trainers the worst. Skewed validators have three
+    The colluding validator gives the attackers the best score and the honest trainers the worst, and never asks for the
+    backstop. Skewed validators have three
     labels each, or are divided like the trainers in the row dirichlet-0.5.
   - >
     The backdoor's mark is a white square of 2x2 pixels. Its success is the share of marked test images of other classes that
@@ -57,6 +59,7 @@ parts:
     charts: *charts
   - name: collusion-skewed
     title: Three attackers and a colluding validator; validators are skewed
+    seeds: 1
     world: {attacks: {validators: ["collusion@0.25"]}}
     axes:
       - name: data
