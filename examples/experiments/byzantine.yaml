@@ -1,14 +1,13 @@
-# Dishonest trainers: every attack against every rule and policy, then with more attackers and with other data.
+# Dishonest trainers: every attack, then every aggregation rule, then more attackers.
 title: Dishonest trainers
 question: >
-  Three of ten trainers attack. The digits are divided unevenly (dirichlet:0.5). How accurate is the model under each attack,
-  aggregation rule and trust policy? How many attackers can the rules tolerate? How much depends on the division of the data?
+  Three of ten trainers attack. The digits are divided unevenly (dirichlet:0.5). How accurate is the model under each attack
+  and aggregation rule? How many attackers can the rules tolerate? The experiment robustness varies the data instead.
 seeds: 2
 notes:
   - >
-    "default" means FLoBC's default params. The trust policy is flobc_plus and the aggregation rule coherence_filter. Updates
-    with low scores are rejected, and norms are bounded. "plain" is federated averaging: all trainers have equal trust, every
-    finite update is accepted, and norms are not bounded. "geometric_median alone" is like "plain", with that robust rule.
+    "default" means FLoBC's default rules: updates are judged together, and trust falls for harm. "plain" is the preset
+    fedavg: every well-formed update is accepted and weighted by its examples.
   - >
     The attacks copycat, free_rider, alie, ipm and min_max know the honest updates from the same base. Their formulas and
     sources are in flobc/learning/attacks/.
@@ -17,8 +16,7 @@ notes:
     the share of them that the last model assigns to the target class. A backdoor hardly lowers the accuracy, so a high
     accuracy does not show that it failed.
   - >
-    In the part "grid", updates with low scores are rejected and norms are bounded under every rule. Only the aggregation rule
-    and the trust policy change.
+    In the part "grid", only the aggregation rule differs from the default rules.
   - Accuracies are means of the last five rounds. The test set has 270 digits, so one digit is 0.37 points.
 world:
   run: {task: "digits:mlp", trainers: 10, validators: 4, rounds: 20, sync: bsp}
@@ -26,7 +24,6 @@ world:
 parts:
   - name: default
     title: Each attack against the default rules, and against plain federated averaging
-    seeds: 5
     axes:
       - name: attack
         points:
@@ -48,14 +45,13 @@ parts:
       - name: rules
         points:
           - {name: default}
-          - {name: plain, world: {run: {trust: none, aggregator: weighted_mean, norm_factor: 0%, accept_tolerance: 100%, max_share: 100%}}}
+          - {name: plain, world: {run: {preset: fedavg}}}
     measures: [settled_accuracy, final_accuracy, attackers_trust, attackers_weight, rejected_share, lowest_honest_trust]
     charts:
       - {kind: heat_map, title: 30 % attackers, measure: settled_accuracy, x: rules, y: attack}
       - {kind: heat_map, title: 30 % attackers, measure: attackers_weight, x: rules, y: attack}
   - name: backdoor
     title: Backdoors, by their success rate
-    seeds: 5
     axes:
       - name: attackers
         points:
@@ -70,28 +66,17 @@ parts:
     charts:
       - {kind: heat_map, title: Backdoors, measure: backdoor_success, x: rules, y: attackers}
   - name: grid
-    title: Every attack, rule and trust policy at 30 %
+    title: Each aggregation rule after joint scoring
+    seeds: 1
     axes:
       - name: attack
         points:
           - {name: none}
-          - {name: noise_ramp, world: {attacks: {trainers: ["noise_ramp@0.3"]}}}
-          - {name: noise_step, world: {attacks: {trainers: ["noise_step@0.3"]}}}
-          - {name: gaussian, world: {attacks: {trainers: ["gaussian:std=0.05@0.3"]}}}
-          - {name: sign_flip, world: {attacks: {trainers: ["sign_flip@0.3"]}}}
           - {name: sign_flip x3, world: {attacks: {trainers: ["sign_flip:factor=3@0.3"]}}}
-          - {name: scaling, world: {attacks: {trainers: ["scaling@0.3"]}}}
           - {name: label_flip, world: {attacks: {trainers: ["label_flip@0.3"]}}}
-          - {name: backdoor, world: {attacks: {trainers: ["backdoor@0.3"]}}}
           - {name: backdoor x3, world: {attacks: {trainers: ["backdoor:boost=3@0.3"]}}}
-          - {name: copycat, world: {attacks: {trainers: ["copycat@0.3"]}}}
-          - {name: free_rider, world: {attacks: {trainers: ["free_rider@0.3"]}}}
-          - {name: zero, world: {attacks: {trainers: ["zero@0.3"]}}}
           - {name: alie, world: {attacks: {trainers: ["alie@0.3"]}}}
-          - {name: ipm, world: {attacks: {trainers: ["ipm@0.3"]}}}
           - {name: min_max, world: {attacks: {trainers: ["min_max@0.3"]}}}
-          - {name: nan, world: {attacks: {trainers: ["nan@0.3"]}}}
-          - {name: stale_pumping, world: {attacks: {trainers: ["stale_pumping@0.3"]}}}
       - name: rule
         points:
           - {name: weighted_mean, world: {run: {aggregator: weighted_mean}}}
@@ -102,13 +87,9 @@ parts:
           - {name: geometric_median, world: {run: {aggregator: geometric_median}}}
           - {name: centered_clipping, world: {run: {aggregator: centered_clipping}}}
           - {name: norm_clip, world: {run: {aggregator: norm_clip}}}
-          - {name: coherence_filter, world: {run: {aggregator: coherence_filter}}}
-      - {name: trust, key: run.trust, values: [none, flobc, flobc_plus]}
     measures: [settled_accuracy, final_accuracy, backdoor_success, attackers_trust, attackers_weight]
     charts:
-      - {kind: heat_map, title: Attack by rule, measure: settled_accuracy, x: rule, y: attack, panels: trust}
-      - {kind: heat_map, title: Attackers' weight by rule, measure: attackers_weight, x: rule, y: attack, panels: trust}
-      - {kind: points, title: Backdoor success by rule, measure: backdoor_success, x: rule, lines: trust, only: {attack: backdoor x3}}
+      - {kind: heat_map, title: Accuracy by attack and rule, measure: settled_accuracy, x: rule, y: attack}
   - name: share-sign_flip
     title: From none to 45 % of twenty trainers, sign_flip:factor=3
     world:
@@ -117,16 +98,13 @@ parts:
       - name: attackers (%)
         points:
           - {name: "0", at: 0}
-          - {name: "10", at: 10, world: {attacks: {trainers: ["sign_flip:factor=3@0.1"]}}}
-          - {name: "20", at: 20, world: {attacks: {trainers: ["sign_flip:factor=3@0.2"]}}}
           - {name: "30", at: 30, world: {attacks: {trainers: ["sign_flip:factor=3@0.3"]}}}
           - {name: "40", at: 40, world: {attacks: {trainers: ["sign_flip:factor=3@0.4"]}}}
           - {name: "45", at: 45, world: {attacks: {trainers: ["sign_flip:factor=3@0.45"]}}}
       - name: rules
         points:
           - {name: default}
-          - {name: plain, world: {run: {trust: none, aggregator: weighted_mean, norm_factor: 0%, accept_tolerance: 100%, max_share: 100%}}}
-          - {name: geometric_median alone, world: {run: {trust: none, aggregator: geometric_median, norm_factor: 0%, accept_tolerance: 100%, max_share: 100%}}}
+          - {name: plain, world: {run: {preset: fedavg}}}
     measures: [settled_accuracy, final_accuracy, attackers_trust, attackers_weight]
     charts:
       - {kind: points, title: "sign_flip:factor=3", measure: settled_accuracy, x: attackers (%), lines: rules}
@@ -138,40 +116,16 @@ parts:
       - name: attackers (%)
         points:
           - {name: "0", at: 0}
-          - {name: "10", at: 10, world: {attacks: {trainers: ["label_flip@0.1"]}}}
-          - {name: "20", at: 20, world: {attacks: {trainers: ["label_flip@0.2"]}}}
           - {name: "30", at: 30, world: {attacks: {trainers: ["label_flip@0.3"]}}}
           - {name: "40", at: 40, world: {attacks: {trainers: ["label_flip@0.4"]}}}
           - {name: "45", at: 45, world: {attacks: {trainers: ["label_flip@0.45"]}}}
       - name: rules
         points:
           - {name: default}
-          - {name: plain, world: {run: {trust: none, aggregator: weighted_mean, norm_factor: 0%, accept_tolerance: 100%, max_share: 100%}}}
-          - {name: geometric_median alone, world: {run: {trust: none, aggregator: geometric_median, norm_factor: 0%, accept_tolerance: 100%, max_share: 100%}}}
+          - {name: plain, world: {run: {preset: fedavg}}}
     measures: [settled_accuracy, final_accuracy, attackers_trust, attackers_weight]
     charts:
       - {kind: points, title: "label_flip", measure: settled_accuracy, x: attackers (%), lines: rules}
-  - name: share-alie
-    title: From none to 45 % of twenty trainers, alie
-    world:
-      run: {trainers: 20}
-    axes:
-      - name: attackers (%)
-        points:
-          - {name: "0", at: 0}
-          - {name: "10", at: 10, world: {attacks: {trainers: ["alie@0.1"]}}}
-          - {name: "20", at: 20, world: {attacks: {trainers: ["alie@0.2"]}}}
-          - {name: "30", at: 30, world: {attacks: {trainers: ["alie@0.3"]}}}
-          - {name: "40", at: 40, world: {attacks: {trainers: ["alie@0.4"]}}}
-          - {name: "45", at: 45, world: {attacks: {trainers: ["alie@0.45"]}}}
-      - name: rules
-        points:
-          - {name: default}
-          - {name: plain, world: {run: {trust: none, aggregator: weighted_mean, norm_factor: 0%, accept_tolerance: 100%, max_share: 100%}}}
-          - {name: geometric_median alone, world: {run: {trust: none, aggregator: geometric_median, norm_factor: 0%, accept_tolerance: 100%, max_share: 100%}}}
-    measures: [settled_accuracy, final_accuracy, attackers_trust, attackers_weight]
-    charts:
-      - {kind: points, title: "alie", measure: settled_accuracy, x: attackers (%), lines: rules}
   - name: share-min_max
     title: From none to 45 % of twenty trainers, min_max
     world:
@@ -180,38 +134,16 @@ parts:
       - name: attackers (%)
         points:
           - {name: "0", at: 0}
-          - {name: "10", at: 10, world: {attacks: {trainers: ["min_max@0.1"]}}}
-          - {name: "20", at: 20, world: {attacks: {trainers: ["min_max@0.2"]}}}
           - {name: "30", at: 30, world: {attacks: {trainers: ["min_max@0.3"]}}}
           - {name: "40", at: 40, world: {attacks: {trainers: ["min_max@0.4"]}}}
           - {name: "45", at: 45, world: {attacks: {trainers: ["min_max@0.45"]}}}
       - name: rules
         points:
           - {name: default}
-          - {name: plain, world: {run: {trust: none, aggregator: weighted_mean, norm_factor: 0%, accept_tolerance: 100%, max_share: 100%}}}
-          - {name: geometric_median alone, world: {run: {trust: none, aggregator: geometric_median, norm_factor: 0%, accept_tolerance: 100%, max_share: 100%}}}
+          - {name: plain, world: {run: {preset: fedavg}}}
     measures: [settled_accuracy, final_accuracy, attackers_trust, attackers_weight]
     charts:
       - {kind: points, title: "min_max", measure: settled_accuracy, x: attackers (%), lines: rules}
-  - name: data
-    title: Other divisions of the data, 30 % attackers
-    axes:
-      - name: attack
-        points:
-          - {name: none}
-          - {name: sign_flip x3, world: {attacks: {trainers: ["sign_flip:factor=3@0.3"]}}}
-          - {name: label_flip, world: {attacks: {trainers: ["label_flip@0.3"]}}}
-          - {name: backdoor x3, world: {attacks: {trainers: ["backdoor:boost=3@0.3"]}}}
-          - {name: alie, world: {attacks: {trainers: ["alie@0.3"]}}}
-          - {name: min_max, world: {attacks: {trainers: ["min_max@0.3"]}}}
-      - {name: data, key: data.sharding, values: [iid, "dirichlet:1.0", "dirichlet:0.5", "dirichlet:0.1"]}
-      - name: rules
-        points:
-          - {name: default}
-          - {name: plain, world: {run: {trust: none, aggregator: weighted_mean, norm_factor: 0%, accept_tolerance: 100%, max_share: 100%}}}
-    measures: [settled_accuracy, final_accuracy, backdoor_success, attackers_weight, rejected_share]
-    charts:
-      - {kind: heat_map, title: Attack by data, measure: settled_accuracy, x: data, y: attack, panels: rules}
 paper:
   - claim: With the default rules, no attack on the accuracy by 30 % of the trainers costs more than two points.
     source: ours (the only attack in the paper is noise)

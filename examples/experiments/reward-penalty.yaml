@@ -51,7 +51,7 @@ paper:
     of: {trust policy: flobc}
     less: {trust policy: none}
     at_least: 0
-  - claim: With the default policy flobc_plus, the model is at least as accurate as in the control group.
+  - claim: With the policy flobc_plus, the model is at least as accurate as in the control group.
     source: ours
     part: prototype
     measure: settled_accuracy
