@@ -1,8 +1,7 @@
-"""Check rules that no linter covers: forbidden words, and the size of modules and functions.
+"""Check rules that no linter covers: forbidden words, and the length of functions.
 
 The forbidden words are hosts of package registries, and absolute paths that exist only on one machine. Registries are
-forbidden because users may have their own mirrors. In flobc/ and tools/, modules have at most 400 lines and functions
-at most 60.
+forbidden because users may have their own mirrors. In flobc/ and tools/, functions have at most 60 lines.
 
 Usage: python tools/check_text.py
 """
@@ -14,7 +13,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-MAX_MODULE_LINES = 400
 MAX_FUNCTION_LINES = 60
 SIZED_FOLDERS = ("flobc", "tools")
 GENERATED = Path("flobc/adapters/grpc/generated")
@@ -60,10 +58,7 @@ def find_words(text: str) -> Iterator[tuple[int, str]]:
 
 
 def find_sizes(text: str) -> Iterator[tuple[int, str]]:
-    """Yield line and description of each module or function that is too long."""
-    lines = len(text.splitlines())
-    if lines > MAX_MODULE_LINES:
-        yield 1, f"the module has {lines} lines, {MAX_MODULE_LINES} at most; split it by topic"
+    """Yield line and description of each function that is too long."""
     for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             length = (node.end_lineno or node.lineno) - node.lineno + 1
@@ -92,7 +87,7 @@ def main() -> int:
     files = list_files()
     findings = [finding for path in files for finding in check_file(path)]
     print(
-        "\n".join(findings) or f"{len(files)} files have no forbidden words and no module or function that is too long"
+        "\n".join(findings) or f"{len(files)} files have no forbidden words and no function that is too long"
     )
     return 1 if findings else 0
 

@@ -226,7 +226,7 @@ def compute_weights(
 
 
 def find_claim_limit(claims: Sequence[int], share_ppm: int) -> int:
-    """Return the number of examples up to which a claim counts (AGG-W3).
+    """Return the number of examples up to which a claim counts (AGG-W2).
 
     It is the largest limit with which the third of the trainers that claim most, rounded up, hold at most
     ``share_ppm`` of all counted examples. A single claim counts in full.

@@ -16,7 +16,7 @@ import pytest
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Block, Header, compute_header_digest
-from flobc.protocol.chain_params import AdmissionParams, ChainParams
+from flobc.protocol.chain_params import AdmissionParams, ChainParams, ScoringParams
 from flobc.protocol.consensus.admission import build_evidence
 from flobc.protocol.consensus.machine import apply_record
 from flobc.protocol.consensus.state import ChainState, ClosedRound, build_initial_state
@@ -64,11 +64,14 @@ def identities(role: str, count: int) -> tuple[Identity, ...]:
 OPERATOR = identity("operator")
 
 
-def build_params(scheme: str = "bap", **changes: Any) -> ChainParams:
-    """Params of a chain; a keyword goes to whichever group of params has a field of that name."""
-    params = ChainParams(sync=SyncParams(scheme=scheme))
+def build_params(scheme: str = "bap", *, scoring: Any = "alone", **changes: Any) -> ChainParams:
+    """Params of a chain; a keyword goes to whichever group of params has a field of that name.
+
+    ``scoring`` is the mode of scoring, and ``mode`` that of admission.
+    """
+    params = ChainParams(sync=SyncParams(scheme=scheme), scoring=ScoringParams(mode=scoring))
     for name, value in changes.items():
-        groups = ("sync", "trust", "weights", "scoring", "aggregation", "admission")
+        groups = ("sync", "trust", "weights", "admission", "scoring", "aggregation")
         group = next((item for item in groups if hasattr(getattr(params, item), name)), None)
         if group is None:
             params = replace(params, **{name: value})
@@ -111,7 +114,7 @@ def build_header(closed: ClosedRound, model: bytes) -> Header:
 
 def fingerprint(state: ChainState) -> tuple[bytes, bytes, str]:
     """All that a state holds, by value."""
-    return encode(state.core), encode(state.head), repr(state.closed)
+    return encode(state.core), encode(state.head), repr((state.closed, state.scoring))
 
 
 class Chain:

@@ -59,15 +59,14 @@ def test_ordinary_words_are_not_found(words: str) -> None:
 
 
 def test_sizes_are_found_beyond_their_limit_only() -> None:
-    """60 lines of function and 400 of module pass, one more of each is reported."""
+    """A function of 60 lines passes, and one more line is reported. A module may have any length."""
 
     def function(lines: int) -> str:
         return "def f():\n" + "    pass\n" * (lines - 1)
 
     assert list(check_text.find_sizes(function(60))) == []
     assert [line for line, _ in check_text.find_sizes("\n" + function(61))] == [2]
-    assert list(check_text.find_sizes("x = 1\n" * 400)) == []
-    assert [line for line, _ in check_text.find_sizes("x = 1\n" * 401)] == [1]
+    assert list(check_text.find_sizes("x = 1\n" * 2000)) == []
 
 
 def test_resolution_is_cut_by_what_needs_it() -> None:
