@@ -70,7 +70,7 @@ def build_params(rules: Rules) -> ChainParams:
         params,
         trust=TrustParams(policy="none"),
         weights=WeightParams(max_share_ppm=1_000_000),
-        scoring=ScoringParams(accept_tolerance=1_000_000),
+        scoring=ScoringParams(mode="none", accept_tolerance=0),
         aggregation=AggregationParams(rule="weighted_mean", norm_factor_ppm=0),
     )
 

@@ -28,6 +28,7 @@ from bench.study_cells import Record, format_columns
 from bench.study_runs import compute_settings_digest
 from flobc.chain.genesis import build_federation
 from flobc.chain.node_data import build_shards
+from flobc.config.parameters import change_settings
 from flobc.config.settings import RunSettings, get_preset
 from flobc.learning.attacks import Attack, parse_attack
 from flobc.learning.attacks.updates import KnowingAttack, Knowledge
@@ -57,6 +58,7 @@ ADAPTED_NORM_FACTOR = 1_500_000
 CLEAR = 0.95
 """Attackers are recognised when this share of all pairs of an attacker and an honest trainer is in the right order."""
 _DISCOUNT_ONE, _NORM_ONE = 1 << 16, 1 << 24
+SCORED_ALONE = {"scoring": "alone", "weight_by": "equal", "max_share": 500_000}
 
 
 @dataclass(frozen=True)
@@ -73,8 +75,8 @@ class GroupCell:
     adapted: bool = False
 
     def build_settings(self) -> RunSettings:
-        """Return settings without the attack, which this study applies itself."""
-        preset = get_preset("default")
+        """Return settings without the attack, which this study applies itself. Each sum is scored alone."""
+        preset = change_settings(get_preset("default"), SCORED_ALONE)
         sizes = {"trainers": self.trainers, "validators": VALIDATORS, "rounds": self.rounds}
         params = self._adapt(preset.params) if self.adapted else preset.params
         return dataclasses.replace(preset, task=self.task, seed=self.seed, sharding=SHARDING, params=params, **sizes)

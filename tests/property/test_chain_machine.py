@@ -9,13 +9,15 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Reason, compute_header_digest, find_body_defect
+from flobc.protocol.consensus.assessing import MAX_PASSES
 from flobc.protocol.consensus.machine import apply_record
 from flobc.protocol.consensus.state import build_identity_key, build_initial_state
 from flobc.protocol.encoding import decode, encode
-from flobc.protocol.messages import NO_SIGNATURE, Fault, Ready, Vote, VoteBatch, compute_update_id, encode_record, sign
+from flobc.protocol.joint_scoring import LossHistory, encode_loss
+from flobc.protocol.messages import NO_SIGNATURE, Fault, Mark, Ready, Vote, VoteBatch, compute_update_id, encode_record, sign
 from flobc.protocol.params import SCORE_ONE
 from flobc.protocol.roles.light_client import LightClient
-from flobc.protocol.trust import TRUST_ONE, WEIGHT_ONE
+from flobc.protocol.trust import INITIAL_TRUST, TRUST_ONE, WEIGHT_ONE
 from tests.support.dialogue import Chain, build_header, build_params, build_result, digest, fingerprint, identity
 from tests.support.replica import compute_model
 
@@ -25,20 +27,27 @@ honest = st.sampled_from(HONEST)
 trainers = st.integers(0, 2)
 honest_scores = st.sampled_from([-300_000, -20_000, -1_000, 0, 1_000, 50_000, 200_000])
 any_scores = st.one_of(honest_scores, st.sampled_from([1, -SCORE_ONE, SCORE_ONE, 2**31 - 1, -(2**31)]))
+joint_scores = st.dictionaries(trainers, st.sampled_from([-30.0, -0.5, -0.01, 0.0, 0.2]))
+honest_losses = st.sampled_from([0.0, 0.5, 0.875, 1.5])
+any_bits = st.one_of(st.sampled_from([0, 1, 0x7F7FFFFF, 0xFF7FFFFF, 0x3F800000]), st.integers(0, 2**32 - 1))
 faults = st.sampled_from(list(Fault))
 
 
 class AttackedChain(RuleBasedStateMachine):
     """Three honest validators and a liar, trainers that break every rule, copies and junk on one log."""
 
+    scoring = "alone"
+
     @initialize(
-        scheme=st.sampled_from(["bsp", "ssp", "bap"]),
-        policy=st.sampled_from(["none", "flobc", "flobc_plus"]),
+        scheme=st.sampled_from(["bsp", "ssp", "bap", "adaptive"]),
+        policy=st.sampled_from(["none", "flobc", "flobc_plus", "penalty"]),
         max_staleness=st.integers(0, 3),
     )
     def start(self, scheme, policy, max_staleness):
         params = build_params(
             scheme,
+            scoring=self.scoring,
+            weight_by="examples",
             policy=policy,
             max_staleness=max_staleness,
             quota=3,
@@ -69,6 +78,12 @@ class AttackedChain(RuleBasedStateMachine):
 
     def base(self, back: int) -> int:
         return max(0, self.chain.state.height - back)
+
+    def is_open(self) -> bool:
+        return self.chain.state.closed is None and self.chain.state.scoring is None
+
+    def finish_scoring(self, data) -> None:
+        """Nothing is left to do if updates are scored alone."""
 
     # Honest work.
 
@@ -107,8 +122,8 @@ class AttackedChain(RuleBasedStateMachine):
                 assert closed.locked.header.model == compute_model(closed)
                 self.attempt(encode_record(self.chain.build_seal(validator, closed.locked.header.model)))
 
-    @rule(score=honest_scores, lie=st.sampled_from([None, -SCORE_ONE, SCORE_ONE]), copied=st.booleans())
-    def play_a_round(self, score, lie, copied):
+    @rule(score=honest_scores, lie=st.sampled_from([None, -SCORE_ONE, SCORE_ONE]), copied=st.booleans(), data=st.data())
+    def play_a_round(self, score, lie, copied, data):
         """Whatever has happened, three honest validators bring the chain one block further."""
         height = self.chain.state.height
         for trainer in range(3):
@@ -118,13 +133,14 @@ class AttackedChain(RuleBasedStateMachine):
                 if lie is not None:
                     self.attempt_vote(LIAR, update, lie)
                 for validator in HONEST:
-                    if self.chain.state.closed is None:
+                    if self.is_open():
                         self.attempt_vote(validator, update, score)
-        if self.chain.state.round_view.decided_updates == 0 and self.chain.state.closed is None:
+        if self.chain.state.round_view.decided_updates == 0 and self.is_open():
             return  # everybody has just been convicted, or has nothing new
         for _ in range(3):
-            if self.chain.state.closed is None:
+            if self.is_open():
                 self.honest_timeouts(set(HONEST))
+        self.finish_scoring(data)
         assert self.chain.state.closed is not None
         self.honest_readys(HONEST, 3)
         if lie is not None:
@@ -289,6 +305,8 @@ class AttackedChain(RuleBasedStateMachine):
         assert set(entries) == set(self.chain.state.core.trainers)
         if params.policy == "flobc_plus":
             assert all(params.floor <= trust <= params.cap for trust in values)
+        elif params.policy == "penalty":
+            assert all(params.floor <= trust <= INITIAL_TRUST for trust in values)
         else:
             assert sum(values) == TRUST_ONE
             assert min(values) >= 0
@@ -315,7 +333,8 @@ class AttackedChain(RuleBasedStateMachine):
             assert decision.reason is Reason.ACCEPTED or decision.weight == 0
             assert min(scores) <= decision.score <= max(scores)
             assert decision.fault is Fault.NONE
-            assert all(vote.score % 1000 == 0 and abs(vote.score) <= SCORE_ONE for vote in counted.votes)
+            assert all(abs(vote.score) <= SCORE_ONE for vote in counted.votes)
+            assert block.body.passes or all(vote.score % 1000 == 0 for vote in counted.votes)
 
     @invariant()
     def nothing_is_used_twice(self):
@@ -349,5 +368,69 @@ class AttackedChain(RuleBasedStateMachine):
         assert fingerprint(state) == fingerprint(self.chain.state)
 
 
-AttackedChain.TestCase.settings = settings(max_examples=settings().max_examples * 3 // 5, stateful_step_count=30)
+class AttackedJointChain(AttackedChain):
+    """The same with joint scoring, and a liar that reports any bits as its losses."""
+
+    scoring = "joint"
+
+    def attempt_assessment(self, validator, scores, loss) -> None:
+        self.attempt_say(self.chain.build_assessment(validator, scores, mean=loss), self.chain.validators[validator])
+
+    def finish_scoring(self, data) -> None:
+        """JOINT-3, JOINT-5: whatever the liar says or withholds, the honest validators end every pass."""
+        for _ in range(MAX_PASSES):
+            if self.chain.state.scoring is None:
+                return
+            number = self.chain.state.scoring.number
+
+            def is_running(number=number) -> bool:
+                return self.chain.state.scoring is not None and self.chain.state.scoring.number == number
+
+            scores, loss = data.draw(joint_scores), data.draw(honest_losses)
+            if data.draw(st.booleans()):
+                self.liar_assesses(data)
+            for validator in HONEST:
+                if is_running():
+                    self.attempt_assessment(validator, scores, loss)
+            if is_running():
+                self.honest_timeouts(set(HONEST))
+            assert not is_running()
+
+    @precondition(lambda self: self.chain.state.scoring is not None)
+    @rule(validator=honest, scores=joint_scores, loss=honest_losses)
+    def honest_assessment(self, validator, scores, loss):
+        self.attempt_assessment(validator, scores, loss)
+
+    @precondition(lambda self: self.chain.state.scoring is not None)
+    @rule(data=st.data())
+    def liar_assesses(self, data):
+        true = self.chain.build_assessment(LIAR)
+        parent, mean, model, *probed = (data.draw(any_bits) for _ in range(3 + len(true.losses.probed)))
+        marks = (Mark.REPLAY,) * len(true.losses.marks)
+        losses = replace(true.losses, parent=parent, mean=mean, model=model, probed=tuple(probed), marks=marks)
+        self.attempt_say(replace(true, losses=losses), self.chain.validators[LIAR])
+
+    @rule()
+    def updates_are_fixed(self):
+        """So that the other rules also meet the scoring phase."""
+        for trainer in range(3):
+            for validator in HONEST:
+                if self.is_open():
+                    self.attempt_vote(validator, self.chain.update(trainer), 0)
+
+    @invariant()
+    def the_liar_alone_decides_nothing(self):
+        """JOINT-10, JOINT-11: it marks no update, and the honest loss of the parent is the first and the best."""
+        if not hasattr(self, "chain"):
+            return
+        state = self.chain.state
+        assert state.scoring is None or state.closed is None
+        assert state.core.loss_history in (None, LossHistory(encode_loss(1.0), encode_loss(1.0)))
+        assert len(state.head.body.passes) <= MAX_PASSES
+        assert all(item.mark is Mark.NONE for item in state.head.body.decisions)
+
+
+AttackedChain.TestCase.settings = settings(max_examples=settings().max_examples * 2 // 5, stateful_step_count=30)
+AttackedJointChain.TestCase.settings = AttackedChain.TestCase.settings
 TestAttackedChain = AttackedChain.TestCase
+TestAttackedJointChain = AttackedJointChain.TestCase

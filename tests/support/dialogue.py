@@ -6,7 +6,7 @@ signs, appends and applies one record, and raises what the chain raises; ``log``
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
 from hashlib import sha256
@@ -15,19 +15,24 @@ from typing import Any
 import pytest
 
 from flobc.errors import RemoteProtocolError
-from flobc.protocol.blocks import Block, Header, compute_header_digest
+from flobc.protocol.blocks import FACTOR_ONE, Block, Header, compute_header_digest
 from flobc.protocol.chain_params import AdmissionParams, ChainParams, ScoringParams
 from flobc.protocol.consensus.admission import build_evidence
+from flobc.protocol.consensus.assessing import get_solo, get_timer_step
 from flobc.protocol.consensus.machine import apply_record
 from flobc.protocol.consensus.state import ChainState, ClosedRound, build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.identity import Identity
+from flobc.protocol.joint_scoring import encode_loss, list_probed
 from flobc.protocol.messages import (
+    Assessment,
     BaseReport,
     Evidence,
     Fault,
     Invitation,
     Join,
+    Losses,
+    Mark,
     Ready,
     Record,
     RoundResult,
@@ -45,6 +50,7 @@ from flobc.protocol.messages import (
 )
 from flobc.protocol.params import PROTOCOL_VERSION, SCORE_ONE, Genesis, ModelSpec, TensorSpec
 from flobc.protocol.sync import SyncParams
+from flobc.protocol.trust import WEIGHT_ONE
 
 MODEL = ModelSpec((TensorSpec("w", (4,), "float32", "train"),), size=4, chunk_size=4)
 
@@ -61,6 +67,8 @@ def identities(role: str, count: int) -> tuple[Identity, ...]:
     return tuple(sorted((identity(role, i) for i in range(count)), key=lambda one: one.public_key))
 
 
+USEFUL = 0.1
+"""The joint score of an update, unless a test gives another."""
 OPERATOR = identity("operator")
 
 
@@ -78,6 +86,11 @@ def build_params(scheme: str = "bap", *, scoring: Any = "alone", **changes: Any)
         else:
             params = replace(params, **{group: replace(getattr(params, group), **{name: value})})
     return params
+
+
+def build_joint_params(scheme: str = "bsp", **changes: Any) -> ChainParams:
+    """Params with joint scoring, the policy ``penalty`` and no allowance."""
+    return build_params(scheme, scoring="joint", **{"policy": "penalty", "accept_tolerance": 0, **changes})
 
 
 def build_genesis(
@@ -103,9 +116,11 @@ def build_genesis(
 
 def build_result(closed: ClosedRound, model: bytes) -> RoundResult:
     """The result of ``weighted_mean`` without a server optimiser, if it gives this model."""
-    shares = tuple(item.weight * item.discount >> 16 for item in closed.body.decisions if item.is_aggregated)
+    used = [item for item in closed.body.decisions if item.is_aggregated]
+    shares = tuple(item.weight * (item.discount * item.clip >> 16) >> 16 for item in used)
+    treatments = tuple(Treatment.USED if item.clip == FACTOR_ONE else Treatment.SHORTENED for item in used)
     rule = "weighted_mean" if shares else ""
-    return RoundResult(model, rule=rule, shares=shares, treatments=(Treatment.USED,) * len(shares))
+    return RoundResult(model, rule=rule, shares=shares, treatments=treatments)
 
 
 def build_header(closed: ClosedRound, model: bytes) -> Header:
@@ -193,7 +208,52 @@ class Chain:
         who = self.validators[validator] if isinstance(validator, int) else validator
         core = self.state.core
         height = core.height + 1 if height is None else height
-        return self.say(Timeout(self.state.chain, who.public_key, height, core.step if step is None else step), who)
+        if step is None:
+            scoring = self.state.scoring
+            step = (scoring and get_timer_step(self.state, scoring)) or core.step
+        return self.say(Timeout(self.state.chain, who.public_key, height, step), who)
+
+    def build_assessment(
+        self,
+        validator: int,
+        scores: Mapping[int, float] | None = None,
+        marks: Mapping[int, Mark] | None = None,
+        **losses: float,
+    ) -> Assessment:
+        """An unsigned assessment of the current pass. ``scores`` and ``marks`` go by the trainer's index.
+
+        ``losses`` may name ``parent`` (default 1), ``mean`` (0.875) and ``model`` (the mean's).
+        """
+        scoring, key = self.state.scoring, self.validators[validator].public_key
+        assert scoring is not None, "no round is being scored"
+        indices, probes = {one.public_key: at for at, one in enumerate(self.trainers)}, scoring.current.probes
+        probed = [(indices.get(scoring.body.decisions[at].trainer, -1), probes[at]) for at in list_probed(probes)]
+        mean = losses.get("mean", 0.875)
+        measured = Losses(
+            parent=encode_loss(losses.get("parent", 1.0)),
+            mean=encode_loss(mean),
+            model=encode_loss(losses.get("model", mean)),
+            probed=tuple(encode_loss(mean - (scores or {}).get(at, USEFUL) * p / WEIGHT_ONE) for at, p in probed),
+            solo=(encode_loss(mean),) * len(get_solo(self.state, scoring, key)),
+            marks=() if scoring.number else tuple((marks or {}).get(at, Mark.NONE) for at, _ in probed),
+        )
+        return Assessment(self.state.chain, key, scoring.height, scoring.number, measured)
+
+    def assess(
+        self,
+        scores: Mapping[int, float] | None = None,
+        marks: Mapping[int, Mark] | None = None,
+        by: Iterable[int] | None = None,
+        **losses: float,
+    ) -> None:
+        """These validators (default: all that the pass waits for) assess it alike; see ``build_assessment``."""
+        if by is None:
+            core, scoring = self.state.core, self.state.scoring
+            assert scoring is not None, "no round is being scored"
+            done = (*core.muted, *core.absent, *scoring.current.losses)
+            by = [at for at, one in enumerate(self.validators) if one.public_key not in done]
+        for validator in by:
+            self.say(self.build_assessment(validator, scores, marks, **losses), self.validators[validator])
 
     def expire(self) -> None:
         """A quorum's timers for the current step run out."""
@@ -237,12 +297,20 @@ class Chain:
     # Whole steps.
 
     def close_round(self, *trainers: int, score: int = 100_000) -> None:
-        """These trainers' updates (default: everybody's) get a quorum of votes, then deadlines close the round."""
-        for trainer in trainers or range(len(self.trainers)):
-            if self.state.closed is None:
-                update = self.update(trainer)
+        """These trainers' updates (default: everybody's) get a quorum of votes, then deadlines close the round.
+
+        With joint scoring, all validators find every update useful.
+        """
+        self.fix_updates(*map(self.update, trainers or range(len(self.trainers))), score=score)
+        while self.state.scoring is not None:
+            self.assess()
+
+    def fix_updates(self, *updates: UpdateHeader, score: int = 0) -> None:
+        """These updates (default: one of everybody) get a quorum of votes, then deadlines end the open round."""
+        for update in updates or [self.update(trainer) for trainer in self.trainers]:
+            if (self.state.closed or self.state.scoring) is None:
                 self.votes(update, *[score] * self.state.quorum)
-        while self.state.closed is None:
+        while (self.state.closed or self.state.scoring) is None:
             self.expire()
 
     def commit(self, model: bytes | None = None, **changes: Any) -> Block:

@@ -28,6 +28,7 @@ from flobc.protocol.consensus.succession import (  # noqa: E402
 from flobc.protocol.encoding import compute_digest, encode  # noqa: E402
 from flobc.protocol.messages import (  # noqa: E402
     Approve,
+    Assessment,
     BaseReport,
     Evidence,
     Fault,
@@ -36,6 +37,7 @@ from flobc.protocol.messages import (  # noqa: E402
     Grant,
     Invitation,
     Join,
+    Mark,
     ReadingKey,
     Ready,
     Seal,
@@ -53,10 +55,10 @@ from flobc.protocol.messages import (  # noqa: E402
 from flobc.protocol.params import Genesis, Plan, get_chain_id  # noqa: E402
 from flobc.protocol.sync import SyncParams  # noqa: E402
 from flobc.protocol.trust import TrustState  # noqa: E402
-from tests.support.dialogue import Chain, build_params, digest, identity  # noqa: E402
+from tests.support.dialogue import Chain, build_joint_params, build_params, digest, identity  # noqa: E402
 
 PATH = HERE / "encoding.json"
-LOGGED = (VoteBatch, Timeout, Ready, Seal, Join, Evidence, ReadingKey, Forget, Forgotten, Grant)
+LOGGED = (VoteBatch, Assessment, Timeout, Ready, Seal, Join, Evidence, ReadingKey, Forget, Forgotten, Grant)
 RECORDS = (*LOGGED, UpdateHeader, UpdateChunk)
 OTHERS = (
     Invitation,
@@ -133,9 +135,20 @@ def build_values() -> dict[str, Any]:
     values["counted votes"] = chain.state.head.body.votes[0]
     values["block"] = chain.state.head
     values["state"] = chain.state.core
-    values |= build_succession(chain)
+    values |= build_succession(chain) | build_joint_scoring()
     values["sync params of an adaptive chain"] = build_params("adaptive", majority_ratio_ppm=500_000).sync
     return values
+
+
+def build_joint_scoring() -> dict[str, Any]:
+    """Give an assessment, and the block and the state after a round with a clip, a mark and a short step."""
+    chain = Chain(validators=2, trainers=2, params=build_joint_params())
+    chain.fix_updates(chain.update(0), chain.update(1, norm=10_000))
+    assessment = sign(chain.build_assessment(0, {0: 0.25}, {1: Mark.COPY}, model=2.0), chain.validators[0])
+    chain.send(assessment)
+    chain.assess(marks={1: Mark.COPY}, model=2.0)
+    chain.assess()
+    return {"assessment": assessment, "block with passes": chain.commit(), "state with losses": chain.state.core}
 
 
 def build_succession(chain: Chain) -> dict[str, Any]:
@@ -205,7 +218,7 @@ def build_invalid() -> list[dict[str, str]]:
         ("invalid_type_without_a_body", "record", timeout[:1], "WIRE-3"),
         ("invalid_optional_marker_2", "record", batch[:no_report] + b"\x02" + batch[no_report + 1 :], "WIRE-4"),
         ("invalid_last_optional_marker_255", "Genesis", genesis[:-1] + b"\xff", "WIRE-4"),
-        ("invalid_enum_code", "Decision", decision[:reason] + b"\x05" + decision[reason + 1 :], "WIRE-4"),
+        ("invalid_enum_code", "Decision", decision[:reason] + b"\x07" + decision[reason + 1 :], "WIRE-4"),
         ("invalid_utf_8", "UpdateHeader", update.replace(word, word[:4] + b"\xff\xfe\xfd\xfc\xfb"), "WIRE-4"),
         ("invalid_utf_8_overlong", "UpdateHeader", update.replace(word, word[:4] + b"\xc0\xafabc"), "WIRE-4"),
         ("invalid_utf_8_surrogate", "UpdateHeader", update.replace(word, word[:4] + b"\xed\xa0\x80ab"), "WIRE-4"),

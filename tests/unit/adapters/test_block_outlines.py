@@ -11,9 +11,10 @@ import pytest
 from flobc.adapters.grpc import LedgerClient, Patience, clients
 from flobc.adapters.grpc.clients import require_outline
 from flobc.errors import DataError
-from flobc.protocol.blocks import EMPTY_BODY, Block, Body, CountedVotes
+from flobc.protocol.blocks import EMPTY_BODY, Backstop, Block, Body, CountedVotes, ScoringPass
 from flobc.protocol.encoding import encode
-from flobc.protocol.messages import Evidence
+from flobc.protocol.messages import Evidence, Losses
+from tests.support.dialogue import Chain, build_joint_params
 from tests.support.explored import ExploredChain
 from tests.support.made_chain import MadeChain
 
@@ -38,6 +39,9 @@ LIES = {
     "votes": with_body(votes=(CountedVotes(()),) * MANY),
     "evidence": with_body(evidence=(Evidence(b"", b""),) * MANY),
     "only votes": lambda block: replace(block, body=Body((), (), (CountedVotes(()),) * MANY, ())),
+    "passes": with_body(passes=(ScoringPass(Backstop.NONE, (), (), {}),) * MANY),
+    "probes": with_body(passes=(ScoringPass(Backstop.NONE, (), (0,) * MANY, {}),)),
+    "losses": with_body(passes=(ScoringPass(Backstop.NONE, (), (), {bytes(32): Losses(0, 0, 0, (0,) * MANY)}),)),
     "headers": with_body(headers=()),
     "count": lambda block: replace(block, header=replace(block.header, num_decisions=7)),
 }
@@ -81,6 +85,23 @@ def test_honest_blocks_pass_whatever_they_hold_and_cut_ones_never() -> None:
         require_outline(encode(honest))
     data = encode(told)
     for end in range(0, len(data) - 500, 97):
+        with pytest.raises(DataError):
+            require_outline(data[:end])
+
+
+def test_a_block_with_passes_and_evidence_passes_and_a_cut_one_never() -> None:
+    """JOINT-12."""
+    chain = Chain(params=build_joint_params())
+    chain.send(chain.evidence(chain.update(0, k=1, norm=1), chain.update(0, k=1, norm=2)))
+    chain.fix_updates()
+    chain.assess({2: -5.0})
+    chain.assess(model=9.0)
+    chain.assess()
+    block = chain.commit()
+    assert (len(block.body.passes), len(block.body.evidence)) == (3, 1)
+    data = encode(block)
+    require_outline(data)
+    for end in range(0, len(data) - 8, 13):
         with pytest.raises(DataError):
             require_outline(data[:end])
 

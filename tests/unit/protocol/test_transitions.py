@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from flobc.protocol.consensus.machine import TRANSITIONS, Phase, take_record
 from flobc.protocol.consensus.state import ChainState, build_initial_state
-from flobc.protocol.messages import decode_record
-from tests.support.dialogue import Chain, build_params
+from flobc.protocol.messages import Seal, decode_record, sign
+from tests.support.dialogue import Chain, build_params, digest
 
 Move = tuple[type, Phase, Phase]
 
@@ -15,7 +16,7 @@ Move = tuple[type, Phase, Phase]
 def get_phase(state: ChainState) -> Phase:
     """Where the round of the next block stands."""
     if state.closed is None:
-        return Phase.OPEN
+        return Phase.OPEN if state.scoring is None else Phase.SCORING
     return Phase.CLOSED if state.closed.locked is None else Phase.LOCKED
 
 
@@ -30,31 +31,52 @@ def list_moves(chain: Chain) -> set[Move]:
     return moves
 
 
-def play_rounds() -> Chain:
-    chain = Chain(params=build_params("bsp"))
+def play_rounds(scoring: str) -> Chain:
+    chain = Chain(params=build_params("bsp", scoring=scoring))
     chain.play_round()
     chain.play_round()
     return chain
 
 
-def let_timers_close() -> Chain:
+def let_timers_close(scoring: str) -> Chain:
     """SYNC-6: a round in which something is decided closes when a quorum's timers have expired."""
-    chain = Chain(params=build_params("bsp"))
+    chain = Chain(params=build_params("bsp", scoring=scoring))
     chain.votes(chain.update(0), *[100_000] * chain.state.quorum)
     chain.expire()
     return chain
 
 
-def seal_into_the_next() -> Chain:
+def seal_into_the_next(scoring: str) -> Chain:
     """ROUND-12: votes for the next round are counted while a block is sealed, so one record may do both."""
-    chain = Chain(params=build_params("bap", majority_ratio_ppm=1, max_staleness=4))
+    chain = Chain(params=build_params("bap", scoring=scoring, majority_ratio_ppm=1, max_staleness=4))
     chain.close_round(0)
     chain.votes(chain.update(1, base=0), *[100_000] * chain.state.quorum)
     chain.commit()
     return chain
 
 
-STORIES: tuple[Callable[[], Chain], ...] = (play_rounds, let_timers_close, seal_into_the_next)
+def end_a_pass_without_one(*, is_convicted: bool) -> Chain:
+    """JOINT-5: a pass stops waiting for a validator when a quorum's timers expire, or when it is convicted."""
+    chain = Chain(params=build_params("bsp", scoring="joint"))
+    chain.fix_updates()
+    chain.assess(by=range(3))
+    if is_convicted:
+        liar = chain.validators[3]
+        chain.send(chain.evidence(*(sign(Seal(chain.state.chain, liar.public_key, 1, digest(n)), liar) for n in "ab")))
+    else:
+        chain.expire()
+    return chain
+
+
+STORIES: tuple[Callable[[], Chain], ...] = (
+    *(
+        partial(story, scoring)
+        for story in (play_rounds, let_timers_close, seal_into_the_next)
+        for scoring in ("alone", "joint")
+    ),
+    partial(end_a_pass_without_one, is_convicted=False),
+    partial(end_a_pass_without_one, is_convicted=True),
+)
 
 
 def test_every_move_in_the_table_happens_and_no_other() -> None:

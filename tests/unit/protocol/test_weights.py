@@ -1,6 +1,7 @@
 from dataclasses import replace
 from fractions import Fraction
-from math import floor, isqrt
+from math import ceil, floor
+from statistics import median_low
 
 import pytest
 from hypothesis import given
@@ -11,16 +12,17 @@ from flobc.protocol.bounds import validate_parameters
 from flobc.protocol.trust import WEIGHT_ONE, Standing, WeightParams, compute_weights
 
 DEFAULT = WeightParams()
+BY_EXAMPLES = WeightParams(weight_by="examples", max_share_ppm=1_000_000)
 PROTOTYPE = WeightParams(min_mass_ppm=1_000_000, max_share_ppm=1_000_000)
 
 params_strategy = st.builds(
     WeightParams,
-    alpha_halves=st.integers(0, 2),
-    max_examples=st.integers(1, 10_000),
+    weight_by=st.sampled_from(["equal", "examples"]),
+    claims_share_ppm=st.integers(500_000, 1_000_000),
     min_mass_ppm=st.integers(0, 1_000_000),
     max_share_ppm=st.integers(1, 1_000_000),
 )
-standings = st.builds(Standing, st.integers(0, 10**9), st.integers(0, 20_000))
+standings = st.builds(Standing, st.integers(0, 10**9), st.integers(0, 200))
 active_strategy = st.lists(standings, max_size=8)
 
 
@@ -40,9 +42,9 @@ def submit(*trusts, examples=1):
 @pytest.mark.parametrize(
     "wrong",
     [
-        {"alpha_halves": 3},
-        {"alpha_halves": 0.5},
-        {"max_examples": 0},
+        {"weight_by": "size"},
+        {"claims_share_ppm": 0.5},
+        {"claims_share_ppm": 499_999},
         {"min_mass_ppm": 1_000_001},
         {"max_share_ppm": 0},
     ],
@@ -63,10 +65,17 @@ def test_default_params_are_valid():
 def test_weights_follow_the_formula(params, given_round):
     """AGG-W2 to AGG-W5 and AGG-W8, computed once more with fractions."""
     submitters, active = given_round
+    usual = median_low([examples for _, examples in active if examples] or [1])
+    claims = sorted((examples or usual for _, examples in active), reverse=True)
+
+    def is_allowed(limit):
+        counted = [min(claim, limit) for claim in claims]
+        return len(claims) < 2 or sum(counted[: ceil(len(claims) / 3)]) * 10**6 <= params.claims_share_ppm * sum(counted)
+
+    most = max(filter(is_allowed, range(1, max(claims, default=1) + 1))) if params.weight_by == "examples" else 1
 
     def mass(trust, examples):
-        e = min(examples, params.max_examples)
-        return trust * [1, Fraction(isqrt(e * 2**40), 2**20), e][params.alpha_halves]
+        return trust * min(examples or usual, most)
 
     masses = [mass(*standing) for standing in submitters]
     least = Fraction(params.min_mass_ppm, 10**6) * sum(mass(*standing) for standing in active)
@@ -108,23 +117,26 @@ def test_one_active_trainer_gets_everything():
 
 
 def test_claimed_examples():
-    """AGG-W2: ignored, by their square root, in proportion, and never above the bound."""
-    submitters = [Standing(10, 4), Standing(10, 1)]
-    weights = [compute_weights(WeightParams(alpha_halves=a, max_share_ppm=1_000_000), submitters, []) for a in range(3)]
-    assert weights == [
-        (WEIGHT_ONE // 2, WEIGHT_ONE // 2),
-        (WEIGHT_ONE * 2 // 3, WEIGHT_ONE // 3),
-        (WEIGHT_ONE * 4 // 5, WEIGHT_ONE // 5),
-    ]
-    bounded = WeightParams(alpha_halves=2, max_examples=2, max_share_ppm=1_000_000)
-    assert compute_weights(bounded, submitters, []) == (WEIGHT_ONE * 2 // 3, WEIGHT_ONE // 3)
+    """AGG-W2: ignored, or in proportion, and never above the limit."""
+    honest, boasting = [Standing(10, 3), Standing(10, 1)], [Standing(10, 2**64 - 1), Standing(10, 1)]
+    assert compute_weights(DEFAULT, honest, honest) == (WEIGHT_ONE // 2, WEIGHT_ONE // 2)
+    assert compute_weights(BY_EXAMPLES, honest, honest) == (WEIGHT_ONE * 3 // 4, WEIGHT_ONE // 4)
+    assert compute_weights(BY_EXAMPLES, boasting, boasting) == (WEIGHT_ONE * 4 // 5, WEIGHT_ONE // 5)
 
 
-def test_square_root_is_fine_enough():
-    """AGG-W2: whole-number roots would give 2 and 3 examples the same weight."""
-    submitters = [Standing(1, 2), Standing(1, 3)]
-    two, three = compute_weights(WeightParams(alpha_halves=1), submitters, [])
-    assert two < WEIGHT_ONE // 2 - 1000 < three
+def test_a_trainer_that_never_claimed_counts_with_the_median_claim():
+    """AGG-W2, AGG-W3: if it counted with one example, the first submitter would get all the weight."""
+    first = Standing(10, 500)
+    assert compute_weights(BY_EXAMPLES, [first], [first, *[Standing(10, 0)] * 7]) == (WEIGHT_ONE // 4,)
+
+
+@given(st.lists(st.integers(1, 10_000), min_size=1, max_size=12), st.integers(500_000, 1_000_000), st.data())
+def test_a_third_that_lies_gets_at_most_its_share(honest, share_ppm, data):
+    """AGG-W2."""
+    lies = data.draw(st.lists(st.integers(1, 2**64 - 1), min_size=1, max_size=max(1, len(honest) // 2)))
+    everyone = [Standing(1, claim) for claim in lies + honest]
+    weights = compute_weights(replace(BY_EXAMPLES, claims_share_ppm=share_ppm), everyone, everyone)
+    assert sum(weights[: len(lies)]) * 10**6 <= share_ppm * WEIGHT_ONE
 
 
 def test_nobody_has_any_mass():
