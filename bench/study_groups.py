@@ -58,7 +58,7 @@ ADAPTED_NORM_FACTOR = 1_500_000
 CLEAR = 0.95
 """Attackers are recognised when this share of all pairs of an attacker and an honest trainer is in the right order."""
 _DISCOUNT_ONE, _NORM_ONE = 1 << 16, 1 << 24
-SCORED_ALONE = {"scoring": "alone", "weight_by": "equal", "max_share": 500_000}
+SCORED_ALONE = {"scoring": "alone", "weight_by": "equal", "max_share": 500_000, "server_optimizer": "none"}
 
 
 @dataclass(frozen=True)

@@ -121,8 +121,10 @@ def test_a_stopped_run_goes_on_to_the_same_head(
 
 def test_a_run_in_which_nothing_was_learnt_says_what_to_try(call: Call, tmp_path: Path) -> None:
     options = ["--task", "digits:mlp", "--trainers", "2", "--validators", "1", "--rounds", "1"]
-    for attack, is_warned in (("sign_flip:factor=40", True), ("nan", False)):
-        done = call("run", *options, "--attack", attack, "--dir", str(tmp_path / attack[:3]))
+    flip = "sign_flip:factor=40"
+    for attack, scoring, is_warned in ((flip, "joint", True), (flip, "alone", True), ("nan", "joint", False)):
+        directory = str(tmp_path / scoring / attack[:3])
+        done = call("run", *options, "--attack", attack, "--scoring", scoring, "--dir", directory)
         assert ("No update was accepted" in done.err and "--learning-rate" in done.err) is is_warned
 
 

@@ -24,6 +24,7 @@ from flobc.node.encryption import PayloadReader
 from flobc.node.engine import LearningEngine
 from flobc.node.fetching import FetchedModels
 from flobc.numerics.optimizers import Moments
+from flobc.protocol.blocks import Backstop
 from flobc.protocol.chain_params import PICO
 from flobc.protocol.consensus.state import build_closed_round
 from flobc.protocol.encoding import encode
@@ -157,9 +158,9 @@ def test_a_restart_takes_the_plain_aggregate_and_forgets_the_state():
     assert not np.allclose(plain.model, result.vector, atol=0.01)
 
     changed = {"model": engine.compute_digest(plain.model), "optimizer": OptimizerState()}
-    for restart in (False, True):
-        block = dataclasses.replace(second, header=dataclasses.replace(second.header, restart=restart, **changed))
-        assert (find_result_defect(genesis.params, first.header, block) is None) == restart
+    for backstop in (Backstop.NONE, Backstop.PLAIN_STEP):
+        block = dataclasses.replace(second, header=dataclasses.replace(second.header, backstop=backstop, **changed))
+        assert (find_result_defect(genesis.params, first.header, block) is None) == (backstop is Backstop.PLAIN_STEP)
     assert ModelReplay(result.open_archive(), first.header).advance(block) is None
 
 

@@ -29,7 +29,7 @@ from flobc.service.settings import LedgerSettings, TrainerSettings, ValidatorSet
 from flobc.service.trainer import run_trainer
 from flobc.service.validator import run_validator
 from tests.support.certificates import build_authority, build_tls
-from tests.support.dialogue import build_params
+from tests.support.dialogue import build_joint_params
 from tests.support.secure_kafka import SecureKafka, start_secure_kafka
 from tests.support.secure_redis import SecureRedis, start_secure_redis
 from tests.support.services import TASK, wait_until
@@ -136,7 +136,7 @@ def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecureSystem]:
 
 
 def create_chain(system: SecureSystem) -> None:
-    params = build_params("bsp", period_ms=4_000)
+    params = build_joint_params("bsp", period_ms=4_000)
     create_system(
         system.root, RunSettings(task=TASK, trainers=1, validators=VALIDATORS, params=params, chunk_size=4, seed=3), 1
     )

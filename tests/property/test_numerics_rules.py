@@ -202,13 +202,16 @@ def test_centers_are_the_definition(name, shares_of, given_round):
 @pytest.mark.parametrize("name", [name for name in RULE_NAMES if name not in ("median", "trimmed_mean")])
 @given(given_round=rounds(), data=st.data())
 def test_the_stated_share_is_the_real_share(name, given_round, data):
-    """AGG-32: each update alone changes one coordinate, which therefore shows its real share."""
+    """AGG-32, AGG-33, JOINT-2: each update alone changes one coordinate, which therefore shows its real share."""
     _, others, weights, discounts, keys, _ = given_round
     count = len(weights)
     marks = data.draw(st.lists(st.sampled_from([0.5, 1.0, 3.0, 1e5]), min_size=count, max_size=count))
     updates = np.hstack([np.diag(marks), np.clip(others, -4, 4)]).astype(np.float32)
     rule = RuleSpec(name, byzantine=data.draw(st.integers(0, 2)))
-    result = aggregate(rule, updates, weights, discounts, keys=keys)
+    clips = data.draw(st.lists(st.sampled_from([65536, 65536, 16384, 777, 0]), min_size=count, max_size=count))
+    result = aggregate(rule, updates, weights, discounts, keys=keys, clips=clips)
+    norms = measure_norms(updates, Layout.uniform(updates.shape[1]))
+    assert are_shares_possible(rule, result.shares, weights=weights, discounts=discounts, norms=norms, clips=clips)
     real = result.model[:count].astype(np.float64) / marks * 2**20
     assert np.abs(real - np.array(result.shares.values) - 0.5).max() <= 0.6  # stated shares are rounded down
     for at, treatment in enumerate(result.shares.treatments):

@@ -16,7 +16,7 @@ from flobc.learning.task import Task
 from flobc.protocol.blocks import Block, Decision
 from flobc.protocol.consensus.state import ChainState
 from flobc.world.world import Basis, RunningWorld
-from tests.support.dialogue import build_params
+from tests.support.dialogue import build_joint_params
 
 CHUNK_SIZE = 4
 """Cuts the numpy task's nine coordinates into three chunks."""
@@ -28,7 +28,7 @@ def build_settings(scheme: str = "bsp", *, params: dict[str, Any] | None = None,
         task="numpy-softmax",
         trainers=4,
         rounds=3,
-        params=build_params(scheme, **(params or {})),
+        params=build_joint_params(scheme, **(params or {})),
         chunk_size=CHUNK_SIZE,
         workers=2,
     )

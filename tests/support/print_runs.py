@@ -11,7 +11,7 @@ import sys
 from flobc.config.settings import RunSettings
 from flobc.protocol.blocks import compute_header_digest
 from flobc.world.runner import run
-from tests.support.dialogue import build_params
+from tests.support.dialogue import build_joint_params
 
 ROUNDS = 3
 SCHEMES = ("bsp", "ssp", "bap")
@@ -25,7 +25,7 @@ def describe_run(scheme: str, task: str, workers: int, seed: int) -> list[dict[s
             trainers=4,
             rounds=ROUNDS,
             seed=seed,
-            params=build_params(scheme, codec="int8"),
+            params=build_joint_params(scheme, codec="int8"),
             chunk_size=200,
             workers=workers,
         )

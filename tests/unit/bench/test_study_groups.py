@@ -29,7 +29,7 @@ def test_each_trainer_is_in_one_group_that_is_large_enough(trainers: int, size: 
     assert found != draw_groups(trainers, size, 2)
 
 
-def test_groups_of_one_are_todays_protocol(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_groups_of_one_are_scoring_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     """There is one validator, because a real round counts only the first votes, and they depend on the time."""
     monkeypatch.setattr(study_groups, "VALIDATORS", 1)
     cell = GroupCell("digits:softmax", 3, 5, 0, NONE, 1, 1)

@@ -29,6 +29,7 @@ from tools.docs import PAGE, build_page
 SAMPLES = {
     "task": "synthetic",
     "sharding": "dirichlet:0.5",
+    "validator_sharding": "dirichlet:0.5",
     "attack": "gaussian:std=0.05@0.3",
     "data_dir": "/data",
     "preset": "paper",
@@ -37,6 +38,11 @@ SAMPLES = {
     "server_optimizer": "yogi",
 }
 """What parameters take that no default of another one is an example of."""
+OF_SCORING_ALONE = (
+    *("score_metric", "score_step", "loss_floor", "probe_shift", "norm_cap"),
+    *("trust_rate", "trust_decay", "trust_cap", "credit_cap", "reference_window"),
+)
+"""Parameters of scoring alone and of its trust policy."""
 by_name = pytest.mark.parametrize("parameter", PARAMETERS.values(), ids=lambda parameter: parameter.name)
 
 
@@ -60,11 +66,13 @@ def read(*line: str) -> dict[str, object]:
 
 @by_name
 def test_an_option_changes_its_setting_and_no_other(parameter: Parameter) -> None:
-    if parameter.name == "preset":
+    if parameter.name in ("preset", "scoring"):
         return
     before = get_preset("default")
     if parameter.name.startswith("server_"):  # adam uses all hyperparameters, and has the same defaults as yogi
         before = change_settings(before, {"server_optimizer": "adam"})
+    if parameter.name in OF_SCORING_ALONE:
+        before = change_settings(before, {"scoring": "alone"})
     given = read(parameter.flag, sample(parameter))
     after = change_settings(before, given)
     changed = [other.name for other in PARAMETERS.values() if other.get(before) != other.get(after)]
@@ -74,6 +82,32 @@ def test_an_option_changes_its_setting_and_no_other(parameter: Parameter) -> Non
     assert (conflict is None) == parameter.node, "a stored run contradicts all but the node's own"
     assert conflict is None or conflict[0] == parameter.flag
     assert find_conflict(after, given) is None
+
+
+def test_another_way_of_scoring_brings_its_own_defaults_unless_they_are_given() -> None:
+    alone = build_settings(read("--scoring", "alone")).params
+    assert (alone.scoring.mode, alone.trust.policy, alone.scoring.accept_tolerance) == ("alone", "flobc_plus", 20_000)
+    assert build_settings(read("--scoring", "alone", "--trust", "none")).params.trust.policy == "none"
+    assert change_settings(RunSettings(params=alone), {"scoring": "joint"}).params == get_preset("default").params
+    assert build_settings(read("--scoring", "joint")) == get_preset("default")
+    assert find_conflict(get_preset("default"), read("--scoring", "alone")) == ("--scoring", "joint", "alone")
+
+
+@pytest.mark.parametrize(
+    ("line", "cause", "remedy"),
+    [
+        ("--probe-shift 1", "--scoring joint", "--scoring alone"),
+        ("--scoring alone --lone-validator outvoted", "--scoring alone", "--scoring joint"),
+        ("--preset paper --max-regression 5%", "--scoring alone", "--scoring joint"),
+        ("--preset fedavg --accept-tolerance 5%", "--scoring none", "--scoring joint or alone"),
+        ("--trust-rate 50%", "--trust penalty", "--trust flobc_plus"),
+        ("--weight-by equal --claims-share 60%", "--weight-by equal", "--weight-by examples"),
+    ],
+)
+def test_invalid_option_without_an_effect(line: str, cause: str, remedy: str) -> None:
+    with pytest.raises(UsageError) as caught:
+        build_settings(read(*line.split()))
+    assert str(caught.value) == f"{line.split()[-2]} has no effect with {cause}; leave it out, or choose {remedy}."
 
 
 @by_name

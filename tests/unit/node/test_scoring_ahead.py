@@ -36,9 +36,10 @@ def test_a_run_has_the_same_blocks_if_candidates_are_evaluated_at_once(
     decoded: list[bytes] = []
     check = LearningEngine.check
     monkeypatch.setattr(LearningEngine, "check", lambda self, *rest: decoded.append(rest[1]) or check(self, *rest))
-    late = run(task="synthetic:parameters=2000", trainers=5, rounds=3, attack=attack)
+    options = {"task": "synthetic:parameters=2000", "trainers": 5, "rounds": 3, "attack": attack, "scoring": "alone"}
+    late = run(**options)
     assert len(set(decoded)) > 10
     decoded.clear()
     monkeypatch.setattr(large_models, "AHEAD_BYTES", 0)
-    assert run(task="synthetic:parameters=2000", trainers=5, rounds=3, attack=attack).blocks == late.blocks
+    assert run(**options).blocks == late.blocks
     assert len(set(decoded)) <= (3 if attack else 0)

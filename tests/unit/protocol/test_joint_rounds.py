@@ -371,7 +371,7 @@ def test_a_distrusted_trainer_is_scored_without_weight_and_can_return():
         ((Mark.COPY, Mark.COPY, Mark.REPLAY, Mark.REPLAY), Mark.REPLAY, True),
     ],
 )
-def test_a_mark_needs_an_honest_validator_and_only_a_replay_costs_trust(given, mark, costs):
+def test_a_mark_needs_an_honest_validator_and_a_useful_copy_costs_no_trust(given, mark, costs):
     """JOINT-10: also if a second pass follows."""
     chain = start()
     for validator, own in enumerate(given):
@@ -379,6 +379,14 @@ def test_a_mark_needs_an_honest_validator_and_only_a_replay_costs_trust(given, m
     finish(chain, {4: HARMFUL})
     assert (get_decision(chain, 0).mark, get_decision(chain, 0).weight) == (mark, WEIGHT_ONE // 4)
     assert (chain.trust(0) < INITIAL_TRUST) == costs
+
+
+def test_a_copy_that_raises_the_loss_costs_trust_although_it_is_within_the_tolerance():
+    """JOINT-10."""
+    chain = start()
+    chain.assess(dict.fromkeys(range(5), -0.25), {1: Mark.COPY})
+    assert len(chain.commit().accepted) == 5
+    assert chain.trust(1) < chain.trust(0) == INITIAL_TRUST
 
 
 @pytest.mark.parametrize(

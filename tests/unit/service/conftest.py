@@ -9,7 +9,7 @@ import pytest
 
 from flobc.config.settings import RunSettings
 from flobc.protocol.roles import reading
-from tests.support.dialogue import build_params
+from tests.support.dialogue import build_joint_params
 from tests.support.services import TASK, ServiceWorld
 
 
@@ -17,7 +17,7 @@ from tests.support.services import TASK, ServiceWorld
 def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServiceWorld]:
     """Return a chain whose validators change their reading keys as often as they can."""
     monkeypatch.setattr(reading, "KEY_BLOCKS", 1)
-    params = build_params("bsp", period_ms=4_000, payloads="encrypted")
+    params = build_joint_params("bsp", period_ms=4_000, payloads="encrypted")
     made = ServiceWorld(RunSettings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4), tmp_path)
     yield made
     made.stop()

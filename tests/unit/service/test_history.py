@@ -17,7 +17,7 @@ from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.roles.checkpoint import Checkpoint, resume
 from flobc.service import history, starting
-from tests.support.dialogue import build_params
+from tests.support.dialogue import build_joint_params
 from tests.support.services import TASK, ServiceWorld, wait_until
 
 KEPT = 8
@@ -28,7 +28,7 @@ ROUNDS = 3 * KEPT
 def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServiceWorld]:
     monkeypatch.setattr(history, "MIN_AGE_S", 0.0)
     monkeypatch.setattr(starting, "INTERVAL_MS", 0)
-    params = build_params("bsp", period_ms=4_000)
+    params = build_joint_params("bsp", period_ms=4_000)
     made = ServiceWorld(RunSettings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4, seed=3), tmp_path)
     made.keep_blocks = KEPT
     yield made

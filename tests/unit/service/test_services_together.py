@@ -28,7 +28,7 @@ from flobc.protocol.messages import (
     sign,
 )
 from flobc.service import trainer
-from tests.support.dialogue import build_params, identity
+from tests.support.dialogue import build_joint_params, identity
 from tests.support.payloads import build_payload
 from tests.support.services import TASK, ServiceWorld, wait_until
 
@@ -38,7 +38,7 @@ ROUNDS = 3
 @pytest.fixture
 def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ServiceWorld]:
     scheme = getattr(request, "param", "bsp")
-    params = build_params(scheme, period_ms=4_000)
+    params = build_joint_params(scheme, period_ms=4_000)
     settings = RunSettings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4, seed=3)
     made = ServiceWorld(settings, tmp_path)
     yield made

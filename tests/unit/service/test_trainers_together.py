@@ -18,7 +18,7 @@ from flobc.protocol.messages import UpdateHeader, decode_record
 from flobc.service.loop import UPDATE_PARTITIONS, Topics
 from flobc.service.spool import recall_headers
 from flobc.service.trainer import TrainerHost
-from tests.support.dialogue import build_params
+from tests.support.dialogue import build_joint_params
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.services import TASK, Service, ServiceWorld, SilentUpdates, wait_until
 
@@ -31,7 +31,7 @@ STOP_S = 5.0
 @pytest.fixture
 def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ServiceWorld]:
     scheme, period_ms = getattr(request, "param", ("bsp", SHORT_MS))
-    params = build_params(scheme, period_ms=period_ms, quota=2, majority_ratio_ppm=1_000_000)
+    params = build_joint_params(scheme, period_ms=period_ms, quota=2, majority_ratio_ppm=1_000_000)
     made = ServiceWorld(RunSettings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4, seed=3), tmp_path)
     for index in range(4):
         made.start_validator(index)
