@@ -86,9 +86,7 @@ def main() -> int:
     """Print the findings and return 1 if there are any."""
     files = list_files()
     findings = [finding for path in files for finding in check_file(path)]
-    print(
-        "\n".join(findings) or f"{len(files)} files have no forbidden words and no function that is too long"
-    )
+    print("\n".join(findings) or f"{len(files)} files have no forbidden words and no function that is too long")
     return 1 if findings else 0
 
 

@@ -78,7 +78,9 @@ def execute_run(arguments: Namespace) -> int:
             talk.say(f"The run ended early, because {describe_patience(plan.settings)}.")
         check_chain(root, talk)
         print_end(plan.settings, result, root, time.monotonic() - started_s, arguments)
-        reasons = {decision.reason for block in result.blocks for decision in block.body.decisions if decision.is_scored}
+        reasons = {
+            decision.reason for block in result.blocks for decision in block.body.decisions if decision.is_scored
+        }
         if reasons and Reason.ACCEPTED not in reasons:
             talk.warn(
                 "No update was accepted, because the validators found that each one makes the model worse. Try a lower "

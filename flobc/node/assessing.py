@@ -28,6 +28,8 @@ from flobc.protocol.trust import WEIGHT_ONE
 BATCH_BYTES = 1 << 25
 """The models of one batch take at most this much memory, unless a single model is larger."""
 MOST_AT_ONCE = 64
+MOST_SKETCHED = 1 << 24
+"""The sketches of a round have at most so many coordinates together. With over 1,024 updates, each is cut shorter."""
 
 
 def assess(
@@ -75,15 +77,18 @@ def assess(
 
 def _find_marks(engine: LearningEngine, duty: Assess, probed: Sequence[int]) -> tuple[Mark, ...]:
     body, trained = duty.scoring.body, engine.coding.layout.trained
-    sketches = np.stack([engine.get_sketch(body.decisions[place].update, body.headers[place]) for place in probed])
+    width = MOST_SKETCHED // len(probed)
+    # Each cut is copied, because a view would keep the whole sketch in memory.
+    sketches = np.stack(
+        [engine.get_sketch(body.decisions[at].update, body.headers[at])[:width].copy() for at in probed]
+    )
     marks = np.where(find_copies(sketches), Mark.COPY, Mark.NONE)
     with suppress(NotHeld):  # a validator that has just started may lack the older model; the others' marks suffice
         if duty.previous_model is not None:
             before, after = (
-                take_sketch(engine.get_model(it), trained) for it in (duty.previous_model, duty.parent.model)
+                take_sketch(engine.get_model(it), trained)[:width] for it in (duty.previous_model, duty.parent.model)
             )
+            last_step = np.subtract(after / 2, before / 2, dtype=np.float32)  # halves cannot overflow
             shares = np.array([duty.scoring.current.weights[place] for place in probed]) / WEIGHT_ONE
-            marks[find_replays(sketches, np.subtract(after / 2, before / 2, dtype=np.float32), shares)] = (
-                Mark.REPLAY
-            )  # halves cannot overflow
+            marks[find_replays(sketches, last_step, shares)] = Mark.REPLAY
     return tuple(map(Mark, marks.tolist()))

@@ -80,13 +80,19 @@ def test_without_any_update_no_block_is_made_and_nothing_spins(scheme: str) -> N
 
 
 @pytest.mark.parametrize(
-    ("attack", "reason"),
-    [("nan", Reason.FAULT), ("sign_flip:factor=3", Reason.LOW_SCORE)],
+    ("attack", "scoring", "reason"),
+    [
+        ("nan", "joint", Reason.FAULT),
+        ("sign_flip:factor=3", "joint", Reason.BACKSTOP),
+        ("sign_flip:factor=3", "alone", Reason.LOW_SCORE),
+    ],
 )
 @pytest.mark.parametrize("scheme", ["bsp", "bap"])
-def test_when_all_trainers_attack_the_chain_goes_on_with_its_model(scheme: str, attack: str, reason: Reason) -> None:
-    """ROUND-10: decided but none accepted is a block with an unchanged model, and trust never runs out."""
-    world = World(build_settings(scheme, attacks=(attack,), rounds=2))
+def test_when_all_trainers_attack_the_chain_goes_on_with_its_model(
+    scheme: str, attack: str, scoring: str, reason: Reason
+) -> None:
+    """ROUND-10, JOINT-11: decided but none accepted is a block with an unchanged model, and trust never runs out."""
+    world = World(build_settings(scheme, params={"scoring": scoring}, attacks=(attack,), rounds=2))
     state = world.run()
     assert world.verify().height == 2
     assert {item.reason for block in world.blocks for item in block.body.decisions} == {reason}

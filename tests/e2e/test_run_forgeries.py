@@ -11,7 +11,7 @@ import pytest
 from flobc.numerics.codecs.transfer import decode_update
 from flobc.numerics.vectors import Layout
 from flobc.ports.stores import Payload
-from flobc.protocol.blocks import Reason
+from flobc.protocol.blocks import FACTOR_ONE, Reason
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Fault
 from flobc.protocol.trust import INITIAL_TRUST, TrustParams
@@ -97,9 +97,20 @@ def scale_first(payload: Payload, signer: Identity) -> Payload:
     return resign(payload, signer, chunks, norm=decode_update(chunks, layout, "float32", len(values[0])).norm)
 
 
+def lengthen(payload: Payload, run: ForgedRun) -> Sequence[Payload]:
+    return [scale_first(payload, run.get_identity(FORGER))]
+
+
+def test_a_huge_update_is_shortened_from_the_first_round_on() -> None:
+    """JOINT-2."""
+    world = forge(lengthen, codec="float32")
+    assert [item.clip < FACTOR_ONE for item in world.get_decisions(FORGER)] == [True] * ROUNDS
+    require_honest_unharmed(world)
+
+
 def test_invalid_huge_update_breaks_the_norm_bound() -> None:
     """ROUND-7: what is far longer than the last block's median is a fault, before anybody scores it."""
-    world = forge(lambda payload, run: [scale_first(payload, run.get_identity(FORGER))], codec="float32")
+    world = forge(lengthen, codec="float32", scoring="alone")
     first, *others = world.get_decisions(FORGER)
     assert first.reason in (Reason.LOW_SCORE, Reason.ACCEPTED)  # no block yet that could bound the first round
     assert [item.fault for item in others] == [Fault.NORM_BOUND] * (ROUNDS - 1)
@@ -111,7 +122,7 @@ def test_invalid_norm_cap_bounds_the_first_round() -> None:
     world = World(build_settings("bsp"))
     world.run()
     cap = 2 * max(header.norm for header in world.get_block(1).body.headers)
-    capped = forge(lambda payload, run: [scale_first(payload, run.get_identity(FORGER))], codec="float32", norm_cap=cap)
+    capped = forge(lengthen, codec="float32", scoring="alone", norm_cap=cap)
     assert [item.fault for item in capped.get_decisions(FORGER)] == [Fault.NORM_BOUND] * ROUNDS
     require_honest_unharmed(capped)
 

@@ -32,7 +32,8 @@ from flobc.world.world import Basis, RunningWorld
 from tests.support.crashes import Killed, KillSwitch
 from tests.support.embedded import StoresArchive, World, build_settings
 
-SETTINGS = build_settings("bsp", rounds=3)
+SETTINGS = build_settings("bsp", rounds=3, attacks=("sign_flip:factor=3@0.25",))
+"""The attacker loses trust, so that there is something to carry over."""
 NEW = tuple(derive_identity(99, "validator", index) for index in range(4))
 
 

@@ -14,7 +14,17 @@ from flobc.protocol.consensus.machine import apply_record
 from flobc.protocol.consensus.state import build_identity_key, build_initial_state
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.joint_scoring import LossHistory, encode_loss
-from flobc.protocol.messages import NO_SIGNATURE, Fault, Mark, Ready, Vote, VoteBatch, compute_update_id, encode_record, sign
+from flobc.protocol.messages import (
+    NO_SIGNATURE,
+    Fault,
+    Mark,
+    Ready,
+    Vote,
+    VoteBatch,
+    compute_update_id,
+    encode_record,
+    sign,
+)
 from flobc.protocol.params import SCORE_ONE
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.trust import INITIAL_TRUST, TRUST_ONE, WEIGHT_ONE

@@ -74,7 +74,10 @@ def test_liars_move_no_score_and_no_loss_out_of_the_honest_range(given_pass):
     parents = [read_loss(losses.parent) for losses in true.losses.values()]
     assert min(parents) <= read_loss(history.best) <= max(parents)
     objections = [is_regression(PARAMS, history, [(own.parent, own.model)], 0) for own in true.losses.values()]
-    assert is_regression(PARAMS, history, [(own.parent, own.model) for own in scored.losses.values()], faulty) in objections
+    assert (
+        is_regression(PARAMS, history, [(own.parent, own.model) for own in scored.losses.values()], faulty)
+        in objections
+    )
 
 
 @given(measurements(anything), st.sampled_from([2, 3]))

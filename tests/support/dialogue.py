@@ -89,8 +89,10 @@ def build_params(scheme: str = "bap", *, scoring: Any = "alone", **changes: Any)
 
 
 def build_joint_params(scheme: str = "bsp", **changes: Any) -> ChainParams:
-    """Params with joint scoring, the policy ``penalty`` and no allowance."""
-    return build_params(scheme, scoring="joint", **{"policy": "penalty", "accept_tolerance": 0, **changes})
+    """Params with joint scoring, the policy ``penalty`` and no allowance, unless ``scoring`` asks for another mode."""
+    if changes.get("scoring", "joint") == "joint":
+        changes = {"scoring": "joint", "policy": "penalty", "accept_tolerance": 0, **changes}
+    return build_params(scheme, **changes)
 
 
 def build_genesis(

@@ -70,7 +70,9 @@ def test_weights_follow_the_formula(params, given_round):
 
     def is_allowed(limit):
         counted = [min(claim, limit) for claim in claims]
-        return len(claims) < 2 or sum(counted[: ceil(len(claims) / 3)]) * 10**6 <= params.claims_share_ppm * sum(counted)
+        return len(claims) < 2 or sum(counted[: ceil(len(claims) / 3)]) * 10**6 <= params.claims_share_ppm * sum(
+            counted
+        )
 
     most = max(filter(is_allowed, range(1, max(claims, default=1) + 1))) if params.weight_by == "examples" else 1
 
