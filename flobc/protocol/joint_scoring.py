@@ -12,8 +12,8 @@ round from random weights. The thresholds come from the round itself:
 - the *spread* is how far the scores of the updates lie apart, which is large if the trainers differ.
 
 An update that is far worse than all of these explain is rejected at once. A smaller deficit only lowers the trainer's
-weight, because an honest site whose classes are overrepresented has one too. With up to f faulty validators, each statistic is the (f+1)-th largest or
-smallest of the validators' values, so it lies between two honest values.
+weight, because an honest site whose classes are overrepresented has one too. With up to f faulty validators, each
+statistic is the (f+1)-th largest or smallest of the validators' values, so it lies between two honest values.
 
 Losses travel as IEEE 754 binary32 and are read as exact integers, so all nodes get the same results.
 

@@ -19,7 +19,7 @@ from flobc.protocol.joint_scoring import (
 )
 from flobc.protocol.messages import Losses
 from flobc.protocol.trust import INITIAL_TRUST, WEIGHT_ONE, Scored, TrustEntry, TrustParams, TrustState
-from flobc.protocol.trust_policies import credit
+from flobc.protocol.trust_policies import DISTRUSTED_BELOW, credit
 
 UPDATES = 4
 PARAMS = ScoringParams(mode="joint", accept_tolerance=0)
@@ -99,8 +99,10 @@ def test_the_size_of_the_losses_does_not_matter(measured, exponent):
         assert abs(min(first[place].evidence, 10**6) - min(second[place].evidence, 10**6)) <= 1
 
 
-def move(entry: TrustEntry, evidence: int = 0, *, fault: bool = False, used: bool = True) -> TrustEntry:
-    result = Scored(TRAINER, 0, 0, 65536, fault, accepted=used, used=used, evidence=evidence)
+def move(
+    entry: TrustEntry, evidence: int = 0, *, fault: bool = False, used: bool = True, is_severe: bool = True
+) -> TrustEntry:
+    result = Scored(TRAINER, 0, 0, 65536, fault, accepted=used, used=used, evidence=evidence, is_severe=is_severe)
     return credit(PENALTY, TrustState({TRAINER: entry}), [result], 1).entries[TRAINER]
 
 
@@ -112,6 +114,13 @@ def test_trust_falls_only_for_harm_and_stays_in_range(trust, evidence):
     assert PENALTY.floor <= moved <= min(INITIAL_TRUST, trust * 5 // 4)
     assert moved >= trust if evidence >= 0 else moved <= trust
     assert credit(PENALTY, TrustState({TRAINER: entry}), [], 1).entries[TRAINER] == entry
+
+
+@given(st.integers(PENALTY.floor, INITIAL_TRUST), st.integers(-(10**6), -1))
+def test_mild_evidence_makes_no_trainer_distrusted_and_keeps_none_so(trust, evidence):
+    """TRUST-20, TRUST-22."""
+    moved = move(TrustEntry(trust, 0, 0), evidence, is_severe=False).trust
+    assert trust >= moved >= DISTRUSTED_BELOW if trust >= DISTRUSTED_BELOW else trust < moved <= DISTRUSTED_BELOW
 
 
 @given(st.integers(300_000, 2 * 10**6))

@@ -15,7 +15,7 @@ def test_plain_rules_are_federated_averaging() -> None:
     plain = build_params("plain")
     validate_parameters(plain)
     assert (plain.trust.policy, plain.aggregation.rule) == ("none", "weighted_mean")
-    assert (plain.scoring.accept_tolerance, plain.aggregation.norm_factor_ppm) == (1_000_000, 0)
+    assert (plain.scoring.mode, plain.aggregation.norm_factor_ppm) == ("none", 0)
     assert build_params("default").aggregation.rule == "weighted_mean"
 
 

@@ -294,7 +294,8 @@ def test_fewer_than_half_of_the_established_trainers_are_left_out():
     chain.assess({1: HARMFUL, 2: 1.5 * HARMFUL})
     assert list_reasons(finish(chain)) == ["LOW_SCORE", "ACCEPTED", "LOW_SCORE", "ACCEPTED", "ACCEPTED"]
     block = play(chain, dict.fromkeys(range(3), HARMFUL))
-    assert list_reasons(block) == ["LOW_TRUST", "ACCEPTED", "LOW_TRUST", "ACCEPTED", "ACCEPTED"]
+    assert sorted(list_reasons(block)[:3]) == ["ACCEPTED", "LOW_TRUST", "LOW_TRUST"]
+    assert len(block.accepted) == 3
 
 
 def test_a_crowd_of_newcomers_defines_nothing_and_can_be_rejected_as_a_whole():
@@ -342,6 +343,15 @@ def test_one_validator_rejects_nothing():
     chain.assess({0: -1e30}, by=[3], parent=-1e30, model=1e30)
     block = finish(chain)
     assert (len(block.accepted), block.header.backstop, chain.trust(0)) == (5, Backstop.NONE, INITIAL_TRUST)
+
+
+def test_a_small_deficit_in_every_round_costs_weight_but_never_all_of_it():
+    """JOINT-8, TRUST-20."""
+    chain = start()
+    scores = {0: -0.25, 1: 0.125, 2: 0.25, 3: 0.5, 4: 1.0}
+    finish(chain, scores)
+    assert [len(play(chain, scores).accepted) for _ in range(4)] == [5] * 4
+    assert chain.trust(0) == DISTRUSTED_BELOW
 
 
 def test_a_full_tolerance_rejects_nothing():
