@@ -13,12 +13,12 @@ from contextlib import suppress
 
 import numpy as np
 
-from flobc.errors import NotHeld
+from flobc.errors import DataError, NotHeld, TransientError
 from flobc.learning.many import judge_many
 from flobc.learning.task import Evaluation, Examples, Vector
 from flobc.node.aggregation import get_inputs
 from flobc.node.engine import LearningEngine
-from flobc.numerics.similarity import find_copies, find_replays, take_sketch
+from flobc.numerics.similarity import find_copies, find_replays
 from flobc.protocol.blocks import FACTOR_ONE, Backstop
 from flobc.protocol.joint_scoring import encode_loss, list_probed
 from flobc.protocol.messages import Losses, Mark
@@ -76,18 +76,18 @@ def assess(
 
 
 def _find_marks(engine: LearningEngine, duty: Assess, probed: Sequence[int]) -> tuple[Mark, ...]:
-    body, trained = duty.scoring.body, engine.coding.layout.trained
+    body = duty.scoring.body
     width = MOST_SKETCHED // len(probed)
     # Each cut is copied, because a view would keep the whole sketch in memory.
     sketches = np.stack(
         [engine.get_sketch(body.decisions[at].update, body.headers[at])[:width].copy() for at in probed]
     )
     marks = np.where(find_copies(sketches), Mark.COPY, Mark.NONE)
-    with suppress(NotHeld):  # a validator that has just started may lack the older model; the others' marks suffice
+    # A validator that has just started may not get the older model from any peer. The round must not wait for it.
+    with suppress(NotHeld, TransientError, DataError):
+        after = engine.get_model_sketch(duty.parent.model)[:width]
         if duty.previous_model is not None:
-            before, after = (
-                take_sketch(engine.get_model(it), trained)[:width] for it in (duty.previous_model, duty.parent.model)
-            )
+            before = engine.get_model_sketch(duty.previous_model)[:width]
             last_step = np.subtract(after / 2, before / 2, dtype=np.float32)  # halves cannot overflow
             shares = np.array([duty.scoring.current.weights[place] for place in probed]) / WEIGHT_ONE
             marks[find_replays(sketches, last_step, shares)] = Mark.REPLAY

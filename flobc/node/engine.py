@@ -32,6 +32,7 @@ from flobc.node.encryption import PayloadReader
 from flobc.node.training import TrainedUpdate, Training, UpdateCoding, train_updates
 from flobc.numerics.optimizers import Moments
 from flobc.numerics.parallel import spread
+from flobc.numerics.similarity import take_sketch
 from flobc.ports.stores import ModelStore, Payload
 from flobc.protocol.blocks import Header, compute_header_digest
 from flobc.protocol.consensus.state import ClosedRound
@@ -123,6 +124,7 @@ class ByteBoundedMemo(Generic[V]):
 CACHE_BYTES = 512 * 1024 * 1024
 """Default size of the cache for candidates. The other caches are smaller."""
 SKETCHES_BYTES = 128 * 1024 * 1024
+KEPT_MODEL_SKETCHES = 4
 
 
 def to_micros(evaluation: Evaluation) -> tuple[int, int]:
@@ -185,6 +187,7 @@ class LearningEngine:
         self._sketches: ByteBoundedMemo[CheckedPayload] = ByteBoundedMemo(
             SKETCHES_BYTES, lambda item: 64 if item.sketch is None else item.sketch.nbytes
         )
+        self._model_sketches: ByteBoundedMemo[Vector] = ByteBoundedMemo(KEPT_MODEL_SKETCHES, lambda _: 1)
         # Validators in one process are at nearly the same pass, so only the newest one is kept.
         self._built: ByteBoundedMemo[BuiltRound] = ByteBoundedMemo(0, lambda _: 1, least=1)
         self._probes: ByteBoundedMemo[Vector] = ByteBoundedMemo(cache_bytes, lambda vector: vector.nbytes, least=0)
@@ -255,6 +258,13 @@ class LearningEngine:
         if checked.sketch is None:
             raise LocalProtocolError("ROUND-8", "an accepted payload without fault", checked.fault.name)
         return checked.sketch
+
+    def get_model_sketch(self, digest: bytes) -> Vector:
+        """Return the sketch of a certified model. It is kept, so that the next round need not load this model again.
+
+        **Raises** like ``get_model``.
+        """
+        return self._model_sketches.get(digest, lambda: take_sketch(self.get_model(digest), self.coding.layout.trained))
 
     def build_probe(
         self, built: BuiltRound, start: Vector, update: bytes, header: UpdateHeader, factor: float

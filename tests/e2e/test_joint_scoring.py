@@ -11,6 +11,7 @@ import flobc
 from examples.numpy_task import task
 from flobc.adapters.filesystem.stores import FileBlocks
 from flobc.chain.genesis import derive_identity
+from flobc.errors import DataError, TransientError
 from flobc.node import assessing
 from flobc.node.aggregation import UpdateEngine
 from flobc.node.encryption import PayloadReader
@@ -124,6 +125,27 @@ def test_a_validator_that_crashes_delays_one_round_and_is_heard_again(tmp_path: 
     assert np.count_nonzero(np.diff(times) > 4_000) == 1
     assert LAST_VALIDATOR in found.state.head.body.passes[0].losses
     assert found.state.core.absent == ()
+
+
+@pytest.mark.parametrize("error", [TransientError("A peer is down.", 1), DataError("A peer sent another model.")])
+def test_a_round_does_not_wait_for_the_model_before_its_parent(
+    monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    """JOINT-10: after a restart, validators may have to ask their peers for it."""
+    world = World(build_settings())
+    world.run(2)
+    old, get, asked = world.get_block(1).header.model, world.stores.models.get, []
+
+    def fetch(digest: bytes) -> np.ndarray | None:
+        if digest != old:
+            return get(digest)
+        asked.append(digest)
+        assert len(asked) == 1, "the assessment was tried again"
+        raise error
+
+    monkeypatch.setattr(world.stores.models, "get", fetch)
+    assert world.run(3).height == 3
+    assert asked
 
 
 def test_a_resumed_run_equals_an_uninterrupted_one_and_both_mark_a_replay(
