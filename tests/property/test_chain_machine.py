@@ -27,7 +27,7 @@ from flobc.protocol.messages import (
 )
 from flobc.protocol.params import SCORE_ONE
 from flobc.protocol.roles.light_client import LightClient
-from flobc.protocol.trust import INITIAL_TRUST, TRUST_ONE, WEIGHT_ONE
+from flobc.protocol.trust import TRUST_ONE, WEIGHT_ONE
 from tests.support.dialogue import Chain, build_header, build_params, build_result, digest, fingerprint, identity
 from tests.support.replica import compute_model
 
@@ -313,10 +313,8 @@ class AttackedChain(RuleBasedStateMachine):
         params, entries = self.chain.state.params.trust, self.chain.state.core.trust.entries
         values = [entry.trust for entry in entries.values()]
         assert set(entries) == set(self.chain.state.core.trainers)
-        if params.policy == "flobc_plus":
+        if params.policy in ("flobc_plus", "penalty"):
             assert all(params.floor <= trust <= params.cap for trust in values)
-        elif params.policy == "penalty":
-            assert all(params.floor <= trust <= INITIAL_TRUST for trust in values)
         else:
             assert sum(values) == TRUST_ONE
             assert min(values) >= 0

@@ -19,7 +19,7 @@ from flobc.protocol.joint_scoring import (
 )
 from flobc.protocol.messages import Losses
 from flobc.protocol.trust import INITIAL_TRUST, WEIGHT_ONE, Scored, TrustEntry, TrustParams, TrustState
-from flobc.protocol.trust_policies import DISTRUSTED_BELOW, credit
+from flobc.protocol.trust_policies import DISTRUSTED_BELOW, credit, effective_trust
 
 UPDATES = 4
 PARAMS = ScoringParams(mode="joint", accept_tolerance=0)
@@ -106,27 +106,28 @@ def move(
     return credit(PENALTY, TrustState({TRAINER: entry}), [result], 1).entries[TRAINER]
 
 
-@given(st.integers(PENALTY.floor, INITIAL_TRUST), st.integers(-2 * 10**6, 10**12))
+@given(st.integers(PENALTY.floor, PENALTY.cap), st.integers(-3 * 10**6, 10**12))
 def test_trust_falls_only_for_harm_and_stays_in_range(trust, evidence):
     """TRUST-20."""
     entry = TrustEntry(trust, 0, 0)
     moved = move(entry, evidence).trust
-    assert PENALTY.floor <= moved <= min(INITIAL_TRUST, trust * 5 // 4)
+    assert PENALTY.floor <= moved <= min(PENALTY.cap, trust * 5 // 4 if trust < DISTRUSTED_BELOW else 2 * trust)
     assert moved >= trust if evidence >= 0 else moved <= trust
     assert credit(PENALTY, TrustState({TRAINER: entry}), [], 1).entries[TRAINER] == entry
 
 
 @given(st.integers(PENALTY.floor, INITIAL_TRUST), st.integers(-(10**6), -1))
-def test_mild_evidence_makes_no_trainer_distrusted_and_keeps_none_so(trust, evidence):
+def test_mild_evidence_makes_no_trainer_distrusted(trust, evidence):
     """TRUST-20, TRUST-22."""
     moved = move(TrustEntry(trust, 0, 0), evidence, is_severe=False).trust
-    assert trust >= moved >= DISTRUSTED_BELOW if trust >= DISTRUSTED_BELOW else trust < moved <= DISTRUSTED_BELOW
+    assert trust >= moved >= min(trust, DISTRUSTED_BELOW)
 
 
-@given(st.integers(300_000, 2 * 10**6))
-def test_equal_use_does_not_pay_for_harm(evidence):
+def test_a_reserve_of_trust_gives_no_more_weight():
     """TRUST-20."""
-    assert move(move(TrustEntry(INITIAL_TRUST, 0, 0), -evidence), evidence).trust < INITIAL_TRUST
+    reserve = move(TrustEntry(INITIAL_TRUST, 0, 0), 10**6)
+    assert reserve.trust > INITIAL_TRUST
+    assert effective_trust(PENALTY, TrustState({TRAINER: reserve}), [TRAINER]) == {TRAINER: INITIAL_TRUST}
 
 
 def test_a_fault_begins_a_probation_that_only_used_updates_in_a_row_end():

@@ -176,9 +176,10 @@ def _end_pass(state: ChainState, scoring: ScoringRound, history: LossHistory) ->
         return ScoringRound(scoring.height, scoring.closing, body, _plan_pass(body, backstop), evidence)
 
     if scoring.unfiltered is not None and has_backfired(body.passes[-2], done, state.faulty):
-        restored = [place for place, item in enumerate(body.decisions) if item.is_rejected]
         body, done = replace(scoring.unfiltered, passes=body.passes), body.passes[-2]
-        evidence = evidence | {place: MILD_EVIDENCE for place in restored if body.decisions[place].is_aggregated}
+        # This includes harmful updates that waited for this pass. They must not fare worse than the restored ones.
+        used = [place for place, item in enumerate(body.decisions) if item.is_aggregated]
+        evidence = evidence | {place: max(evidence[place], MILD_EVIDENCE) for place in used}
     elif done.probes:
         pairs = zip(body.decisions, body.headers, strict=True)
         lengths = [header.norm * item.discount * item.clip for item, header in pairs]

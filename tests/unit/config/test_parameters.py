@@ -40,7 +40,7 @@ SAMPLES = {
 """What parameters take that no default of another one is an example of."""
 OF_SCORING_ALONE = (
     *("score_metric", "score_step", "loss_floor", "probe_shift", "norm_cap"),
-    *("trust_rate", "trust_decay", "trust_cap", "credit_cap", "reference_window"),
+    *("trust_rate", "trust_decay", "credit_cap", "reference_window"),
 )
 """Parameters of scoring alone and of its trust policy."""
 by_name = pytest.mark.parametrize("parameter", PARAMETERS.values(), ids=lambda parameter: parameter.name)

@@ -71,7 +71,7 @@ def test_an_honest_round_takes_one_pass_and_costs_no_trust(scheme):
         (score, WEIGHT_ONE // 4) for score in (250_000, 500_000, 125_000, 0)
     ]
     assert [vote.score for vote in block.body.votes[1].votes] == [500_000] * 4
-    assert {chain.trust(trainer) for trainer in range(4)} == {INITIAL_TRUST}
+    assert min(map(chain.trust, range(4))) >= INITIAL_TRUST
 
 
 def test_invalid_body_with_other_losses():
@@ -274,7 +274,7 @@ def test_a_harmful_update_is_rejected_and_the_others_get_its_weight():
     assert list_reasons(block) == ["ACCEPTED"] * 4 + ["LOW_SCORE"]
     assert [item.weights for item in block.body.passes] == [(WEIGHT_ONE // 5,) * 5, (WEIGHT_ONE // 4,) * 4 + (0,)]
     assert get_decision(chain, 4).score == -1_000_000
-    assert chain.trust(4) < DISTRUSTED_BELOW < chain.trust(0) == INITIAL_TRUST
+    assert chain.trust(4) < DISTRUSTED_BELOW < INITIAL_TRUST <= chain.trust(0)
 
 
 def test_an_attacker_that_hides_behind_a_worse_one_is_found_in_the_second_pass():
@@ -284,7 +284,20 @@ def test_an_attacker_that_hides_behind_a_worse_one_is_found_in_the_second_pass()
     chain.assess({1: HARMFUL})
     assert chain.state.scoring.current.probes == ()
     assert list_reasons(finish(chain))[:3] == ["LOW_SCORE", "LOW_SCORE", "ACCEPTED"]
-    assert chain.trust(2) == INITIAL_TRUST
+    assert chain.trust(2) >= INITIAL_TRUST
+
+
+@pytest.mark.parametrize(("worse_for", "accepted"), [(1, 6), (2, 7)])
+def test_a_rejection_is_undone_if_an_honest_validator_finds_the_mean_worse(worse_for, accepted):
+    """JOINT-9: then neither the restored update nor one that waited for the second pass is distrusted."""
+    chain = start(7)
+    chain.assess({0: -100.0, 1: -40.0})
+    chain.assess(by=range(worse_for), mean=0.9375)
+    chain.assess()
+    block = chain.commit()
+    assert (len(block.accepted), len(block.body.passes)) == (accepted, 2)
+    assert {item.weight for item in block.accepted} == {WEIGHT_ONE // accepted}
+    assert (chain.trust(0) >= DISTRUSTED_BELOW, chain.trust(1) >= DISTRUSTED_BELOW) == (accepted == 7, True)
 
 
 def test_fewer_than_half_of_the_established_trainers_are_left_out():
@@ -314,7 +327,7 @@ def test_a_mean_that_overshoots_costs_no_trainer_its_trust():
     """JOINT-8."""
     chain = start()
     assert len(finish(chain, dict.fromkeys(range(5), -0.25)).accepted) == 5
-    assert {chain.trust(trainer) for trainer in range(5)} == {INITIAL_TRUST}
+    assert min(map(chain.trust, range(5))) >= INITIAL_TRUST
 
 
 @pytest.mark.parametrize(
@@ -326,7 +339,7 @@ def test_one_validator_protects_an_update_that_does_no_great_harm(lone_validator
     chain = start(lone_validator=lone_validator)
     chain.assess({0: 1.0}, by=[3])
     assert list_reasons(finish(chain, {0: score}))[0] == reason
-    assert (chain.trust(0) == INITIAL_TRUST) == (reason == "ACCEPTED")
+    assert (chain.trust(0) >= INITIAL_TRUST) == (reason == "ACCEPTED")
 
 
 def test_one_validator_protects_nothing_if_the_mean_is_a_regression():
@@ -342,7 +355,8 @@ def test_one_validator_rejects_nothing():
     chain = start()
     chain.assess({0: -1e30}, by=[3], parent=-1e30, model=1e30)
     block = finish(chain)
-    assert (len(block.accepted), block.header.backstop, chain.trust(0)) == (5, Backstop.NONE, INITIAL_TRUST)
+    assert (len(block.accepted), block.header.backstop) == (5, Backstop.NONE)
+    assert chain.trust(0) >= INITIAL_TRUST
 
 
 def test_a_small_deficit_in_every_round_costs_weight_but_never_all_of_it():
@@ -396,7 +410,7 @@ def test_a_copy_that_raises_the_loss_costs_trust_although_it_is_within_the_toler
     chain = start()
     chain.assess(dict.fromkeys(range(5), -0.25), {1: Mark.COPY})
     assert len(chain.commit().accepted) == 5
-    assert chain.trust(1) < chain.trust(0) == INITIAL_TRUST
+    assert chain.trust(1) < INITIAL_TRUST <= chain.trust(0)
 
 
 @pytest.mark.parametrize(
@@ -421,7 +435,7 @@ def test_the_backstop_tries_ever_shorter_steps(optimizer, refused, backstop, cli
         assert {(item.reason, item.weight, item.share) for item in block.body.decisions} == {(Reason.BACKSTOP, 0, 0)}
     else:
         assert [item.clip for item in block.accepted] == [clip] * 5
-    assert chain.trust(0) == INITIAL_TRUST
+    assert chain.trust(0) >= INITIAL_TRUST
 
 
 def test_the_longest_round_has_as_many_passes_as_clients_accept():
