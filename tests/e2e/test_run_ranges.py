@@ -10,6 +10,7 @@ from sklearn.datasets import load_diabetes
 from torch import nn
 
 from flobc import run
+from flobc.config.parameters import change_settings
 from flobc.config.settings import get_preset
 from flobc.learning.shards import split_three_ways
 from flobc.learning.task import DataSource, Examples, Splits, TrainSettings
@@ -48,7 +49,8 @@ def test_regression_on_targets_as_they_are() -> None:
 
     settings = TrainSettings(learning_rate=0.1, epochs=20)
     task = TorchTask("diabetes", lambda: nn.Linear(10, 1), load, settings, loss="mse")
-    wanted = replace(get_preset("default"), trainers=3, validators=4, rounds=20, workers=1)
+    preset = change_settings(get_preset("default"), {"server_optimizer": "none"})  # plain averaging has none either
+    wanted = replace(preset, trainers=3, validators=4, rounds=20, workers=1)
     result, plain = run(wanted, task=task), average_plainly(task, wanted)
     assert result.tests[max(result.tests)].loss == pytest.approx(plain.loss, rel=0.03)
 

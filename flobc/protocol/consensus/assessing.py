@@ -208,6 +208,10 @@ def _end_pass(state: ChainState, scoring: ScoringRound, history: LossHistory) ->
             for item in body.decisions
         ]
         return follow(set_decisions(body, shortened), Backstop.SHORT_STEP), False
+    # If no step was good enough, no update has shown use. Otherwise trainers that all attack would gain trust.
+    evidence = {
+        place: min(value, 0) if body.decisions[place].is_aggregated else value for place, value in evidence.items()
+    }
     unused = [
         replace(item, reason=Reason.BACKSTOP, weight=0) if item.is_aggregated else item for item in body.decisions
     ]
