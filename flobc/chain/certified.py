@@ -22,9 +22,17 @@ def read_certified_block(archive: ChainArchive, height: int) -> Block:
     block = archive.block(height)
     if block is None:
         raise DataError(f"The block of height {height} is not stored in {archive.name}; rebuild it from the log.")
+    return require_certified(archive.genesis, block, height)
+
+
+def require_certified(genesis: Genesis, block: Block, height: int) -> Block:
+    """Return the block that a source gave for ``height``, if it is certified and has its own body.
+
+    **Raises** VerificationError.
+    """
     if block.height != height:
         raise VerificationError(height, "CHAIN-8", f"the block stored at this height is block {block.height}")
-    LightClient(archive.genesis).require_certified(block.header, block.certificate)
+    LightClient(genesis).require_certified(block.header, block.certificate)
     require_body(block)
     return block
 

@@ -10,6 +10,7 @@ from typing import Any
 from flobc.adapters.filesystem.files import write_atomically
 from flobc.adapters.filesystem.stores import encode_model
 from flobc.chain.certified import read_certified_block
+from flobc.chain.contribution import build_card_section
 from flobc.chain.export import require_free, writing
 from flobc.chain.provenance import sign_folder, write_crate
 from flobc.chain.replay import ModelReplay, load_model
@@ -93,7 +94,8 @@ def export_folder(
 
     If the model's library has a folder format, the folder has this format. Otherwise it contains the file
     ``model.safetensors``. It also contains the genesis, and the files ``flobc.vector`` and ``flobc.json``, the vector
-    and the manifest of :func:`export_model`. After an error, there is no incomplete folder.
+    and the manifest of :func:`export_model`. The model card ``README.md`` states what each trainer contributed. After
+    an error, there is no incomplete folder.
 
     With ``crate``, the folder is also an RO-Crate, with this SPDX ``license``. With ``key``, it is signed. See
     :mod:`flobc.chain.provenance`.
@@ -108,6 +110,7 @@ def export_folder(
             task.save_folder(model, archive.genesis.model, partial)
         else:
             write_atomically(partial / "model.safetensors", [_encode_tensors(archive.genesis, model, None)])
+        _write_card(partial / "README.md", manifest, build_card_section(archive, manifest["height"]))
         write_atomically(partial / "genesis", [encode(archive.genesis)])
         write_atomically(partial / "flobc.vector", [encode_model(model)])
         files = sorted(path for path in partial.rglob("*") if path.is_file())
@@ -118,6 +121,16 @@ def export_folder(
         if key is not None:
             sign_folder(partial, out.name, manifest, key)
     return manifest
+
+
+def _write_card(path: Path, manifest: dict[str, Any], section: str) -> None:
+    """Write the model card with this section. If the model's library has written a card, add the section to it."""
+    opening = (
+        f"# Model of height {manifest['height']}\n\nThis model was trained with FLoBC on the chain "
+        f"`{manifest['chain']}`. The file `flobc.json` contains its certificate and says how to check it."
+    )
+    card = path.read_text(encoding="utf-8").rstrip() if path.exists() else opening
+    write_atomically(path, [f"{card}\n\n{section}".encode()])
 
 
 def _load_model(archive: ChainArchive, height: int | None, rebuild: bool) -> tuple[Block | None, Vector]:
@@ -219,6 +232,8 @@ def _describe_header(header: Header) -> dict[str, Any]:
         "closing_position": header.closing_position,
         "log_digest": header.log_digest.hex(),
         "decisions_root": header.decisions_root.hex(),
+        "passes_root": header.passes_root.hex(),
+        "backstop": header.backstop.name.lower(),
         "state": header.state.hex(),
         "model": header.model.hex(),
     }

@@ -31,6 +31,7 @@ PROFILES = {
 """The profiles that the crate follows, with name and version."""
 _FORMATS = {".safetensors": "application/x-safetensors", ".json": "application/json", ".md": "text/markdown"}
 _ABOUT = {
+    "README.md": "The model card, with what each trainer contributed",
     "configuration.json": "The options of flobc run that were used",
     "flobc.json": "The manifest: the digests of the files, the block's header, and the certificate",
     "flobc.vector": "The model as one float32 vector, whose digest is in the block's header",

@@ -5,11 +5,37 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from flobc.protocol.blocks import Block, Decision, Reason, compute_header_digest
+from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Decision, Reason, compute_header_digest
 from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.messages import Treatment
 from flobc.protocol.params import SCORE_ONE
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.protocol.trust_policies import compute_trust_shares
+
+_REASONS = {
+    Reason.LOW_SCORE: "rejected for its score",
+    Reason.FAULT: "rejected for a fault",
+    Reason.SUPERSEDED: "replaced by a newer update",
+    Reason.DUPLICATE: "identical to another update",
+    Reason.LOW_TRUST: "left out for low trust",
+    Reason.BACKSTOP: "left out by the backstop",
+}
+_TREATMENTS = {
+    Treatment.UNUSED: "has no weight",
+    Treatment.USED: "used",
+    Treatment.SHORTENED: "used, but shortened",
+    Treatment.REWEIGHTED: "used, but reweighted by the rule",
+    Treatment.PER_COORDINATE: "used per coordinate",
+    Treatment.LEFT_OUT: "left out by the rule",
+    Treatment.TOO_LONG: "left out by the rule for its length",
+}
+BACKSTOPS = {
+    Backstop.NONE: "did not act",
+    Backstop.PLAIN_STEP: "step without the server optimiser",
+    Backstop.SHORT_STEP: "a quarter of the step",
+    Backstop.NO_STEP: "no step",
+}
+"""What each level of the backstop means. ``flobc/web/static/chain.js`` has the same words as these three tables."""
 
 
 @dataclass(frozen=True)
@@ -41,6 +67,7 @@ class RoundReport:
     seconds: float
     virtual_ms: int
     trainers: tuple[TrainerReport, ...]
+    backstop: Backstop = Backstop.NONE
 
 
 @dataclass(frozen=True)
@@ -104,6 +131,16 @@ def describe_outcome(decision: Decision | None) -> str:
     return decision.fault.name.lower() if decision.reason is Reason.FAULT else decision.reason.name.lower()
 
 
+def explain_outcome(decision: Decision) -> str:
+    """Return in a few plain words what happened to an update, and why."""
+    return _TREATMENTS[decision.treatment] if decision.reason is Reason.ACCEPTED else _REASONS[decision.reason]
+
+
+def describe_mark(decision: Decision) -> str | None:
+    """Return ``replay`` or ``copy`` if validators marked the update, and otherwise None (JOINT-10)."""
+    return decision.mark.name.lower() if decision.mark else None
+
+
 def build_trainer_reports(
     state: ChainState, names: dict[bytes, int], attackers: dict[bytes, str]
 ) -> tuple[TrainerReport, ...]:
@@ -147,6 +184,7 @@ def describe_block(block: Block) -> dict[str, object]:
         "state_digest": header.state.hex(),
         "rule": header.rule or None,
         "backstop": header.backstop.name.lower(),
+        "scoring_passes": len(block.body.passes),
         "optimizer_steps": header.optimizer.steps,
         "closing": header.closing.name.lower(),
         "closing_position": header.closing_position,
@@ -176,4 +214,7 @@ def describe_decision(decision: Decision) -> dict[str, object]:
         "staleness": decision.staleness,
         "weight": decision.share / WEIGHT_ONE,
         "treatment": decision.treatment.name.lower(),
+        "explanation": explain_outcome(decision),
+        "clip": decision.clip / FACTOR_ONE,
+        "mark": describe_mark(decision),
     }

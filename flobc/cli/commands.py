@@ -328,6 +328,15 @@ LOOKING = (
         Argument("--chain", digest(), "the expected chain id; get it from the chain's validators"),
         Argument("--parent", PATH, "the parent chain or its genesis, to verify the succession"),
     ),
+    Command.of(
+        "contribution",
+        "state what each trainer contributed, from certified blocks and without a key",
+        *CHAIN,
+        Argument("--from", HEIGHT, "first height", name="first"),
+        Argument("--to", HEIGHT, "last height", name="last"),
+        Argument("--chain", digest(), "the expected chain id; get it from the chain's validators"),
+        example="contribution chain --from 11 --to 20",
+    ),
     Command.of("export", "write a model or a chain to a file"),
     Command.of(
         "export model",

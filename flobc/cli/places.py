@@ -18,7 +18,7 @@ from flobc.cli.output import Talk
 from flobc.config.directories import get_data_directory, get_data_home
 from flobc.config.kinds import expand_path
 from flobc.config.settings import RunSettings, build_train_settings, validate_settings
-from flobc.errors import DataError, UsageError
+from flobc.errors import DataError, UsageError, VerificationError
 from flobc.ports.peers import ChainArchive
 from flobc.protocol.params import Genesis, get_chain_id
 
@@ -206,6 +206,24 @@ def require_height(value: int, flag: str, height: int) -> int:
         found = f"the blocks 1 to {height}" if height else "no blocks yet"
         raise UsageError(f"{flag} {value} is not in this chain, which has {found}.")
     return value
+
+
+def require_range(first: int | None, last: int | None, height: int) -> tuple[int, int]:
+    """Return the heights given as ``--from`` and ``--to``; by default, the whole chain. **Raises** UsageError."""
+    if first is not None and last is not None and first > last:
+        raise UsageError(f"--from {first} is above --to {last}, so the range is empty; swap the two.")
+    return (
+        1 if first is None else require_height(first, "--from", height),
+        height if last is None else require_height(last, "--to", height),
+    )
+
+
+def require_chain_id(genesis: Genesis, expected: bytes | None) -> None:
+    """Check that this is the chain given as ``--chain``, if one was given. **Raises** VerificationError."""
+    found = get_chain_id(genesis)
+    if expected is not None and expected != found:
+        sentence = f"this is chain {found.hex()}, not the expected {expected.hex()}; get another copy."
+        raise VerificationError(0, "CHAIN-1", sentence)
 
 
 def read_genesis(path: Path) -> Genesis:

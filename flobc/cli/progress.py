@@ -27,7 +27,7 @@ from rich.progress import (
 from rich.table import Table
 from rich.text import Text
 
-from flobc.chain.reports import Observer, RoundReport, TestReport, TrainerReport, list_curves
+from flobc.chain.reports import BACKSTOPS, Observer, RoundReport, TestReport, TrainerReport, list_curves
 from flobc.cli.output import BLOCK_TITLES, Talk, answer, describe_row, is_plain, show_share, show_text
 from flobc.config.settings import RunSettings
 from flobc.protocol.consensus.state import ChainState
@@ -81,9 +81,10 @@ def describe_round(report: RoundReport, test: TestReport | None) -> str:
     """Return a round as one line."""
     values = {} if test is None else test.metrics or test.values
     shown = ", ".join(f"{name} {value:.4f}" for name, value in values.items()) or "pending"
+    backstop = f"  backstop: {BACKSTOPS[report.backstop]}" if report.backstop else ""
     return (
         f"round {report.height}/{report.rounds}  {report.accepted} accepted, {report.rejected} rejected  "
-        f"test {shown}  {report.seconds:.1f} s"
+        f"test {shown}  {report.seconds:.1f} s{backstop}"
     )
 
 

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from flobc.chain.notices import list_sentences
 from flobc.chain.reports import build_trainer_reports
 from flobc.chain.run_directory import (
     find_holder,
@@ -85,6 +86,9 @@ def execute_run(arguments: Namespace) -> int:
                 "--learning-rate. If the loss cannot be compared between rounds, as with a queue of earlier examples, "
                 "use --score-metric accuracy."
             )
+        else:
+            for sentence in list_sentences(result.list_notices(), result.names):
+                talk.warn(sentence)
     return 0
 
 
@@ -107,6 +111,7 @@ def print_end(settings: RunSettings, result: RunResult, root: Path, seconds: flo
         "accepted": sum(len(block.accepted) for block in result.blocks),
         "rejected": sum(len(block.rejected) for block in result.blocks),
         "trust": [dict(zip(TRAINER_TITLES, list_values(trainer), strict=True)) for trainer in trainers],
+        "notices": result.notices,
         "directory": str(root),
         **describe_spending(compute_spending(result.state)),
     }

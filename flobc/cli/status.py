@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from flobc.chain.following import follow_blocks
-from flobc.chain.notes import find_last_height
+from flobc.chain.notes import find_last_height, find_notes
+from flobc.chain.notices import Notice, describe_notice, list_sentences, read_notices
 from flobc.chain.reports import describe_block
 from flobc.chain.run_directory import find_holder, is_run_directory, load_settings
 from flobc.chain.spending import describe_spending, read_spending
@@ -28,8 +29,8 @@ from flobc.cli.output import (
     print_table,
     show_share,
 )
-from flobc.cli.places import choose_path, open_chain, open_growing_chain, read_addresses, require_height
-from flobc.errors import DataError, UsageError
+from flobc.cli.places import choose_path, open_chain, open_growing_chain, read_addresses, require_height, require_range
+from flobc.errors import DataError, UsageError, VerificationError
 from flobc.protocol.bounds import PPM
 from flobc.protocol.consensus.forgetting import count_forgetting
 from flobc.protocol.consensus.state import decode_state
@@ -46,7 +47,7 @@ LAST_BLOCKS = 5
 MAX_SPENT = 20
 """``flobc status`` prints the spent epsilon of at most this many trainers; ``--json`` prints all."""
 _WIDTHS = (6, 9, 8, 8, 9, 8, 5, 16, 16)
-_DECISION_TITLES = ("update", "trainer", "base", "k", "score", "reason", "staleness", "weight")
+_DECISION_TITLES = ("update", "trainer", "base", "k", "score", "reason", "staleness", "weight", "mark", "explanation")
 
 
 def execute_status(arguments: Namespace) -> int:
@@ -58,7 +59,19 @@ def execute_status(arguments: Namespace) -> int:
     shown = [*describe_fields(data), *((store, show_record(record)) for store, record in records.items())]
     most = sorted(spent.items())[:MAX_SPENT]
     shown += [(f"epsilon spent by {short_id(key)}", f"{epsilon:.4g}") for key, epsilon in most]
+    notices, names = find_status_notices(archive), {} if path is None else find_notes(path).names
+    shown += [("notice", sentence) for sentence in list_sentences(notices, names)]
+    data["notices"] = [describe_notice(notice, names) for notice in notices]
     return answer(arguments, {**data, **describe_stores(records), **describe_spending(spent)}, shown)
+
+
+def find_status_notices(archive: ChainArchive) -> list[Notice]:
+    """Return the chain's notices, or none if its last blocks are damaged. ``flobc verify`` reports such damage."""
+    try:
+        return read_notices(archive.genesis, archive.block, archive.height)
+    except (DataError, VerificationError) as error:
+        Talk().warn(f"Notices are not shown, because a recent block is invalid ({error}); run flobc verify.")
+        return []
 
 
 def describe_stores(records: Mapping[str, Record]) -> dict[str, object]:
@@ -96,6 +109,8 @@ def describe_chain(archive: ChainArchive, path: Path | None) -> dict[str, object
         "trust": params.trust.policy,
         "aggregator": params.aggregation.rule,
         "codec": params.codec,
+        "scoring": params.scoring.mode,
+        **({"lone_validator": params.scoring.lone_validator} if params.scoring.mode == "joint" else {}),
         "score_metric": params.scoring.metric,
         **describe_state(archive),
         "path": archive.name if path is None else str(path),
@@ -139,14 +154,11 @@ def execute_blocks(arguments: Namespace) -> int:
     only, first, last = arguments.height, arguments.first, arguments.last
     if only is not None and (first, last) != (None, None):
         raise UsageError("--height shows one block, --from and --to show several; give one or the other.")
-    if first is not None and last is not None and first > last:
-        raise UsageError(f"--from {first} is above --to {last}, so the range is empty; swap the two.")
     archive = open_chain(arguments)
-    for flag, value in (("--height", only), ("--from", first), ("--to", last)):
-        if value is not None:
-            require_height(value, flag, archive.height)
-    wanted = range(first or 1, (last or archive.height) + 1) if only is None else range(only, only + 1)
-    blocks = (read_block(archive, height) for height in wanted)
+    if only is not None:
+        first = last = require_height(only, "--height", archive.height)
+    first, last = require_range(first, last, archive.height)
+    blocks = (read_block(archive, height) for height in range(first, last + 1))
     if arguments.json:
         for block in blocks:
             print(json.dumps(block), flush=True)
@@ -182,6 +194,8 @@ def print_block(block: dict[str, Any]) -> None:
                 item["reason"],
                 str(item["staleness"]),
                 show_share(item["weight"]),
+                item["mark"] or "-",
+                item["explanation"],
             )
             for name in lists
             for item in block[name]

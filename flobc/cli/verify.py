@@ -15,11 +15,10 @@ from flobc.chain.joints import Piece, verify_pieces
 from flobc.chain.replay import verify_succession
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.cli.output import Fields, Talk, answer, show_steps
-from flobc.cli.places import let_read, open_chain, read_addresses
+from flobc.cli.places import let_read, open_chain, read_addresses, require_chain_id
 from flobc.errors import IncompleteError, UsageError, VerificationError
 from flobc.memory import keep_freed_memory
 from flobc.ports.peers import ChainArchive
-from flobc.protocol.params import get_chain_id
 
 
 def execute_verify(arguments: Namespace) -> int:
@@ -27,10 +26,7 @@ def execute_verify(arguments: Namespace) -> int:
     talk = Talk(arguments.quiet)
     archive, pieces = open_pieces(arguments)
     try:
-        found = get_chain_id(archive.genesis)
-        if arguments.chain not in (None, found):
-            sentence = f"this is chain {found.hex()}, not the expected {arguments.chain.hex()}; get another copy."
-            raise VerificationError(0, "CHAIN-1", sentence)
+        require_chain_id(archive.genesis, arguments.chain)
         keep_freed_memory()  # every block needs arrays of the same sizes
         with show_steps("verifying", talk) as progress:
             report = verify_pieces(pieces, full=arguments.full, progress=progress)

@@ -10,7 +10,7 @@ import dataclasses
 import platform
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from importlib.metadata import PackageNotFoundError, version
@@ -23,8 +23,11 @@ from flobc.adapters.grpc import LedgerClient, Patience, is_serving
 from flobc.adapters.kafka import check_topic, get_version, list_volumes
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.stores import get_prefix
+from flobc.chain.archives import open_archive
 from flobc.chain.certified import read_certified_state
-from flobc.chain.run_directory import load_genesis
+from flobc.chain.notes import find_notes
+from flobc.chain.notices import WINDOW, list_sentences, read_notices
+from flobc.chain.run_directory import is_run_directory, load_genesis
 from flobc.chain.system_directory import is_system_directory, list_processes, load_plan
 from flobc.errors import FlobcError, UsageError
 from flobc.node.retention import compute_updates_window_s
@@ -293,13 +296,35 @@ def check_hindrances(root: Path) -> Iterator[Finding]:
             yield Finding("problem", node, f"does not take part: {cause}")
 
 
-def check_participation(addresses: tuple[str, ...], genesis: Genesis) -> Iterator[Finding]:
-    """Yield which trainers and validators have not contributed to recent blocks. **Raises** UsageError."""
+def check_participation(addresses: tuple[str, ...], genesis: Genesis, root: Path | None = None) -> Iterator[Finding]:
+    """Yield which members have not contributed to recent blocks, and the chain's notices. **Raises** UsageError."""
     with closing(LedgerClient(addresses, find_tls(), _PATIENCE)) as client:
         try:
-            yield from compare_members(read_certified_state(genesis, client), client)
+            state = read_certified_state(genesis, client)
+            yield from compare_members(state, client)
+            names = {} if root is None else find_notes(root).names
+            yield from check_notices(genesis, client.get_block, state.height, names)
         except FlobcError as error:
             yield Finding("problem", "participation", str(error))
+
+
+def check_run(root: Path) -> Iterator[Finding]:
+    """Yield the notices of the run in a directory."""
+    try:
+        with closing(open_archive(root)) as archive:
+            yield from check_notices(archive.genesis, archive.block, archive.height, find_notes(root).names)
+    except FlobcError as error:
+        yield Finding("problem", "learning", str(error))
+
+
+def check_notices(
+    genesis: Genesis, get_block: Callable[[int], Block | None], height: int, names: Mapping[bytes, str]
+) -> Iterator[Finding]:
+    """Yield what keeps happening in the blocks up to ``height``. **Raises** like ``read_notices``."""
+    sentences = list_sentences(read_notices(genesis, get_block, height), names)
+    yield from (Finding("warning", "learning", sentence) for sentence in sentences)
+    if height and not sentences:
+        yield Finding("ok", "learning", f"the last {min(height, WINDOW)} blocks give no notice")
 
 
 def compare_members(state: ChainState, ledger: LedgerPeer) -> Iterator[Finding]:
@@ -367,6 +392,8 @@ def examine(subject: Subject) -> Iterator[Finding]:
         if is_system_directory(subject.root):
             yield from check_processes(subject.root)
             yield from check_hindrances(subject.root)
+        elif is_run_directory(subject.root):
+            yield from check_run(subject.root)
     if subject.kafka is not None:
         yield from check_kafka(subject.kafka, subject.genesis, subject.root)
     if subject.redis is not None:
@@ -377,4 +404,4 @@ def examine(subject: Subject) -> Iterator[Finding]:
         yield from check_serving("ledger", subject.ledgers)
         yield from check_heads(subject.ledgers, subject.genesis)
         if subject.genesis is not None:
-            yield from check_participation(subject.ledgers, subject.genesis)
+            yield from check_participation(subject.ledgers, subject.genesis, subject.root)

@@ -13,19 +13,21 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.adapters.filesystem.files import read_regular, write_atomically
+from flobc.chain import contribution
 from flobc.chain.notes import Notes, find_notes
-from flobc.chain.reports import describe_outcome, get_trust_shares
+from flobc.chain.notices import NoticeWatch, list_sentences
+from flobc.chain.reports import BACKSTOPS, describe_mark, describe_outcome, explain_outcome, get_trust_shares
 from flobc.chain.spending import compute_spending
 from flobc.errors import DataError
 from flobc.ports.peers import ChainArchive
-from flobc.protocol.blocks import Block
+from flobc.protocol.blocks import Backstop, Block
 from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import short_id
 from flobc.protocol.params import SCORE_ONE, get_chain_id
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.report.html import build_html
-from flobc.report.pictures import Labels, Line, Panel, draw_lines
+from flobc.report.pictures import Labels, Line, Panel, draw_bars, draw_lines
 from flobc.report.tables import build_block_csv, build_csv, build_table, describe_machine
 
 SIMULATED = "results.json"
@@ -57,6 +59,7 @@ class BlockRow:
     log_bytes: int
     decided_s: float | None
     virtual_s: float | None
+    backstop: str = "none"
 
 
 @dataclass(frozen=True)
@@ -79,7 +82,10 @@ class TrainerStory:
 
 @dataclass(frozen=True)
 class ChainStory:
-    """All data of the report."""
+    """All data of the report.
+
+    ``outcomes`` and ``marks`` count the updates. ``statement`` is a sentence if the chain can have no statement.
+    """
 
     chain: str
     head: str
@@ -90,6 +96,10 @@ class ChainStory:
     rule: str
     blocks: tuple[BlockRow, ...]
     trainers: tuple[TrainerStory, ...]
+    outcomes: dict[str, int]
+    marks: dict[str, int]
+    notices: tuple[str, ...]
+    statement: contribution.Statement | str
 
 
 def read_story(archive: ChainArchive, path: Path, progress: Progress | None = None) -> ChainStory:
@@ -105,6 +115,9 @@ def read_story(archive: ChainArchive, path: Path, progress: Progress | None = No
     rows: list[BlockRow] = []
     trust: list[dict[bytes, float]] = []
     counts: dict[str, Counter[bytes]] = {name: Counter() for name in ("accepted", "rejected", "weight")}
+    outcomes: Counter[str] = Counter()
+    marks: Counter[str] = Counter()
+    watch, tally, start, notes = NoticeWatch(genesis), contribution.Tally(genesis), state.height, find_notes(path)
     log_bytes = 0
     for step in fold_log(state, archive.records()):
         log_bytes += len(step.record)
@@ -114,6 +127,10 @@ def read_story(archive: ChainArchive, path: Path, progress: Progress | None = No
         rows.append(_build_row(block, log_bytes, tests.get(block.height, {}), times.get(block.height)))
         trust.append(get_trust_shares(state))
         _count(block, counts)
+        outcomes.update(map(explain_outcome, block.body.decisions))
+        marks.update(filter(None, map(describe_mark, block.body.decisions)))
+        watch.add(block)
+        tally.add(contribution.estimate_block(genesis, block))
         log_bytes = 0
         if progress is not None:
             progress(block.height, archive.height)
@@ -132,7 +149,11 @@ def read_story(archive: ChainArchive, path: Path, progress: Progress | None = No
         policy=params.trust.policy,
         rule=params.aggregation.rule,
         blocks=tuple(rows),
-        trainers=_build_trainers(state, trust, counts, find_notes(path)),
+        trainers=_build_trainers(state, trust, counts, notes),
+        outcomes=dict(outcomes.most_common()),
+        marks=dict(sorted(marks.items())),
+        notices=tuple(list_sentences(watch.list_notices(), notes.names)),
+        statement=contribution.find_obstacle(genesis) or tally.build_statement(1, state.height, range(1, start + 1)),
     )
 
 
@@ -165,6 +186,7 @@ def _build_row(block: Block, log_bytes: int, test: dict[str, float], virtual_s: 
         log_bytes=log_bytes,
         decided_s=max(votes) / _S_MS if votes else None,
         virtual_s=virtual_s,
+        backstop=header.backstop.name.lower(),
     )
 
 
@@ -214,11 +236,15 @@ def write_chain_report(story: ChainStory, output: Path, command: str) -> None:
         for trainer in story.trainers
     ]
     page = _build_page(story, pictures, command)
-    drawn = {name: (output / f"{name}.svg").read_text() for _, name in pictures}
+    drawn = {
+        name: (output / f"{name}.svg").read_text()
+        for name in (*(name for _, name in pictures), *_draw_contributions(story, output))
+    }
+    statement = None if isinstance(story.statement, str) else contribution.describe_statement(story.statement)
     texts = {
         "blocks.csv": build_block_csv(BlockRow, story.blocks),
         "trainers.csv": build_csv([item.name for item in dataclasses.fields(TrainerStory)], trainers),
-        "report.json": json.dumps(dataclasses.asdict(story), indent=1) + "\n",
+        "report.json": json.dumps(dataclasses.asdict(story) | {"statement": statement}, indent=1) + "\n",
         "report.md": page,
         "report.html": build_html(f"Chain {story.chain[:12]}", page, drawn),
     }
@@ -282,9 +308,44 @@ def _draw_all(story: ChainStory, reasons: Sequence[str], output: Path) -> Iterat
             yield title, name
 
 
+def _name_contributions(story: ChainStory) -> list[tuple[str, contribution.Contribution]]:
+    """Return the contributions to show, each with the name of its trainer."""
+    names = {trainer.key: trainer.name for trainer in story.trainers}
+    shown = [] if isinstance(story.statement, str) else contribution.choose_extremes(story.statement.contributions)
+    return [(names[item.trainer.hex()], item) for item in shown]
+
+
+def _draw_contributions(story: ChainStory, output: Path) -> list[str]:
+    """Write the picture of the contributions if there are any. Return the names of the pictures that were written."""
+    shown = _name_contributions(story)
+    if not shown:
+        return []
+    unit = "fall of the validators' loss, with one standard error"
+    labels = Labels("Contribution by trainer", unit, "", tuple(name for name, _ in shown))
+    values, errors = [item.value for _, item in shown], [item.error or 0.0 for _, item in shown]
+    draw_bars(labels, values, errors, output / "contribution")
+    return ["contribution"]
+
+
+def _describe_contributions(story: ChainStory) -> list[str]:
+    if isinstance(story.statement, str):
+        return [story.statement]
+    shown, lines = _name_contributions(story), [contribution.describe_range(story.statement)]
+    if shown:
+        rows = [contribution.list_cells(item, name) for name, item in shown]
+        lines += ["", contribution.MEANING, "", *build_table(contribution.TITLES, rows)]
+        lines += ["", "![Contribution by trainer](contribution.png)"]
+    hidden = len(story.statement.contributions) - len(shown)
+    return [*lines, "", f"{hidden} more trainers are in `report.json`."] if hidden else lines
+
+
 def _build_page(story: ChainStory, pictures: Sequence[tuple[str, str]], command: str) -> str:
-    lines = [f"# Chain {story.chain[:12]}", "", *_build_summary(story), "", *_build_rounds(story)]
+    lines = [f"# Chain {story.chain[:12]}", "", *_build_summary(story), ""]
+    if story.notices:
+        lines += ["## Notices", "", *(f"- {sentence}" for sentence in story.notices), ""]
+    lines += [*_build_outcomes(story), *_build_rounds(story)]
     lines += ["## Trainers", "", *_describe_trainers(story), ""]
+    lines += ["## Contributions", "", *_describe_contributions(story), ""]
     for title, name in pictures:
         lines += [f"## {title}", "", f"![{title}]({name}.png)", "", f"[as SVG]({name}.svg)", ""]
     lines += [
@@ -326,6 +387,17 @@ def _build_summary(story: ChainStory) -> list[str]:
     if story.blocks and story.blocks[-1].virtual_s is not None:
         rows.append(("virtual time", f"{story.blocks[-1].virtual_s:.1f} s"))
     return build_table(("what", "found"), rows)
+
+
+def _build_outcomes(story: ChainStory) -> list[str]:
+    rows = [*story.outcomes.items(), *((f"also marked as a {mark}", count) for mark, count in story.marks.items())]
+    lines = ["## What happened to the updates", ""]
+    lines += [*build_table(("outcome", "updates"), [(name, str(count)) for name, count in rows]), ""]
+    levels = Counter(Backstop[row.backstop.upper()] for row in story.blocks)
+    if set(levels) - {Backstop.NONE}:
+        found = [(BACKSTOPS[level], str(count)) for level, count in sorted(levels.items())]
+        lines += [*build_table(("backstop", "blocks"), found), ""]
+    return lines
 
 
 def _build_rounds(story: ChainStory) -> list[str]:

@@ -180,6 +180,19 @@ def _draw_line(axes: Axes, line: Line, place: int) -> None:
         axes.fill_between(line.xs, low, high, color=colour, alpha=0.15, linewidth=0)
 
 
+def draw_bars(labels: Labels, values: Sequence[float], errors: Sequence[float], path: Path) -> None:
+    """Write horizontal bars with error lines to ``path`` with the suffixes .png and .svg; ``labels`` names them."""
+    with drawing(_PANEL_INCHES[0], _CELL_INCHES[1] * len(values) + 1) as figure:
+        axes = figure.subplots()
+        axes.barh(
+            range(len(values)), values, xerr=errors, color=["C1" if value < 0 else "C0" for value in values], ecolor=INK
+        )
+        axes.set_yticks(range(len(values)), labels.names, parse_math=False)
+        axes.invert_yaxis()
+        axes.set(title=labels.title, xlabel=labels.x, ylabel=labels.y)
+        _write(figure, path)
+
+
 def draw_heat(labels: Labels, panels: Sequence[HeatPanel], path: Path) -> None:
     """Write heat maps side by side to ``path`` with the suffixes .png and .svg. All have the same colour scale."""
     found = [value for panel in panels for row in panel.values for value in row if value is not None]

@@ -4,18 +4,23 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from flobc.chain.joining import find_hindrance
 from flobc.chain.node_data import ShardPlace, find_training_gap
+from flobc.chain.notices import WINDOW, Notice, NoticeWatch
 from flobc.errors import FlobcError
 from flobc.learning.task import Task
 from flobc.ports.observing import Meter
 from flobc.ports.scheduler import Scheduler
+from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import Join
+from flobc.protocol.params import Genesis
 from flobc.protocol.sync import SyncParams
+from flobc.service.progress import count_notices
 
 FILE_NAME = "hindrances"
 """Name of a file in a service's data directory. It lists the nodes that do not take part in the chain, with causes."""
@@ -194,6 +199,64 @@ class Participation:
             f"it published nothing in {span} rounds, because rounds close before its trainings end; give it a "
             "faster machine or fewer training steps."
         )
+
+
+REVIEW_MS = 15_000
+"""Shortest time between two reviews. It limits the load on the ledgers if rounds are fast."""
+
+
+class ShareReview:
+    """Tells the trainers of this process if their updates are left out again and again, and why.
+
+    Trainers follow only headers and states, which do not say this. So a review fetches the bodies of the last blocks
+    with ``get_block``. It runs on its own thread, because a slow ledger must not delay the training. ``names`` has the
+    names of this process's trainers by their keys. The methods run on the loop.
+    """
+
+    def __init__(
+        self,
+        genesis: Genesis,
+        names: Mapping[bytes, str],
+        get_block: Callable[[int], Block | None],
+        scheduler: Scheduler,
+        meter: Meter,
+    ) -> None:
+        self._watch = NoticeWatch(genesis)
+        self._names, self._get_block, self._scheduler, self._meter = names, get_block, scheduler, meter
+        self._causes: dict[bytes, tuple[str, str]] = {}
+        self._height = self._reviewed = 0
+        self._is_due = True
+
+    def on_block(self, height: int) -> None:
+        """Start a review if the last one is old enough, both in blocks and in time."""
+        self._height = height
+        if self._is_due and height >= self._reviewed + WINDOW // 2:
+            self._is_due, self._reviewed = False, height
+            threading.Thread(target=self._read, args=(height,), name="flobc-review", daemon=True).start()
+
+    def _read(self, height: int) -> None:
+        try:
+            self._watch.catch_up(self._get_block, height)
+        except FlobcError as error:
+            logger.info("cannot read the last blocks to review this trainer's shares, retrying later: %s", error)
+        notices = self._watch.list_notices()
+        self._scheduler.post(lambda: self._finish(notices))
+
+    def _finish(self, notices: list[Notice]) -> None:
+        own = {key: notice for notice in notices for key in notice.parties if key in self._names}
+        count_notices(self._meter, list(own.values()))
+        causes: dict[bytes, tuple[str, str]] = {key: (notice.kind, notice.cause) for key, notice in own.items()}
+        for key, notice in own.items():
+            if self._causes.get(key) != causes[key]:
+                logger.warning("%s", notice.describe(self._names))
+        for key in sorted(self._causes.keys() - causes.keys()):
+            logger.info("%s has its usual share again", self._names[key])
+        self._causes = causes
+        self._scheduler.call_later(REVIEW_MS, self._allow_next)
+
+    def _allow_next(self) -> None:
+        self._is_due = True
+        self.on_block(self._height)
 
 
 def build_gap_finder(task: Task, place: ShardPlace, first: int) -> Callable[[int], str | None]:

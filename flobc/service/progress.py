@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import itertools
 import logging
 import time
 from collections import deque
 from collections.abc import Iterable, Sequence
 
+from flobc.chain.contribution import Account, Tally, estimate_block
+from flobc.chain.notices import KINDS, Kind, Notice, NoticeWatch
 from flobc.chain.spending import compute_spending
 from flobc.ports.observing import Meter
-from flobc.protocol.blocks import Block, Reason
+from flobc.protocol.blocks import Backstop, Block, Decision, Reason
 from flobc.protocol.consensus.machine import Step
 from flobc.protocol.consensus.state import ChainState, get_active_trainers
 from flobc.protocol.messages import (
+    Assessment,
     BaseReport,
     Evidence,
+    Mark,
     Ready,
     RoundResult,
     Seal,
@@ -44,7 +49,23 @@ def build_validator_names(keys: Sequence[bytes]) -> dict[bytes, str]:
 
 QUANTILES = (0.0, 0.25, 0.5, 0.75, 1.0)
 TOPS = (1, 3, 10)
-_OUTCOMES = {Reason.ACCEPTED: "accepted", Reason.LOW_SCORE: "rejected", Reason.FAULT: "rejected"}
+CONTRIBUTION_BLOCKS = 50
+"""The metric of contributions covers so many of the newest blocks. A service that has just started knows fewer."""
+
+
+def name_outcome(decision: Decision) -> str:
+    """Return an update's outcome as a label: accepted, rejected, left_out or unused."""
+    if decision.is_left_out:
+        return "left_out"
+    if decision.is_rejected:
+        return "rejected"
+    return "accepted" if decision.reason is Reason.ACCEPTED else "unused"
+
+
+def count_notices(meter: Meter, notices: Sequence[Notice]) -> None:
+    """Set the number of notices of each kind."""
+    for kind in KINDS:
+        meter.set("flobc_notices", sum(notice.kind == kind for notice in notices), kind=kind)
 
 
 class TrustGauges:
@@ -54,6 +75,7 @@ class TrustGauges:
         self._meter = meter
         self._validators = validators
         self._trainers: dict[bytes, str] = {}
+        self._accounts: deque[list[tuple[bytes, Account]]] = deque(maxlen=CONTRIBUTION_BLOCKS)
 
     def on_reports(self, reports: dict[bytes, BaseReport]) -> None:
         """Record the loss and accuracy that each validator reports for the newest model."""
@@ -78,6 +100,8 @@ class TrustGauges:
             self._set_quantiles("flobc_score_ratio", [score / SCORE_ONE for score in scores])
         self._set_tops("flobc_weight_top_share_ratio", divide_whole(decision.share for decision in decisions))
         self._set_trust(state)
+        if state.params.scoring.mode == "joint":
+            self._set_contributions(state)
         if live:
             self._count(state.head)
 
@@ -98,9 +122,18 @@ class TrustGauges:
             if name != OTHER:
                 self._meter.set("flobc_trainer_epsilon", epsilon, trainer=name)
 
+    def _set_contributions(self, state: ChainState) -> None:
+        found = estimate_block(state.genesis, state.head)
+        self._accounts.append([(key, account) for key, account in found if self._name(key) != OTHER])
+        tally = Tally(state.genesis)
+        tally.add(itertools.chain.from_iterable(self._accounts))
+        values = {item.trainer: item.value for item in tally.rank()}
+        for key, name in itertools.islice(self._trainers.items(), MAX_TRAINERS):
+            self._meter.set("flobc_trainer_contribution", values.get(key, 0.0), trainer=name)
+
     def _count(self, block: Block) -> None:
         for decision in block.body.decisions:
-            outcome = "left_out" if decision.is_left_out else _OUTCOMES.get(decision.reason, "unused")
+            outcome = name_outcome(decision)
             self._meter.add("flobc_trainer_updates_total", trainer=self._name(decision.trainer), outcome=outcome)
 
     def _name(self, key: bytes) -> str:
@@ -143,10 +176,10 @@ SHOWN_DIGITS = 16
 """Number of hexadecimal digits that a log line shows of a head's digest. They are enough to distinguish two heads."""
 HEARD_ROUNDS = 5
 """A validator counts as heard if it sent a message in the last rounds. This is the number of these rounds."""
-_LATE_RULES = ("ROUND-13", "ROUND-14", "ROUND-15")
-"""Rules that a correct ready or seal breaks if it arrives after a quorum. This happens in every round."""
-_LATE_TYPES = (3, 4)
-"""First bytes of readys and seals (WIRE-10). Of the refused records, only these are decoded again."""
+_LATE_RULES = ("ROUND-13", "ROUND-14", "ROUND-15", "JOINT-5")
+"""Rules that a correct ready, seal or assessment breaks if it arrives after a quorum has gone on. This is normal."""
+_LATE_TYPES = (3, 4, 11)
+"""First bytes of readys, seals and assessments (WIRE-10). Of the refused records, only these are decoded again."""
 
 
 def describe_chain(meter: Meter, genesis: Genesis) -> None:
@@ -216,6 +249,8 @@ class Progress:
         self._meter = meter
         self._names = build_validator_names(state.genesis.validators)
         self._standing = TrustGauges(meter, self._names)
+        self._watch = NoticeWatch(state.genesis)
+        self._told: set[Kind] = set()
         self._heard: deque[set[bytes]] = deque([set()], maxlen=HEARD_ROUNDS)
         self._passed_s: float | None = None
         self._last_s: float | None = None
@@ -232,6 +267,10 @@ class Progress:
             self._meter.add("flobc_evidence_total", 0, role=role)
         for reason in Reason:
             self._meter.add("flobc_updates_decided_total", 0, reason=reason.name.lower())
+        for level in list(Backstop)[1:]:
+            self._meter.add("flobc_backstops_total", 0, level=level.name.lower())
+        for mark in list(Mark)[1:]:
+            self._meter.add("flobc_updates_marked_total", 0, mark=mark.name.lower())
 
     def on_record(self, step: Step) -> None:
         """Update metrics after a record that changed the chain's state. Ignore records that are read again."""
@@ -244,11 +283,13 @@ class Progress:
         if has_block:
             self._end_stage("seal")
             self._on_block(after)
+        if after.scoring is not None and before.scoring is None:
+            self._end_stage("collect")
         closed = after.closed
         if closed is None:
             return
         if step.closed is not None:
-            self._end_stage("collect")
+            self._end_stage("collect" if before.scoring is None else "score")
         elif closed.locked is not None and before.closed is not None and before.closed.locked is None:
             self._end_stage("aggregate")
             for key, proposal in closed.readys.items():
@@ -266,7 +307,7 @@ class Progress:
     def _on_late(self, state: ChainState, record: bytes) -> None:
         """Count a validator as heard even if it is slower than the quorum, and check its result too."""
         message = read_record(record)
-        if not isinstance(message, Ready | Seal) or message.height < state.height:
+        if not isinstance(message, Ready | Seal | Assessment) or message.height < state.height:
             return
         self._heard[-1].add(message.validator)
         if isinstance(message, Ready):
@@ -297,9 +338,24 @@ class Progress:
         self._heard[-1].update(seal.validator for seal in block.certificate)
         meter.set("flobc_validators_heard", len(set().union(*self._heard)))
         self._heard.append(set())
+        meter.set("flobc_validators_absent", len(state.core.absent))
+        self._review(block)
         self._standing.on_block(state, live=self.live)
         if self.live:
             self._count(block)
+
+    def _review(self, block: Block) -> None:
+        """Count the chain's notices. Log each new one about the whole chain; trainers log their own."""
+        self._watch.add(block)
+        notices = self._watch.list_notices()
+        count_notices(self._meter, notices)
+        if not self.live:
+            return
+        general = {notice.kind: notice for notice in notices if notice.kind in ("backstop", "validators_differ")}
+        for kind in sorted(general.keys() - self._told):
+            names = {key: f"validator {name}" for key, name in self._names.items() if name != OTHER}
+            logger.warning("%s", general[kind].describe(names))
+        self._told = set(general)
 
     def _count(self, block: Block) -> None:
         now_s, meter = time.monotonic(), self._meter
@@ -307,8 +363,12 @@ class Progress:
             meter.observe("flobc_round_seconds", now_s - self._last_s)
         self._last_s = now_s
         meter.add("flobc_rounds_closed_total", closing=block.header.closing.name.lower())
+        if block.header.backstop is not Backstop.NONE:
+            meter.add("flobc_backstops_total", level=block.header.backstop.name.lower())
         for decision in block.body.decisions:
             meter.add("flobc_updates_decided_total", reason=decision.reason.name.lower())
+            if decision.mark is not Mark.NONE:
+                meter.add("flobc_updates_marked_total", mark=decision.mark.name.lower())
             meter.observe("flobc_update_staleness_rounds", decision.staleness)
         for seal in block.certificate:
             meter.add("flobc_seals_total", validator=self._names[seal.validator])

@@ -41,7 +41,7 @@ from flobc.protocol.sync import is_base_allowed
 from flobc.service.capacity import open_data
 from flobc.service.learning import KEPT_MODELS, build_engine, build_joint, build_learning, load_task
 from flobc.service.loop import Loop, open_updates
-from flobc.service.participation import FILE_NAME, Hindrances, Participation, build_gap_finder
+from flobc.service.participation import FILE_NAME, Hindrances, Participation, ShareReview, build_gap_finder
 from flobc.service.progress import Goal, describe_chain, note_height
 from flobc.service.settings import TrainerSettings, split_addresses
 from flobc.service.spool import TrainerKeep, count_earlier, open_keep, recall_headers
@@ -95,6 +95,8 @@ def run_trainer(settings: TrainerSettings, loop: Loop) -> None:
         host = TrainerHost(updates, follower, loop, build_joint(engine, shards, loop))
         host.goal = Goal(loop.metrics, settings.rounds)
         host.watch(settings.data / FILE_NAME, build_gap_finder(task, settings.get_place(), indices[0]))
+        names = {identity.public_key: f"trainer {index}" for identity, index in zip(identities, indices, strict=True)}
+        host.review = ShareReview(genesis, names, ledger.get_block, loop.scheduler, loop.metrics)
         models.on_fetch = host.on_fetch
         learning = build_learning(engine, settings)
         for index, identity, shard, keep, join in zip(indices, identities, shards, keeps, joins, strict=True):
@@ -120,6 +122,7 @@ class TrainerHost:
         self.goal = Goal(loop.metrics)
         self.hindrances = Hindrances(loop.metrics)
         self.find_gap: Callable[[int], str | None] = lambda _: None
+        self.review: ShareReview | None = None
         self._services: list[TrainerService] = []
 
     def watch(self, path: Path, find_gap: Callable[[int], str | None]) -> None:
@@ -179,6 +182,8 @@ class TrainerHost:
 
     def _on_block(self, state: ChainState) -> None:
         note_height(self.loop.metrics, state.height)
+        if self.review is not None:
+            self.review.on_block(state.height)
         for service in self._services:
             service.on_block(state)
 

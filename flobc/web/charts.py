@@ -10,12 +10,15 @@ from pathlib import Path
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup
 
+from flobc.chain.reports import BACKSTOPS, describe_mark, explain_outcome
+from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
 from flobc.protocol.params import SCORE_ONE
 from flobc.protocol.trust import WEIGHT_ONE
 
 WIDTH, HEIGHT = 640, 240
 LEFT, RIGHT, TOP, BOTTOM = 56, 12, 12, 36
 TICKS = 5
+_NAMES_WIDTH, _BAR_HEIGHT = 150, 24
 LEAST_SPAN = 1e-3
 """Two values with a smaller relative difference are drawn as equal, because only rounding makes them differ."""
 
@@ -50,6 +53,37 @@ def draw_chart(title: str, unit: str, series: Sequence[Series], from_zero: bool 
             y_ticks=y_ticks,
             across=lambda x: round(LEFT + (x - first) / (last - first) * (WIDTH - RIGHT - LEFT), 1),
             up=lambda y: round(HEIGHT - BOTTOM - (y - low) / (high - low) * (HEIGHT - BOTTOM - TOP), 1),
+        )
+    )
+
+
+@dataclass(frozen=True)
+class Bar:
+    """One bar of a chart, with the standard error of its value."""
+
+    name: str
+    value: float
+    error: float
+
+
+def draw_bars(title: str, unit: str, bars: Sequence[Bar]) -> Markup:
+    """Return horizontal bars with error lines as SVG, or a sentence if there are none."""
+    if not bars:
+        return Markup('<p class="empty">There is nothing to draw yet.</p>')
+    ends = [0.0, *(bar.value + side * bar.error for bar in bars for side in (-1, 1))]
+    ticks = list_ticks(*_widen(min(ends), max(ends)))
+    width = WIDTH - 2 * RIGHT - _NAMES_WIDTH
+    return Markup(
+        _BARS.render(
+            title=title,
+            unit=unit,
+            bars=bars,
+            ticks=ticks,
+            words=f"{title} in {unit}: {'; '.join(f'{bar.name} {bar.value:.4g}' for bar in bars)}.",
+            left=_NAMES_WIDTH,
+            row=_BAR_HEIGHT,
+            bottom=TOP + _BAR_HEIGHT * len(bars),
+            across=lambda x: round(_NAMES_WIDTH + (x - ticks[0]) / (ticks[-1] - ticks[0]) * width, 1),
         )
     )
 
@@ -108,6 +142,10 @@ def build_environment() -> Environment:
         "weight": lambda value: show_percent(value / WEIGHT_ONE),
         "percent": show_percent,
         "size": show_size,
+        "explanation": explain_outcome,
+        "mark": describe_mark,
+        "backstop": BACKSTOPS.__getitem__,
+        "loss": lambda bits: f"{read_loss(bits) / 2**LOSS_UNIT_BITS:.6g}",
         "number": lambda value: f"{value:,}",
     }
     return environment
@@ -133,3 +171,4 @@ def show_size(size: float) -> str:
 
 _SIZES = {"WIDTH": WIDTH, "HEIGHT": HEIGHT, "LEFT": LEFT, "RIGHT": RIGHT, "TOP": TOP, "BOTTOM": BOTTOM}
 _CHART = build_environment().get_template("chart.html", globals=_SIZES)
+_BARS = build_environment().get_template("bars.html", globals=_SIZES)

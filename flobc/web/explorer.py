@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import threading
 import time
+from collections.abc import Collection
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Literal
@@ -13,6 +14,7 @@ from markupsafe import Markup
 
 from flobc.chain.following import ChainSource
 from flobc.chain.notes import NO_NOTES, Notes
+from flobc.chain.notices import list_sentences
 from flobc.chain.reports import list_curves
 from flobc.errors import FlobcError, VerificationError
 from flobc.ports.observing import SILENCE, Meter
@@ -22,6 +24,7 @@ from flobc.protocol.params import SCORE_ONE, get_chain_id, get_fault_tolerance, 
 from flobc.protocol.roles.light_client import LightClient
 from flobc.version import __version__
 from flobc.web.charts import Point, Series, build_environment, draw_chart
+from flobc.web.findings import read_notices
 from flobc.web.following import ChainFollower, Condition, Hub, find_defect
 from flobc.web.index import Index
 from flobc.web.queries import Queries
@@ -135,7 +138,7 @@ class Explorer:
         meter: Meter = SILENCE,
         notes: Notes = NO_NOTES,
     ) -> None:
-        self.source, self.meter = source, meter
+        self.source, self.meter, self.notes = source, meter, notes
         genesis = source.genesis
         self.index = Index(genesis, directory)
         self.queries = Queries(self.index)
@@ -247,6 +250,12 @@ class Explorer:
             charts["accuracy_chart"] += draw_chart(f"{name} on the test set", name, [Series("test set", drawn)])
         return charts
 
+    def list_notices(self, parties: Collection[bytes] | None = None) -> list[str]:
+        """Return the texts of the notices about one of ``parties``, or by default of all notices."""
+        notices = read_notices(self.source.genesis, self.index)
+        wanted = [item for item in notices if parties is None or any(key in parties for key in item.parties)]
+        return list_sentences(wanted, self.notes.names)
+
     def _describe_overview(self) -> dict[str, Any]:
         queries = self.queries
         blocks = queries.list_blocks(count=LATEST).rows
@@ -256,6 +265,7 @@ class Explorer:
             "updates": queries.list_latest_updates(LATEST),
             "totals": queries.read_totals(),
             "broken": queries.list_broken(),
+            "notices": self.list_notices(),
             "rate": queries.measure_rate(),
             "newest": with_curve[0] if with_curve else None,
             "metric": self._read_metric(),

@@ -14,7 +14,13 @@ from dataclasses import dataclass
 from flobc.chain.certified import require_body
 from flobc.chain.following import ChainSource, SeenBlock
 from flobc.errors import FlobcError, VerificationError
-from flobc.protocol.blocks import Block, compute_decisions_root, compute_evidence_root, compute_header_digest
+from flobc.protocol.blocks import (
+    Block,
+    compute_decisions_root,
+    compute_evidence_root,
+    compute_header_digest,
+    compute_passes_root,
+)
 from flobc.protocol.consensus.state import CoreState
 from flobc.protocol.roles.light_client import LightClient
 from flobc.web.index import Index, IndexedBlock
@@ -37,8 +43,12 @@ def find_defect(
     except VerificationError as error:
         # leave out the height, because the page shows it
         return str(error).removeprefix(f"height {error.height} breaks ")
-    roots = compute_decisions_root(body.decisions), compute_evidence_root(body.evidence)
-    if roots != (header.decisions_root, header.evidence_root):
+    roots = (
+        compute_decisions_root(body.decisions),
+        compute_evidence_root(body.evidence),
+        compute_passes_root(body.passes),
+    )
+    if roots != (header.decisions_root, header.evidence_root, header.passes_root):
         return "CHAIN-7: its body does not match the digests in its header"
     return None
 

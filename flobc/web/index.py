@@ -22,6 +22,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any
 
+from flobc.chain.contribution import estimate_block
+from flobc.chain.notices import encode_signs, read_signs
+from flobc.chain.reports import describe_mark, explain_outcome
 from flobc.errors import UsageError
 from flobc.protocol.blocks import Block, Decision, Reason, compute_header_digest
 from flobc.protocol.bounds import compute_lower_median
@@ -35,7 +38,7 @@ LOCK = "lock"
 PREFIX = "flobc-explorer-"
 YOUNG_S = 60
 """Age below which a temporary directory is never deleted, because its explorer may not have locked it yet."""
-FORMAT = 1
+FORMAT = 2
 """Increase this with every change of the tables or of their content."""
 _MARK = "CREATE TABLE mark (format INTEGER, release TEXT, chain BLOB)"
 
@@ -147,7 +150,7 @@ _SCHEMA = """
 CREATE TABLE blocks (
   height INTEGER PRIMARY KEY, digest BLOB, parent BLOB, model BLOB, state BLOB, closing TEXT, loss INTEGER,
   accuracy INTEGER, accepted INTEGER, rejected INTEGER, unused INTEGER, seals INTEGER, evidence INTEGER,
-  size_bytes INTEGER, vote_ms INTEGER, seen_s REAL, defect TEXT);
+  size_bytes INTEGER, vote_ms INTEGER, seen_s REAL, defect TEXT, backstop TEXT);
 CREATE INDEX blocks_by_digest ON blocks (digest);
 CREATE INDEX blocks_by_parent ON blocks (parent);
 CREATE INDEX blocks_by_model ON blocks (model);
@@ -155,7 +158,8 @@ CREATE INDEX blocks_by_state ON blocks (state);
 CREATE INDEX blocks_defect ON blocks (height) WHERE defect IS NOT NULL;
 CREATE TABLE updates (
   height INTEGER, place INTEGER, id BLOB, trainer BLOB, base INTEGER, k INTEGER, outcome TEXT, score INTEGER,
-  staleness INTEGER, weight INTEGER, size_bytes INTEGER, examples INTEGER, PRIMARY KEY (height, place)) WITHOUT ROWID;
+  staleness INTEGER, weight INTEGER, size_bytes INTEGER, examples INTEGER, explanation TEXT, mark TEXT,
+  PRIMARY KEY (height, place)) WITHOUT ROWID;
 CREATE INDEX updates_by_id ON updates (id);
 CREATE INDEX updates_by_trainer ON updates (trainer, height);
 CREATE TABLE trust (trainer BLOB, height INTEGER, share REAL, probation INTEGER, PRIMARY KEY (trainer, height))
@@ -169,9 +173,16 @@ CREATE TABLE outcomes (
 CREATE TABLE works (
   validator BLOB PRIMARY KEY, blocks INTEGER, votes INTEGER, sealed INTEGER, voted INTEGER, distance REAL,
   elapsed_ms REAL) WITHOUT ROWID;
+CREATE TABLE signs (height INTEGER PRIMARY KEY, found TEXT);
+CREATE TABLE accounts (
+  height INTEGER, place INTEGER, trainer BLOB, estimates BLOB, used INTEGER, replays INTEGER, copies INTEGER,
+  PRIMARY KEY (height, place)) WITHOUT ROWID;
 """
-"""The tables ``outcomes`` and ``works`` contain sums over all blocks, so that pages need not compute them."""
-_TABLES = ("blocks", "updates", "trust", "work", "outcomes", "works")
+"""The tables ``outcomes`` and ``works`` contain sums over all blocks, so that pages need not compute them.
+
+The tables ``signs`` (for notices) and ``accounts`` (for contributions) have rows only for valid blocks.
+"""
+_TABLES = ("blocks", "updates", "trust", "work", "outcomes", "works", "signs", "accounts")
 CACHE_KIB = 8 * 1024
 """Size of the memory cache of each connection to the database."""
 
@@ -205,6 +216,7 @@ class Index:
     """
 
     def __init__(self, genesis: Genesis, directory: Path | None = None) -> None:
+        self._genesis = genesis
         self._params, self._validators = genesis.params, genesis.validators
         self._file = IndexFile(directory, get_chain_id(genesis))
         self._path = self._file.path
@@ -233,13 +245,14 @@ class Index:
                 self._add_updates(entry)
                 self._add_trust(entry)
                 self._add_work(entry)
+                self._add_findings(entry)
         self.height = max(self.height, *(entry.height for entry in entries))
         self.version += 1
 
     def forget_before(self, height: int) -> None:
         """Delete the rows of all blocks below this height. The sums over all blocks stay as they are."""
         with self._writer:
-            for table in ("blocks", "updates", "trust", "work"):
+            for table in ("blocks", "updates", "trust", "work", "signs", "accounts"):
                 self._writer.execute(f"DELETE FROM {table} WHERE height < ?", (height,))
         self.version += 1
 
@@ -302,6 +315,7 @@ class Index:
             compute_lower_median(elapsed) if elapsed else None,
             entry.seen_s,
             entry.defect,
+            header.backstop.name.lower(),
         )
         self._insert("blocks", [values])
 
@@ -325,6 +339,8 @@ class Index:
                     item.staleness,
                     item.share,
                     *size,
+                    explain_outcome(item),
+                    describe_mark(item),
                 )
                 for place, (item, size) in enumerate(zip(body.decisions, sizes, strict=True))
             ],
@@ -377,6 +393,18 @@ class Index:
             ],
         )
 
+    def _add_findings(self, entry: IndexedBlock) -> None:
+        body = entry.block.body
+        if entry.defect is not None or not len(body.decisions) == len(body.headers) == len(body.votes):
+            return
+        self._insert("signs", [(entry.height, encode_signs(read_signs(self._genesis, entry.block)))])
+        if self._params.scoring.mode == "joint":
+            rows = [
+                (entry.height, place, trainer, item.values.tobytes(), item.used, item.replays, item.copies)
+                for place, (trainer, item) in enumerate(estimate_block(self._genesis, entry.block))
+            ]
+            self._insert("accounts", rows)
+
     def _insert(self, table: str, rows: list[tuple[Any, ...]]) -> None:
         if rows:
             places = ",".join("?" * len(rows[0]))
@@ -392,7 +420,7 @@ def _fit(value: int) -> int:
 
 
 def describe_outcome(decision: Decision) -> str:
-    """Return a decision's reason, or the kind of its fault, or that the aggregation rule left the update out."""
+    """Return a decision's reason, or the kind of its fault, or that the rule or the backstop left the update out."""
     if decision.is_left_out:
         return "left out"
     name = decision.fault.name if decision.reason is Reason.FAULT else decision.reason.name

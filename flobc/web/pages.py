@@ -11,18 +11,22 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse, RedirectResponse, Response
 
+from flobc.chain.contribution import MEANING, TITLES, choose_extremes, describe_range, find_obstacle, list_cells
 from flobc.config.private_training import get_epsilon
 from flobc.protocol.blocks import Block, UpdateProof, compute_header_digest, find_update_proof
 from flobc.protocol.consensus.forgetting import count_forgetting
 from flobc.protocol.encoding import encode
 from flobc.protocol.params import SCORE_ONE, get_chain_id
 from flobc.protocol.trust import WEIGHT_ONE
-from flobc.web.charts import Series, draw_chart
+from flobc.web.charts import SHORT_DIGITS, Bar, Series, draw_bars, draw_chart
 from flobc.web.explorer import Explorer
+from flobc.web.findings import count_summable, read_statement
 from flobc.web.index import Row, describe_outcome
 from flobc.web.queries import MIN_PREFIX, SearchResult
 
 MAX_QUERY = 200
+MOST_NAME = 20
+"""A name in a chart has at most so many characters."""
 _HEX = re.compile(r"[0-9a-f]{1,64}")
 _DIGEST = re.compile(r"[0-9a-fA-F]{64}")
 _HEIGHT = re.compile(r"\d{1,18}")
@@ -135,6 +139,7 @@ class Pages:
                 "header": encode(block.header).hex(),
                 "seals": [encode(seal).hex() for seal in block.certificate],
                 "decisions": [encode(item).hex() for item in block.body.decisions],
+                "passes": [encode(item).hex() for item in block.body.passes],
                 "next_parent": None if following is None else following["parent"].hex(),
             }
         )
@@ -197,6 +202,7 @@ class Pages:
             key=key,
             standing=standing,
             counts=counts,
+            notices=self._explorer.list_notices([key]),
             page=self._queries.list_updates(key, read_start(request, "before")),
             epsilon=await run_in_threadpool(self._find_epsilon, key),
             trust_chart=draw_chart(
@@ -205,7 +211,39 @@ class Pages:
                 [Series("share of trust", trust), Series("weight in the model", weight)],
                 from_zero=True,
             ),
-            score_chart=draw_chart("Score", "share of the loss", [Series("median of the validators' scores", score)]),
+            score_chart=draw_chart("Score", "share of the loss", [Series("the validators' combined score", score)]),
+        )
+
+    async def contribution(self, request: Request) -> Response:
+        """The contribution statement for a range of blocks; by default, for as many of the newest as a page can sum."""
+        obstacle = find_obstacle(self._explorer.source.genesis)
+        if obstacle is not None:
+            return self._answer("contribution.html", obstacle=obstacle)
+        given = [request.query_params.get(name) for name in ("from", "to")]
+        first, last = (None if text is None else read_height(self._explorer, text) for text in given)
+        if first is not None and last is not None and first > last:
+            raise HTTPException(404, f"There are no blocks from {first} to {last}; swap the two heights.")
+        return await run_in_threadpool(self._answer_contribution, first or 1, last or self._explorer.index.height)
+
+    def _answer_contribution(self, first: int, last: int) -> Response:
+        explorer = self._explorer
+        start = max(first, last + 1 - count_summable(explorer.index, last))
+        statement = read_statement(explorer.source.genesis, explorer.index, start, last)
+        names = explorer.notes.names
+        bars = [
+            Bar(names.get(item.trainer, item.trainer.hex()[:SHORT_DIGITS])[:MOST_NAME], item.value, item.error or 0.0)
+            for item in choose_extremes(statement.contributions)
+        ]
+        return self._answer(
+            "contribution.html",
+            obstacle=None,
+            statement=statement,
+            is_shortened=start > first,
+            meaning=MEANING,
+            covered=describe_range(statement),
+            titles=TITLES,
+            rows=[(item, list_cells(item, "")) for item in statement.contributions],
+            chart=draw_bars("Contribution by trainer", "fall of the validators' loss", bars),
         )
 
     def _find_epsilon(self, key: bytes) -> float | None:
@@ -222,7 +260,9 @@ class Pages:
         core = self._explorer.follower.core
         forgetting = (0, 0) if core is None else count_forgetting(core)
         rows = [(key, self._queries.read_work(key)) for key in keys]
-        return self._answer("validators.html", rows=rows, forgetting=forgetting)
+        return self._answer(
+            "validators.html", rows=rows, forgetting=forgetting, notices=self._explorer.list_notices(keys)
+        )
 
     async def validator(self, request: Request) -> Response:
         """One validator: its seals, its votes, and their distance from the median."""
@@ -236,6 +276,7 @@ class Pages:
             "validator.html",
             key=key,
             work=self._queries.read_work(key),
+            notices=self._explorer.list_notices([key]),
             page=self._queries.list_work(key, read_start(request, "before")),
             chart=draw_chart("Distance from the median score", "share of the loss", [Series("mean of a block", curve)]),
         )

@@ -174,6 +174,7 @@ def build_site(explorer: Explorer) -> Site:
         Route("/updates/{update}/bytes", pages.update_bytes),
         Route("/trainers", pages.trainers),
         Route("/trainers/{key}", pages.trainer),
+        Route("/contribution", pages.contribution),
         Route("/validators", pages.validators),
         Route("/validators/{key}", pages.validator),
         Route("/training", training.page),

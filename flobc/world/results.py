@@ -41,8 +41,8 @@ class RoundRow:
 
     ``virtual_ms``: virtual time at which the block was certified. ``payload_bytes``, ``log_bytes``: bytes that this
     round added to the updates and to the log. ``rejected``: number of rejected updates by reason. ``unused``: number of
-    valid updates that were superseded or duplicates. ``mean_staleness``, ``max_staleness``: by how many blocks the base
-    models of the accepted updates were older than the round's model.
+    valid updates that were superseded, duplicates, or left out by the rule or the backstop. ``mean_staleness``,
+    ``max_staleness``: by how many blocks the base models of the accepted updates were older than the round's model.
     """
 
     height: int
@@ -186,7 +186,7 @@ class Census:
         self._last = (time.monotonic(), now_ms, log_bytes)
         row = self._rows[state.height] = build_row(state, now_ms, log_bytes - last_bytes, awake)
         for decision in state.head.body.decisions:
-            if decision.reason is Reason.ACCEPTED:
+            if decision.reason is Reason.ACCEPTED and not decision.is_left_out:
                 self._accepted[decision.trainer] += 1
                 self._weights[decision.trainer] += decision.share
             elif decision.is_rejected:
@@ -200,6 +200,7 @@ class Census:
             seconds=self._last[0] - last_s,
             virtual_ms=now_ms - last_ms,
             trainers=build_trainer_reports(state, self._indices, self._attack_names),
+            backstop=state.head.header.backstop,
         )
         self._observer.on_round(report)
 

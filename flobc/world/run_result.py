@@ -9,8 +9,10 @@ from pathlib import Path
 from typing import Any
 
 from flobc.chain.archives import open_archive
+from flobc.chain.contribution import describe_contribution, describe_range, read_statement
 from flobc.chain.genesis import Federation
-from flobc.chain.reports import TestReport, describe_outcome, get_trust_shares
+from flobc.chain.notices import WINDOW, Notice, NoticeWatch, describe_notice
+from flobc.chain.reports import TestReport, describe_mark, describe_outcome, explain_outcome, get_trust_shares
 from flobc.chain.run_directory import Stores, StoresArchive
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.errors import NotHeld, UsageError
@@ -90,6 +92,8 @@ class RunResult:
         ``weight`` is the update's real share of the round's aggregate, from which the server optimiser computes the new
         model. ``trust`` is the trainer's share of all trust after the round. The outcome is ``accepted``, or the reason
         why the update was not used. ``treatment`` says what the aggregation rule ``rule`` did with the update (AGG-32).
+        ``explanation`` says both in plain words. ``mark`` is ``replay``, ``copy`` or None, and ``backstop`` is the
+        level of the block's backstop.
         """
         rows = []
         archive = self.open_archive()
@@ -108,12 +112,63 @@ class RunResult:
                         "trust": shares.get(decision.trainer),
                         "outcome": describe_outcome(decision),
                         "treatment": decision.treatment.name.lower(),
+                        "explanation": explain_outcome(decision),
+                        "mark": describe_mark(decision),
+                        "backstop": step.committed.header.backstop.name.lower(),
                         "rule": step.committed.header.rule or None,
                         "staleness": decision.staleness,
                         "attack": None if number is None else self.attacks.get(number),
                     }
                 )
         return rows
+
+    @cached_property
+    def contribution(self) -> list[Row]:
+        """The contribution statement of the whole run: one row per trainer, by rank (docs/contribution.md).
+
+        **Raises** UsageError if the chain does not score updates jointly.
+        """
+        return self.compute_contribution()
+
+    def compute_contribution(self, first: int = 1, last: int | None = None) -> list[Row]:
+        """Return ``contribution`` for the blocks ``first`` to ``last`` (default: the newest).
+
+        **Raises** UsageError if the run does not have these blocks, and NotHeld if some of them were deleted.
+        """
+        last = self.state.height if last is None else last
+        if not 1 <= first <= last <= self.state.height:
+            raise UsageError(f"The run has the blocks 1 to {self.state.height}; {first} to {last} is no range of them.")
+        statement = read_statement(self.open_archive(), first, last)
+        if statement.missing:
+            raise NotHeld(describe_range(statement))
+        numbers = [self._numbers.get(item.trainer) for item in statement.contributions]
+        return [
+            {
+                "trainer": number,
+                **describe_contribution(item),
+                "attack": self.attacks.get(number) if number is not None else None,
+            }
+            for number, item in zip(numbers, statement.contributions, strict=True)
+        ]
+
+    @cached_property
+    def notices(self) -> list[Row]:
+        """What kept happening in the last rounds: rows with ``kind``, ``cause``, ``keys`` and ``message``.
+
+        They name trainers that are left out, a backstop that acts repeatedly, and validators that differ
+        (docs/notices.md).
+        """
+        return [describe_notice(notice, self.names) for notice in self.list_notices()]
+
+    def list_notices(self) -> list[Notice]:
+        """Return ``notices`` as objects."""
+        return NoticeWatch(self.state.genesis, self.blocks[-WINDOW:]).list_notices()
+
+    @cached_property
+    def names(self) -> dict[bytes, str]:
+        """The names of trainers and validators by their public keys, such as ``trainer 0``."""
+        validators = {item.public_key: f"validator {number}" for number, item in enumerate(self.federation.validators)}
+        return validators | {key: f"trainer {number}" for key, number in self._numbers.items()}
 
     @cached_property
     def vector(self) -> Vector:

@@ -165,7 +165,7 @@ def claim_another_model(stage: Stage) -> Iterator[None]:
         yield
 
 
-@causes("EvidenceRecorded", "RejectionRateHigh", "TrustConcentrated")
+@causes("EvidenceRecorded", "RejectionRateHigh", "TrainerLeftOut", "TrustConcentrated")
 def publish_rubbish(stage: Stage) -> Iterator[None]:
     """Most trainers' keys are used for updates that nobody can read, two for each identity."""
     names = [f"trainer-{index}" for index in range(1, TRAINERS)]
@@ -196,6 +196,13 @@ def cut_a_validator_off(stage: Stage) -> Iterator[None]:
 def lose_the_model_s_worth(stage: Stage) -> Iterator[None]:
     names = [f"validator-{index}" for index in range(VALIDATORS)]
     with in_mood(stage.moods, "worse", *stage.list_pids(*names)):
+        yield
+
+
+@causes("BackstopRepeated")
+def make_each_model_worse_than_the_last(stage: Stage) -> Iterator[None]:
+    names = [f"validator-{index}" for index in range(VALIDATORS)]
+    with in_mood(stage.moods, "sinking", *stage.list_pids(*names)):
         yield
 
 

@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+import numpy as np
+
 from flobc.learning.task import Evaluation, Examples, Vector
 from tests.support.paced_task import QUICK_S, PacedRegression
 
@@ -23,6 +25,8 @@ class MoodyRegression(PacedRegression):
         found = super().evaluate(vector, examples)
         if _has_mood("worse", os.getppid()):
             return dataclasses.replace(found, loss=found.loss + WORSE)
+        if _has_mood("sinking", os.getppid()):  # training makes the weights grow, and with them this loss
+            return dataclasses.replace(found, loss=found.loss + WORSE * (1 + float(np.linalg.norm(vector))))
         if _has_mood("blind", os.getppid()):
             return dataclasses.replace(found, loss=float("nan"))
         return found

@@ -140,9 +140,14 @@ MEMBERS = Row(
     ),
     Panel(
         "Refused records by rule",
-        "Readys and seals that arrive after a quorum (ROUND-13 to 15) are refused in every round, which is normal.",
+        "Readys, seals and assessments that arrive after a quorum (ROUND-13 to 15, JOINT-5) are refused. This is normal.",
         Query(chain_max(rate("flobc_records_refused_total"), "rule"), "{{rule}}"),
         unit=PER_SECOND,
+    ),
+    Panel(
+        "Validators absent from scoring",
+        "Normally 0. An absent validator assessed too late, so its data did not count in the scores.",
+        Query(chain_max(pick("flobc_validators_absent")), "absent"),
     ),
     Panel(
         "Received updates by validator",

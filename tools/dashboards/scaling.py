@@ -74,7 +74,7 @@ SPEED = Row(
     ),
     Panel(
         "Stages of a round",
-        "Mean durations. collect grows with training and scoring, aggregate with the size of the model.",
+        "Mean durations. collect grows with training, score with validators' shards, aggregate with the model's size.",
         Query(
             f"sum by ({CHAIN}, stage) ({rate('flobc_round_stage_seconds_sum')}) / "
             f"sum by ({CHAIN}, stage) ({rate('flobc_round_stage_seconds_count')})",

@@ -88,7 +88,7 @@ LEARNING = Row(
     ),
     Panel(
         "Scores of the newest block",
-        "Quantiles of the updates' median scores. Above 0 at first, near 0 when the model has converged.",
+        "Quantiles of the updates' scores. Above 0 at first, near 0 when the model has converged.",
         Query(chain_max(pick("flobc_score_ratio"), "quantile"), "q {{quantile}}"),
         unit="percentunit",
         width=HALF,
@@ -115,7 +115,7 @@ CONTRIBUTION = Row(
     ),
     Panel(
         "Rejected share",
-        "Normally well below 50 %. Rises when the model has converged, because updates no longer improve it.",
+        "Normally well below 50 %. Counts updates with a fault, a low score, or a trainer with low trust.",
         Query(pick("flobc:updates_rejected:ratio10m"), "over ten minutes"),
         unit="percentunit",
         limit=Limit("RejectionRateHigh", 0.5),
@@ -142,6 +142,23 @@ CONTRIBUTION = Row(
         kind="stack",
     ),
     Panel(
+        "Left-out updates by trainer",
+        "Updates that validators accepted, but that the aggregation rule or the backstop did not use. Normally none.",
+        Query(_OUTCOMES.replace("{}", "left_out"), "{{trainer}}"),
+        kind="stack",
+    ),
+    Panel(
+        "Contribution by trainer",
+        "Each trainer's part of the fall of the loss in the last 50 blocks. Unusual data can make it negative.",
+        Query(f"avg by (namespace, release, trainer) ({pick('flobc_trainer_contribution')})", "{{trainer}}"),
+    ),
+    Panel(
+        "Marked updates",
+        "Normally none. A replay repeats the chain's last step, and a copy nearly repeats another update.",
+        Query(chain_max(increase("flobc_updates_marked_total"), "mark"), "{{mark}}"),
+        kind="stack",
+    ),
+    Panel(
         "Epsilon spent by trainer",
         "Only with differential privacy. Grows with every update. A trainer stops when its budget is spent.",
         Query(chain_max(pick("flobc_trainer_epsilon"), "trainer"), "{{trainer}}"),
@@ -150,6 +167,27 @@ CONTRIBUTION = Row(
         "Trainers",
         "Rounds wait for active trainers. A trainer becomes inactive if no update is accepted for a while.",
         Query(chain_max(pick("flobc_trainers"), "standing"), "{{standing}}"),
+    ),
+)
+NOTICES = Row(
+    "Notices",
+    Panel(
+        "Trainers that are left out",
+        "Normally 0. These trainers had no share, or a small one, in half of their last rounds. Their logs say why.",
+        Query(chain_max(pick("flobc_notices", 'kind=~"left_out|small_share"'), "kind"), "{{kind}}"),
+        limit=Limit("TrainerLeftOut", 1),
+    ),
+    Panel(
+        "Backstop",
+        "Blocks with a shorter step or none, because the new model was clearly worse than the best. Normally none.",
+        Query(chain_max(increase("flobc_backstops_total"), "level"), "{{level}}"),
+        Query(chain_max(pick("flobc_notices", 'kind="backstop"')), "1 if in half of the last rounds"),
+        limit=Limit("BackstopRepeated", 1),
+    ),
+    Panel(
+        "Validators differ",
+        "Normally 0. It is 1 if a validator's scores are often far from the median: it has other data, or it lies.",
+        Query(chain_max(pick("flobc_notices", 'kind="validators_differ"')), "differ"),
     ),
 )
 TRUST = Row(
@@ -196,5 +234,5 @@ BOARD = Board(
     "flobc-training",
     "FLoBC: training story",
     "Whether the model improves, and which trainers contribute to it.",
-    (GLANCE, LEARNING, CONTRIBUTION, TRUST),
+    (GLANCE, LEARNING, CONTRIBUTION, NOTICES, TRUST),
 )

@@ -56,8 +56,8 @@ CHAIN = (
     Metric("flobc_round_seconds", "Seconds from one certified block to the next.", buckets=_ROUND_S),
     Metric(
         "flobc_round_stage_seconds",
-        "Duration of a round's stage: collect (until the round closes), aggregate (until a quorum is ready), or seal "
-        "(until the block is certified).",
+        "Duration of a round's stage: collect (until the round has its updates), score (until joint scoring ends), "
+        "aggregate (until a quorum is ready), or seal (until the block is certified).",
         ("stage",),
         _ROUND_S,
     ),
@@ -75,6 +75,7 @@ CHAIN = (
     Metric("flobc_validators", "Validators of the genesis."),
     Metric("flobc_quorum", "How many validators must agree."),
     Metric("flobc_validators_heard", "Validators that sent a vote, ready or seal in the last five rounds."),
+    Metric("flobc_validators_absent", "Validators that missed the last pass of scoring. Passes do not wait for them."),
     Metric("flobc_seals_total", "Seals in certificates, by validator.", ("validator",)),
     Metric(
         "flobc_ready_mismatches_total", "Readys with another model than the quorum's, by validator.", ("validator",)
@@ -100,8 +101,21 @@ LEARNING = (
     Metric("flobc_trainer_epsilon", "Epsilon of differential privacy that a trainer has spent.", ("trainer",)),
     Metric(
         "flobc_trainer_updates_total",
-        "A trainer's decided updates: accepted, rejected, left_out by the aggregation rule, or unused.",
+        "A trainer's decided updates: accepted, rejected, left_out by the aggregation rule or the backstop, or unused.",
         ("trainer", "outcome"),
+    ),
+    Metric(
+        "flobc_trainer_contribution",
+        "A trainer's part of the fall of the validators' loss in the last 50 blocks that this service has seen.",
+        ("trainer",),
+    ),
+    Metric("flobc_updates_marked_total", "Updates that validators marked as a replay or a near copy.", ("mark",)),
+    Metric("flobc_backstops_total", "Blocks in which the backstop shortened or cancelled the step.", ("level",)),
+    Metric(
+        "flobc_notices",
+        "Notices about the last ten blocks: left_out, small_share, backstop or validators_differ. A trainer's service "
+        "counts only those about its own trainers.",
+        ("kind",),
     ),
     Metric("flobc_updates_received_total", "Updates whose complete payload a validator has received."),
     Metric("flobc_update_received_bytes_total", "Bytes of the complete payloads that a validator has received."),

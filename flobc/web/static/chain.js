@@ -1,24 +1,39 @@
-// Decode the chain's canonical encoding in the browser: headers, decisions, votes, seals and the genesis's validators
-// (WIRE-1). Compute digests (WIRE-8) and Merkle trees (WIRE-14).
+// Decode the chain's canonical encoding in the browser: headers, decisions, votes, scoring passes, seals and the
+// genesis's validators (WIRE-1). Compute digests (WIRE-8) and Merkle trees (WIRE-14).
 
 import { sha256 } from "./vendor/noble-hashes/sha2.js";
 import { bytesToHex, concatBytes, hexToBytes } from "./vendor/noble-hashes/utils.js";
 
 const CLOSINGS = ["genesis", "complete", "majority", "deadline"];
 
-const REASONS = ["accepted", "low score", "fault", "superseded", "duplicate"];
+const REASONS = ["accepted", "low score", "fault", "superseded", "duplicate", "low trust", "backstop"];
 const FAULTS = ["none", "bad length", "bad encoding", "non finite", "out of range", "norm mismatch", "norm bound"];
 const TREATMENTS = ["unused", "used", "shortened", "reweighted", "per coordinate", "left out", "too long"];
-const WEIGHT_ONE = 2 ** 20;
+const MARKS = ["-", "replay", "copy"];
+// The same words as in flobc/chain/reports.py, by reason, by treatment, and by level.
+const BY_REASON = [
+  null, "rejected for its score", "rejected for a fault", "replaced by a newer update", "identical to another update",
+  "left out for low trust", "left out by the backstop",
+];
+const BY_TREATMENT = [
+  "has no weight", "used", "used, but shortened", "used, but reweighted by the rule", "used per coordinate",
+  "left out by the rule", "left out by the rule for its length",
+];
+const BACKSTOPS = ["did not act", "step without the server optimiser", "a quarter of the step", "no step"];
+const WEIGHT_ONE = 2 ** 20, FACTOR_ONE = 2 ** 16;
+
+export const isScored = ({ reason }) => !["fault", "superseded", "duplicate"].includes(REASONS[reason]);
 
 export function describeOutcome({ reason, fault, treatment }) {
-  if (treatment === "left out" || treatment === "too long") return "left out";
+  if (REASONS[reason] === "backstop" || treatment === "left out" || treatment === "too long") return "left out";
   return REASONS[reason] === "fault" ? FAULTS[fault] : REASONS[reason];
 }
 
 // Numbers on a page are rounded, so they may differ from the exact value by half of their last digit.
 export const isMillionths = (shown, value) => Math.abs(Number(shown) - Number(value) / 1e6) <= 0.00005001;
 export const isWeight = (shown, weight) => Math.abs(parseFloat(shown) - (100 * weight) / WEIGHT_ONE) <= 0.05001;
+export const isClip = (shown, clip) => isWeight(shown, (clip * WEIGHT_ONE) / FACTOR_ONE);
+export const isLoss = (shown, loss) => Math.abs(Number(shown) - loss) <= 0.00001 * Math.abs(loss);
 
 class Reader {
   constructor(data) { this.data = data; this.view = new DataView(data.buffer, data.byteOffset, data.length); this.offset = 0; }
@@ -33,6 +48,8 @@ class Reader {
   u16() { return this.view.getUint16(this.move(2)); }
   u32() { return this.view.getUint32(this.move(4)); }
   i32() { return this.view.getInt32(this.move(4)); }
+  f32() { return this.view.getFloat32(this.move(4)); }
+  skipList(itemBytes) { this.move(itemBytes * this.u32()); }
   u64() { return this.view.getBigUint64(this.move(8)).toString(); }
   optionalI64() { return this.u8() ? this.view.getBigInt64(this.move(8)).toString() : null; }
   signature() { const start = this.move(64); return bytesToHex(this.data.subarray(start, start + 64)); }
@@ -47,7 +64,8 @@ export function readHeader(hex) {
     chain: reader.digest(), height: reader.u64(), parent: reader.digest(), closing_position: reader.u64(),
     log_digest: reader.digest(), num_decisions: reader.u32(), decisions_root: reader.digest(),
     evidence_root: reader.digest(), state: reader.digest(), model: reader.digest(), closing: CLOSINGS[reader.u8()],
-    step: reader.u32(), loss: reader.optionalI64(), accuracy: reader.optionalI64(), restart: reader.u8() === 1,
+    step: reader.u32(), loss: reader.optionalI64(), accuracy: reader.optionalI64(),
+    backstop: BACKSTOPS[reader.u8()], passes_root: reader.digest(),
     rule: reader.text() || "none", optimizer_steps: reader.u64(), moments: reader.digests(),
   };
   return reader.end(header);
@@ -58,9 +76,23 @@ export function readDecision(hex) {
   const decision = {
     update: reader.digest(), trainer: reader.digest(), base_height: reader.u64(), k: reader.u16(), reason: reader.u8(),
     fault: reader.u8(), score: reader.i32(), staleness: reader.u32(), discount: reader.u32(), weight: reader.u32(),
-    votes: reader.digest(), share: reader.u32(), treatment: TREATMENTS[reader.u8()],
+    votes: reader.digest(), share: reader.u32(), treatment: TREATMENTS[reader.u8()], clip: reader.u32(),
+    mark: MARKS[reader.u8()],
   };
-  return reader.end(decision);
+  const explanation = BY_REASON[decision.reason] ?? BY_TREATMENT[TREATMENTS.indexOf(decision.treatment)];
+  return reader.end({ ...decision, explanation });
+}
+
+// Read what pages show of a scoring pass: for each validator, the losses of the parent, the mean and the model.
+export function readPass(hex) {
+  const reader = new Reader(hexToBytes(hex)), backstop = BACKSTOPS[reader.u8()], rows = [];
+  reader.skipList(4); // weights
+  reader.skipList(4); // probes
+  for (let left = reader.u32(); left > 0; left--) {
+    rows.push({ backstop, validator: reader.digest(), losses: [reader.f32(), reader.f32(), reader.f32()] });
+    for (const itemBytes of [4, 4, 1]) reader.skipList(itemBytes); // probed losses, solo losses, marks
+  }
+  return reader.end(rows);
 }
 
 export function readVotes(hex) {

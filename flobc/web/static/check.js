@@ -1,8 +1,8 @@
 // Verify in the browser what a page about a block or an update shows, and mark it as verified or BROKEN.
 
 import {
-  computeDigest, computeLowerMedian, computeRoot, describeOutcome, isIncluded, isMillionths, isWeight, readDecision,
-  readHeader, readSeal, readVotes,
+  computeDigest, computeLowerMedian, computeRoot, describeOutcome, isClip, isIncluded, isLoss, isMillionths, isScored,
+  isWeight, readDecision, readHeader, readPass, readSeal, readValidators, readVotes,
 } from "./chain.js";
 import { checkCertificate, readMembers } from "./seals.js";
 
@@ -33,12 +33,25 @@ function requireRows(decisions) {
   require(rows.length === decisions.length, "this page shows another number of updates than the signed block");
   rows.forEach((row, place) => {
     const decision = decisions[place];
-    const [update, , base, outcome, score, weight, staleness] = [...row.cells].map((cell) => cell.textContent.trim());
+    const [update, , base, outcome, score, weight, staleness, explanation, marked] = [...row.cells].map((cell) => cell.textContent.trim());
     const trainer = row.cells[1].querySelector("code").textContent; // its name is not part of the chain
     const same = decision.update.startsWith(update) && decision.trainer.startsWith(trainer) && base === decision.base_height
       && outcome === describeOutcome(decision) && isMillionths(score, decision.score) && isWeight(weight, decision.share)
-      && staleness === String(decision.staleness);
+      && staleness === String(decision.staleness) && explanation === decision.explanation && marked === decision.mark;
     require(same, `this page shows update ${update} with other values than the signed block`);
+  });
+}
+
+function requirePasses(passes) {
+  const rows = [...document.querySelectorAll("[data-losses]")];
+  const signed = passes.flatMap((found, place) => found.map((row) => ({ ...row, number: String(place + 1) })));
+  require(rows.length === signed.length, "this page shows another number of losses than the signed block");
+  rows.forEach((row, place) => {
+    const [number, backstop, validator, ...losses] = [...row.cells].map((cell) => cell.textContent.trim());
+    const found = signed[place];
+    const same = number === found.number && backstop === found.backstop && found.validator.startsWith(validator)
+      && found.losses.every((loss, index) => isLoss(losses[index], loss));
+    require(same, `this page shows other losses in pass ${number} than the signed block`);
   });
 }
 
@@ -64,17 +77,26 @@ async function checkBlock(bytes, genesis) {
   require(bytes.decisions.length === header.num_decisions, "the block has another number of decisions than its header says");
   require(computeRoot(bytes.decisions) === header.decisions_root, "the decisions do not match the header's Merkle root");
   requireRows(bytes.decisions.map(readDecision));
+  require(computeRoot(bytes.passes) === header.passes_root, "the scoring passes do not match the header's Merkle root");
+  requirePasses(bytes.passes.map(readPass));
   requireSealsShown(bytes.seals);
   const sealed = await requireSealed(header, digest, bytes.seals, genesis);
   require(bytes.next_parent === null || bytes.next_parent === digest, "the next block has another parent");
   return `the header's digest is ${digest.slice(0, 16)}, and ${sealed}; all ${bytes.decisions.length} decisions match its Merkle root`;
 }
 
-function checkVotes(hex, decision) {
+function checkVotes(hex, decision, header, genesis) {
   require(computeDigest("CountedVotes", hex) === decision.votes, "the votes do not match the digest in the decision");
   const votes = readVotes(hex);
   const shown = Array.from(document.querySelectorAll("[data-vote]"), (row) => row.dataset.vote);
   require(votes.map((vote) => `${vote.validator}:${vote.score}`).join() === shown.join(), "this page shows other votes");
+  if (header.passes_root !== computeRoot([]) && isScored(decision)) {
+    // joint scoring takes the highest vote that cannot be a lie (JOINT-12)
+    const faulty = Math.floor((readValidators(genesis).length - 1) / 3);
+    const ranked = votes.map((vote) => vote.score).sort((a, b) => b - a);
+    require(ranked[faulty] === decision.score, "the score does not follow from the votes");
+    return;
+  }
   // if most votes report a fault, the score is the lowest possible one, whatever the other votes are
   const isFault = 2 * votes.filter((vote) => vote.fault).length > votes.length;
   const expected = isFault ? -1_000_000 : computeLowerMedian(votes.map((vote) => vote.score));
@@ -87,10 +109,11 @@ async function checkUpdate(bytes, genesis) {
   requireMillionths(decision);
   require(document.querySelector("[data-outcome]").textContent.trim() === describeOutcome(decision), "this page shows another outcome than the signed block");
   require(isWeight(document.querySelector("[data-weight]").textContent, decision.share), "this page shows another weight than the signed block");
+  require(isClip(document.querySelector("[data-clip]").textContent, decision.clip), "this page shows another clipping than the signed block");
   require(document.querySelector("[data-height]").textContent === header.height, "the proof belongs to another block");
   require(bytes.size === header.num_decisions, "the proof belongs to another Merkle tree");
   require(isIncluded(bytes.decision, bytes.index, bytes.size, bytes.path, header.decisions_root), "the Merkle proof does not lead to the header's root");
-  if (bytes.votes !== null) checkVotes(bytes.votes, decision);
+  if (bytes.votes !== null) checkVotes(bytes.votes, decision, header, genesis);
   const sealed = await requireSealed(header, computeDigest("Header", bytes.header), bytes.seals, genesis);
   return `this is decision ${bytes.index + 1} of ${bytes.size} in block ${header.height}, and ${sealed}`;
 }

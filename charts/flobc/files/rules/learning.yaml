@@ -9,6 +9,22 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the updates are rejected."
           description: "More than half of what trainers sent in ten minutes was worse than nothing, or faulty."
           runbook: docs/runbooks/RejectionRateHigh.md
+      - alert: TrainerLeftOut
+        expr: max by (namespace, release) (flobc_notices{kind="left_out"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Trainers that are left out round after round: {{ $value }}."
+          description: "Their data does not reach the model. Their logs and flobc doctor name the likely cause."
+          runbook: docs/runbooks/TrainerLeftOut.md
+      - alert: BackstopRepeated
+        expr: max by (namespace, release) (flobc_notices{kind="backstop"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backstop acts in at least half of the rounds."
+          description: "Validators find the new models clearly worse than the best, so the chain learns slowly or not."
+          runbook: docs/runbooks/BackstopRepeated.md
       - alert: TrustConcentrated
         expr: >-
           max by (namespace, release) (flobc_trust_top_share_ratio{top="1"}) > 0.5

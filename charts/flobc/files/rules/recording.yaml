@@ -22,7 +22,7 @@ groups:
         expr: max by (namespace, release, reason) (increase(flobc_updates_decided_total[10m]))
       - record: flobc:updates_rejected:ratio10m
         expr: >-
-          sum by (namespace, release) (flobc:updates_decided:increase10m{reason=~"low_score|fault"})
+          sum by (namespace, release) (flobc:updates_decided:increase10m{reason=~"low_score|low_trust|fault"})
           / sum by (namespace, release) (flobc:updates_decided:increase10m)
       # All ledgers measure the same Redis and the same Kafka, but each service has a disk of its own.
       - record: flobc:store_days_left:min

@@ -41,6 +41,44 @@ tests:
       - eval_time: 20m
         alertname: RejectionRateHigh
         exp_alerts: []
+  - name: "TrainerLeftOut: two trainers for long; a small share or differing validators are no alert"
+    interval: 1m
+    input_series:
+      - series: 'flobc_notices{namespace="n", release="r", job="validator", instance="v", kind="left_out"}'
+        values: '2x20 0x40'
+      - series: 'flobc_notices{namespace="n", release="r", job="validator", instance="v", kind="small_share"}'
+        values: '1x60'
+      - series: 'flobc_notices{namespace="n", release="r", job="validator", instance="v", kind="validators_differ"}'
+        values: '1x60'
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: TrainerLeftOut
+        exp_alerts:
+          - exp_labels: {severity: "warning", namespace: "n", release: "r"}
+            exp_annotations:
+              summary: "Trainers that are left out round after round: 2."
+              description: "Their data does not reach the model. Their logs and flobc doctor name the likely cause."
+              runbook: docs/runbooks/TrainerLeftOut.md
+      - eval_time: 40m
+        alertname: TrainerLeftOut
+        exp_alerts: []
+  - name: "BackstopRepeated: for a moment, and then for long"
+    interval: 1m
+    input_series:
+      - series: 'flobc_notices{namespace="n", release="r", job="validator", instance="v", kind="backstop"}'
+        values: '1x2 0x10 1x40'
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: BackstopRepeated
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: BackstopRepeated
+        exp_alerts:
+          - exp_labels: {severity: "warning", namespace: "n", release: "r"}
+            exp_annotations:
+              summary: "The backstop acts in at least half of the rounds."
+              description: "Validators find the new models clearly worse than the best, so the chain learns slowly or not."
+              runbook: docs/runbooks/BackstopRepeated.md
   - name: "TrustConcentrated: one of ten holds most"
     interval: 1m
     input_series:

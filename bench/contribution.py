@@ -1,0 +1,158 @@
+"""Compare the contribution statement with exact Shapley values, and check that a free rider ranks last.
+
+The players of a round's game are its scored updates. A coalition's value is the fall of the loss on the pooled
+validation data if the model takes the weighted mean of the coalition's updates. The exact Shapley values need 2^n
+evaluations per round, and are summed over all rounds. In the ``partial`` game, the weights of a coalition are not
+scaled up to the round's total, so a small coalition takes a short step.
+"""
+
+from __future__ import annotations
+
+import argparse
+import math
+import statistics
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+
+import numpy as np
+from scipy.stats import spearmanr
+
+from flobc.chain.node_data import build_shards
+from flobc.chain.replay import ModelReplay
+from flobc.config.settings import RunSettings
+from flobc.learning.many import judge_many
+from flobc.learning.task import Examples, Vector
+from flobc.node.aggregation import UpdateEngine
+from flobc.node.encryption import PayloadReader
+from flobc.protocol.blocks import FACTOR_ONE, Block
+from flobc.protocol.joint_scoring import list_probed
+from flobc.protocol.trust import WEIGHT_ONE
+from flobc.report.tables import describe_machine
+from flobc.world.run_result import RunResult
+from flobc.world.runner import choose_settings, run
+
+SHARDINGS = ("dirichlet:0.5", "quantity:0.3", "label:2")
+GAMES = ("mean", "partial")
+
+
+def build_settings(options: argparse.Namespace, **parameters: object) -> RunSettings:
+    """Return the default settings for the benchmark's task, changed by ``parameters``."""
+    common = {"validators": 4, "rounds": options.rounds, "workers": 1}
+    if options.data_dir is not None:
+        common["data_dir"] = str(options.data_dir)
+    return choose_settings(None, "fashion-mnist:small", common | parameters)[0]
+
+
+def compute_shapley(values: list[float], players: int) -> list[float]:
+    """Return each player's Shapley value. ``values`` has each coalition's value at the index of its bit mask."""
+    return [
+        sum(
+            (values[mask | 1 << player] - values[mask]) / (players * math.comb(players - 1, mask.bit_count()))
+            for mask in range(1 << players)
+            if not mask >> player & 1
+        )
+        for player in range(players)
+    ]
+
+
+def list_rounds(result: RunResult) -> Iterator[tuple[Block, Vector, list[Vector]]]:
+    """Yield each scored block, its parent's model, and its scored updates after discount and clipping."""
+    archive = result.open_archive()
+    engine = UpdateEngine(archive.genesis, PayloadReader(archive.genesis, archive.keys, archive.secrets))
+    replay, parent = ModelReplay(archive), np.array(result.federation.initial_model)
+    for block in result.blocks:
+        updates = []
+        for place in list_probed(block.body.passes[0].probes) if block.body.passes else ():
+            item = block.body.decisions[place]
+            chunks = engine.read(archive.payload(item.update))
+            updates.append(engine.add(np.zeros_like(parent), chunks, item.discount * item.clip / FACTOR_ONE**2))
+        if updates:
+            yield block, parent, updates
+        replay.advance(block)
+        parent = np.array(replay.vectors[block.header.model])
+
+
+def measure_exact(result: RunResult, settings: RunSettings) -> dict[str, Counter[bytes]]:
+    """Return each trainer's exact Shapley values, summed over all rounds, for each game."""
+    task = result.federation.task
+    shards = list(build_shards(settings, task).validators)
+    pooled = Examples(*(np.concatenate([getattr(shard, name) for shard in shards]) for name in ("features", "labels")))
+    totals: dict[str, Counter[bytes]] = {game: Counter() for game in GAMES}
+    for block, parent, updates in list_rounds(result):
+        probes = block.body.passes[0].probes
+        places = list_probed(probes)
+        weights = np.array([abs(probes[place]) for place in places]) / WEIGHT_ONE
+        members = (np.arange(1, 1 << len(places))[:, None] >> np.arange(len(places))) & 1  # (coalitions, players)
+        partial = members * weights
+        for game, factors in (("mean", partial / partial.sum(axis=1, keepdims=True)), ("partial", partial)):
+            models = [parent, *(parent + factors.astype(np.float32) @ np.stack(updates))]
+            losses = [found.loss for found in judge_many(task, models, pooled)]
+            shapley = compute_shapley([losses[0] - loss for loss in losses], len(places))
+            for place, value in zip(places, shapley, strict=True):
+                totals[game][block.body.decisions[place].trainer] += value
+    return totals
+
+
+def measure_correlations(settings: RunSettings) -> dict[str, float]:
+    """Return Spearman's correlation of the statement with the exact values of each game, and the size of its errors."""
+    result = run(settings)
+    exact = measure_exact(result, settings)
+    keys = [result.federation.trainers[row["trainer"]].public_key for row in result.contribution]
+    stated = [-row["rank"] for row in result.contribution]
+    found = {f"{game} game": float(spearmanr(stated, [exact[game][key] for key in keys])[0]) for game in GAMES}
+    misses = [abs(row["contribution"] - exact["mean"][key]) for row, key in zip(result.contribution, keys, strict=True)]
+    return found | {
+        "spread of the exact values": statistics.pstdev(exact["mean"].values()),
+        "mean distance from the exact values": statistics.fmean(misses),
+        "mean standard error": statistics.fmean(row["error"] for row in result.contribution),
+    }
+
+
+def print_free_riders(options: argparse.Namespace) -> None:
+    """Print the rank of one free rider among ten trainers, for each seed."""
+    for seed in options.seeds:
+        attack = [options.attack]
+        rows = run(
+            build_settings(options, trainers=10, sharding="dirichlet:0.5", attack=attack, seed=seed)
+        ).contribution
+        rider = next(row for row in rows if row["attack"])
+        marked = sum(row["replays"] + row["copies"] for row in rows if not row["attack"])
+        print(
+            f"seed {seed}: the free rider has rank {rider['rank']} of {len(rows)}; {rider['replays']} of its "
+            f"{rider['updates']} updates are marked as replays; {marked} honest updates are marked",
+            flush=True,
+        )
+
+
+def print_correlations(options: argparse.Namespace) -> None:
+    """Print the rank correlations for six trainers, for each way to divide the data."""
+    for sharding in SHARDINGS:
+        found = [
+            measure_correlations(build_settings(options, trainers=6, sharding=sharding, seed=seed))
+            for seed in options.seeds
+        ]
+        for name in found[0]:
+            values = [each[name] for each in found]
+            seeds = ", ".join(f"{value:.2f}" for value in values)
+            print(f"{sharding}, {name}: {statistics.fmean(values):.2f} ({seeds})", flush=True)
+
+
+def main() -> None:
+    """Run the parts of the benchmark that the command line names."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--only", choices=("free-rider", "shapley"), help="run only this part")
+    parser.add_argument("--rounds", type=int, default=20)
+    parser.add_argument("--seeds", type=int, nargs="+", default=[1, 2, 3])
+    parser.add_argument("--attack", default="free_rider@0.1", help="the free rider, as for flobc run")
+    parser.add_argument("--data-dir", type=Path, help="the folder that contains Fashion-MNIST")
+    options = parser.parse_args()
+    print(describe_machine(), flush=True)
+    if options.only != "shapley":
+        print_free_riders(options)
+    if options.only != "free-rider":
+        print_correlations(options)
+
+
+if __name__ == "__main__":
+    main()

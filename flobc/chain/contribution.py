@@ -1,0 +1,352 @@
+"""The contribution statement: how much of the fall of the validators' loss each trainer brought.
+
+**Theory of operation.** Each round is a game whose players are its updates. A coalition's value is the fall of the loss
+if the model takes the weighted mean of the coalition's updates. Exact Shapley values need 2^n evaluations. A block has
+the validators' losses for the two ends of this range: each update *solo*, and the mean *without* each update. For a
+quadratic loss and equal weights, these two determine how far the Shapley values lie apart. The values are then shifted,
+so that those of the round's mean add up to its gain.
+
+Each validator's estimates are summed over the blocks. The statement is the trimmed mean of these sums, so a lying
+validator is either trimmed or near the honest ones. Its uncertainty is the standard error of this mean.
+
+The input is only certified blocks, so anyone can recompute the statement without a key. It has no effect on the chain.
+
+**Source**: docs/contribution.md has the formulas, the measurements, and what can game the statement.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import itertools
+import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.chain.certified import require_certified
+from flobc.errors import UsageError
+from flobc.ports.peers import ChainArchive
+from flobc.protocol.blocks import EMPTY_BODY, Block, ScoringPass
+from flobc.protocol.joint_scoring import list_probed, list_solo
+from flobc.protocol.messages import Mark
+from flobc.protocol.params import Genesis, get_chain_id, get_fault_tolerance
+from flobc.protocol.trust import WEIGHT_ONE
+
+Floats = npt.NDArray[np.float64]
+
+TITLES = ("rank", "trainer", "contribution", "standard error", "updates", "used", "replays", "near copies")
+MEANING = (
+    "A trainer's contribution is its part of the fall of the validators' loss: an estimate of the Shapley values of "
+    "its updates, summed over the blocks. A negative value does not prove bad intent, because an update from unusual "
+    "data can be useful only together with others. Replays earn nothing, and a trainer that mostly replays ranks last."
+)
+_WITHOUT_FACTOR = 0.5
+"""Leave-one-out gains are extrapolated from scores, which overstates them. This factor was chosen by measurement."""
+_MOST_SPANS = 5
+_MOST_DRAWN = 20
+
+
+@dataclass(frozen=True)
+class Account:
+    """The sums of one trainer over some blocks. ``values`` has each validator's estimate. **Shapes**: (validators,)."""
+
+    values: Floats
+    updates: int = 0
+    used: int = 0
+    replays: int = 0
+    copies: int = 0
+
+    def __add__(self, other: Account) -> Account:
+        return Account(
+            self.values + other.values,
+            self.updates + other.updates,
+            self.used + other.used,
+            self.replays + other.replays,
+            self.copies + other.copies,
+        )
+
+
+@dataclass(frozen=True)
+class Contribution:
+    """One trainer's line of a statement.
+
+    ``value`` and its standard ``error`` have the unit of the task's loss. With one validator, ``error`` is None.
+    ``used`` counts the updates with a share in a model, ``replays`` and ``copies`` the marked ones (JOINT-10).
+    """
+
+    rank: int
+    trainer: bytes
+    value: float
+    error: float | None
+    updates: int
+    used: int
+    replays: int
+    copies: int
+
+
+@dataclass(frozen=True)
+class Statement:
+    """The contributions in the blocks ``first`` to ``last``, by rank.
+
+    ``missing`` has the first and last height of each run of blocks that is not included, because it was not available.
+    """
+
+    chain: bytes
+    first: int
+    last: int
+    missing: tuple[tuple[int, int], ...]
+    contributions: tuple[Contribution, ...]
+
+
+def find_obstacle(genesis: Genesis) -> str | None:
+    """Return why this chain has no contribution statement, or None if it has one."""
+    mode = genesis.params.scoring.mode
+    if mode == "joint":
+        return None
+    return (
+        f"This chain has no contribution statement, because with --scoring {mode} its blocks lack the validators' "
+        "losses; start a chain with --scoring joint."
+    )
+
+
+def estimate_block(genesis: Genesis, block: Block) -> list[tuple[bytes, Account]]:
+    """Return the trainer and the account of each decision of a certified block."""
+    decisions, nothing = block.body.decisions, np.zeros(len(genesis.validators))
+    values = _estimate_values(genesis, block) if block.body.passes else np.zeros((len(nothing), len(decisions)))
+    return [
+        (
+            item.trainer,
+            Account(
+                values[:, place] if item.is_scored and item.mark is not Mark.REPLAY else nothing,
+                updates=1,
+                used=int(item.share > 0),
+                replays=int(item.mark is Mark.REPLAY),
+                copies=int(item.mark is Mark.COPY),
+            ),
+        )
+        for place, item in enumerate(decisions)
+    ]
+
+
+def _estimate_values(genesis: Genesis, block: Block) -> Floats:
+    """Return each validator's estimate of each update's Shapley value. **Shapes**: (validators, decisions)."""
+    decisions = block.body.decisions
+    passes = [item for item in block.body.passes if item.probes]
+    without = np.zeros((len(genesis.validators), len(decisions)))
+    for scored in passes:  # the last pass that scored an update counts, because earlier ones had harmful updates
+        without[:, list_probed(scored.probes)] = _estimate_without(genesis, scored)
+    last = passes[-1]
+    gains = _fill_absent(
+        genesis, {key: -np.diff(read_losses((losses.parent, losses.mean))) for key, losses in last.losses.items()}
+    )
+    # Only the updates in the mean share its gain. Otherwise honest trainers would earn from an attacker's harm.
+    inside = [place for place, item in enumerate(decisions) if last.weights[place] and item.mark is not Mark.REPLAY]
+    solo_factor, without_factor = compute_factors(len(list_probed(last.probes)))
+    values = solo_factor * _estimate_solo(genesis, block) + without_factor * without
+    if not inside:
+        return values
+    return np.asarray(values + (gains - values[:, inside].sum(axis=1, keepdims=True)) / len(inside))
+
+
+@functools.lru_cache(maxsize=64)
+def compute_factors(players: int) -> tuple[float, float]:
+    """Return the factors of an update's solo gain and of its leave-one-out gain in its Shapley value.
+
+    With a quadratic loss, two players' marginal gains in coalitions of k differ by a / k + b / k^2. The gains for k = 1
+    and k = n - 1 determine a and b, and the Shapley values differ by the mean over all k.
+
+    >>> compute_factors(3)
+    (0.5, 0.25)
+    """
+    others = players - 1
+    if others < 2:
+        return 0.0, 1.0
+    linear, square = (sum(size**-power for size in range(1, players)) / others for power in (1, 2))
+    without = (linear - square) / (1 / others - 1 / others**2)
+    return linear - without / others, _WITHOUT_FACTOR * without
+
+
+def _estimate_without(genesis: Genesis, scored: ScoringPass) -> Floats:
+    """Return the gain of the mean with each probed update over the mean of the others. **Shapes**: (validators, n).
+
+    A probe leaves the other weights as they are. A mean would rescale them, and the others' scores give this effect.
+    """
+    places = list_probed(scored.probes)
+    probes = np.array([scored.probes[place] for place in places]) / WEIGHT_ONE
+    weights = np.array([scored.weights[place] for place in places]) / WEIGHT_ONE
+    total = weights.sum()
+    # An update that is nearly the whole mean leaves too little to extrapolate from.
+    factors = np.abs(probes) / np.maximum(total + probes, np.abs(probes) / 4)
+    found = {}
+    for key, losses in scored.losses.items():
+        scores = (read_losses([losses.mean]) - read_losses(losses.probed)) / probes
+        found[key] = factors * (total * scores - (weights * scores).sum())
+    return _fill_absent(genesis, found)
+
+
+def _estimate_solo(genesis: Genesis, block: Block) -> Floats:
+    """Return by how much each update alone beats the round's usual update. **Shapes**: (validators, decisions).
+
+    Only one validator measures an update alone (JOINT-3). Its value is multiplied by the number of validators, so that
+    each validator's sum over many blocks estimates the whole sum.
+    """
+    decisions, first, count = block.body.decisions, block.body.passes[0], len(genesis.validators)
+    gains = np.full((count, len(decisions)), np.nan)
+    for index, key in enumerate(genesis.validators):
+        if (losses := first.losses.get(key)) is not None:
+            places = list_solo(decisions, first.probes, block.height + index, count)
+            # The validator's own loss of the mean makes its gains comparable with those on other shards.
+            gains[index, places] = read_losses([losses.mean]) - read_losses(losses.solo)
+    measured = np.sort(np.isfinite(gains).sum(axis=1))[::-1]
+    has_honest_majority = 2 * measured[: get_fault_tolerance(count)].sum() < measured.sum()
+    return np.asarray(count * np.nan_to_num(gains - (np.nanmedian(gains) if has_honest_majority else 0)))
+
+
+def _fill_absent(genesis: Genesis, rows: Mapping[bytes, Floats]) -> Floats:
+    """Return the rows in the order of the genesis. A validator without a row gets the median of the others."""
+    absent = [key for key in genesis.validators if key not in rows]
+    filled = {**rows, **dict.fromkeys(absent, np.median(list(rows.values()), axis=0))} if absent else rows
+    return np.stack([filled[key] for key in genesis.validators])
+
+
+def read_losses(bits: Sequence[int]) -> Floats:
+    """Return the losses that a block stores as the bits of binary32 numbers (JOINT-4)."""
+    return np.array(bits, np.uint32).view(np.float32).astype(np.float64)
+
+
+class Tally:
+    """Sums accounts by trainer. Its memory does not grow with the number of blocks."""
+
+    def __init__(self, genesis: Genesis) -> None:
+        self._genesis = genesis
+        self._empty = Account(np.zeros(len(genesis.validators)))
+        self._accounts: dict[bytes, Account] = {}
+
+    def add(self, accounts: Iterable[tuple[bytes, Account]]) -> None:
+        """Add accounts, each given with its trainer."""
+        for trainer, account in accounts:
+            self._accounts[trainer] = self._accounts.get(trainer, self._empty) + account
+
+    def rank(self) -> tuple[Contribution, ...]:
+        """Return the contribution of each trainer that has an account, from the highest to the lowest."""
+        faulty = get_fault_tolerance(len(self._genesis.validators))
+        found = [
+            Contribution(0, key, *_trim(item.values, faulty), item.updates, item.used, item.replays, item.copies)
+            for key, item in self._accounts.items()
+        ]
+        found.sort(key=lambda item: (2 * item.replays > item.updates, -item.value, item.trainer))
+        return tuple(dataclasses.replace(item, rank=rank) for rank, item in enumerate(found, 1))
+
+    def build_statement(self, first: int, last: int, missing: Iterable[int] = ()) -> Statement:
+        """Return the statement for the added blocks. ``missing`` are the heights that were not added, in order."""
+        runs = itertools.groupby(enumerate(missing), lambda pair: pair[1] - pair[0])
+        spans = tuple((run[0][1], run[-1][1]) for run in (list(pairs) for _, pairs in runs))
+        return Statement(get_chain_id(self._genesis), first, last, spans, self.rank())
+
+
+def _trim(values: Floats, faulty: int) -> tuple[float, float | None]:
+    """Return the mean without the ``faulty`` lowest and highest values, and its standard error.
+
+    **Source**: Tukey and McLaughlin, Sankhya A 25, 1963.
+    """
+    ordered = sorted(values.tolist())
+    kept = ordered[faulty : len(ordered) - faulty]
+    mean = math.fsum(kept) / len(kept)
+    if len(kept) < 2:
+        return mean, None
+    winsorised = [kept[0]] * faulty + kept + [kept[-1]] * faulty
+    centre = math.fsum(winsorised) / len(winsorised)
+    return mean, math.sqrt(math.fsum((value - centre) ** 2 for value in winsorised) / (len(kept) * (len(kept) - 1)))
+
+
+def read_statement(
+    archive: ChainArchive, first: int = 1, last: int | None = None, progress: Callable[[int, int], None] | None = None
+) -> Statement:
+    """Return the statement for the blocks ``first`` to ``last`` (default: the newest), and verify each of them.
+
+    **Raises** UsageError if the chain has no joint scoring, VerificationError if a block is not certified or its body
+    was changed, and DataError if a block is damaged. Blocks that are not stored are named in the statement.
+    """
+    obstacle = find_obstacle(archive.genesis)
+    if obstacle is not None:
+        raise UsageError(obstacle)
+    last = archive.height if last is None else last
+    tally, missing = Tally(archive.genesis), list(range(first, min(archive.first, last + 1)))
+    for height in range(max(first, archive.first), last + 1):
+        block = archive.block(height)
+        if block is None or (block.header.num_decisions and block.body == EMPTY_BODY):
+            missing.append(height)
+        else:
+            tally.add(estimate_block(archive.genesis, require_certified(archive.genesis, block, height)))
+        if progress is not None:
+            progress(height - first + 1, last - first + 1)
+    return tally.build_statement(first, last, missing)
+
+
+def describe_statement(statement: Statement) -> dict[str, object]:
+    """Return a statement as JSON data."""
+    return {
+        "chain": statement.chain.hex(),
+        "first": statement.first,
+        "last": statement.last,
+        "missing": [list(span) for span in statement.missing],
+        "contributions": [describe_contribution(item) for item in statement.contributions],
+    }
+
+
+def describe_contribution(item: Contribution) -> dict[str, object]:
+    """Return one line of a statement as JSON data."""
+    counts = {"updates": item.updates, "used": item.used, "replays": item.replays, "copies": item.copies}
+    return {"rank": item.rank, "key": item.trainer.hex(), "contribution": item.value, "error": item.error, **counts}
+
+
+def describe_range(statement: Statement) -> str:
+    """Return a sentence that says which blocks a statement covers, and one that names the missing blocks, if any."""
+    if statement.last < statement.first:
+        return "The statement covers no blocks yet."
+    covered = f"The statement covers {_name_blocks([(statement.first, statement.last)])}."
+    if not statement.missing:
+        return covered
+    return (
+        f"{covered} It is incomplete: it lacks {_name_blocks(statement.missing)}, whose content is not available here; "
+        "use a copy of the chain that has them."
+    )
+
+
+def _name_blocks(spans: Sequence[tuple[int, int]]) -> str:
+    names = [str(first) if first == last else f"{first} to {last}" for first, last in spans[:_MOST_SPANS]]
+    more = f" and more up to {spans[-1][1]}" if len(spans) > _MOST_SPANS else ""
+    return f"block{'' if spans[0][0] == spans[-1][1] else 's'} {', '.join(names)}{more}"
+
+
+def choose_extremes(contributions: Sequence[Contribution]) -> list[Contribution]:
+    """Return the contributions for a picture. If there are too many, return the highest and the lowest."""
+    half = _MOST_DRAWN // 2
+    return list(contributions) if len(contributions) <= _MOST_DRAWN else [*contributions[:half], *contributions[-half:]]
+
+
+def list_cells(item: Contribution, name: str) -> tuple[str, ...]:
+    """Return a trainer's cells in a table whose columns are ``TITLES``."""
+    error = "-" if item.error is None else f"{item.error:.2g}"
+    counts = (item.updates, item.used, item.replays, item.copies)
+    return str(item.rank), name, f"{item.value:.4g}", error, *map(str, counts)
+
+
+def build_card_section(archive: ChainArchive, height: int) -> str:
+    """Return the section of a model card, in Markdown, about the blocks up to ``height``.
+
+    **Raises** like ``read_statement``, but not for a chain without joint scoring.
+    """
+    obstacle = find_obstacle(archive.genesis)
+    if obstacle is not None:
+        return f"## Contributions\n\n{obstacle}\n"
+    statement = read_statement(archive, last=height)
+    lines = ["## Contributions", "", describe_range(statement)]
+    if statement.contributions:
+        rows = [list_cells(item, f"`{item.trainer.hex()}`") for item in statement.contributions]
+        lines += ["", MEANING, "", *(f"| {' | '.join(row)} |" for row in (TITLES, ["---"] * len(TITLES), *rows))]
+        lines += ["", f"To recompute this table from the chain, run `flobc contribution PATH --to {height}`."]
+    return "\n".join(lines) + "\n"

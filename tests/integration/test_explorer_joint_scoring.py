@@ -1,0 +1,110 @@
+"""The explorer of a run with joint scoring: its notices, its contribution page, and what the browser verifies."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import httpx
+import pytest
+from playwright.sync_api import Browser, Route, expect
+
+from flobc import RunResult, run
+from flobc.chain.following import open_source
+from flobc.chain.notes import find_notes
+from flobc.web import findings
+from flobc.web.explorer import Explorer
+from flobc.web.serving import WebServer
+from tests.support.browser import list_serious_findings, open_browser, open_page
+from tests.support.services import wait_until
+
+ROUNDS = 6
+
+
+@pytest.fixture(scope="module")
+def result(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
+    return run(
+        task="examples.numpy_task:task",
+        directory=tmp_path_factory.mktemp("joint") / "run",
+        trainers=8,
+        validators=4,
+        rounds=ROUNDS,
+        workers=1,
+        sharding="dirichlet:0.5",
+        attack=["free_rider@0.125", "sign_flip:factor=3@0.125"],
+    )
+
+
+@pytest.fixture(scope="module")
+def address(result: RunResult) -> Iterator[str]:
+    assert result.directory is not None
+    explorer = Explorer(open_source(result.directory), True, notes=find_notes(result.directory))
+    server = WebServer(explorer)
+    try:
+        found = server.start("127.0.0.1:0")
+        wait_until(lambda: explorer.index.height == ROUNDS, "the index")
+        yield found
+    finally:
+        server.stop()
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    with open_browser() as found:
+        yield found
+
+
+def test_the_page_has_the_statement_of_the_range(result: RunResult, address: str) -> None:
+    text = httpx.get(f"{address}/contribution?from=2&to=4").text
+    assert "covers blocks 2 to 4." in text
+    places = [text.index(f'<td class="n">{row["contribution"]:.4g}</td>') for row in result.compute_contribution(2, 4)]
+    assert places == sorted(places)
+    for query in ("from=4&to=2", "to=99", "from=x"):
+        assert httpx.get(f"{address}/contribution?{query}").status_code == 404
+
+
+def test_a_page_says_that_it_sums_only_the_newest_blocks(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(findings, "MOST_ACCOUNTS", 16)
+    assert "covers blocks 5 to 6. This page sums at most 2 blocks" in httpx.get(f"{address}/contribution").text
+
+
+def test_a_notice_is_on_the_overview_and_on_its_trainer_s_page(result: RunResult, address: str) -> None:
+    row = next(row for row in result.notices if row["kind"] == "left_out")
+    opening, honest = row["message"].partition(",")[0], result.federation.trainers[0].public_key.hex()
+    assert opening in httpx.get(address).text
+    assert opening in httpx.get(f"{address}/trainers/{row['keys'][0]}").text
+    assert opening not in httpx.get(f"{address}/trainers/{honest}").text
+
+
+def test_the_browser_verifies_blocks_and_every_kind_of_decision(
+    result: RunResult, address: str, browser: Browser
+) -> None:
+    kinds = {(item.reason, item.treatment, item.mark): item for block in result.blocks for item in block.body.decisions}
+    assert len(kinds) >= 3
+    with open_page(browser, address) as (page, complaints):
+        for path in ("/blocks/1", f"/blocks/{ROUNDS}", *(f"/updates/{item.update.hex()}" for item in kinds.values())):
+            page.goto(path)
+            expect(page.locator("#checks")).to_contain_text("Verified in your browser")
+        page.goto("/contribution")
+        expect(page.locator(".bars rect")).to_have_count(8)
+        assert not list_serious_findings(page)
+        assert not complaints
+
+
+@pytest.mark.parametrize(
+    ("true", "false"),
+    [
+        ("<td>used</td>", "<td>left out by the rule</td>"),
+        ("<td>replay</td>", "<td>-</td>"),
+        ('"backstop">did not act', '"backstop">no step'),
+        ("<tr data-losses><td>1</td>", "<tr data-losses><td>2</td>"),
+    ],
+)
+def test_the_browser_finds_a_page_that_lies(address: str, browser: Browser, true: str, false: str) -> None:
+    def falsify(route: Route) -> None:
+        answer = route.fetch()
+        route.fulfill(response=answer, body=answer.text().replace(true, false))
+
+    with open_page(browser, address) as (page, _):
+        page.route("**/blocks/3", falsify)
+        page.goto("/blocks/3")
+        expect(page.locator("#checks")).to_contain_text("BROKEN")
