@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 import httpx
@@ -56,8 +57,8 @@ def browser() -> Iterator[Browser]:
 def test_the_page_has_the_statement_of_the_range(result: RunResult, address: str) -> None:
     text = httpx.get(f"{address}/contribution?from=2&to=4").text
     assert "covers blocks 2 to 4." in text
-    places = [text.index(f'<td class="n">{row["contribution"]:.4g}</td>') for row in result.compute_contribution(2, 4)]
-    assert places == sorted(places)
+    shown = re.findall(r'href="/trainers/(\w+)".*?<td class="n">(.*?)</td>', text)
+    assert shown == [(row["key"], f"{row['contribution']:.4g}") for row in result.compute_contribution(2, 4)]
     for query in ("from=4&to=2", "to=99", "from=x"):
         assert httpx.get(f"{address}/contribution?{query}").status_code == 404
 

@@ -140,7 +140,7 @@ MEMBERS = Row(
     ),
     Panel(
         "Refused records by rule",
-        "Readys, seals and assessments that arrive after a quorum (ROUND-13 to 15, JOINT-5) are refused. This is normal.",
+        "Readys, seals and assessments that arrive after a quorum (ROUND-13 to 15, JOINT-5) are normally refused.",
         Query(chain_max(rate("flobc_records_refused_total"), "rule"), "{{rule}}"),
         unit=PER_SECOND,
     ),
