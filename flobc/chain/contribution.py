@@ -33,7 +33,6 @@ from flobc.protocol.blocks import EMPTY_BODY, Block, ScoringPass
 from flobc.protocol.joint_scoring import list_probed, list_solo
 from flobc.protocol.messages import Mark
 from flobc.protocol.params import Genesis, get_chain_id, get_fault_tolerance
-from flobc.protocol.trust import WEIGHT_ONE
 
 Floats = npt.NDArray[np.float64]
 
@@ -43,8 +42,6 @@ MEANING = (
     "its updates, summed over the blocks. A negative value does not prove bad intent, because an update from unusual "
     "data can be useful only together with others. Replays earn nothing, and a trainer that mostly replays ranks last."
 )
-_WITHOUT_FACTOR = 0.5
-"""Leave-one-out gains are extrapolated from scores, which overstates them. This factor was chosen by measurement."""
 _MOST_SPANS = 5
 _MOST_DRAWN = 20
 
@@ -159,31 +156,20 @@ def compute_factors(players: int) -> tuple[float, float]:
     and k = n - 1 determine a and b, and the Shapley values differ by the mean over all k.
 
     >>> compute_factors(3)
-    (0.5, 0.25)
+    (0.5, 0.5)
     """
     others = players - 1
     if others < 2:
         return 0.0, 1.0
     linear, square = (sum(size**-power for size in range(1, players)) / others for power in (1, 2))
     without = (linear - square) / (1 / others - 1 / others**2)
-    return linear - without / others, _WITHOUT_FACTOR * without
+    return linear - without / others, without
 
 
 def _estimate_without(genesis: Genesis, scored: ScoringPass) -> Floats:
-    """Return the gain of the mean with each probed update over the mean of the others. **Shapes**: (validators, n).
-
-    A probe leaves the other weights as they are. A mean would rescale them, and the others' scores give this effect.
-    """
-    places = list_probed(scored.probes)
-    probes = np.array([scored.probes[place] for place in places]) / WEIGHT_ONE
-    weights = np.array([scored.weights[place] for place in places]) / WEIGHT_ONE
-    total = weights.sum()
-    # An update that is nearly the whole mean leaves too little to extrapolate from.
-    factors = np.abs(probes) / np.maximum(total + probes, np.abs(probes) / 4)
-    found = {}
-    for key, losses in scored.losses.items():
-        scores = (read_losses([losses.mean]) - read_losses(losses.probed)) / probes
-        found[key] = factors * (total * scores - (weights * scores).sum())
+    """Return how much lower the mean's loss is with each probed update than without. **Shapes**: (validators, n)."""
+    signs = np.sign([probe for probe in scored.probes if probe])  # negative if the probe took the update out
+    found = {key: signs * (read_losses([own.mean]) - read_losses(own.probed)) for key, own in scored.losses.items()}
     return _fill_absent(genesis, found)
 
 

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import Literal, get_args
 
 from flobc.chain.certified import require_certified
-from flobc.protocol.blocks import EMPTY_BODY, FACTOR_ONE, Backstop, Block, Decision, Reason
+from flobc.protocol.blocks import EMPTY_BODY, FACTOR_ONE, Backstop, Block, Body, Decision, Reason
 from flobc.protocol.identity import short_id
 from flobc.protocol.joint_scoring import measure_deviations
 from flobc.protocol.messages import Fault, Mark, Treatment
@@ -38,6 +38,8 @@ _SMALL_SHARE = 1 / 3
 """A share is small if it is below this part of the share that the trainer's examples would give."""
 _LEAST_DEVIATION = SCORE_ONE // 5
 """A validator differs only if its scores are this far from the median. Their unit is about the chain's first loss."""
+_LEAST_WITH_REJECTED = SCORE_ONE // 2
+"""The same if rejected updates count too. Honest validators agree less on how much harm an update does."""
 _DEVIATION_FACTOR = 1.5
 """The distance must also be this many times the size of the scores, because large scores have large sampling errors."""
 
@@ -177,18 +179,24 @@ def _find_small_shares(genesis: Genesis, block: Block) -> dict[bytes, str]:
 def _find_differing(block: Block) -> tuple[bytes, ...]:
     """Return the validators whose scores in this block are far from the validators' median scores."""
     body = block.body
-    places = [place for place, item in enumerate(body.decisions) if item.is_scored] if body.passes else []
+    scored = [place for place, item in enumerate(body.decisions) if item.is_scored] if body.passes else []
+    accepted = [place for place in scored if not body.decisions[place].is_rejected]
+    found = _find_distant(body, accepted, _LEAST_DEVIATION) | _find_distant(body, scored, _LEAST_WITH_REJECTED)
+    return tuple(sorted(found))
+
+
+def _find_distant(body: Body, places: Sequence[int], least: int) -> set[bytes]:
     scores: dict[bytes, dict[int, int]] = {}
     for place in places:
         for vote in body.votes[place].votes:
             scores.setdefault(vote.validator, {})[place] = vote.score
     complete = {key: own for key, own in scores.items() if len(own) == len(places)}
     if not complete:
-        return ()
+        return set()
     medians = [statistics.median(own[place] for own in complete.values()) for place in places]
-    limit = max(_LEAST_DEVIATION, _DEVIATION_FACTOR * math.hypot(*medians) / math.sqrt(len(places)))
+    limit = max(least, _DEVIATION_FACTOR * math.hypot(*medians) / math.sqrt(len(places)))
     deviations = measure_deviations(list(complete.values()), places)
-    return tuple(key for key, deviation in zip(complete, deviations, strict=True) if deviation > limit)
+    return {key for key, deviation in zip(complete, deviations, strict=True) if deviation > limit}
 
 
 def find_notices(genesis: Genesis, recent: Sequence[Signs]) -> list[Notice]:

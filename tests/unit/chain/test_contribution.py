@@ -73,7 +73,6 @@ def test_the_factors_give_the_shapley_values_of_a_quadratic_loss(players: int) -
         for size, player in enumerate(order):
             exact[player] += (gain(order[: size + 1]) - gain(order[:size])) / math.factorial(players)
     solo, without = compute_factors(players)
-    without /= contribution._WITHOUT_FACTOR if players > 2 else 1
     found = np.array([solo * gain((one,)) - without * gain(tuple({*range(players)} - {one})) for one in range(players)])
     assert found - found.mean() == pytest.approx(exact - exact.mean())
 

@@ -777,6 +777,18 @@ spec:
       labels: {severity: warning}
       annotations: {summary: '{{ $value | humanizePercentage }} of the updates are rejected.', description: 'More than half
           of what trainers sent in ten minutes was worse than nothing, or faulty.', runbook: docs/runbooks/RejectionRateHigh.md}
+    - alert: TrainerLeftOut
+      expr: max by (namespace, release) (flobc_notices{kind="left_out"}) > 0
+      for: 10m
+      labels: {severity: warning}
+      annotations: {summary: 'Trainers that are left out round after round: {{ $value }}.', description: Their data does not
+          reach the model. Their logs and flobc doctor name the likely cause., runbook: docs/runbooks/TrainerLeftOut.md}
+    - alert: BackstopRepeated
+      expr: max by (namespace, release) (flobc_notices{kind="backstop"}) > 0
+      for: 5m
+      labels: {severity: warning}
+      annotations: {summary: The backstop acts in at least half of the rounds., description: 'Validators find the new models
+          clearly worse than the best, so the chain learns slowly or not.', runbook: docs/runbooks/BackstopRepeated.md}
     - alert: TrustConcentrated
       expr: max by (namespace, release) (flobc_trust_top_share_ratio{top="1"}) > 0.5 and max by (namespace, release) (flobc_trainers{standing="admitted"})
         > 3
@@ -810,7 +822,7 @@ spec:
     - {record: 'flobc:round_seconds:p95_5m', expr: 'max by (namespace, release) (histogram_quantile(0.95, sum by (namespace,
         release, instance, le) (rate(flobc_round_seconds_bucket[5m]))))'}
     - {record: 'flobc:updates_decided:increase10m', expr: 'max by (namespace, release, reason) (increase(flobc_updates_decided_total[10m]))'}
-    - {record: 'flobc:updates_rejected:ratio10m', expr: 'sum by (namespace, release) (flobc:updates_decided:increase10m{reason=~"low_score|fault"})
+    - {record: 'flobc:updates_rejected:ratio10m', expr: 'sum by (namespace, release) (flobc:updates_decided:increase10m{reason=~"low_score|low_trust|fault"})
         / sum by (namespace, release) (flobc:updates_decided:increase10m)'}
     - {record: 'flobc:store_days_left:min', expr: 'min by (namespace, release, store) (flobc_store_days_left{store!="disk"})
         or flobc_store_days_left{store="disk"}'}
@@ -1406,7 +1418,7 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: prometheus}
-      annotations: {checksum/rules: 40101e84e698cb8b30fe6fc41c5d93e2460eb1c60793d326545926fbd515dda4}
+      annotations: {checksum/rules: e0e6025a0507ec2c0ad18c64e95f4152feeb690231324046345178f4fe8e9aa3}
     spec:
       enableServiceLinks: false
       serviceAccountName: r1-flobc-prometheus
