@@ -118,8 +118,10 @@ def print_free_riders(options: argparse.Namespace) -> None:
         ).contribution
         rider = next(row for row in rows if row["attack"])
         marked = sum(row["replays"] + row["copies"] for row in rows if not row["attack"])
+        by_value = sum(row["contribution"] >= rider["contribution"] for row in rows)
         print(
-            f"seed {seed}: the free rider has rank {rider['rank']} of {len(rows)}; {rider['replays']} of its "
+            f"seed {seed}: the free rider has rank {rider['rank']} of {len(rows)} ({by_value} by value alone); "
+            f"{rider['replays']} of its "
             f"{rider['updates']} updates are marked as replays; {marked} honest updates are marked",
             flush=True,
         )

@@ -79,17 +79,24 @@ def execute_run(arguments: Namespace) -> int:
             talk.say(f"The run ended early, because {describe_patience(plan.settings)}.")
         check_chain(root, talk)
         print_end(plan.settings, result, root, time.monotonic() - started_s, arguments)
-        reasons = {decision.reason for block in result.blocks for decision in (*block.accepted, *block.rejected)}
-        if reasons == {Reason.LOW_SCORE}:
-            talk.warn(
-                "No update was accepted, because the validators found that each one makes the model worse. Try a lower "
-                "--learning-rate. If the loss cannot be compared between rounds, as with a queue of earlier examples, "
-                "use --score-metric accuracy."
-            )
-        else:
-            for sentence in list_sentences(result.list_notices(), result.names):
-                talk.warn(sentence)
+        for sentence in list_warnings(result):
+            talk.warn(sentence)
     return 0
+
+
+def list_warnings(result: RunResult) -> list[str]:
+    """Return what to try if the run learnt nothing, and otherwise the notices about its last rounds."""
+    reasons = {item.reason for block in result.blocks for item in block.body.decisions if item.is_scored}
+    if not reasons or Reason.ACCEPTED in reasons:
+        return list_sentences(result.list_notices(), result.names)
+    options = "--score-metric accuracy"
+    if result.state.params.scoring.mode != "alone":
+        options = f"--scoring alone {options}"
+    return [
+        "No update was accepted, because the validators found that the updates make the model worse. Try a lower "
+        "--learning-rate. If the loss cannot be compared between rounds, as with a queue of earlier examples, "
+        f"use {options}."
+    ]
 
 
 def describe_patience(settings: RunSettings) -> str:

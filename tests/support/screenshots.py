@@ -52,6 +52,7 @@ def main() -> None:
             page.set_viewport_size(VIEW)
             take(page, "/", options.out / "explorer-overview.png")
             take(page, "/trainers", options.out / "explorer-trainers.png")
+            take(page, "/contribution", options.out / "explorer-contribution.png")
             take(page, f"/blocks/{height}", options.out / "explorer-block.png")
             take(page, f"/updates/{rows[0]['id'].hex()}", options.out / "explorer-update.png")
             take(page, f"/trainers/{rows[-1]['trainer'].hex()}", options.out / "explorer-trainer.png")
