@@ -40,7 +40,8 @@ TITLES = ("rank", "trainer", "contribution", "standard error", "updates", "used"
 MEANING = (
     "A trainer's contribution is its part of the fall of the validators' loss: an estimate of the Shapley values of "
     "its updates, summed over the blocks. A negative value does not prove bad intent, because an update from unusual "
-    "data can be useful only together with others. Replays earn nothing, and a trainer that mostly replays ranks last."
+    "data can be useful only together with others. Replays earn nothing, and a trainer that mostly replays ranks last. "
+    "A dishonest trainer can game these values, for example by adding noise to a replay."
 )
 _MOST_SPANS = 5
 _MOST_DRAWN = 20

@@ -14,6 +14,8 @@ import pytest
 
 from examples.numpy_task import task
 from flobc import RunResult, run
+from flobc.adapters.grpc import LedgerServer
+from flobc.adapters.memory import MemoryBlocks, MemoryModels, MemoryStates
 from flobc.chain import contribution
 from flobc.chain.contribution import Tally, compute_factors, describe_range, estimate_block, read_statement
 from flobc.cli.main import main
@@ -153,6 +155,17 @@ def test_the_command_recomputes_it_from_an_export_without_updates(
     assert "trainer 5" in capsys.readouterr().out.splitlines()[-1]
     assert main(["contribution", export, "--to", "99"]) != 0
     assert main(["contribution", export, "--chain", "0" * 64]) != 0
+
+
+def test_the_command_reads_ledgers(result: RunResult, capsys: pytest.CaptureFixture[str]) -> None:
+    blocks = MemoryBlocks(result.blocks[0].header.parent)
+    assert all(map(blocks.append, result.blocks))
+    server = LedgerServer(result.state.genesis, blocks, MemoryStates(), MemoryModels())
+    try:
+        assert main(["contribution", server.start("127.0.0.1:0"), "--json"]) == 0
+    finally:
+        server.stop(0)
+    assert json.loads(capsys.readouterr().out)["contributions"][0].items() <= result.contribution[0].items()
 
 
 def test_the_model_card_and_the_report_have_it(result: RunResult, tmp_path: Path) -> None:
