@@ -29,7 +29,7 @@ import numpy.typing as npt
 from flobc.chain.certified import require_certified
 from flobc.errors import UsageError
 from flobc.ports.peers import ChainArchive
-from flobc.protocol.blocks import EMPTY_BODY, Block, ScoringPass
+from flobc.protocol.blocks import EMPTY_BODY, Block, Reason, ScoringPass
 from flobc.protocol.joint_scoring import list_probed, list_solo
 from flobc.protocol.messages import Mark
 from flobc.protocol.params import Genesis, get_chain_id, get_fault_tolerance
@@ -132,7 +132,9 @@ def estimate_block(genesis: Genesis, block: Block) -> list[tuple[bytes, Account]
 def _estimate_values(genesis: Genesis, block: Block) -> Floats:
     """Return each validator's estimate of each update's Shapley value. **Shapes**: (validators, decisions)."""
     decisions = block.body.decisions
-    passes = [item for item in block.body.passes if item.probes]
+    kept = [place for place, item in enumerate(decisions) if item.is_scored and item.reason is not Reason.LOW_SCORE]
+    # A pass that lacks a kept update tried a rejection that was undone.
+    passes = [item for item in block.body.passes if item.probes and all(item.probes[place] for place in kept)]
     without = np.zeros((len(genesis.validators), len(decisions)))
     for scored in passes:  # the last pass that scored an update counts, because earlier ones had harmful updates
         without[:, list_probed(scored.probes)] = _estimate_without(genesis, scored)

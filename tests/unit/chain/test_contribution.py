@@ -82,7 +82,8 @@ def test_the_factors_give_the_shapley_values_of_a_quadratic_loss(players: int) -
 def test_the_updates_in_the_mean_share_its_gain(result: RunResult) -> None:
     genesis = result.state.genesis
     for block in result.blocks:
-        last = [item for item in block.body.passes if item.probes][-1]
+        weights = tuple(item.weight for item in block.body.decisions)
+        last = next(item for item in block.body.passes if item.weights == weights)
         found = zip(estimate_block(genesis, block), last.weights, strict=True)
         total = sum(account.values for (_, account), weight in found if weight)
         losses = [
@@ -109,6 +110,16 @@ def test_the_size_of_a_lie_does_not_move_the_statement(result: RunResult, loss: 
         return falsify
 
     assert sum_blocks(result, lie(loss)) == pytest.approx(sum_blocks(result, lie(loss / 1e20)))
+
+
+def test_a_pass_whose_rejection_was_undone_does_not_count(result: RunResult) -> None:
+    block = next(block for block in result.blocks if len(block.body.passes) == 1)
+    (first,) = block.body.passes
+    losses = {key: dataclasses.replace(own, mean=0, probed=own.probed[1:]) for key, own in first.losses.items()}
+    tried = dataclasses.replace(first, probes=(0, *first.probes[1:]), losses=losses)
+    undone = dataclasses.replace(block, body=dataclasses.replace(block.body, passes=(first, tried)))
+    found = [[item.values.tolist() for _, item in estimate_block(result.state.genesis, one)] for one in (block, undone)]
+    assert found[0] == found[1]
 
 
 def test_an_absent_validator_leaves_finite_values(result: RunResult) -> None:
