@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from flobc.chain.notices import list_sentences
 from flobc.chain.reports import build_trainer_reports
 from flobc.chain.run_directory import (
     find_holder,
@@ -78,16 +79,24 @@ def execute_run(arguments: Namespace) -> int:
             talk.say(f"The run ended early, because {describe_patience(plan.settings)}.")
         check_chain(root, talk)
         print_end(plan.settings, result, root, time.monotonic() - started_s, arguments)
-        reasons = {
-            decision.reason for block in result.blocks for decision in block.body.decisions if decision.is_scored
-        }
-        if reasons and Reason.ACCEPTED not in reasons:
-            talk.warn(
-                "No update was accepted, because the validators found that each one makes the model worse. Try a lower "
-                "--learning-rate. If the loss cannot be compared between rounds, as with a queue of earlier examples, "
-                "use --scoring alone --score-metric accuracy."
-            )
+        for sentence in list_warnings(result):
+            talk.warn(sentence)
     return 0
+
+
+def list_warnings(result: RunResult) -> list[str]:
+    """Return what to try if the run learnt nothing, and otherwise the notices about its last rounds."""
+    reasons = {item.reason for block in result.blocks for item in block.body.decisions if item.is_scored}
+    if not reasons or Reason.ACCEPTED in reasons:
+        return list_sentences(result.list_notices(), result.names)
+    options = "--score-metric accuracy"
+    if result.state.params.scoring.mode != "alone":
+        options = f"--scoring alone {options}"
+    return [
+        "No update was accepted, because the validators found that the updates make the model worse. Try a lower "
+        "--learning-rate. If the loss cannot be compared between rounds, as with a queue of earlier examples, "
+        f"use {options}."
+    ]
 
 
 def describe_patience(settings: RunSettings) -> str:
@@ -109,6 +118,7 @@ def print_end(settings: RunSettings, result: RunResult, root: Path, seconds: flo
         "accepted": sum(len(block.accepted) for block in result.blocks),
         "rejected": sum(len(block.rejected) for block in result.blocks),
         "trust": [dict(zip(TRAINER_TITLES, list_values(trainer), strict=True)) for trainer in trainers],
+        "notices": result.notices,
         "directory": str(root),
         **describe_spending(compute_spending(result.state)),
     }
