@@ -122,7 +122,7 @@ def read_signs(genesis: Genesis, block: Block) -> Signs:
     }
     small = _find_small_shares(genesis, block) if shares else {}
     served = tuple(key for key in shares if key not in small)
-    has_backstop = block.header.backstop is not Backstop.NONE
+    has_backstop = block.header.backstop > Backstop.PLAIN_STEP  # a plain step is what FedAvg would take
     return Signs(block.height, bool(body.passes), has_backstop, left_out, small, served, _find_differing(block))
 
 

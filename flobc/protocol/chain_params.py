@@ -67,7 +67,7 @@ class ScoringParams:
     max_regression_ppm: U32 = declare(
         200_000,
         "how far a model's loss may lie above the best so far, as a share of the first loss, before the block takes a "
-        "shorter step or none; 0%: no limit",
+        "shorter step or none; also the share by which the server optimiser may raise the loss; 0%: no limit",
         most=_MAX_U32,
     )
     metric: Literal["loss", "accuracy"] = declare(

@@ -132,6 +132,19 @@ def is_regression(params: ScoringParams, history: LossHistory, pairs: Iterable[t
     return sum(read_loss(model) <= max(limit, read_loss(parent)) for parent, model in pairs) <= faulty
 
 
+def has_overshot(params: ScoringParams, assessed: Iterable[Losses], faulty: int) -> bool:
+    """Return whether all but ``faulty`` validators find the block's model clearly worse than the mean (JOINT-11).
+
+    If a few plain steps nearly solve a problem, momentum carries the model far past the optimum and back.
+
+    **Source**: adaptive restart; O'Donoghue and Candes, arXiv 1204.3982.
+    """
+    if not params.max_regression_ppm:
+        return False
+    pairs = ((read_loss(losses.mean), read_loss(losses.model)) for losses in assessed)
+    return sum(PPM * (model - mean) <= params.max_regression_ppm * abs(mean) for mean, model in pairs) <= faulty
+
+
 @dataclass(frozen=True)
 class Judgement:
     """What the validators' scores say about one update.

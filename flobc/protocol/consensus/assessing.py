@@ -8,6 +8,7 @@ pass ends, ``joint_scoring.py`` judges the losses, and one of three things follo
   second pass scores each update again. A third pass only checks the result. If the mean has become worse through a
   rejection, the rejection is undone.
 - The model is clearly worse than the chain's best. The next pass tries a shorter step, and finally there is none.
+  If only the server optimiser makes the model clearly worse, the next pass tries the step without it.
 - Otherwise the round closes. With honest trainers, this is nearly always so after the first pass.
 
 A pass waits for all validators, because the only one that knows a minority's data must be heard. If a quorum has
@@ -34,6 +35,7 @@ from flobc.protocol.joint_scoring import (
     compute_scores,
     extend_history,
     has_backfired,
+    has_overshot,
     is_finite,
     is_regression,
     judge_updates,
@@ -198,10 +200,12 @@ def _end_pass(state: ChainState, scoring: ScoringRound, history: LossHistory) ->
             ]
             return replace(follow(weigh(state, set_decisions(body, decisions)), Backstop.NONE), unfiltered=body), False
     results = ((losses.parent, losses.model) for losses in done.losses.values())
-    if not is_regression(params.scoring, history, results, state.faulty):
-        return follow(body, done.backstop), True
-    if done.backstop is Backstop.NONE and params.optimizer.name != "none":
+    regresses = is_regression(params.scoring, history, results, state.faulty)
+    is_optimized = done.backstop is Backstop.NONE and params.optimizer.name != "none"
+    if is_optimized and (regresses or has_overshot(params.scoring, done.losses.values(), state.faulty)):
         return follow(body, Backstop.PLAIN_STEP), False
+    if not regresses:
+        return follow(body, done.backstop), True
     if done.backstop is not Backstop.SHORT_STEP:
         shortened = [
             replace(item, clip=item.clip // _SHORT_STEP_PARTS) if item.is_aggregated else item
