@@ -438,6 +438,21 @@ def test_the_backstop_tries_ever_shorter_steps(optimizer, refused, backstop, cli
     assert chain.trust(0) >= INITIAL_TRUST
 
 
+@pytest.mark.parametrize(
+    ("optimizer", "model", "backstop"),
+    [
+        (NESTEROV, 0.5625, Backstop.NONE),
+        (NESTEROV, 0.625, Backstop.PLAIN_STEP),
+        (OptimizerParams(), 0.625, Backstop.NONE),
+    ],
+)
+def test_an_optimiser_that_overshoots_the_mean_starts_again(optimizer, model, backstop):
+    """JOINT-11: although the model is better than its parent."""
+    chain = start(optimizer=optimizer)
+    chain.assess(mean=0.5, model=model)
+    assert finish(chain).header.backstop is backstop
+
+
 def test_the_longest_round_has_as_many_passes_as_clients_accept():
     """JOINT-3."""
     chain = start(optimizer=NESTEROV)
