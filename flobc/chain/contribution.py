@@ -29,7 +29,7 @@ import numpy.typing as npt
 from flobc.chain.certified import require_certified
 from flobc.errors import UsageError
 from flobc.ports.peers import ChainArchive
-from flobc.protocol.blocks import EMPTY_BODY, Block, Reason, ScoringPass
+from flobc.protocol.blocks import EMPTY_BODY, Backstop, Block, Reason, ScoringPass
 from flobc.protocol.joint_scoring import list_probed, list_solo
 from flobc.protocol.messages import Mark
 from flobc.protocol.params import Genesis, get_chain_id, get_fault_tolerance
@@ -43,6 +43,8 @@ MEANING = (
     "data can be useful only together with others. Replays earn nothing, and a trainer that mostly replays ranks last. "
     "A dishonest trainer can game these values, for example by adding noise to a replay."
 )
+_LARGEST_GAIN = 100
+"""A gain counts up to so many times the round's loss."""
 _MOST_SPANS = 5
 _MOST_DRAWN = 20
 
@@ -113,7 +115,8 @@ def find_obstacle(genesis: Genesis) -> str | None:
 def estimate_block(genesis: Genesis, block: Block) -> list[tuple[bytes, Account]]:
     """Return the trainer and the account of each decision of a certified block."""
     decisions, nothing = block.body.decisions, np.zeros(len(genesis.validators))
-    values = _estimate_values(genesis, block) if block.body.passes else np.zeros((len(nothing), len(decisions)))
+    has_step = bool(block.body.passes) and block.header.backstop is not Backstop.NO_STEP
+    values = _estimate_values(genesis, block) if has_step else np.zeros((len(nothing), len(decisions)))
     return [
         (
             item.trainer,
@@ -138,14 +141,19 @@ def _estimate_values(genesis: Genesis, block: Block) -> Floats:
     without = np.zeros((len(genesis.validators), len(decisions)))
     for scored in passes:  # the last pass that scored an update counts, because earlier ones had harmful updates
         without[:, list_probed(scored.probes)] = _estimate_without(genesis, scored)
-    last = passes[-1]
+    weights = tuple(item.weight for item in decisions)
+    last = next(item for item in reversed(block.body.passes) if item.weights == weights)  # the step that was taken
     gains = _fill_absent(
         genesis, {key: -np.diff(read_losses((losses.parent, losses.mean))) for key, losses in last.losses.items()}
     )
     # Only the updates in the mean share its gain. Otherwise honest trainers would earn from an attacker's harm.
     inside = [place for place, item in enumerate(decisions) if last.weights[place] and item.mark is not Mark.REPLAY]
-    solo_factor, without_factor = compute_factors(len(list_probed(last.probes)))
-    values = solo_factor * _estimate_solo(genesis, block) + without_factor * without
+    # A model that diverged has the largest possible loss. One such number would outweigh all other blocks.
+    sizes = [np.abs(read_losses((losses.parent, losses.mean))).max() for losses in last.losses.values()]
+    most = _LARGEST_GAIN * np.sort(sizes)[-1 - get_fault_tolerance(len(genesis.validators))]
+    solo = np.clip(_estimate_solo(genesis, block), -most * len(gains), most * len(gains))
+    solo_factor, without_factor = compute_factors(len(list_probed(passes[-1].probes)))
+    values = solo_factor * solo + without_factor * np.clip(without, -most, most)
     if not inside:
         return values
     return np.asarray(values + (gains - values[:, inside].sum(axis=1, keepdims=True)) / len(inside))

@@ -256,17 +256,14 @@ Updates: TypeAlias = Sequence[Float32s] | Float32s | UpdateSource
 """A list of float32[D] arrays, one float32[n, D] matrix, or a source that is read part by part."""
 
 
-def _clip_statistics(values: Float32s, weights: Int32s) -> Float32s:
-    """Clip running statistics (float32[n, S]) to 4 times their weighted lower median magnitude (AGG-16).
+def _clip_statistics(values: Float32s) -> Float32s:
+    """Clip running statistics (float32[n, S]) to 4 times their lower median magnitude (AGG-16).
 
     Otherwise a single variance of 10^30 could silence a neuron permanently. Scores would not reveal it, because it does
-    not increase the loss of an untrained model.
+    not increase the loss of an untrained model. The median is not weighted, because one false claim of examples can
+    give a trainer most of the weight.
     """
-    sizes = np.abs(values)
-    order = np.argsort(sizes, axis=0, kind="stable")
-    reached = np.cumsum(weights[order], axis=0, dtype=np.int64)
-    middle = np.argmax(2 * reached >= reached[-1], axis=0)
-    median = np.take_along_axis(sizes, np.take_along_axis(order, middle[None], axis=0), axis=0)
+    median = np.sort(np.abs(values), axis=0)[(len(values) - 1) // 2]
     limit = median * np.float32(CLIPPING)
     clipped: Float32s = np.clip(values, -limit, limit)
     return np.ascontiguousarray(clipped)
@@ -323,7 +320,7 @@ class UpdateRows:
             trained = np.array([array.ctypes.data for array in arrays], dtype=np.int64) - 4 * start
             statistics, border = trained, self.layout.find_border(start, stop)
             if arrays and border < stop:
-                clipped = _clip_statistics(np.stack([array[border - start :] for array in arrays]), self.weights)
+                clipped = _clip_statistics(np.stack([array[border - start :] for array in arrays]))
                 statistics = clipped.ctypes.data + np.arange(len(clipped)) * clipped.strides[0] - 4 * border
             work(start, stop, Addresses(trained, statistics))  # while the arrays exist
 

@@ -27,12 +27,9 @@ def count_units(values: list[float], unit: Fraction) -> list[int]:
 
 def clip_statistic(column: list[float], weights: list[int]) -> list[float]:
     """AGG-16."""
-    reached = 0
-    for size, weight in sorted((abs(value), weight) for value, weight in zip(column, weights, strict=True)):
-        reached += weight
-        if 2 * reached >= sum(weights):
-            return [min(max(value, -4 * size), 4 * size) for value in column]
-    return column
+    sizes = sorted(abs(value) for value, weight in zip(column, weights, strict=True) if weight)
+    size = sizes[(len(sizes) - 1) // 2] if sizes else 0
+    return [min(max(value, -4 * size), 4 * size) for value in column]
 
 
 def leave_out_far(lengths: list[int], weights: list[int]) -> list[int]:

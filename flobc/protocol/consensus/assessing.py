@@ -125,7 +125,7 @@ def apply_assessment(state: ChainState, assessment: Assessment) -> ChainState:
         found = f"height {assessment.height}, pass {assessment.number}"
         raise RemoteProtocolError("JOINT-5", f"the current pass ({running})", found)
     if key in scoring.current.losses or key in state.core.muted:
-        raise RemoteProtocolError("JOINT-4", "one assessment per validator and pass", "a second one")
+        raise RemoteProtocolError("JOINT-4", "one assessment per pass, from an unconvicted validator", "another")
     probed = len(list_probed(scoring.current.probes))
     expected = (probed, len(get_solo(state, scoring, key)), 0 if scoring.number else probed)
     counts = (len(losses.probed), len(losses.solo), len(losses.marks))
@@ -151,7 +151,7 @@ def apply_scoring_timeout(state: ChainState, scoring: ScoringRound, timeout: Tim
         found = f"height {timeout.height}, step {timeout.step}"
         raise RemoteProtocolError("JOINT-5", "the step of a pass that a quorum has assessed", found)
     if timeout.validator in scoring.timeouts or timeout.validator in state.core.muted:
-        raise RemoteProtocolError("JOINT-5", "one timeout per validator and pass", "a second one")
+        raise RemoteProtocolError("JOINT-5", "one timeout per pass, from an unconvicted validator", "another")
     return replace(state, scoring=replace(scoring, timeouts=(*scoring.timeouts, timeout.validator)))
 
 
@@ -236,12 +236,14 @@ def _choose_rejected(state: ChainState, body: Body, judgements: Mapping[int, Jud
     """Return the positions of the updates that this pass rejects (JOINT-9).
 
     A very harmful update distorts the scores of all others. So those with less than half of its harm wait for the next
-    pass.
+    pass, if that scores them again.
     """
     harmful = sorted(
         (-item.harm, place) for place, item in judgements.items() if item.harm and body.decisions[place].is_aggregated
     )
-    return _limit_exclusions(state, body, [place for negative, place in harmful if 2 * negative <= harmful[0][0]])
+    is_last = len(body.passes) >= SCORING_PASSES
+    chosen = [place for negative, place in harmful if is_last or 2 * negative <= harmful[0][0]]
+    return _limit_exclusions(state, body, chosen)
 
 
 def _record_scores(state: ChainState, body: Body, judgements: Mapping[int, Judgement], history: LossHistory) -> Body:

@@ -160,8 +160,10 @@ def _decide_updates(state: ChainState) -> Body:
 def _credit_trust(state: ChainState, decisions: Sequence[Decision], evidence: Mapping[int, int]) -> CoreState:
     """Apply the trust policy (ROUND-12). A convicted trainer is treated as if it had sent only one faulty update.
 
-    An update above the norm bound counts as rejected, not as a fault, because the bound depends on other trainers'
-    norms. ``evidence`` is that of joint scoring, by position. Without it, only acceptance and rejection are evidence.
+    With scoring alone, an update above the norm bound counts as rejected, not as a fault, because the bound depends on
+    other trainers' norms.
+
+    ``evidence`` is that of joint scoring, by position. Without it, only acceptance and rejection are evidence.
     """
     convicted, height = state.core.convicted, state.core.height + 1
     results = [
@@ -233,8 +235,10 @@ def _open_next_round(state: ChainState, core: CoreState, body: Body) -> CoreStat
     height, decisions = core.height + 1, body.decisions
     trainers = dict(core.trainers)
     for item, header in zip(decisions, body.headers, strict=True):
-        if item.is_scored and body.passes:
-            trainers[item.trainer] = replace(trainers[item.trainer], last_scored_height=height)
+        if item.is_scored:
+            entry = trainers[item.trainer]
+            scored_height = height if body.passes else entry.last_scored_height
+            trainers[item.trainer] = replace(entry, last_scored_height=scored_height, last_norm=header.norm)
         if item.reason is Reason.ACCEPTED:
             trainers[item.trainer] = replace(
                 trainers[item.trainer],

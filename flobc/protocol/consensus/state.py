@@ -63,6 +63,7 @@ class TrainerEntry:
     ``last_used_base`` is the base height of the trainer's newest update that was used in a model. It is -1 if there is
     no such update. ``updates`` is how many updates the trainer has published (PRIV-16). ``num_examples`` is its last
     claim, or 0. ``last_scored_height`` is the last block in which joint scoring judged one of its updates.
+    ``last_norm`` is the norm of its last scored update, in 2^-24.
     """
 
     admitted_height: U64
@@ -72,6 +73,7 @@ class TrainerEntry:
     num_examples: U64 = 0
     updates: U32 = 0
     last_scored_height: U64 | None = None
+    last_norm: U64 | None = None
 
 
 @dataclasses.dataclass(frozen=True)

@@ -48,12 +48,13 @@ def clip(state: ChainState, body: Body) -> Body:
     """
     factor = state.params.aggregation.norm_factor_ppm
     pairs = list(zip(body.decisions, body.headers, strict=True))
-    established = select_established(state, {item.trainer for item in body.decisions if item.is_scored})
-    norms = sorted(
-        (header.norm, item.weight) for item, header in pairs if item.is_scored and item.trainer in established
-    )
-    if not factor or not norms:
+    scored = {item.trainer: (header.norm, item.weight) for item, header in pairs if item.is_scored}
+    if not factor or not scored:
         return body
+    # Trainers that miss this round count too. Otherwise a few that skip training could be half of each round.
+    last = {key: state.core.trainers[key].last_norm for key in get_active_trainers(state)}
+    known = {key: (norm, 0) for key, norm in last.items() if norm is not None} | scored
+    norms = sorted(known[key] for key in select_established(state, set(known)))
     median = compute_lower_median([norm for norm, _ in norms])
     bound = max(median, min(_find_weighted_median(norms), _LONGEST_MEDIAN * median)) * factor // PPM
     return set_decisions(

@@ -24,6 +24,7 @@ from flobc.ports.peers import ChainArchive
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import Losses
+from tests.support.dialogue import Chain, build_joint_params
 
 ROUNDS, TRAINERS = 8, 6
 OPTIONS = {"task": "examples.numpy_task:task", "trainers": TRAINERS, "validators": 4, "workers": 1}
@@ -116,7 +117,7 @@ def test_a_pass_whose_rejection_was_undone_does_not_count(result: RunResult) -> 
     block = next(block for block in result.blocks if len(block.body.passes) == 1)
     (first,) = block.body.passes
     losses = {key: dataclasses.replace(own, mean=0, probed=own.probed[1:]) for key, own in first.losses.items()}
-    tried = dataclasses.replace(first, probes=(0, *first.probes[1:]), losses=losses)
+    tried = dataclasses.replace(first, weights=(0, *first.weights[1:]), probes=(0, *first.probes[1:]), losses=losses)
     undone = dataclasses.replace(block, body=dataclasses.replace(block.body, passes=(first, tried)))
     found = [[item.values.tolist() for _, item in estimate_block(result.state.genesis, one)] for one in (block, undone)]
     assert found[0] == found[1]
@@ -190,3 +191,23 @@ def test_the_model_card_and_the_report_have_it(result: RunResult, tmp_path: Path
     assert "also marked as a replay" in page
     stated = json.loads((tmp_path / "report" / "report.json").read_text())["statement"]["contributions"]
     assert stated[0].items() <= best.items()
+
+
+def sum_round(*passes: dict) -> list[float]:
+    """Play a round of five trainers with these assessments, and return one validator's estimates."""
+    chain = Chain(trainers=5, params=build_joint_params("bsp"))
+    chain.fix_updates()
+    for losses in passes:
+        chain.assess(**losses)
+    return [float(account.values[0]) for _, account in estimate_block(chain.genesis, chain.commit())]
+
+
+def test_a_block_without_a_step_credits_nothing():
+    assert sum_round(*[{"mean": 0.5, "model": 5.0}] * 2) == [0] * 5
+
+
+def test_a_block_shares_the_gain_of_the_step_that_it_took():
+    """The usual step diverged, and the short one lowered the loss from 1 to 0.75."""
+    values = sum_round({"mean": math.inf}, {"mean": 0.75})
+    assert sum(values) == pytest.approx(0.25)
+    assert max(map(abs, values)) < 1_000

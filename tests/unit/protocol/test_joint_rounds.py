@@ -453,6 +453,21 @@ def test_an_optimiser_that_overshoots_the_mean_starts_again(optimizer, model, ba
     assert finish(chain).header.backstop is backstop
 
 
+def test_the_last_pass_that_scores_rejects_every_harmful_update():
+    """JOINT-9: attackers cannot stagger their harm so that one is left."""
+    scores = {0: -50.0, 1: -15.0, 2: -5.0}
+    assert list_reasons(finish(start(10), scores)).count("LOW_SCORE") == 3
+
+
+def test_trainers_that_miss_a_round_count_for_the_median_norm():
+    """JOINT-2: three of ten that skip training are half of a barrierless round."""
+    chain = Chain(trainers=10, params=build_joint_params("bap", majority_ratio_ppm=600_000))
+    for members, tiny in ((range(4, 10), ()), (range(6), range(3))):
+        chain.fix_updates(*(chain.update(chain.trainers[at], norm=1 if at in tiny else 10**6) for at in members))
+        block = finish(chain)
+    assert [item.clip for item in block.accepted] == [FACTOR_ONE] * 6
+
+
 def test_the_longest_round_has_as_many_passes_as_clients_accept():
     """JOINT-3."""
     chain = start(optimizer=NESTEROV)
