@@ -1,7 +1,7 @@
 """Time a round of ``flobc run`` with almost no training, and show how long each stage takes.
 
 There are ten trainers, four validators and 1.2 M parameters, encoded as int16. As in Flower's FedAvg, updates are not
-encrypted, and the rule is the weighted mean. ``--protected`` also measures the defaults of ``flobc run``: encryption
+encrypted, and the rule is the weighted mean. Updates are scored alone. ``--protected`` also measures with encryption
 and the server optimiser. The output is the median round with a table of its stages, or JSON with ``--json``.
 """
 

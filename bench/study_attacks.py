@@ -27,8 +27,7 @@ from flobc.chain.run_directory import Stores, build_memory_stores
 from flobc.config.settings import RunSettings, get_preset
 from flobc.learning.attacks import Attack, Backdoor, parse_attack
 from flobc.learning.tasks import get_task
-from flobc.protocol.chain_params import AggregationParams, ChainParams, ScoringParams
-from flobc.protocol.trust import TrustParams, WeightParams
+from flobc.protocol.chain_params import ChainParams
 from flobc.world.world import Basis, RunningWorld
 
 BAR_POINTS = 2.0
@@ -63,16 +62,7 @@ ALL, FEWER = "", "fewer"
 
 def build_params(rules: Rules) -> ChainParams:
     """Return the chain's parameters. ``plain`` is federated averaging, which accepts every finite update."""
-    params = get_preset("default").params
-    if rules == "default":
-        return params
-    return dataclasses.replace(
-        params,
-        trust=TrustParams(policy="none"),
-        weights=WeightParams(max_share_ppm=1_000_000),
-        scoring=ScoringParams(mode="none", accept_tolerance=0),
-        aggregation=AggregationParams(rule="weighted_mean", norm_factor_ppm=0),
-    )
+    return get_preset("default" if rules == "default" else "fedavg").params
 
 
 @dataclass(frozen=True)
