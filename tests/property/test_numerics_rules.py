@@ -219,7 +219,8 @@ def test_the_stated_share_is_the_real_share(name, given_round, data):
         if treatment in ("unused", "left_out", "too_long"):
             assert real[at] == 0
         if treatment == "shortened":
-            assert real[at] < weights[at] * discounts[at] / 65536
+            weight = sum(weights) if name in ("krum", "multi_krum") else weights[at]  # it gets the others' weight
+            assert real[at] < weight * discounts[at] / 65536
 
 
 @pytest.mark.parametrize("name", RULE_NAMES)

@@ -30,9 +30,12 @@ def _index() -> None:
 
 @pytest.mark.parametrize("other", ["flwr", "flwr[simulation]", "nvflare", "transformers", "mlflow"])
 def test_installs_beside(other: str) -> None:
-    """With the other library's newest version, because a resolver may otherwise hide a conflict behind an old one."""
-    newest = resolve(other, "--no-deps").stdout.strip()
-    assert "==" in newest
+    """With the other library's newest version, because a resolver may otherwise hide a conflict behind an old one.
+
+    It is the newest that installs by itself. An index can list a release before the packages that it needs.
+    """
+    name = other.partition("[")[0]
+    (newest,) = (line for line in resolve(other).stdout.splitlines() if line.startswith(f"{name}=="))
     found = resolve(f"flobc[explorer,huggingface,operator,s3] @ {ROOT.as_uri()}\n{newest}")
     assert found.returncode == 0, found.stderr
 
