@@ -133,8 +133,10 @@ class TrustGauges:
 
     def _count(self, block: Block) -> None:
         for decision in block.body.decisions:
-            outcome = name_outcome(decision)
-            self._meter.add("flobc_trainer_updates_total", trainer=self._name(decision.trainer), outcome=outcome)
+            name = self._name(decision.trainer)
+            self._meter.add("flobc_trainer_updates_total", trainer=name, outcome=name_outcome(decision))
+            # This is rare, and ``increase()`` would miss the first one if the counter did not start at 0.
+            self._meter.add("flobc_trainer_updates_total", 0, trainer=name, outcome="left_out")
 
     def _name(self, key: bytes) -> str:
         """Return a trainer's name for metrics: the beginning of its key. Trainers after ``MAX_TRAINERS`` share a name.
