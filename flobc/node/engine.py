@@ -307,7 +307,7 @@ class LearningEngine:
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Compute and store the model and the moments of a closed round, and return the round's result (AGG).
 
-        **Raises** like ``compute_aggregate``. The validator must then not publish a result.
+        **Raises** like ``build_round``. The validator must then not publish a result.
         """
         return self._results.get(compute_header_digest(closed.template), lambda: self._aggregate(closed, parent))
 
@@ -329,7 +329,8 @@ class LearningEngine:
 
         The last pass of joint scoring has the same inputs as the block, so the block's model is computed only once.
 
-        **Raises** like ``compute_aggregate``.
+        **Raises** NotHeld if a payload, the model or a moment is not stored, and LocalProtocolError if a payload is
+        faulty.
         """
         described = repr((restart, [(item.update, item.weight, item.discount, item.clip) for item in inputs]))
         key = hashlib.sha256(compute_header_digest(parent) + described.encode()).digest()
@@ -349,15 +350,6 @@ class LearningEngine:
                 return BuiltRound(key, aggregated, self._updates.compute_result(aggregated), mean)
 
         return self._built.get(key, compute)
-
-    def compute_aggregate(self, inputs: Sequence[WeightedUpdate], parent: Header, *, restart: bool) -> Aggregated:
-        """Apply updates to the model of the block ``parent``, and store nothing; see ``UpdateEngine.aggregate``.
-
-        **Raises** NotHeld if a payload, the model or a moment is not stored, and LocalProtocolError if a payload is
-        faulty.
-        """
-        model, moments = self.get_model(parent.model), self._load_moments(parent, restart=restart)
-        return self._updates.aggregate(inputs, model, moments, self._read_update, restart=restart)
 
     def _load_moments(self, parent: Header, *, restart: bool) -> Moments:
         # Moments are read about once in a round, so they would only evict models from the cache.
