@@ -25,13 +25,13 @@ from bench.bench_services import PARAMETERS, TRAINERS, VALIDATORS
 from bench.figures import name_stages
 from flobc.learning.model_digest import compute_model_digest
 from flobc.memory import keep_freed_memory
-from flobc.numerics.codecs.transfer import EncodedSource, EncodedUpdate, decode_update, encode_update
+from flobc.numerics.aggregation_rules import RuleSpec, apply_rule
+from flobc.numerics.codecs.chunking import EncodedSource, EncodedUpdate, decode_update, encode_update
 from flobc.numerics.kernels import Float32s
-from flobc.numerics.parallel import for_each, run_inline, spread
-from flobc.numerics.rules import RuleSpec, apply_rule
-from flobc.numerics.vectors import DISCOUNT_ONE, WEIGHT_ONE, Layout, Onto
+from flobc.numerics.thread_pool import for_each, run_inline, spread
+from flobc.numerics.vectors import DISCOUNT_ONE, WEIGHT_ONE, BaseModel, Layout
+from flobc.protocol.encryption import compute_tag, encrypt_chunk
 from flobc.protocol.merkle import chunk_digest, payload_root
-from flobc.protocol.secrecy import compute_tag, encrypt_chunk
 
 CHUNK_SIZE = 131_072
 CODING = (Layout.uniform(PARAMETERS), "int16", CHUNK_SIZE)
@@ -54,7 +54,8 @@ def measure_transfer_s(chunks: Sequence[bytes]) -> float:
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as sender:
         sender.setblocking(False)
         sender.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        receiver, memory = server.accept()[0], bytearray(len(chunks[0]))
+        receiver = server.accept()[0]
+        memory = bytearray(len(chunks[0]))
 
         def transfer() -> None:
             for chunk in chunks:
@@ -67,8 +68,10 @@ def measure_transfer_s(chunks: Sequence[bytes]) -> float:
 
 
 def aggregate(model: Float32s, updates: Sequence[EncodedUpdate]) -> Float32s:
-    source, rule = EncodedSource([update.chunks for update in updates], *CODING), RuleSpec("weighted_mean")
-    weights, discounts = [WEIGHT_ONE // TRAINERS] * TRAINERS, [DISCOUNT_ONE] * TRAINERS
+    source = EncodedSource([update.chunks for update in updates], *CODING)
+    rule = RuleSpec("weighted_mean")
+    weights = [WEIGHT_ONE // TRAINERS] * TRAINERS
+    discounts = [DISCOUNT_ONE] * TRAINERS
     norms = [update.norm for update in updates]
     return apply_rule(rule, model, source, weights=weights, discounts=discounts, norms=norms, layout=CODING[0]).model
 
@@ -78,7 +81,7 @@ def measure_round_s(model: Float32s) -> float:
 
     def train(_: int) -> EncodedUpdate:
         vector = 0.9 * model
-        update = encode_update(vector, *CODING, base=model, digest=chunk_digest, onto=Onto(model, 0, vector))
+        update = encode_update(vector, *CODING, base=model, digest=chunk_digest, base_model=BaseModel(model, 0, vector))
         return replace(update, candidate=None)
 
     with spread():
@@ -90,7 +93,8 @@ def measure_round_s(model: Float32s) -> float:
 def measure_steps(model: Float32s) -> dict[str, float]:
     """Return the CPU seconds of each step, for all nodes of a round."""
     update = encode_update(0.9 * model, *CODING, base=model)
-    chunks, holders = update.chunks, TRAINERS * (1 + VALIDATORS)
+    chunks = update.chunks
+    holders = TRAINERS * (1 + VALIDATORS)
 
     with tempfile.TemporaryFile() as file:
         steps: dict[str, tuple[int, Callable[[], object]]] = {
@@ -100,7 +104,7 @@ def measure_steps(model: Float32s) -> dict[str, float]:
             "encrypt, decrypt": (holders, lambda: [encrypt_chunk(KEY, b"", 0, chunk) for chunk in chunks]),
             "hash updates": (holders, lambda: payload_root(chunks)),
             "write updates to files": (holders + TRAINERS, lambda: os.pwritev(file.fileno(), chunks, 0)),
-            "decode candidates": (TRAINERS * VALIDATORS, lambda: decode_update(chunks, *CODING, Onto(model, 0))),
+            "decode candidates": (TRAINERS * VALIDATORS, lambda: decode_update(chunks, *CODING, BaseModel(model, 0))),
             "aggregate": (VALIDATORS, lambda: aggregate(model, [update] * TRAINERS)),
         }
         seconds = {name: count * measure_s(work) for name, (count, work) in steps.items()}

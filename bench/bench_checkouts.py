@@ -33,7 +33,8 @@ POLL_S = 0.05
 
 def wait_for_block(root: Path, height: int) -> None:
     """Return when the ledger certifies this block. **Raises** SystemExit if it already has, or takes too long."""
-    log, line = get_process(root, "ledger", 0).log, f"block {height} is certified".encode()
+    log = get_process(root, "ledger", 0).log
+    line = f"block {height} is certified".encode()
     limit_s = time.monotonic() + LIMIT_S
     if line in log.read_bytes():
         raise SystemExit(f"Block {height} was certified before the measurement was ready; run this program again.")

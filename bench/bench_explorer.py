@@ -28,7 +28,7 @@ from tempfile import TemporaryDirectory
 
 from bench.machine import format_machine, get_machine
 from flobc.adapters.grpc import LedgerServer
-from flobc.operator.ports import find_free_port
+from flobc.ops.local.free_ports import find_free_port
 from flobc.protocol.encoding import encode
 from tests.support.made_chain import MadeChain
 
@@ -191,7 +191,8 @@ def read_cpu_s(pid: int) -> float:
 
 def time_overview(address: str) -> float:
     async def ask() -> float:
-        viewer, times = Viewer(address), []
+        viewer = Viewer(address)
+        times = []
         for _ in range(20):
             start_s = time.monotonic()
             await viewer.get("/blocks")
@@ -217,19 +218,20 @@ def measure(blocks: int, viewers: int, seconds: float) -> dict[str, float]:
             # the first load fills caches and pools; memory must not grow after it
             asyncio.run(load(address, viewers, seconds / 4, paths))
             before_mib = read_memory_mib(pid)
-            cpu_s, start_s = read_cpu_s(pid), time.monotonic()
+            cpu_s = read_cpu_s(pid)
+            start_s = time.monotonic()
             times, events = asyncio.run(load(address, viewers, seconds, paths))
             cores = (read_cpu_s(pid) - cpu_s) / (time.monotonic() - start_s)
             after_mib = read_memory_mib(pid)
-    found = sorted(taken_s for _, taken_s in times)
+    sorted_s = sorted(taken_s for _, taken_s in times)
     return {
         "blocks": blocks,
         "viewers": viewers,
-        "requests": len(found),
+        "requests": len(sorted_s),
         "events": events,
-        "p50_ms": round(1000 * found[len(found) // 2], 1),
-        "p95_ms": round(1000 * found[len(found) * 95 // 100], 1),
-        "p99_ms": round(1000 * found[len(found) * 99 // 100], 1),
+        "p50_ms": round(1000 * sorted_s[len(sorted_s) // 2], 1),
+        "p95_ms": round(1000 * sorted_s[len(sorted_s) * 95 // 100], 1),
+        "p99_ms": round(1000 * sorted_s[len(sorted_s) * 99 // 100], 1),
         "explorer_cores": round(cores, 2),
         "memory_before_mib": round(before_mib, 1),
         "memory_after_mib": round(after_mib, 1),

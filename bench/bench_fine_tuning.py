@@ -19,13 +19,14 @@ from pathlib import Path
 from bench.bench_services import follow, running_system
 from bench.system_usage import count_bytes
 from examples.language_model import build_gpt2, load_texts, task
-from flobc.learning.hugging_face import build_hugging_face_task
-from flobc.learning.layout import build_layout, build_model_spec
+from flobc.learning.integrations.huggingface import build_hugging_face_task
+from flobc.learning.model_spec import build_layout, build_model_spec
 from flobc.learning.task import DataSource, Splits, Task
-from flobc.numerics.codecs.block import get_codec
-from flobc.numerics.codecs.transfer import chunk_bounds, count_chunk_bytes
+from flobc.numerics.codecs.chunking import chunk_bounds, count_chunk_bytes
+from flobc.numerics.codecs.quantization import get_codec
 
-CODEC, CHUNK_SIZE = "int16", 131_072
+CODEC = "int16"
+CHUNK_SIZE = 131_072
 SYSTEM = f"--trainers 1 --validators 1 --ledgers 1 --sync bsp --period 600s --codec {CODEC}"
 
 

@@ -21,23 +21,23 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from flobc.adapters.prometheus import Metrics
-from flobc.config.settings import RunSettings
-from flobc.node.threads import prepare_worker
-from flobc.operator.kafka import start_kafka
-from flobc.operator.ports import find_free_port
-from flobc.operator.redis import start_redis
-from flobc.operator.system import create_system
-from flobc.service.ledger import run_ledger
-from flobc.service.loop import Loop
-from flobc.service.scoring import ScoringProcesses, read_usage
-from flobc.service.settings import LedgerSettings, TrainerSettings, ValidatorSettings
-from flobc.service.trainer import run_trainer
-from flobc.service.validator import run_validator
+from flobc.config.run_settings import RunSettings
+from flobc.node.thread_limits import prepare_worker
+from flobc.ops.local.free_ports import find_free_port
+from flobc.ops.local.kafka import start_kafka
+from flobc.ops.local.redis import start_redis
+from flobc.ops.local.system import create_system
+from flobc.runtime.event_loop import EventLoop
+from flobc.runtime.settings import LedgerSettings, TrainerSettings, ValidatorSettings
+from flobc_ledger.service import run_ledger
+from flobc_trainer.service import run_trainer
+from flobc_validator.scoring_pool import ScoringProcesses, read_usage
+from flobc_validator.service import run_validator
 
 HOST = "127.0.0.1"
 WARM_UP = 3
 PATIENCE_S = 300.0
-MOST_SHARE = 0.01
+MAX_SHARE = 0.01
 REPEATS = 100_000
 METHODS = ("add", "set", "observe")
 
@@ -94,12 +94,12 @@ def measure_costs() -> dict[str, float]:
     return costs
 
 
-def start_services(root: Path, settings: RunSettings, kafka: str, redis: str) -> list[Loop]:
+def start_services(root: Path, settings: RunSettings, kafka: str, redis: str) -> list[EventLoop]:
     """Start every service on its own thread. Return the services' loops; the first is the ledger's."""
     ledger = f"{HOST}:{find_free_port(HOST)}"
     validators = [f"{HOST}:{find_free_port(HOST)}" for _ in range(settings.validators)]
     common: dict[str, Any] = {"genesis": root / "genesis", "kafka": kafka}
-    works: list[Callable[[Loop], None]] = []
+    works: list[Callable[[EventLoop], None]] = []
 
     def get_node(role: str, index: int) -> dict[str, Any]:
         node = root / "nodes" / f"{role}-{index}"
@@ -130,13 +130,13 @@ def start_services(root: Path, settings: RunSettings, kafka: str, redis: str) ->
         works.append(functools.partial(run_trainer, TrainerSettings(**node, ledgers=ledger)))
     loops = []
     for work in works:
-        loop = Loop(prepare_worker)
+        loop = EventLoop(prepare_worker)
         threading.Thread(target=work, args=(loop,), daemon=True).start()
         loops.append(loop)
     return loops
 
 
-def wait_for_height(loop: Loop, height: int) -> None:
+def wait_for_height(loop: EventLoop, height: int) -> None:
     until_s = time.monotonic() + PATIENCE_S
     while loop.metrics._metrics["flobc_height"]._value.get() < height:
         if time.monotonic() > until_s:
@@ -144,8 +144,8 @@ def wait_for_height(loop: Loop, height: int) -> None:
         time.sleep(0.01)
 
 
-def parse_options(about: str | None) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=about, formatter_class=argparse.RawDescriptionHelpFormatter)
+def parse_options(description: str | None) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument("--task", default="digits")
     parser.add_argument("--trainers", type=int, default=6)
@@ -163,13 +163,16 @@ def measure_services(options: argparse.Namespace, calls: Calls, count: Callable[
         root.mkdir()
         settings = RunSettings(task=options.task, trainers=options.trainers, validators=options.validators)
         create_system(root, settings, 1)
-        kafka, redis = start_kafka(root / "kafka"), start_redis(root / "redis")
+        kafka = start_kafka(root / "kafka")
+        redis = start_redis(root / "redis")
         try:
             loops = start_services(root, settings, kafka.address, redis.address)
             wait_for_height(loops[0], WARM_UP)
-            begun_s, before = calls.read_cpu_s(), count()
+            begun_s = calls.read_cpu_s()
+            before = count()
             wait_for_height(loops[0], WARM_UP + options.rounds)
-            cpu_s, after = (calls.read_cpu_s() - begun_s) / options.rounds, count()
+            cpu_s = (calls.read_cpu_s() - begun_s) / options.rounds
+            after = count()
             for loop in loops:
                 loop.stop()
             for scorer in calls.scorers:
@@ -182,14 +185,15 @@ def measure_services(options: argparse.Namespace, calls: Calls, count: Callable[
 
 def main() -> None:
     options = parse_options(__doc__)
-    costs, calls = measure_costs(), Calls()
+    costs = measure_costs()
+    calls = Calls()
     cpu_s, before, after = measure_services(options, calls, calls.counts.copy)
-    found = {name: (after - before)[name] / options.rounds for name in METHODS}
-    spent_s = sum(found[name] * costs[name] for name in METHODS)
+    per_round = {name: (after - before)[name] / options.rounds for name in METHODS}
+    spent_s = sum(per_round[name] * costs[name] for name in METHODS)
     for name in METHODS:
-        print(f"{name:>8}: {found[name]:7.0f} calls a round of {costs[name] * 1e6:5.2f} us")
+        print(f"{name:>8}: {per_round[name]:7.0f} calls a round of {costs[name] * 1e6:5.2f} us")
     print(f"counting: {spent_s * 1e3:7.2f} ms of {cpu_s * 1e3:.0f} ms CPU a round: {spent_s / cpu_s:.2%}")
-    sys.exit(0 if spent_s <= MOST_SHARE * cpu_s else 1)
+    sys.exit(0 if spent_s <= MAX_SHARE * cpu_s else 1)
 
 
 if __name__ == "__main__":

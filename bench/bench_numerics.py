@@ -22,8 +22,8 @@ from numpy.typing import NDArray
 
 from bench import arrays
 from bench.machine import format_machine, get_machine
-from flobc.numerics.codecs.transfer import decode_update, encode_update
-from flobc.numerics.rules import RuleSpec, apply_rule
+from flobc.numerics.aggregation_rules import RuleSpec, apply_rule
+from flobc.numerics.codecs.chunking import decode_update, encode_update
 from flobc.numerics.vectors import Layout, build_candidate, check_model
 from flobc.protocol.merkle import chunk_digest
 
@@ -44,8 +44,8 @@ COLD_PROGRAM = """
 import time
 start = time.perf_counter()
 import numpy as np
-from flobc.numerics.codecs.transfer import decode_update, encode_update
-from flobc.numerics.rules import RULE_NAMES, RuleSpec, apply_rule
+from flobc.numerics.codecs.chunking import decode_update, encode_update
+from flobc.numerics.aggregation_rules import RULE_NAMES, RuleSpec, apply_rule
 from flobc.numerics.vectors import Layout, build_candidate
 layout = Layout.uniform(1000)
 delta = np.full(1000, 0.1, np.float32)
@@ -120,7 +120,8 @@ class Workload:
         }
 
     def vectors(self) -> Calls:
-        delta, layout = self.floats[0], self.layout
+        delta = self.floats[0]
+        layout = self.layout
         encoded = encode_update(delta, layout, "int16", CHUNK_SIZE)
         out = np.empty_like(delta)
         return {
@@ -161,7 +162,9 @@ def measure_extra_memory(workload: Workload) -> Report:
 
 def compile_rule(name: str, weights: list[int]) -> None:
     """Call a rule once on little data, so that the memory of the compiler is not attributed to the rule."""
-    spec, update, count = RuleSpec(name, byzantine=arrays.BYZANTINE), np.zeros(10, np.float32), len(weights)
+    spec = RuleSpec(name, byzantine=arrays.BYZANTINE)
+    update = np.zeros(10, np.float32)
+    count = len(weights)
     counts = {"weights": weights, "discounts": [65536] * count, "norms": [0] * count}
     apply_rule(spec, update, [update] * count, layout=Layout.uniform(10), **counts)
 
@@ -209,7 +212,8 @@ def print_table(report: Report) -> None:
     for codec in ("int16", "int8"):
         print(f"{codec + ' encode and hash':44}{report[f'{codec}_encode_hash_gb_s']:5.2f} GB/s")
     for name in ("mean_and_codec", "all_rules"):
-        cold, warm = report[f"cold_{name}_s"], report[f"warm_{name}_s"]
+        cold = report[f"cold_{name}_s"]
+        warm = report[f"warm_{name}_s"]
         print(f"{'first calls, ' + name.replace('_', ' '):44}{cold:8.1f} s without compiled code, {warm:.1f} s with")
     if "extra_memory_ratio" in report:
         print(f"{'extra memory of a rule / input':44}{report['extra_memory_ratio']:9.1%}")

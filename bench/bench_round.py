@@ -17,15 +17,15 @@ from typing import Any
 
 from bench.figures import Report, format_stages, name_stages
 from bench.stopwatch import Stopwatch, TimedFunctions
-from flobc.chain.reports import Observer, RoundReport
-from flobc.config.settings import RunSettings
+from flobc.chain.callbacks import Observer, RoundReport
+from flobc.config.run_settings import RunSettings
 from flobc.learning import model_digest
-from flobc.node import engine, followers, scheduling, trainer, training, validator
-from flobc.numerics import aggregate
-from flobc.numerics.codecs.transfer import EncodedSource
-from flobc.protocol.chain_params import ChainParams
+from flobc.node import chain_followers, learning_engine, local_update, schedulers, trainer, validator
+from flobc.numerics import weighted_mean
+from flobc.numerics.codecs.chunking import EncodedSource
+from flobc.protocol.params import ChainParams
 from flobc.protocol.sync import SyncParams
-from flobc.world import runner
+from flobc.simulation import runner
 
 TRAINERS = 10
 VALIDATORS = 4
@@ -33,20 +33,20 @@ PARAMETERS = 1_200_000
 WARM_UP = 8
 
 STAGES: TimedFunctions = (
-    ("train (trivially)", engine.LearningEngine, "train_updates"),
-    ("encode updates, compute candidates", training, "make_update"),
-    ("hash updates", training, "chunk_digest"),
+    ("train (trivially)", learning_engine.LearningEngine, "train_updates"),
+    ("encode updates, compute candidates", local_update, "make_update"),
+    ("hash updates", local_update, "chunk_digest"),
     ("sign updates", trainer.TrainerNode, "_sign"),
-    ("evaluate candidates (trivially)", engine.LearningEngine, "evaluate_vectors"),
+    ("evaluate candidates (trivially)", learning_engine.LearningEngine, "evaluate_vectors"),
     ("validators' duties and signatures", validator.ValidatorNode, "step"),
-    ("log and state machine", followers.SharedLog, "publish"),
+    ("log and state machine", chain_followers.SharedLog, "publish"),
     ("decode updates", EncodedSource, "read"),
-    ("average", engine.LearningEngine, "aggregate"),
-    ("average", aggregate, "_add_weighted_mean"),
+    ("average", learning_engine.LearningEngine, "aggregate"),
+    ("average", weighted_mean, "_add_weighted_mean"),
     ("hash the model", model_digest, "leaf_hash"),
     ("trainers' duties", trainer.TrainerNode, "step"),
     ("deliver updates to validators", validator.ValidatorNode, "on_payloads"),
-    ("the rest of the event loop", scheduling.VirtualScheduler, "run_until"),
+    ("the rest of the event loop", schedulers.VirtualScheduler, "run_until"),
     ("the rest of the worker threads", thread._WorkItem, "run"),
 )
 
@@ -56,7 +56,8 @@ class Rounds(Observer):
 
     def __init__(self, warm_up: int, on_warm: Callable[[], None]) -> None:
         self.seconds: list[float] = []
-        self._warm_up, self._on_warm = warm_up, on_warm
+        self._warm_up = warm_up
+        self._on_warm = on_warm
 
     def on_round(self, report: RoundReport) -> None:
         self.seconds.append(report.seconds)

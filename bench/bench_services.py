@@ -33,7 +33,8 @@ TRAINERS = 10
 VALIDATORS = 4
 PARAMETERS = 1_200_000
 WARM_UP = 30
-SYNC, AGGREGATOR = "bsp", "weighted_mean"
+SYNC = "bsp"
+AGGREGATOR = "weighted_mean"
 CODINGS = ("int16", "int16-open", "int8")
 
 
@@ -64,7 +65,7 @@ def running_system(root: Path, options: list[str]) -> Iterator[Path]:
 
 def build_options(coding: str, options: argparse.Namespace) -> list[str]:
     codec, _, payloads = coding.partition("-")
-    found = {
+    flags = {
         "--task": f"synthetic:parameters={PARAMETERS}",
         "--trainers": TRAINERS,
         "--validators": VALIDATORS,
@@ -76,8 +77,8 @@ def build_options(coding: str, options: argparse.Namespace) -> list[str]:
         "--period": f"{options.period}s",
     }
     if options.trainers_per_process > 1:
-        found["--trainers-per-process"] = options.trainers_per_process
-    return [str(item) for pair in found.items() for item in pair]
+        flags["--trainers-per-process"] = options.trainers_per_process
+    return [str(item) for pair in flags.items() for item in pair]
 
 
 def follow(root: Path, first: int, count: int, on_block: Callable[[int], None] = lambda _: None) -> list[float]:
@@ -98,14 +99,16 @@ def follow(root: Path, first: int, count: int, on_block: Callable[[int], None] =
 def measure(root: Path, rounds: int) -> Rounds:
     """Measure ``rounds`` rounds of a running system, after a warm-up."""
     follow(root, WARM_UP, 0)
-    before, bytes_before = measure_usage(list_processes(root)), count_bytes(root)
+    before = measure_usage(list_processes(root))
+    bytes_before = count_bytes(root)
     client = LedgerClient(load_plan(root).ledgers)
     head = client.get_head()
     client.close()
     assert head is not None
     first = head.height + 1  # the first block's round had already begun when CPU time and bytes were first read
     times = follow(root, first, rounds)
-    after, bytes_after = measure_usage(list_processes(root)), count_bytes(root)
+    after = measure_usage(list_processes(root))
+    bytes_after = count_bytes(root)
     return Rounds(
         [later - earlier for earlier, later in itertools.pairwise(times)],
         {role: (after[role].cpu_s - before[role].cpu_s) / (rounds + 1) for role in before},
@@ -116,25 +119,25 @@ def measure(root: Path, rounds: int) -> Rounds:
     )
 
 
-def summarise(coding: str, found: Rounds, stages: Stages) -> dict[str, float]:
+def summarise(coding: str, rounds: Rounds, stages: Stages) -> dict[str, float]:
     """Return the figures of one coding. Their keys begin with its name."""
-    seconds = sorted(found.seconds)
+    seconds = sorted(rounds.seconds)
     figures = {
         "round_s": statistics.median(seconds),
         "round_s_min": seconds[0],
         "round_p99_s": seconds[min(len(seconds) - 1, int(len(seconds) * 0.99))],
         "rounds": len(seconds),
-        "round_cpu_s": sum(found.cpu_s.values()),
-        "rss_mib": sum(found.rss_mib.values()),
-        "sent_bytes": sum(found.sent_bytes.values()),
+        "round_cpu_s": sum(rounds.cpu_s.values()),
+        "rss_mib": sum(rounds.rss_mib.values()),
+        "sent_bytes": sum(rounds.sent_bytes.values()),
         "explained": stages.explained,
         **name_stages("round_s", stages.seconds),
-        **name_stages("round_cpu_s", found.cpu_s),
+        **name_stages("round_cpu_s", rounds.cpu_s),
     }
     return {f"{coding}_{name}": value for name, value in figures.items()}
 
 
-def print_tables(found: Rounds, stages: Stages) -> None:
+def print_tables(rounds: Rounds, stages: Stages) -> None:
     def table(title: str, rows: dict[str, float], unit: str, scale: float = 1) -> None:
         print(f"\n{title}")
         for name, value in rows.items():
@@ -142,9 +145,9 @@ def print_tables(found: Rounds, stages: Stages) -> None:
 
     table("Where a round's time goes (medians)", stages.seconds, "ms", 1e3)
     print(f"  {stages.explained:10.1%}     of the median round")
-    table("CPU time a round", found.cpu_s, "ms", 1e3)
-    table("Memory", found.rss_mib, "MiB")
-    table("Bytes a round, as each server counts them", found.sent_bytes, "MB", 1e-6)
+    table("CPU time a round", rounds.cpu_s, "ms", 1e3)
+    table("Memory", rounds.rss_mib, "MiB")
+    table("Bytes a round, as each server counts them", rounds.sent_bytes, "MB", 1e-6)
 
 
 def run_coding(coding: str, options: argparse.Namespace) -> tuple[Rounds, Stages]:
@@ -153,8 +156,8 @@ def run_coding(coding: str, options: argparse.Namespace) -> tuple[Rounds, Stages
     asked = build_options(coding, options)
     try:
         with running_system(folder / "chain", asked) as root:
-            found = measure(root, options.rounds)
-            return found, read_stages(root, found.first + 1, found.last)
+            rounds = measure(root, options.rounds)
+            return rounds, read_stages(root, rounds.first + 1, rounds.last)
     finally:
         if options.keep:
             print(f"The system is in {folder}.", file=sys.stderr)
@@ -181,11 +184,11 @@ def main() -> None:
     figures: dict[str, float] = {}
     for coding in options.coding or CODINGS:
         with contextlib.redirect_stdout(sys.stderr):  # stdout is only for the result
-            found, stages = run_coding(coding, options)
-        figures |= summarise(coding, found, stages)
+            rounds, stages = run_coding(coding, options)
+        figures |= summarise(coding, rounds, stages)
         if not options.json:
             print(f"\n{coding}")
-            print_tables(found, stages)
+            print_tables(rounds, stages)
     print(json.dumps(figures))
 
 

@@ -14,9 +14,9 @@ import statistics
 import time
 
 from bench.virtual_trainers import BATCH_SIZE, EPOCHS, ROUNDS, SHARDING, TASK, TRAINERS
-from flobc.chain.reports import Observer, RoundReport
-from flobc.world.loading import read_world
-from flobc.world.simulate import simulate
+from flobc.chain.callbacks import Observer, RoundReport
+from flobc.simulation.scenario_loader import read_simulation
+from flobc.simulation.simulate import simulate
 
 VALIDATORS = 4
 
@@ -37,15 +37,17 @@ def measure(trainers: int, rounds: int, workers: int, validators: int = VALIDATO
         f"run: {{task: '{TASK}', trainers: {trainers}, validators: {validators}, rounds: {rounds}, sync: bsp}}\n"
         f"training: {{batch_size: {BATCH_SIZE}, epochs: {EPOCHS}}}\ndata: {{sharding: '{SHARDING}'}}"
     )
-    start_s, start_cpu_s, observer = time.monotonic(), time.process_time(), Rounds()
-    found = simulate(read_world("bench", text), observer=observer, workers=workers)
+    start_s = time.monotonic()
+    start_cpu_s = time.process_time()
+    observer = Rounds()
+    result = simulate(read_simulation("bench", text), observer=observer, workers=workers)
     return {
         "simulation_s": time.monotonic() - start_s,
         "round_s": statistics.median(observer.seconds),
         "round_s_min": min(observer.seconds),
         "cpu_s": time.process_time() - start_cpu_s,
         "peak_bytes": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024,
-        "test_accuracy": found.results.test_accuracy or 0.0,
+        "test_accuracy": result.results.test_accuracy or 0.0,
     }
 
 

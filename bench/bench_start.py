@@ -22,13 +22,13 @@ times = [time.process_time()]
 from flobc.cli.main import main, spare_collector
 spare_collector()
 import flobc.cli.run
-from flobc.world.runner import Recorder, RunningWorld
+from flobc.simulation.runner import Recorder, SimulationEngine
 times.append(time.process_time())
 import torch
 times.append(time.process_time())
 def note_before(function):
     return lambda *arguments: (times.append(time.process_time()), function(*arguments))[1]
-RunningWorld.run, Recorder.on_round = note_before(RunningWorld.run), note_before(Recorder.on_round)
+SimulationEngine.run, Recorder.on_round = note_before(SimulationEngine.run), note_before(Recorder.on_round)
 code = main()
 print(*times)
 sys.exit(code)

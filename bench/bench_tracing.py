@@ -19,10 +19,10 @@ from pathlib import Path
 from typing import Any
 
 from bench import bench_metrics
-from bench.bench_metrics import MOST_SHARE, Calls, measure_services, parse_options
+from bench.bench_metrics import MAX_SHARE, Calls, measure_services, parse_options
 from flobc.adapters.opentelemetry import SdkTracer, open_tracer
-from flobc.service import tracing
-from flobc.service.settings import ServiceSettings
+from flobc.runtime import tracing
+from flobc.runtime.settings import ServiceSettings
 from tests.support.spans import TRACE
 
 REPEATS = 20_000
@@ -36,7 +36,8 @@ class Spans:
         self.counts: Counter[str] = Counter()
         self.looking_s = 0.0
         self._adding = threading.Lock()
-        start, decode = SdkTracer.start, tracing.decode_record
+        start = SdkTracer.start
+        decode = tracing.decode_record
 
         def start_counted(tracer: SdkTracer, name: str, *arguments: Any, **attributes: Any) -> Any:
             self.counts[name] += 1
@@ -87,17 +88,18 @@ def main() -> None:
     options = parse_options(__doc__)
     with tempfile.TemporaryDirectory() as directory:
         span_s = measure_span(Path(directory))
-        spans, calls = Spans(), Calls()
+        spans = Spans()
+        calls = Calls()
         trace_services(Path(directory) / "traces")
         cpu_s, before, after = measure_services(options, calls, lambda: (spans.counts.copy(), spans.looking_s))
-    found = {name: count / options.rounds for name, count in (after[0] - before[0]).items()}
+    per_round = {name: count / options.rounds for name, count in (after[0] - before[0]).items()}
     looking_s = (after[1] - before[1]) / options.rounds
-    for name, count in sorted(found.items()):
+    for name, count in sorted(per_round.items()):
         print(f"{name:>16}: {count:6.1f} spans a round")
-    spent_s = sum(found.values()) * span_s + looking_s
+    spent_s = sum(per_round.values()) * span_s + looking_s
     print(f"one span {span_s * 1e6:.1f} us; looking into records {looking_s * 1e3:.2f} ms a round")
     print(f"tracing: {spent_s * 1e3:.2f} ms of {cpu_s * 1e3:.0f} ms CPU a round: {spent_s / cpu_s:.2%}")
-    sys.exit(0 if spent_s <= MOST_SHARE * cpu_s else 1)
+    sys.exit(0 if spent_s <= MAX_SHARE * cpu_s else 1)
 
 
 if __name__ == "__main__":

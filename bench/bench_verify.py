@@ -21,12 +21,12 @@ from pathlib import Path
 from bench.figures import Report, format_stages, name_stages
 from bench.stopwatch import Stopwatch, TimedFunctions
 from flobc.adapters.filesystem.stores import get_block_name
-from flobc.chain import replay
-from flobc.chain.archives import DirectoryArchive, open_archive
+from flobc.chain import model_replay
+from flobc.chain.readers.directory import DirectoryReader, open_archive
 from flobc.chain.verification import verify_chain
 from flobc.memory import keep_freed_memory, sparing_collector
 from flobc.node.aggregation import UpdateEngine
-from flobc.node.encryption import PayloadReader
+from flobc.node.payload_encryption import PayloadReader
 from flobc.protocol import identity
 from flobc.protocol.consensus import machine
 
@@ -36,10 +36,10 @@ TASK = "synthetic:parameters=40000"
 STAGES: TimedFunctions = (
     ("check signatures", identity, "crypto_sign_open"),
     ("decode and apply the log", machine, "take_record"),
-    ("compare with stored blocks and models", DirectoryArchive, "has_block"),
-    ("compare with stored blocks and models", DirectoryArchive, "model"),
-    ("read updates", replay.ModelReplay, "_load_payload"),
-    ("hash updates", replay, "is_complete"),
+    ("compare with stored blocks and models", DirectoryReader, "has_block"),
+    ("compare with stored blocks and models", DirectoryReader, "model"),
+    ("read updates", model_replay.ModelReplay, "_load_payload"),
+    ("hash updates", model_replay, "is_complete"),
     ("agree on keys", PayloadReader, "find_secret"),
     ("decrypt updates", PayloadReader, "read"),
     ("decode, filter and average", UpdateEngine, "aggregate"),
@@ -92,19 +92,20 @@ def measure(checkouts: dict[str, Path], folder: Path, options: argparse.Namespac
         name: make_chain(checkout, folder / f"{name}-{options.blocks}", options.blocks)
         for name, checkout in checkouts.items()
     }
-    found: dict[str, list[float]] = {}
+    timings: dict[str, list[float]] = {}
     for _ in range(options.repeats):
         for name, checkout in checkouts.items():
             duration = execute(checkout, folder, "verify", "--full", str(chains[name]))
-            found.setdefault(f"{name}_s", []).append(duration.wall_s)
-            found.setdefault(f"{name}_cpu_s", []).append(duration.cpu_s)
-    report = {key: statistics.median(values) for key, values in found.items()}
-    return report | {f"{key}_min": min(values) for key, values in found.items()} | measure_stages(chains["verify"])
+            timings.setdefault(f"{name}_s", []).append(duration.wall_s)
+            timings.setdefault(f"{name}_cpu_s", []).append(duration.cpu_s)
+    report = {key: statistics.median(values) for key, values in timings.items()}
+    return report | {f"{key}_min": min(values) for key, values in timings.items()} | measure_stages(chains["verify"])
 
 
 def measure_stages(chain: Path) -> Report:
     """Verify a chain in this process alone. Return the CPU seconds of the process and of its stages."""
-    start_s, watch = time.process_time(), Stopwatch(STAGES)
+    start_s = time.process_time()
+    watch = Stopwatch(STAGES)
     keep_freed_memory()
     with sparing_collector(), closing(open_archive(chain)) as archive:
         verify_chain(archive, full=True)

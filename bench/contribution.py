@@ -18,19 +18,19 @@ from pathlib import Path
 import numpy as np
 from scipy.stats import spearmanr
 
-from flobc.chain.node_data import build_shards
-from flobc.chain.replay import ModelReplay
-from flobc.config.settings import RunSettings
-from flobc.learning.many import judge_many
+from flobc.chain.model_replay import ModelReplay
+from flobc.chain.node_shards import build_shards
+from flobc.config.run_settings import RunSettings
+from flobc.learning.batched_task import judge_many
 from flobc.learning.task import Examples, Vector
 from flobc.node.aggregation import UpdateEngine
-from flobc.node.encryption import PayloadReader
+from flobc.node.payload_encryption import PayloadReader
 from flobc.protocol.blocks import FACTOR_ONE, Block
 from flobc.protocol.joint_scoring import list_probed
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.report.tables import describe_machine
-from flobc.world.run_result import RunResult
-from flobc.world.runner import choose_settings, run
+from flobc.simulation.run_result import RunResult
+from flobc.simulation.runner import choose_settings, run
 
 SHARDINGS = ("dirichlet:0.5", "quantity:0.3", "label:2")
 GAMES = ("mean", "partial")
@@ -60,11 +60,12 @@ def list_rounds(result: RunResult) -> Iterator[tuple[Block, Vector, list[Vector]
     """Yield each scored block, its parent's model, and its scored updates after discount and clipping."""
     archive = result.open_archive()
     engine = UpdateEngine(archive.genesis, PayloadReader(archive.genesis, archive.keys, archive.secrets))
-    replay, parent = ModelReplay(archive), np.array(result.federation.initial_model)
+    replay = ModelReplay(archive)
+    parent = np.array(result.federation.initial_model)
     for block in result.blocks:
         updates = []
-        for place in list_probed(block.body.passes[0].probes) if block.body.passes else ():
-            item = block.body.decisions[place]
+        for index in list_probed(block.body.passes[0].probes) if block.body.passes else ():
+            item = block.body.decisions[index]
             chunks = engine.read(archive.payload(item.update))
             updates.append(engine.add(np.zeros_like(parent), chunks, item.discount * item.clip / FACTOR_ONE**2))
         if updates:
@@ -81,16 +82,16 @@ def measure_exact(result: RunResult, settings: RunSettings) -> dict[str, Counter
     totals: dict[str, Counter[bytes]] = {game: Counter() for game in GAMES}
     for block, parent, updates in list_rounds(result):
         probes = block.body.passes[0].probes
-        places = list_probed(probes)
-        weights = np.array([abs(probes[place]) for place in places]) / WEIGHT_ONE
-        members = (np.arange(1, 1 << len(places))[:, None] >> np.arange(len(places))) & 1  # (coalitions, players)
+        indices = list_probed(probes)
+        weights = np.array([abs(probes[index]) for index in indices]) / WEIGHT_ONE
+        members = (np.arange(1, 1 << len(indices))[:, None] >> np.arange(len(indices))) & 1  # (coalitions, players)
         partial = members * weights
         for game, factors in (("mean", partial / partial.sum(axis=1, keepdims=True)), ("partial", partial)):
             models = [parent, *(parent + factors.astype(np.float32) @ np.stack(updates))]
-            losses = [found.loss for found in judge_many(task, models, pooled)]
-            shapley = compute_shapley([losses[0] - loss for loss in losses], len(places))
-            for place, value in zip(places, shapley, strict=True):
-                totals[game][block.body.decisions[place].trainer] += value
+            losses = [evaluation.loss for evaluation in judge_many(task, models, pooled)]
+            shapley = compute_shapley([losses[0] - loss for loss in losses], len(indices))
+            for index, value in zip(indices, shapley, strict=True):
+                totals[game][block.body.decisions[index].trainer] += value
     return totals
 
 
@@ -100,9 +101,9 @@ def measure_correlations(settings: RunSettings) -> dict[str, float]:
     exact = measure_exact(result, settings)
     keys = [result.federation.trainers[row["trainer"]].public_key for row in result.contribution]
     stated = [-row["rank"] for row in result.contribution]
-    found = {f"{game} game": float(spearmanr(stated, [exact[game][key] for key in keys])[0]) for game in GAMES}
+    correlations = {f"{game} game": float(spearmanr(stated, [exact[game][key] for key in keys])[0]) for game in GAMES}
     misses = [abs(row["contribution"] - exact["mean"][key]) for row, key in zip(result.contribution, keys, strict=True)]
-    return found | {
+    return correlations | {
         "spread of the exact values": statistics.pstdev(exact["mean"].values()),
         "mean distance from the exact values": statistics.fmean(misses),
         "mean standard error": statistics.fmean(row["error"] for row in result.contribution),
@@ -130,12 +131,12 @@ def print_free_riders(options: argparse.Namespace) -> None:
 def print_correlations(options: argparse.Namespace) -> None:
     """Print the rank correlations for six trainers, for each way to divide the data."""
     for sharding in SHARDINGS:
-        found = [
+        rows = [
             measure_correlations(build_settings(options, trainers=6, sharding=sharding, seed=seed))
             for seed in options.seeds
         ]
-        for name in found[0]:
-            values = [each[name] for each in found]
+        for name in rows[0]:
+            values = [each[name] for each in rows]
             seeds = ", ".join(f"{value:.2f}" for value in values)
             print(f"{sharding}, {name}: {statistics.fmean(values):.2f} ({seeds})", flush=True)
 

@@ -195,8 +195,8 @@ def judge_passes(figure: Figure, reports: dict[str, list[Report]]) -> Row:
         judge(figure, {bench: passes[turn] for bench, passes in reports.items() if turn < len(passes)})
         for turn in range(max(map(len, reports.values()), default=0))
     ]
-    found = [each.ours if figure.peer is None else each.ratio for each in single]
-    known = [value for value in found if value is not None]
+    ratios = [each.ours if figure.peer is None else each.ratio for each in single]
+    known = [value for value in ratios if value is not None]
     return replace(row, span=(min(known), max(known)) if known else None)
 
 
@@ -236,12 +236,12 @@ def name_stages(total: str, stages: Mapping[str, float]) -> Report:
 
 def list_stages(report: Report) -> dict[str, dict[str, float]]:
     """Return the seconds of each stage, by the key of the time that the stages explain."""
-    found: dict[str, dict[str, float]] = {}
+    stages: dict[str, dict[str, float]] = {}
     for key, seconds in report.items():
         total, is_stage, name = key.partition(STAGE)
         if is_stage:
-            found.setdefault(total, {})[name] = seconds
-    return found
+            stages.setdefault(total, {})[name] = seconds
+    return stages
 
 
 def format_stages(bench: str, report: Report) -> str:

@@ -31,20 +31,21 @@ from bench.virtual_trainers import PACKAGES
 
 ROOT = Path(__file__).resolve().parents[1]
 APP = ROOT / "examples" / "flower" / "digits-app"
-CLIENTS, VALIDATORS = 10, 4
+CLIENTS = 10
+VALIDATORS = 4
 TIMEOUT_S = 500
 FLOBC = f"""
 import os, sys, time
 sys.path.append(os.environ['{PACKAGES}'])
 from flobc.cli.main import main, spare_collector
 spare_collector()
-from flobc.world.world import RunningWorld
-times, run = [time.monotonic()], RunningWorld.run
+from flobc.simulation.engine import SimulationEngine
+times, run = [time.monotonic()], SimulationEngine.run
 def run_timed(*arguments):
     times.append(time.monotonic())
     run(*arguments)
     times.append(time.monotonic())
-RunningWorld.run = run_timed
+SimulationEngine.run = run_timed
 code = main()
 print("stages end at", *times, time.monotonic())
 sys.exit(code)
@@ -84,11 +85,11 @@ def time_command(command: list[str], folder: str, accuracy: str) -> tuple[list[f
             check=False,
         )
         end = time.monotonic()
-    found = re.findall(accuracy, done.stdout + done.stderr)
-    if done.returncode != 0 or not found:
+    accuracies = re.findall(accuracy, done.stdout + done.stderr)
+    if done.returncode != 0 or not accuracies:
         raise SystemExit(f"{command[0]} ended with {done.returncode} and no accuracy: {done.stderr[-300:]}")
     between = map(float, done.stdout.partition("stages end at")[2].split())
-    return [later - earlier for earlier, later in itertools.pairwise([start, *between, end])], float(found[-1])
+    return [later - earlier for earlier, later in itertools.pairwise([start, *between, end])], float(accuracies[-1])
 
 
 def time_flobc(folder: str, rounds: int) -> Report:

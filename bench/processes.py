@@ -50,7 +50,8 @@ def list_marked(mark: str) -> list[Process]:
     The mark of an ended child can no longer be read. Its CPU time is not yet part of its parent's, so it must be added.
     """
     entry = f"{MARK}={mark}".encode()
-    marked, ended = [], []
+    marked = []
+    ended = []
     for process in iterate_all():
         if process.ended:
             ended.append(process)

@@ -22,16 +22,17 @@ import psutil
 from bench import processes
 from bench.machine import format_machine, get_machine
 from bench.peer import PeerError, ensure_environment, say
-from flobc.report.pictures import Labels, Line, Panel, draw_lines
+from flobc.report.plots import AxisLabels, Line, Panel, draw_lines
 
 FOLDER = Path(__file__).resolve().parent
 SIZES = tuple((millions * 1_000_000, 4) for millions in (1, 10, 25, 124))
 TRAINERS = tuple((1_000_000, trainers) for trainers in (4, 16, 64))
 SIDES = ("FLoBC", "Flower")
-ROUNDS, WARM_UP = 5, 2
+ROUNDS = 5
+WARM_UP = 2
 TIMEOUT_S = 300
 SAMPLE_S = 0.2
-LEAST_FREE_BYTES = 2 << 30
+MIN_FREE_BYTES = 2 << 30
 """A side is stopped if less memory is left, because the system would soon end other programs."""
 
 
@@ -60,7 +61,8 @@ class Memory:
     """The highest memory of all processes with a mark, in MiB."""
 
     def __init__(self, mark: str) -> None:
-        self._mark, self.peak_mib = mark, 0.0
+        self._mark = mark
+        self.peak_mib = 0.0
         self._ended = threading.Event()
 
     @contextmanager
@@ -78,7 +80,7 @@ class Memory:
         while not self._ended.wait(SAMPLE_S):
             pids = [process.pid for process in processes.list_marked(self._mark)]
             self.peak_mib = max(self.peak_mib, sum(map(read_own_mib, pids)))
-            if psutil.virtual_memory().available < LEAST_FREE_BYTES:
+            if psutil.virtual_memory().available < MIN_FREE_BYTES:
                 say(f"The machine has no more memory; stopping a measurement that uses {self.peak_mib:.0f} MiB.")
                 processes.stop_marked(self._mark)
 
@@ -108,7 +110,7 @@ def measure(side: str, parameters: int, trainers: int) -> Size:
     return Size(side, parameters, trainers, float(json.loads(text[text.index("{") :])["round_s"]), memory.peak_mib)
 
 
-def draw(found: list[Size], path: Path) -> None:
+def draw(sizes: list[Size], path: Path) -> None:
     """Draw time and memory against parameters and against trainers."""
 
     def draw_one(name: str, title: str, unit: str, of_time: bool) -> None:
@@ -116,12 +118,12 @@ def draw(found: list[Size], path: Path) -> None:
         for heading, cases, count in (("4 trainers", SIZES, False), ("1 million parameters", TRAINERS, True)):
             lines = []
             for side in SIDES:
-                chosen = [size for size in found if size.side == side and (size.parameters, size.trainers) in cases]
+                chosen = [size for size in sizes if size.side == side and (size.parameters, size.trainers) in cases]
                 done = [(size, size.round_s) for size in chosen if size.round_s is not None]
                 across = [size.trainers if count else size.parameters / 1e6 for size, _ in done]
                 lines.append(Line(side, across, [seconds if of_time else size.peak_mib for size, seconds in done]))
             panels.append(Panel(heading, tuple(lines)))
-        labels = Labels(title, "million parameters, or trainers", unit, log_x=True, log_y=True)
+        labels = AxisLabels(title, "million parameters, or trainers", unit, log_x=True, log_y=True)
         draw_lines(labels, panels, path.with_name(f"{path.name}-{name}"))
 
     draw_one("time", "Time of a round", "seconds", of_time=True)
@@ -137,19 +139,19 @@ def main() -> None:
         ensure_environment()
     except PeerError as error:
         raise SystemExit(str(error)) from error
-    found = []
+    sizes = []
     print(f"{'parameters':>12} {'trainers':>8} {'side':>7} {'round':>9} {'memory':>10}")
     for parameters, trainers in dict.fromkeys((*SIZES, *TRAINERS)):
-        for side in SIDES if parameters <= options.most else ():
+        for side in SIDES if parameters <= options.maximum else ():
             size = measure(side, parameters, trainers)
-            found.append(size)
+            sizes.append(size)
             seconds = "-" if size.round_s is None else f"{size.round_s:.2f} s"
             print(f"{parameters:>12,} {trainers:>8} {side:>7} {seconds:>9} {size.peak_mib:>6.0f} MiB", flush=True)
     print(format_machine(get_machine()))
     if options.out:
-        content = {"machine": get_machine(), "sizes": [asdict(size) for size in found]}
+        content = {"machine": get_machine(), "sizes": [asdict(size) for size in sizes]}
         options.out.with_suffix(".json").write_text(json.dumps(content, indent=1) + "\n", encoding="utf-8")
-        draw(found, options.out)
+        draw(sizes, options.out)
 
 
 if __name__ == "__main__":

@@ -11,9 +11,9 @@ from datetime import datetime
 from pathlib import Path
 
 from flobc.chain.system_directory import get_process, load_plan
-from flobc.protocol.params import get_quorum
+from flobc.protocol.genesis import get_quorum
 
-LOGGER = "flobc.ports.observing"
+LOGGER = "flobc.ports.telemetry"
 
 
 @dataclass(frozen=True)
@@ -43,7 +43,7 @@ def read_stages(root: Path, first: int, last: int) -> Stages:
         return sorted(_last(times, stage, height))[quorum - 1]
 
     def first_of_all(stage: str, height: int) -> float:
-        return min(min(found) for found in times[stage, height].values())
+        return min(min(moments) for moments in times[stage, height].values())
 
     ends: dict[str, Callable[[int], float]] = {
         "block and model reach the trainers; training, encoding, hashing": lambda height: last_of_all("signed", height),
@@ -75,7 +75,7 @@ def read_stages(root: Path, first: int, last: int) -> Stages:
 
 def _last(times: Times, stage: str, height: int) -> list[float]:
     """Return when each node finished a stage for the last time."""
-    return [max(found) for found in times[stage, height].values()]
+    return [max(moments) for moments in times[stage, height].values()]
 
 
 def _read_logs(root: Path) -> Times:

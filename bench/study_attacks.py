@@ -20,20 +20,24 @@ from typing import Literal
 
 from bench.study_cells import Record, estimate_mean, format_columns, judge_bar
 from bench.study_runs import compute_settings_digest
+from flobc.chain.callbacks import Observer, RoundReport
 from flobc.chain.genesis import build_federation
-from flobc.chain.node_data import Shards, build_shards
-from flobc.chain.reports import Observer, RoundReport
+from flobc.chain.node_shards import Shards, build_shards
 from flobc.chain.run_directory import Stores, build_memory_stores
-from flobc.config.settings import RunSettings, get_preset
+from flobc.config.run_settings import RunSettings, get_preset
 from flobc.learning.attacks import Attack, Backdoor, parse_attack
 from flobc.learning.tasks import get_task
-from flobc.protocol.chain_params import ChainParams
-from flobc.world.world import Basis, RunningWorld
+from flobc.protocol.params import ChainParams
+from flobc.simulation.engine import EngineDeps, SimulationEngine
 
 BAR_POINTS = 2.0
-TRAINERS, ATTACKERS, VALIDATORS = 10, 3, 4
-TASK, SHARDING = "digits", "dirichlet:0.5"
-ROUNDS, LAST = 25, 5
+TRAINERS = 10
+ATTACKERS = 3
+VALIDATORS = 4
+TASK = "digits"
+SHARDING = "dirichlet:0.5"
+ROUNDS = 25
+LAST = 5
 ATTACKS = (
     "noise_ramp",
     "noise_step",
@@ -57,7 +61,8 @@ ATTACKS = (
 
 Rules = Literal["default", "plain"]
 RULES: tuple[Rules, ...] = ("default", "plain")
-ALL, FEWER = "", "fewer"
+ALL = ""
+FEWER = "fewer"
 
 
 def build_params(rules: Rules) -> ChainParams:
@@ -131,14 +136,16 @@ class Outcomes(Observer):
 def measure_cell(cell: AttackCell, data: Path | None) -> Record:
     """Run a federation. Return its accuracy, and how much influence the attackers had."""
     started = time.monotonic()
-    settings, task = cell.build_settings(data), get_task(cell.task)
+    settings = cell.build_settings(data)
+    task = get_task(cell.task)
     shards = build_shards(settings, task)
     if cell.attack == FEWER:
         settings = dataclasses.replace(settings, trainers=TRAINERS - ATTACKERS)
         shards = Shards([shards.trainers[index] for index in range(settings.trainers)], shards.validators, shards.test)
     federation = build_federation(settings, task)
-    stores, seen = build_memory_stores(federation.genesis, keeps_payloads=False), Outcomes()
-    run = RunningWorld(settings, Basis(federation, shards, stores, seen))
+    stores = build_memory_stores(federation.genesis, keeps_payloads=False)
+    seen = Outcomes()
+    run = SimulationEngine(settings, EngineDeps(federation, shards, stores, seen))
     try:
         run.run(settings.rounds)
     finally:
@@ -159,7 +166,7 @@ def measure_cell(cell: AttackCell, data: Path | None) -> Record:
     }
 
 
-def _measure_backdoor(cell: AttackCell, run: RunningWorld, stores: Stores, shards: Shards) -> float | None:
+def _measure_backdoor(cell: AttackCell, run: SimulationEngine, stores: Stores, shards: Shards) -> float | None:
     """Return the share of marked test examples that the last model assigns to the backdoor's target class.
 
     Runs without attackers are measured too, for comparison.

@@ -23,12 +23,12 @@ from typing import Literal
 from bench.study_cells import CellFile, Estimate, Record, estimate_mean, format_columns, judge_bar
 from bench.study_runs import compute_settings_digest, measure_federated
 from flobc.chain.genesis import build_federation
-from flobc.chain.node_data import build_shards
-from flobc.config.settings import RunSettings, get_preset
-from flobc.learning.determinism import single_threaded
+from flobc.chain.node_shards import build_shards
+from flobc.config.run_settings import RunSettings, get_preset
+from flobc.learning.pytorch.determinism import single_threaded
+from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import DataSource, Splits, TrainSettings, concatenate
 from flobc.learning.tasks import get_task
-from flobc.learning.torch_task import TorchTask
 from flobc.node.seeds import derive_seed
 
 BAR_POINTS = 0.5
@@ -129,7 +129,8 @@ def count_steps(examples: int, settings: TrainSettings) -> int:
 def measure_central(cell: Cell, data: Path | None) -> Record:
     """Train on the union of all shards from the federation's initial model, in one call."""
     started = time.monotonic()
-    settings, task = cell.build_settings(data), get_split_task(cell)
+    settings = cell.build_settings(data)
+    task = get_split_task(cell)
     training = build_federation(settings, task).training
     training = dataclasses.replace(training, epochs=cell.rounds * cell.epochs)
     shards = build_shards(settings, task)
@@ -147,7 +148,8 @@ def measure_central(cell: Cell, data: Path | None) -> Record:
 
 def measure_federation(cell: Cell, data: Path | None) -> Record:
     """Run the federation. ``steps`` in the result counts the steps of all trainers in all rounds."""
-    settings, task = cell.build_settings(data), get_split_task(cell)
+    settings = cell.build_settings(data)
+    task = get_split_task(cell)
     training = build_federation(settings, task).training
     steps = sum(count_steps(len(shard), training) for shard in build_shards(settings, task).trainers)
     return {**measure_federated(settings, task), "steps": cell.rounds * steps}

@@ -27,37 +27,44 @@ import numpy as np
 from bench.study_cells import Record, format_columns
 from bench.study_runs import compute_settings_digest
 from flobc.chain.genesis import build_federation
-from flobc.chain.node_data import build_shards
+from flobc.chain.node_shards import build_shards
 from flobc.config.parameters import change_settings
-from flobc.config.settings import RunSettings, get_preset
+from flobc.config.run_settings import RunSettings, get_preset
 from flobc.learning.attacks import Attack, parse_attack
-from flobc.learning.attacks.updates import KnowingAttack, Knowledge
-from flobc.learning.determinism import one_thread
-from flobc.learning.layout import build_layout
-from flobc.learning.many import judge_many, train_many
+from flobc.learning.attacks.poisoning import AttackerKnowledge, OmniscientAttack
+from flobc.learning.batched_task import judge_many, train_many
+from flobc.learning.model_spec import build_layout
+from flobc.learning.pytorch.determinism import one_thread
 from flobc.learning.task import Vector
 from flobc.learning.tasks import get_task
 from flobc.node.aggregation import build_rule
-from flobc.node.engine import to_micros
+from flobc.node.learning_engine import to_micros
 from flobc.node.seeds import derive_bits, derive_seed
-from flobc.numerics.rules import apply_rule
+from flobc.numerics.aggregation_rules import apply_rule
 from flobc.numerics.vectors import build_candidate
-from flobc.protocol.bounds import PPM, compute_lower_median
-from flobc.protocol.chain_params import ChainParams
-from flobc.protocol.scoring import compute_score
+from flobc.protocol.individual_scoring import compute_score
+from flobc.protocol.parameter_fields import PPM, compute_lower_median
+from flobc.protocol.params import ChainParams
 from flobc.protocol.trust import Scored, Standing, compute_weights
 from flobc.protocol.trust_policies import admit_genesis, credit, effective_trust
 
-TASK, SHARDING = "digits:mlp", "dirichlet:0.5"
-ROUNDS, LAST, VALIDATORS = 25, 5, 4
-SIZES, TRAINERS, ATTACKERS = (1, 2, 3, 5), (10, 30), (1, 2, 3)
-NONE, SILENT = "", "silent"
+TASK = "digits:mlp"
+SHARDING = "dirichlet:0.5"
+ROUNDS = 25
+LAST = 5
+VALIDATORS = 4
+SIZES = (1, 2, 3, 5)
+TRAINERS = (10, 30)
+ATTACKERS = (1, 2, 3)
+NONE = ""
+SILENT = "silent"
 ATTACKS = (NONE, "sign_flip", "scaling:factor=3", "scaling", "alie:z=1.5", "free_rider", "gaussian:std=10", SILENT)
 ADAPTED_ATTACKS = ("sign_flip", "scaling:factor=3", "scaling", "gaussian:std=10")
 ADAPTED_NORM_FACTOR = 1_500_000
 CLEAR = 0.95
 """Attackers are recognised when this share of all pairs of an attacker and an honest trainer is in the right order."""
-_DISCOUNT_ONE, _NORM_ONE = 1 << 16, 1 << 24
+_DISCOUNT_ONE = 1 << 16
+_NORM_ONE = 1 << 24
 SCORED_ALONE = {"scoring": "alone", "weight_by": "equal", "max_share": 500_000, "server_optimizer": "none"}
 
 
@@ -125,15 +132,19 @@ class GroupedTraining:
     )
 
     def __post_init__(self) -> None:
-        settings, self.task = self.cell.build_settings(), get_task(self.cell.task)
-        self.federation, self.params = build_federation(settings, self.task), settings.params
-        self.layout, self.model = build_layout(self.federation.genesis.model), self.federation.initial_model
+        settings = self.cell.build_settings()
+        self.task = get_task(self.cell.task)
+        self.federation = build_federation(settings, self.task)
+        self.params = settings.params
+        self.layout = build_layout(self.federation.genesis.model)
+        self.model = self.federation.initial_model
         self.last_step = np.zeros_like(self.model)
         self.keys = [identity.public_key for identity in self.federation.trainers]
         self.trust = admit_genesis(self.params.trust, self.keys)
         self.honest = range(self.cell.trainers - self.cell.attackers)
         shards = build_shards(settings, self.task)
-        self.validators, self.test = list(shards.validators), shards.test
+        self.validators = list(shards.validators)
+        self.test = shards.test
         self.shards = list(shards.trainers)
         for index in range(len(self.honest), self.cell.trainers):
             self.shards[index] = self.attack.poison_examples(self.shards[index], self._draw("poison", index))
@@ -175,10 +186,10 @@ class GroupedTraining:
         starts = [self.model] * self.cell.trainers
         trained = train_many(self.task, starts, self.shards, self.federation.training, seeds)
         updates = [result.vector - self.model for result in trained]
-        known = Knowledge([updates[index] for index in self.honest], self.cell.attackers, self.last_step)
+        known = AttackerKnowledge([updates[index] for index in self.honest], self.cell.attackers, self.last_step)
         for index in range(len(self.honest), self.cell.trainers):
             rng = self._draw("attack", index, height)
-            if isinstance(self.attack, KnowingAttack):
+            if isinstance(self.attack, OmniscientAttack):
                 updates[index] = self.attack.forge(updates[index], known, rng, index)
             else:
                 updates[index] = self.attack.poison_update(updates[index], rng, index)
@@ -223,7 +234,8 @@ class GroupedTraining:
             norms=[norms[at] for at in used],
             layout=self.layout,
         )
-        self.last_step, self.model = result.model - self.model, result.model
+        self.last_step = result.model - self.model
+        self.model = result.model
 
     def _limit_norms(self, norms: Sequence[int], scores: Sequence[int], accepted: Sequence[bool]) -> None:
         """Compute the norm bound of the next round from the sums that were accepted or too long (ROUND-7)."""
@@ -234,7 +246,8 @@ class GroupedTraining:
 
     def _record(self, lost: float) -> None:
         trust = [self.trust.entries[key].trust for key in self.keys]
-        honest, attackers = trust[: len(self.honest)], trust[len(self.honest) :]
+        honest = trust[: len(self.honest)]
+        attackers = trust[len(self.honest) :]
         pairs = [(bad < good) + (bad == good) / 2 for bad in attackers for good in honest]
         self.history["accuracy"].append(round(self.task.evaluate(self.model, self.test).accuracy, 6))
         self.history["order"].append(round(statistics.fmean(pairs), 4) if pairs else 0.5)
@@ -244,7 +257,8 @@ class GroupedTraining:
 
 def measure_cell(cell: GroupCell) -> Record:
     """Run a federation. Return its accuracy, how well trust tells attackers apart, and the honest updates lost."""
-    started, run = time.monotonic(), GroupedTraining(cell)
+    started = time.monotonic()
+    run = GroupedTraining(cell)
     with one_thread():  # the model is small, so more threads would only wait for each other
         for height in range(1, cell.rounds + 1):
             run.run_round(height)

@@ -22,20 +22,21 @@ import numpy.typing as npt
 from bench.study_cells import Record, format_columns
 from bench.study_groups import SIZES, draw_groups
 from flobc.chain.genesis import build_federation
-from flobc.chain.node_data import build_shards
-from flobc.config.settings import RunSettings, get_preset
-from flobc.learning.accountant import compute_noise
-from flobc.learning.batches import list_used
-from flobc.learning.leakage import PRIVACY_ATTACKS, Background, Change, flatten
-from flobc.learning.many import train_many
+from flobc.chain.node_shards import build_shards
+from flobc.config.run_settings import RunSettings, get_preset
+from flobc.learning.batched_task import train_many
+from flobc.learning.privacy.accountant import compute_noise
+from flobc.learning.privacy_attacks import PRIVACY_ATTACKS, BackgroundKnowledge, ObservedChange, flatten
+from flobc.learning.pytorch.batches import list_used
 from flobc.learning.task import Examples, concatenate
 from flobc.learning.tasks import get_task
+from flobc.protocol.encryption import encrypt_chunk
 from flobc.protocol.identity import Identity, agree_with
-from flobc.protocol.secrecy import encrypt_chunk
 
 Floats = npt.NDArray[np.float64]
 
-LEAK_TRAINERS, BATCH = 30, 8
+LEAK_TRAINERS = 30
+BATCH = 8
 NOISE_ROUNDS = 30
 NOISY = {
     "10 trainers": (10,),
@@ -44,8 +45,10 @@ NOISY = {
     "30 trainers, 3 flip signs": (30, 0, 3),
 }
 """The arguments of ``measure_noise`` after the seed, without the size."""
-EPSILON, DELTA = 8.0, 1e-5
-CLIP, LEARNING_RATE = 2.0, 2.0
+EPSILON = 8.0
+DELTA = 1e-5
+CLIP = 2.0
+LEARNING_RATE = 2.0
 MASKED_VALUES = 1_200_000
 
 
@@ -55,21 +58,23 @@ def measure_leakage(seed: int) -> dict[str, list[float]]:
     preset = get_preset("default")
     settings = dataclasses.replace(preset, task="digits:mlp", trainers=LEAK_TRAINERS, seed=seed, training=training)
     task = get_task(settings.task)
-    federation, shards = build_federation(settings, task), build_shards(settings, task)
-    base, seeds = federation.initial_model, range(LEAK_TRAINERS)
+    federation = build_federation(settings, task)
+    shards = build_shards(settings, task)
+    base = federation.initial_model
+    seeds = range(LEAK_TRAINERS)
     trained = train_many(task, [base] * LEAK_TRAINERS, list(shards.trainers), federation.training, seeds)
     private = [
         shard[list_used(len(shard), federation.training, number)]
         for shard, number in zip(shards.trainers, seeds, strict=True)
     ]
     sample = concatenate(list(shards.validators))
-    background = Background(task, federation.genesis.model, federation.training, sample)
+    background = BackgroundKnowledge(task, federation.genesis.model, federation.training, sample)
     found: dict[str, list[float]] = {}
     for size in SIZES:
         results = []
         for members in draw_groups(LEAK_TRAINERS, size, seed):
             mean = np.mean([trained[index].vector - base for index in members], axis=0, dtype=np.float32)
-            finding = PRIVACY_ATTACKS["linear_layer"](Change(base, mean, BATCH * len(members), 1), background)
+            finding = PRIVACY_ATTACKS["linear_layer"](ObservedChange(base, mean, BATCH * len(members), 1), background)
             examples = concatenate([private[index] for index in members])
             results.append((finding.compare(examples) or 0, finding.guess([shards.test[: len(examples)]]) or 0))
         found[str(size)] = [round(fmean(column), 2) for column in zip(*results, strict=True)]
@@ -86,13 +91,19 @@ def measure_noise(seed: int, trainers: int, size: int, dishonest: int = 0, flipp
     often a sum with a flipped update has a higher loss than a sum without one (50: chance).
     """
     settings: RunSettings = dataclasses.replace(get_preset("default"), trainers=trainers, seed=seed)
-    shards, probe = build_shards(settings, get_task("digits")), 2.0**-settings.params.scoring.probe_shift
+    shards = build_shards(settings, get_task("digits"))
+    probe = 2.0**-settings.params.scoring.probe_shift
     noise = CLIP * compute_noise(NOISE_ROUNDS, EPSILON, DELTA) / math.sqrt(max(1, size - dishonest))
-    rng, weights = np.random.default_rng(seed), np.zeros((65, 10))
-    known, useful, ordered = concatenate(list(shards.validators)), [], []
+    rng = np.random.default_rng(seed)
+    weights = np.zeros((65, 10))
+    known = concatenate(list(shards.validators))
+    useful = []
+    ordered = []
     signs = np.where(np.arange(trainers) < trainers - flipping, 1, -1)
     for height in range(NOISE_ROUNDS):
-        steps, losses, base = [], ([], []), _compute_loss(weights, known)
+        steps = []
+        losses = ([], [])
+        base = _compute_loss(weights, known)
         for members in draw_groups(trainers, size, seed, height):
             gradients = [signs[index] * _clip_gradients(weights, shards.trainers[index]) for index in members]
             total = np.sum(gradients, axis=0) + math.sqrt(len(members)) * noise * rng.standard_normal(weights.shape)
@@ -122,7 +133,8 @@ def _compute_loss(weights: Floats, examples: Examples) -> float:
 
 def _clip_gradients(weights: Floats, examples: Examples) -> Floats:
     """Return the sum of the examples' gradients, each with a length of at most ``CLIP``."""
-    inputs, errors = _add_one(examples), _predict(weights, examples)
+    inputs = _add_one(examples)
+    errors = _predict(weights, examples)
     errors[np.arange(len(examples)), examples.labels] -= 1
     lengths = np.linalg.norm(inputs, axis=1) * np.linalg.norm(errors, axis=1)
     total: Floats = inputs.T @ (errors * np.minimum(1, CLIP / np.maximum(lengths, 1e-12))[:, None])
@@ -132,9 +144,11 @@ def _clip_gradients(weights: Floats, examples: Examples) -> Floats:
 def measure_masks(size: int) -> float:
     """Return how many milliseconds a trainer needs to mask an update of 1.2 M values, as the fastest of five runs."""
     others = [Identity.from_seed(secrets.token_bytes(32)).public_key for _ in range(size - 1)]
-    update, times = np.zeros(MASKED_VALUES, np.uint32), []
+    update = np.zeros(MASKED_VALUES, np.uint32)
+    times = []
     for _ in range(5):
-        started, scalar = time.perf_counter(), secrets.token_bytes(32)
+        started = time.perf_counter()
+        scalar = secrets.token_bytes(32)
         for other in others:
             mask = encrypt_chunk(agree_with(other, scalar), b"", 0, bytes(update.nbytes))
             update += np.frombuffer(mask, np.uint32)

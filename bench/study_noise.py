@@ -15,7 +15,7 @@ from pathlib import Path
 
 from bench.study_cells import Record, estimate_mean, format_columns, judge_bar
 from bench.study_runs import compute_settings_digest
-from flobc.config.settings import RunSettings, get_preset
+from flobc.config.run_settings import RunSettings, get_preset
 
 BAR_POINTS = 0.5
 ROUNDS = 15

@@ -7,12 +7,12 @@ import time
 from collections import Counter
 
 from bench.study_cells import Record
-from flobc.chain.reports import Observer, RoundReport
-from flobc.config.settings import RunSettings, build_train_settings, encode_train_settings
+from flobc.chain.callbacks import Observer, RoundReport
+from flobc.config.run_settings import RunSettings, build_train_settings, encode_train_settings
 from flobc.learning.task import Task
 from flobc.learning.tasks import get_task
 from flobc.protocol.encoding import encode
-from flobc.world.runner import run
+from flobc.simulation.runner import run
 
 
 class Names(Observer):

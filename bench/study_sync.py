@@ -16,8 +16,8 @@ from pathlib import Path
 
 from bench.study_cells import Record, format_columns
 from bench.study_runs import compute_settings_digest
-from flobc.world.loading import World, read_world
-from flobc.world.simulate import simulate
+from flobc.simulation.scenario_loader import SimulationSpec, read_simulation
+from flobc.simulation.simulate import simulate
 
 PROFILES_DIRECTORY = Path(__file__).parents[1] / "examples" / "scenarios" / "profiles"
 PROFILES = ("homogeneous", "one_slow", "heavy_tail", "half_slow", "churn")
@@ -28,7 +28,9 @@ SCHEMES = {
     "bap 0.6": "sync: bap\n  majority_ratio: 60%",
     "adaptive": "sync: adaptive",
 }
-ROUNDS, TARGET, SMOOTHED = 60, 0.9, 3
+ROUNDS = 60
+TARGET = 0.9
+SMOOTHED = 3
 BAR_RATIO = 1.05
 
 
@@ -41,19 +43,19 @@ class SyncCell:
     rounds: int
     seed: int
 
-    def build_world(self) -> World:
+    def build_simulation(self) -> SimulationSpec:
         """Return the profile's scenario with this scheme."""
         text = (PROFILES_DIRECTORY / f"{self.profile}.yaml").read_text(encoding="utf-8")
         text = text.replace("sync: adaptive", SCHEMES[self.scheme])
-        return read_world(f"{self.profile}.yaml", text, {"seed": self.seed, "rounds": self.rounds})
+        return read_simulation(f"{self.profile}.yaml", text, {"seed": self.seed, "rounds": self.rounds})
 
     def describe(self) -> Record:
         """Return everything that the result depends on, as JSON data."""
-        world = self.build_world()
+        simulation = self.build_simulation()
         return {
             "study": "sync",
-            "settings": compute_settings_digest(world.settings),
-            "world": world.text,
+            "settings": compute_settings_digest(simulation.settings),
+            "simulation": simulation.text,
             **asdict(self),
         }
 
@@ -66,7 +68,7 @@ def list_cells(rounds: int, seeds: Sequence[int]) -> list[SyncCell]:
 def measure_cell(cell: SyncCell) -> Record:
     """Run a simulation. Return the virtual time and the test accuracy of each block."""
     started = time.monotonic()
-    rows = simulate(cell.build_world(), workers=1).results.rounds
+    rows = simulate(cell.build_simulation(), workers=1).results.rounds
     curve = [[row.virtual_ms, row.test_accuracy] for row in rows]
     return {"curve": curve, "seconds": round(time.monotonic() - started, 1)}
 

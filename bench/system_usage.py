@@ -18,11 +18,11 @@ def measure_usage(processes: dict[str, int | None]) -> dict[str, Usage]:
     ``processes`` maps names such as ``trainer-3`` to process ids.
     """
     running = list(iterate_all())
-    found: dict[str, list[Process]] = defaultdict(list)
+    by_role: dict[str, list[Process]] = defaultdict(list)
     for name, pid in processes.items():
         if pid is not None:
-            found[name.partition("-")[0]] += select_family(running, pid)
-    return {role: add_up(family) for role, family in found.items()}
+            by_role[name.partition("-")[0]] += select_family(running, pid)
+    return {role: add_up(family) for role, family in by_role.items()}
 
 
 def count_bytes(root: Path) -> dict[tuple[str, str], int]:
@@ -35,15 +35,15 @@ def count_bytes(root: Path) -> dict[tuple[str, str], int]:
         return {}
     plan = load_plan(root)
     ports = {"Kafka": [plan.kafka], "Redis": [plan.redis], "ledger": plan.ledgers, "validators": plan.validators}
-    found: dict[tuple[str, str], int] = {}
+    sent_bytes: dict[tuple[str, str], int] = {}
     for server, addresses in ports.items():
         for address in addresses:
             command = ["ss", "-tinH", "state", "established", f"sport = :{address.rpartition(':')[2]}"]
             text = subprocess.run(command, capture_output=True, text=True, check=True).stdout
             for field, way in (("bytes_sent", "out of"), ("bytes_received", "into")):
                 size = sum(int(number) for number in re.findall(rf"{field}:(\d+)", text))
-                found[way, server] = found.get((way, server), 0) + size
-    return found
+                sent_bytes[way, server] = sent_bytes.get((way, server), 0) + size
+    return sent_bytes
 
 
 def subtract_bytes(after: dict[tuple[str, str], int], before: dict[tuple[str, str], int]) -> dict[str, float]:

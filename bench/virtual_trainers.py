@@ -15,12 +15,14 @@ from typing import Any
 PACKAGES = "FLOBC_BENCH_PACKAGES"
 TASK = "synthetic:examples=20000,features=64,classes=10"
 SHARDING = "dirichlet:0.5"
-BATCH_SIZE, EPOCHS = 8, 5
-TRAINERS, ROUNDS = 1_000, 20
+BATCH_SIZE = 8
+EPOCHS = 5
+TRAINERS = 1_000
+ROUNDS = 20
 
 
 @functools.cache
-def open_world(trainers: int) -> tuple[Any, Any, list[Any]]:
+def open_simulation(trainers: int) -> tuple[Any, Any, list[Any]]:
     """Return the task, the training examples, and each trainer's example indices.
 
     They are computed once per process.
@@ -30,7 +32,7 @@ def open_world(trainers: int) -> tuple[Any, Any, list[Any]]:
         sys.path.append(packages)
     import torch  # noqa: PLC0415  importable only with the path above
 
-    from flobc.learning.shards import assign_indices, parse_scheme  # noqa: PLC0415
+    from flobc.learning.data.partitioning import assign_indices, parse_scheme  # noqa: PLC0415
     from flobc.learning.task import DataSource  # noqa: PLC0415
     from flobc.learning.tasks import get_task  # noqa: PLC0415
 
@@ -42,12 +44,12 @@ def open_world(trainers: int) -> tuple[Any, Any, list[Any]]:
 
 def get_initial(trainers: int) -> Any:
     """Return the untrained model."""
-    return open_world(trainers)[0].initial_vector(0)
+    return open_simulation(trainers)[0].initial_vector(0)
 
 
 def train_client(weights: Any, client: int, trainers: int, seed: int) -> tuple[Any, int]:
     """Return a client's model after its local training, and its number of examples."""
-    task, train, indices = open_world(trainers)
+    task, train, indices = open_simulation(trainers)
     settings = dataclasses.replace(task.default_settings, batch_size=BATCH_SIZE, epochs=EPOCHS)
     shard = train[indices[client]]
     return task.train(weights, shard, settings, seed).vector, len(shard)
@@ -55,5 +57,5 @@ def train_client(weights: Any, client: int, trainers: int, seed: int) -> tuple[A
 
 def measure_accuracy(weights: Any, trainers: int) -> float:
     """Return the accuracy on all training examples, from 0 to 1."""
-    task, train, _ = open_world(trainers)
+    task, train, _ = open_simulation(trainers)
     return float(task.evaluate(weights, train).accuracy)

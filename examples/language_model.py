@@ -6,7 +6,7 @@ It needs ``pip install 'flobc[huggingface]'``, but downloads no model or data. T
 million parameters) and random weights. Its texts are sequences of numbers.
 
 To use a real model, give its name or folder instead of ``build_gpt2``. Convert your texts to tokens with
-:func:`flobc.learning.hugging_face.tokenize`.
+:func:`flobc.learning.integrations.huggingface.tokenize`.
 """
 
 from dataclasses import replace
@@ -16,10 +16,11 @@ from peft import LoraConfig
 from torch import nn
 from transformers import GPT2Config, GPT2LMHeadModel
 
-from flobc.learning.hugging_face import FINE_TUNING, build_hugging_face_task
+from flobc.learning.integrations.huggingface import FINE_TUNING, build_hugging_face_task
 from flobc.learning.task import DataSource, Examples, Splits
 
-LENGTH, TOKENS = 16, 500
+LENGTH = 16
+TOKENS = 500
 
 
 def build_gpt2() -> nn.Module:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from flobc.learning.secret_seed import get_public_seed
-from flobc.learning.shards import split_three_ways
+from flobc.learning.data.partitioning import split_three_ways
+from flobc.learning.privacy.secret_seed import get_public_seed
 from flobc.learning.task import (
     DataSource,
     Evaluation,
@@ -18,7 +18,8 @@ from flobc.learning.task import (
     Vector,
 )
 
-FEATURES, CLASSES = 2, 3
+FEATURES = 2
+CLASSES = 3
 
 
 class SoftmaxRegression:

@@ -3,9 +3,9 @@
 import numpy as np
 from torch import nn
 
-from flobc.learning.shards import split_three_ways
+from flobc.learning.data.partitioning import split_three_ways
+from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import DataSource, Examples, Splits, TrainSettings
-from flobc.learning.torch_task import TorchTask
 
 
 def build_model() -> nn.Module:

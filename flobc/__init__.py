@@ -8,15 +8,15 @@ __all__ = ["RunResult", "RunSettings", "__version__", "run"]
 def __getattr__(name: str) -> object:
     """Load ``run`` and its types at first use, so that importing a part of the library stays cheap."""
     if name == "run":
-        from flobc.world.runner import run  # noqa: PLC0415
+        from flobc.simulation.runner import run  # noqa: PLC0415
 
         return run
     if name == "RunResult":
-        from flobc.world.run_result import RunResult  # noqa: PLC0415
+        from flobc.simulation.run_result import RunResult  # noqa: PLC0415
 
         return RunResult
     if name == "RunSettings":
-        from flobc.config.settings import RunSettings  # noqa: PLC0415
+        from flobc.config.run_settings import RunSettings  # noqa: PLC0415
 
         return RunSettings
     raise AttributeError(f"module 'flobc' has no attribute {name!r}")

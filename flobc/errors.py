@@ -8,7 +8,7 @@
     ├── PayloadFault            an update's payload breaks an objective rule: report the fault in a vote
     ├── TransientError          another process or service is not ready: retry after ``delay_s`` seconds
     │   └── StoreFullError      a store is full: delete old models, then retry
-    ├── NotHeld                 this node does not have the requested data: ask another node
+    ├── NotFoundError                 this node does not have the requested data: ask another node
     ├── UsageError              the user asked for something impossible: print the message, exit with status 2
     │   └── DataError           a file or data set is missing, unreadable or malformed
     └── VerificationError       a chain is invalid: print height and rule, exit with status 3
@@ -38,8 +38,8 @@ def find_own_code(error: BaseException) -> str | None:
 
 def describe_origin(error: BaseException) -> str:
     """Return an exception's type and message, and the line of the user's own code that caused it, if any."""
-    place = find_own_code(error)
-    return f"{type(error).__name__}: {' '.join(str(error).split())}{f', {place}' if place else ''}"
+    frame = find_own_code(error)
+    return f"{type(error).__name__}: {' '.join(str(error).split())}{f', {frame}' if frame else ''}"
 
 
 class FlobcError(Exception):
@@ -49,12 +49,12 @@ class FlobcError(Exception):
 class ProtocolError(FlobcError):
     """A rule of ``spec/`` is broken. The error holds the rule's id, what was expected and what was found."""
 
-    def __init__(self, rule: str, expected: str, found: str) -> None:
-        found = found if len(found) <= MAX_FOUND else found[:MAX_FOUND] + "..."
-        super().__init__(f"{rule}: expected {expected}, found {found}")
+    def __init__(self, rule: str, expected: str, actual: str) -> None:
+        actual = actual if len(actual) <= MAX_FOUND else actual[:MAX_FOUND] + "..."
+        super().__init__(f"{rule}: expected {expected}, found {actual}")
         self.rule = rule
         self.expected = expected
-        self.found = found
+        self.found = actual
 
     def __reduce__(self) -> tuple[type[FlobcError], tuple[object, ...]]:
         """Support pickling, so that the error can be passed between processes."""
@@ -102,7 +102,7 @@ class StoreFullError(TransientError):
     """A store refused a write because the store is full."""
 
 
-class NotHeld(FlobcError):
+class NotFoundError(FlobcError):
     """This node does not have the requested data, or has deleted it."""
 
 

@@ -9,9 +9,9 @@ import sys
 from functools import partial
 from pkgutil import resolve_name
 
-from flobc.node.threads import prepare_worker
-from flobc.service.program import serve
-from flobc.service.settings import ExplorerSettings, LedgerSettings, TrainerSettings, ValidatorSettings
+from flobc.node.thread_limits import prepare_worker
+from flobc.runtime.main import serve
+from flobc.runtime.settings import ExplorerSettings, LedgerSettings, TrainerSettings, ValidatorSettings
 
 PROGRAMS = {
     "trainer": (TrainerSettings, "Follows a chain, trains on its own shard and publishes signed updates."),
@@ -25,15 +25,15 @@ WORKERS = {"validator": 8, "explorer": 1}
 
 def main(role: str) -> int:
     """Run a service until a signal stops it, and return its exit code."""
-    settings, about = PROGRAMS[role]
+    settings, description = PROGRAMS[role]
     program = f"flobc-{role}"
     if role == "explorer":
-        run = resolve_name("flobc.web.program:run_explorer")
+        run = resolve_name("flobc.explorer.background_process:run_explorer")
     else:
-        traced = resolve_name("flobc.service.tracing:traced")
-        run = traced(program, resolve_name(f"flobc.service.{role}:run_{role}"))
+        traced = resolve_name("flobc.runtime.tracing:traced")
+        run = traced(program, resolve_name(f"flobc.runtime.{role}:run_{role}"))
     prepare = prepare_worker if role == "trainer" else lambda: None
-    return serve(program, about, settings, run, prepare, workers=WORKERS.get(role))
+    return serve(program, description, settings, run, prepare, workers=WORKERS.get(role))
 
 
 trainer, validator, ledger, explorer = (partial(main, role) for role in PROGRAMS)

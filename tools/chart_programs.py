@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Any
 
 from flobc.cli.commands import MEMBERS
-from flobc.config.kinds import Kind, choice, get_size
-from flobc.config.settings import PRESETS
-from flobc.learning.tasks.images import list_models
+from flobc.config.run_settings import PRESETS
+from flobc.config.value_types import ValueType, choice, get_size
+from flobc.learning.tasks.image_classification import list_models
 from flobc.learning.tasks.registry import shipped_names
 from flobc.learning.tasks.synthetic import SyntheticOptions
-from flobc.service.settings import ExplorerSettings, LedgerSettings, ProgramSettings, TrainerSettings, ValidatorSettings
+from flobc.runtime.settings import ExplorerSettings, LedgerSettings, ProgramSettings, TrainerSettings, ValidatorSettings
 
 ROLES: dict[str, type[ProgramSettings]] = {
     "trainers": TrainerSettings,
@@ -48,7 +48,7 @@ def describe_programs(templates: Path) -> str:
     return json.dumps(found, indent=2) + "\n"
 
 
-def describe_kind(kind: Kind) -> dict[str, Any]:
+def describe_kind(kind: ValueType) -> dict[str, Any]:
     """Return what a value looks like: a pattern, and limits for its number times the size of its unit."""
     found: dict[str, Any] = {"is": kind.expected}
     if kind.units:
@@ -62,5 +62,5 @@ def describe_kind(kind: Kind) -> dict[str, Any]:
         found["pattern"] = "|".join([*(["[0-9]+"] if kind.metavar == "N" else []), *kind.choices]) or ".+"
     if kind.choices:
         found["choices"] = kind.choices
-    limits = {"least": kind.least, "most": kind.most}
+    limits = {"least": kind.minimum, "most": kind.maximum}
     return found | {name: limit for name, limit in limits.items() if abs(limit) != float("inf")}

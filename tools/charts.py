@@ -31,7 +31,8 @@ OPEN_SCHEMA = CHART / "values.schema.json"
 DESCRIBING = ("$schema", "title", "description", "default", "examples")
 """The keywords of a schema that reject nothing."""
 KEY = re.compile(r"^( *)([A-Za-z][\w]*):(.*)$")
-BEGIN, END = "<!-- values: begin -->", "<!-- values: end -->"
+BEGIN = "<!-- values: begin -->"
+END = "<!-- values: end -->"
 
 
 @dataclass(frozen=True)
@@ -39,14 +40,14 @@ class Value:
     """A key of values.yaml with its path, its comment and its default. A group of keys has the default None."""
 
     path: tuple[str, ...]
-    about: str
+    description: str
     default: str | None
 
 
 def read_values(text: str) -> list[Value]:
     """Return every key in order. **Raises** ValueError for a key without a comment."""
     defaults: dict[str, Any] = yaml.safe_load(text)
-    found: list[Value] = []
+    values: list[Value] = []
     comment: list[str] = []
     open_keys: list[str] = []
     skipped: int | None = None
@@ -64,9 +65,9 @@ def read_values(text: str) -> list[Value]:
             skipped = None if is_group else len(key[1])
             if not comment:
                 raise ValueError(f"values.yaml has no comment above {'.'.join(open_keys)}; write one.")
-            found.append(Value(tuple(open_keys), " ".join(comment), None if is_group else json.dumps(default)))
+            values.append(Value(tuple(open_keys), " ".join(comment), None if is_group else json.dumps(default)))
             comment = []
-    return found
+    return values
 
 
 def is_leaf(key: str) -> bool:
@@ -84,24 +85,24 @@ def find(values: Any, path: list[str]) -> Any:
 def describe_schema(schema: dict[str, Any], values: list[Value]) -> dict[str, Any]:
     """Add each key's description and default to the schema, in place, and return the schema."""
     for value in values:
-        place = schema
+        node = schema
         for key in value.path:
-            place = place["properties"][key]
+            node = node["properties"][key]
         default = {} if value.default is None else {"default": json.loads(value.default)}
-        about = {key: part for key, part in place.items() if key not in ("description", "default")}
-        place.clear()
-        place.update({"description": value.about} | default | about)
+        description = {key: part for key, part in node.items() if key not in ("description", "default")}
+        node.clear()
+        node.update({"description": value.description} | default | description)
     return schema
 
 
 def relax(schema: dict[str, Any]) -> dict[str, Any]:
     """Return a schema with the same keys and descriptions that accepts every value."""
-    about = {key: schema[key] for key in DESCRIBING if key in schema}
+    description = {key: schema[key] for key in DESCRIBING if key in schema}
     if "enum" in schema:
-        about["examples"] = schema["enum"]
+        description["examples"] = schema["enum"]
     if "properties" in schema:
-        about["properties"] = {key: relax(below) for key, below in schema["properties"].items()}
-    return about
+        description["properties"] = {key: relax(below) for key, below in schema["properties"].items()}
+    return description
 
 
 def build_table(values: list[Value]) -> str:
@@ -109,8 +110,8 @@ def build_table(values: list[Value]) -> str:
     rows = ["| key | default | meaning |", "|---|---|---|"]
     for value in values:
         if value.default is not None:
-            about = value.about.replace("|", "\\|")
-            rows.append(f"| `{'.'.join(value.path)}` | `{value.default}` | {about} |")
+            description = value.description.replace("|", "\\|")
+            rows.append(f"| `{'.'.join(value.path)}` | `{value.default}` | {description} |")
     return "\n".join(rows)
 
 
@@ -171,16 +172,16 @@ def dump(items: list[Item]) -> str:
 def build() -> dict[Path, str]:
     """Return every file's text."""
     with helm_python.Chart.load(str(CHART)) as chart:
-        found = {
+        outputs = {
             GOLDEN / f"{name}.yaml": dump(
                 [name_scripts(item) for item in render(chart, yaml.safe_load(path.read_text()), "r1", "prod")]
             )
             for name, path in list_values().items()
         }
         items = [item for item in render(chart, {}, NAMESPACE, NAMESPACE) if not is_test(item)]
-    found[RENDERED / "flobc.yaml"] = dump(items)
-    found[RENDERED / "kustomization.yaml"] = HEADING + yaml.safe_dump(CUSTOMISATION, sort_keys=False)
-    return found
+    outputs[RENDERED / "flobc.yaml"] = dump(items)
+    outputs[RENDERED / "kustomization.yaml"] = HEADING + yaml.safe_dump(CUSTOMISATION, sort_keys=False)
+    return outputs
 
 
 def is_test(item: Item) -> bool:

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterable, Mapping
 
 from flobc.config.parameters import PARAMETERS, Parameter
-from flobc.config.settings import PRESETS, RunSettings, get_preset
+from flobc.config.run_settings import PRESETS, RunSettings, get_preset
 from flobc.protocol.consensus.machine import TRANSITIONS, Phase
 from tools import sizing
 from tools.generated import ROOT, write_or_check
@@ -21,14 +21,14 @@ HEAD = """# Parameters
 
 `make docs` generates this page from the declarations in the code; do not edit it.
 
-`flobc run`, `up`, `genesis new` and `succession propose` accept these options. Scenario files and load plans accept
+`flobc run`, `up`, `genesis new` and `reconfiguration propose` accept these options. Scenario files and load plans accept
 them too: write `--majority-ratio 60%` as `majority_ratio: 60%`. In a scenario, write options of the federation and of
 the chain in the section `run`, and options of local training in the section `training`. In a load plan, write
 options in the section `system`; the plan itself sets the numbers of trainers and validators, and each service has its
 own device and workers. Times and shares have a unit: `200ms`, `10s`, `5min`, `2h`, `30%`. On the command line, a number
 without a unit means seconds, or a part of 1 such as `0.3`.
 
-The parameters of a chain never change, but a [successor](succession.md) can have other values.
+The parameters of a chain never change, but a [successor](reconfiguration.md) can have other values.
 """
 
 
@@ -44,7 +44,7 @@ def build_page(parameters: Iterable[Parameter], presets: Mapping[str, RunSetting
         for item in items:
             values = " | ".join(item.show(item.get(settings)) for settings in presets.values())
             metavar = item.kind.metavar.replace("|", "\\|")
-            lines.append(f"| `{item.flag} {metavar}` | {item.about} | {values} |")
+            lines.append(f"| `{item.flag} {metavar}` | {item.description} | {values} |")
         lines.append("")
     return "\n".join(lines)
 

@@ -52,8 +52,8 @@ def write_module(file: FileDescriptorProto) -> str:
         f"\nDESCRIPTOR = descriptor_pool.Default().AddSerializedFile({file.SerializeToString(deterministic=True)!r})"
     ]
     for message in file.message_type:
-        found = f'DESCRIPTOR.message_types_by_name["{message.name}"]'
-        lines.append(f"{message.name} = message_factory.GetMessageClass({found})")
+        expression = f'DESCRIPTOR.message_types_by_name["{message.name}"]'
+        lines.append(f"{message.name} = message_factory.GetMessageClass({expression})")
     return "\n".join(lines) + "\n"
 
 

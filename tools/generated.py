@@ -12,8 +12,8 @@ def write_or_check(fresh: Mapping[Path, str], arguments: list[str], remedy: str,
     With ``--check``, change nothing. Print each file that differs, and the command ``remedy`` that writes it. Return 1
     if a file differs, else 0.
     """
-    found = {path: path.read_text(encoding="utf-8") for path in {*fresh, *there} if path.exists()}
-    different = sorted(path for path in {*fresh, *found} if fresh.get(path) != found.get(path))
+    existing = {path: path.read_text(encoding="utf-8") for path in {*fresh, *there} if path.exists()}
+    different = sorted(path for path in {*fresh, *existing} if fresh.get(path) != existing.get(path))
     if "--check" in arguments:
         for path in different:
             print(f"{path.relative_to(ROOT)} is out of date; look at the change and run: {remedy}")

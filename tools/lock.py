@@ -54,7 +54,8 @@ def list_extras() -> list[str]:
 def resolve_part(resolution: str, source: Path, *extras: str) -> str:
     """Resolve the requirements in `source` to the versions in `resolution`. Leave out torch."""
     with tempfile.TemporaryDirectory() as directory:
-        whole, output = Path(directory) / "all.txt", Path(directory) / "part.txt"
+        whole = Path(directory) / "all.txt"
+        output = Path(directory) / "part.txt"
         whole.write_text(resolution)
         output.write_text(resolution)
         command = ["uv", "pip", "compile", "--quiet", "--universal", "--python-version", "3.11"]

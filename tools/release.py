@@ -24,16 +24,16 @@ def describe(tag: str, registry: str) -> str:
     """
     version = tag.removeprefix("v")
     for name, pattern in VERSIONS.items():
-        found = re.search(pattern, (ROOT / name).read_text(encoding="utf-8"), re.MULTILINE)
-        if found is None or found[1] != version:
-            raise ValueError(f"The tag is {tag}, but {name} has version {found and found[1]}; correct one of them.")
+        match = re.search(pattern, (ROOT / name).read_text(encoding="utf-8"), re.MULTILINE)
+        if match is None or match[1] != version:
+            raise ValueError(f"The tag is {tag}, but {name} has version {match and match[1]}; correct one of them.")
     return f"version={version}\nregistry={registry.lower()}"
 
 
 def set_registry(values: str, registry: str) -> str:
     """Return the chart's values with the registry from which it pulls images by default."""
-    before, found, after = values.partition(EMPTY)
-    if not found or EMPTY in after:
+    before, separator, after = values.partition(EMPTY)
+    if not separator or EMPTY in after:
         raise ValueError(f"values.yaml must contain the line {EMPTY.strip()!r} once; update tools/release.py.")
     return f'{before}  registry: "{registry}"\n{after}'
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from threading import Event
 
 from flobc.errors import FlobcError
-from flobc.operator.kafka import start_kafka
+from flobc.ops.local.kafka import start_kafka
 
 _LOOK_S = 1.0
 

@@ -63,7 +63,8 @@ def find_links(text: str) -> list[str]:
 
 def copy_pages(source: Path) -> None:
     """Copy README.md, and every file that it links to directly or through other pages. **Raises** BrokenLinkError."""
-    waiting, copied = ["README.md", CONTENTS], set[str]()
+    waiting = ["README.md", CONTENTS]
+    copied = set[str]()
     while waiting:
         path = waiting.pop()
         if path in copied:
@@ -75,9 +76,9 @@ def copy_pages(source: Path) -> None:
             continue
         text = (ROOT / path).read_text()
         for target in find_links(text):
-            found = resolve_link(path, target)
-            waiting.append(found)
-            if found.endswith("/README.md") and not target.endswith("README.md"):
+            resolved = resolve_link(path, target)
+            waiting.append(resolved)
+            if resolved.endswith("/README.md") and not target.endswith("README.md"):
                 text = re.sub(rf"(\]\({re.escape(target)})(?=[)#])", rf"]({target.rstrip('/')}/README.md", text)
         (source / path).write_text(text)
 

@@ -11,17 +11,19 @@ from dataclasses import dataclass
 
 from flobc.adapters.kafka.admin import SEGMENT_BYTES
 from flobc.adapters.redis.stores import KEPT_MODELS
-from flobc.config.settings import get_preset
+from flobc.config.run_settings import get_preset
 from flobc.node.retention import LINGERING_ROUNDS, compute_updates_window_s
-from flobc.numerics.codecs.block import get_codec
-from flobc.numerics.optimizers import MOMENTS
-from flobc.protocol.params import get_quorum
+from flobc.numerics.codecs.quantization import get_codec
+from flobc.numerics.server_optimizers import MOMENTS
+from flobc.protocol.genesis import get_quorum
 from flobc.protocol.roles.validator import MAX_BASES
 from flobc.protocol.sync import SyncParams
-from flobc.service.history import STEPS
+from flobc_ledger.pruning import STEPS
 
 PARAMS = get_preset("default").params
-KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
+KIB = 1 << 10
+MIB = 1 << 20
+GIB = 1 << 30
 CHECK_HOURS = 1 / 12
 """How often Kafka looks for old segments: every five minutes."""
 RECORD_BYTES = 130
@@ -48,7 +50,7 @@ class Deployment:
         return 0 if self.sync.scheme == "bsp" else self.sync.max_staleness
 
     @property
-    def most_blocks(self) -> float:
+    def max_blocks(self) -> float:
         """The greatest number of stored blocks: old ones are deleted in steps of an eighth."""
         return self.kept_blocks * (1 + 1 / STEPS)
 
@@ -94,13 +96,13 @@ def compute_kafka_disk(chain: Deployment) -> float:
     log_bytes = compute_log_bytes(chain)
     window_s = compute_updates_window_s(chain.sync) or 0
     rounds = 2 * window_s / (chain.sync.period_ms / 1000) + CHECK_HOURS * chain.rounds_per_hour
-    return chain.most_blocks * log_bytes + SEGMENT_BYTES + rounds * chain.trainers * chain.update_bytes
+    return chain.max_blocks * log_bytes + SEGMENT_BYTES + rounds * chain.trainers * chain.update_bytes
 
 
 def compute_redis_memory(chain: Deployment) -> float:
     """Redis's memory: the kept blocks and an eighth more, their states, the first model, and 16 models with moments."""
     entry_bytes = compute_block_bytes(chain) + compute_state_bytes(chain) + ENTRY_BYTES
-    return chain.most_blocks * entry_bytes + chain.model_bytes + KEPT_MODELS * (chain.model_bytes + chain.moments_bytes)
+    return chain.max_blocks * entry_bytes + chain.model_bytes + KEPT_MODELS * (chain.model_bytes + chain.moments_bytes)
 
 
 def compute_redis_disk(chain: Deployment) -> float:
@@ -266,5 +268,5 @@ def build_page() -> str:
     text = ASSUMPTIONS.format(kept=ten.kept_blocks, redis_kb=redis_bytes / 1000, log_kb=compute_log_bytes(ten) / 1000)
     parts = (compute_block_bytes, compute_state_bytes, compute_log_bytes)
     formulas = [*parts, *(formula for formulas in ROLES.values() for formula in formulas)]
-    about = [f"- {' '.join((formula.__doc__ or '').split())}" for formula in formulas]
-    return HEAD + "\n".join(build_table(EXAMPLES)) + "\n" + text + "\n".join(about) + "\n" + PROOF
+    description = [f"- {' '.join((formula.__doc__ or '').split())}" for formula in formulas]
+    return HEAD + "\n".join(build_table(EXAMPLES)) + "\n" + text + "\n".join(description) + "\n" + PROOF

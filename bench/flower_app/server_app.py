@@ -23,7 +23,8 @@ app = ServerApp()
 
 @app.main()
 def main(grid: Grid, context: Context) -> None:
-    clients, parameters = int(context.run_config["clients"]), int(context.run_config["parameters"])
+    clients = int(context.run_config["clients"])
+    parameters = int(context.run_config["parameters"])
     report = Path(str(context.run_config["report"]))
     weights = arrays.build_weights(parameters)
     step = np.mean([arrays.build_perturbation(client, parameters) for client in range(clients)], axis=0)

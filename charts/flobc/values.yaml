@@ -82,14 +82,14 @@ genesis:
     requests: {cpu: 100m, memory: 512Mi}
     limits: {memory: 1Gi}
 
-# Succession: a changed `validators.replicas` ends the chain, and a successor continues with the same model.
-succession:
+# Reconfiguration: a changed `validators.replicas` ends the chain, and a successor continues with the same model.
+reconfiguration:
   # Let validators approve a successor automatically if only the set of validators changes and the operator signed it.
   # Use it only if one operator runs all validators. If false, such a change is refused.
   autoApprove: false
   # The current state, for rendering without access to the cluster. Helm reads it from the cluster itself.
   live:
-    # The chain's generation: 1, plus 1 for each succession; null to read it from the cluster.
+    # The chain's generation: 1, plus 1 for each reconfiguration; null to read it from the cluster.
     generation: null
     # The number of validators of that generation; null to read it from the cluster.
     validators: null
@@ -141,7 +141,7 @@ trainers:
   # The runtime class of the pods, such as nvidia where it gives containers access to GPUs; "" means the default.
   runtimeClassName: ""
 
-# Validators score updates and seal blocks. Their number is fixed for a chain; changing it needs a successor (`succession`).
+# Validators score updates and seal blocks. Their number is fixed for a chain; changing it needs a successor (`reconfiguration`).
 validators:
   # The number of validators; null means 4, or the validators' part of `nodes`. Below 4, the chain tolerates no failure.
   replicas: null

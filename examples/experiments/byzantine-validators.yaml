@@ -11,7 +11,7 @@ notes:
     honest. But its model is less accurate.
   - One of the six trainers attacks, so that the votes matter. It sends the opposite of its update, three times as large.
   - Time is virtual. A chain counts as stopped if it has not made its ten blocks after ten minutes.
-world:
+simulation:
   run: {task: "digits:mlp", trainers: 6, validators: 7, rounds: 10, period: 10s, time_limit: 10min}
   data: {sharding: "dirichlet:0.5"}
   attacks: {trainers: ["sign_flip:factor=3@0.17"]}
@@ -22,10 +22,10 @@ parts:
       - name: dishonest validators of 7
         points:
           - {name: "0", at: 0}
-          - {name: "1", at: 1, world: {attacks: {validators: ["silent@0.1429"]}}}
-          - {name: "2", at: 2, world: {attacks: {validators: ["silent@0.2857"]}}}
-          - {name: "3", at: 3, world: {attacks: {validators: ["silent@0.4286"]}}}
-          - {name: "4", at: 4, world: {attacks: {validators: ["silent@0.5714"]}}}
+          - {name: "1", at: 1, simulation: {attacks: {validators: ["silent@0.1429"]}}}
+          - {name: "2", at: 2, simulation: {attacks: {validators: ["silent@0.2857"]}}}
+          - {name: "3", at: 3, simulation: {attacks: {validators: ["silent@0.4286"]}}}
+          - {name: "4", at: 4, simulation: {attacks: {validators: ["silent@0.5714"]}}}
     measures: [stopped, height, final_accuracy, forks, evidence, rejected_share]
     charts:
       - {kind: points, title: Accuracy of the last block, measure: final_accuracy, x: dishonest validators of 7}
@@ -36,10 +36,10 @@ parts:
       - name: dishonest validators of 7
         points:
           - {name: "0", at: 0}
-          - {name: "1", at: 1, world: {attacks: {validators: ["random@0.1429"]}}}
-          - {name: "2", at: 2, world: {attacks: {validators: ["random@0.2857"]}}}
-          - {name: "3", at: 3, world: {attacks: {validators: ["random@0.4286"]}}}
-          - {name: "4", at: 4, world: {attacks: {validators: ["random@0.5714"]}}}
+          - {name: "1", at: 1, simulation: {attacks: {validators: ["random@0.1429"]}}}
+          - {name: "2", at: 2, simulation: {attacks: {validators: ["random@0.2857"]}}}
+          - {name: "3", at: 3, simulation: {attacks: {validators: ["random@0.4286"]}}}
+          - {name: "4", at: 4, simulation: {attacks: {validators: ["random@0.5714"]}}}
     measures: [stopped, height, final_accuracy, forks, evidence, rejected_share]
     charts:
       - {kind: points, title: Accuracy of the last block, measure: final_accuracy, x: dishonest validators of 7}
@@ -50,10 +50,10 @@ parts:
       - name: dishonest validators of 7
         points:
           - {name: "0", at: 0}
-          - {name: "1", at: 1, world: {attacks: {validators: ["deflation@0.1429"]}}}
-          - {name: "2", at: 2, world: {attacks: {validators: ["deflation@0.2857"]}}}
-          - {name: "3", at: 3, world: {attacks: {validators: ["deflation@0.4286"]}}}
-          - {name: "4", at: 4, world: {attacks: {validators: ["deflation@0.5714"]}}}
+          - {name: "1", at: 1, simulation: {attacks: {validators: ["deflation@0.1429"]}}}
+          - {name: "2", at: 2, simulation: {attacks: {validators: ["deflation@0.2857"]}}}
+          - {name: "3", at: 3, simulation: {attacks: {validators: ["deflation@0.4286"]}}}
+          - {name: "4", at: 4, simulation: {attacks: {validators: ["deflation@0.5714"]}}}
     measures: [stopped, height, final_accuracy, forks, evidence, rejected_share]
     charts:
       - {kind: points, title: Accuracy of the last block, measure: final_accuracy, x: dishonest validators of 7}
@@ -64,10 +64,10 @@ parts:
       - name: dishonest validators of 7
         points:
           - {name: "0", at: 0}
-          - {name: "1", at: 1, world: {attacks: {validators: ["equivocating@0.1429"]}}}
-          - {name: "2", at: 2, world: {attacks: {validators: ["equivocating@0.2857"]}}}
-          - {name: "3", at: 3, world: {attacks: {validators: ["equivocating@0.4286"]}}}
-          - {name: "4", at: 4, world: {attacks: {validators: ["equivocating@0.5714"]}}}
+          - {name: "1", at: 1, simulation: {attacks: {validators: ["equivocating@0.1429"]}}}
+          - {name: "2", at: 2, simulation: {attacks: {validators: ["equivocating@0.2857"]}}}
+          - {name: "3", at: 3, simulation: {attacks: {validators: ["equivocating@0.4286"]}}}
+          - {name: "4", at: 4, simulation: {attacks: {validators: ["equivocating@0.5714"]}}}
     measures: [stopped, height, final_accuracy, forks, evidence, rejected_share]
     charts:
       - {kind: points, title: Accuracy of the last block, measure: final_accuracy, x: dishonest validators of 7}
@@ -78,10 +78,10 @@ parts:
       - name: dishonest validators of 7
         points:
           - {name: "0", at: 0}
-          - {name: "1", at: 1, world: {attacks: {validators: ["lazy_copy@0.1429"]}}}
-          - {name: "2", at: 2, world: {attacks: {validators: ["lazy_copy@0.2857"]}}}
-          - {name: "3", at: 3, world: {attacks: {validators: ["lazy_copy@0.4286"]}}}
-          - {name: "4", at: 4, world: {attacks: {validators: ["lazy_copy@0.5714"]}}}
+          - {name: "1", at: 1, simulation: {attacks: {validators: ["lazy_copy@0.1429"]}}}
+          - {name: "2", at: 2, simulation: {attacks: {validators: ["lazy_copy@0.2857"]}}}
+          - {name: "3", at: 3, simulation: {attacks: {validators: ["lazy_copy@0.4286"]}}}
+          - {name: "4", at: 4, simulation: {attacks: {validators: ["lazy_copy@0.5714"]}}}
     measures: [stopped, height, final_accuracy, forks, evidence, rejected_share]
     charts:
       - {kind: points, title: Accuracy of the last block, measure: final_accuracy, x: dishonest validators of 7}

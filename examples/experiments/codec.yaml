@@ -4,7 +4,7 @@ question: >
   Trainers send updates as float32, int16 or int8, with error feedback. How many bytes does a round take, and how much
   accuracy is lost?
 seeds: 5
-world:
+simulation:
   run: {preset: default, trainers: 6, validators: 4, rounds: 20}
   data: {sharding: "dirichlet:0.5"}
 parts:
@@ -13,9 +13,9 @@ parts:
       - {name: codec, key: run.codec, values: [float32, int16, int8]}
       - name: task
         points:
-          - {name: "digits, perceptron", world: {run: {task: "digits:mlp"}}}
-          - {name: "digits, convolutions", world: {run: {task: digits}}}
-          - {name: "MNIST, perceptron", world: {run: {task: "mnist:mlp"}}}
+          - {name: "digits, perceptron", simulation: {run: {task: "digits:mlp"}}}
+          - {name: "digits, convolutions", simulation: {run: {task: digits}}}
+          - {name: "MNIST, perceptron", simulation: {run: {task: "mnist:mlp"}}}
     measures: [final_accuracy, settled_accuracy, payload_bytes, log_bytes, rejected_share]
     charts:
       - {kind: curves, title: Test accuracy by round, x: round, lines: codec, panels: task}

@@ -15,7 +15,7 @@ notes:
   - >
     This MNIST data set has 10,000 digits, of which 8,000 are for training. The published runs had 60,000. So compare the
     differences between accuracies, not the accuracies themselves.
-world:
+simulation:
   run: {preset: default, sync: bsp, trainers: 7, validators: 3, rounds: 30}
   data: {sharding: iid}
 quick:
@@ -23,20 +23,20 @@ quick:
 parts:
   - name: mnist
     title: MNIST, the paper's model (608,338 parameters), three passes a round
-    world:
+    simulation:
       run: {task: mnist, preset: paper}
       training: {epochs: 3}
     axes:
       - name: side
         points:
-          - {name: decentralised, world: {training: {learning_rate: 0.001}}}
-          - {name: centralised, centralised: kept, world: {training: {learning_rate: 0.0005}}}
+          - {name: decentralised, simulation: {training: {learning_rate: 0.001}}}
+          - {name: centralised, centralised: kept, simulation: {training: {learning_rate: 0.0005}}}
     measures: [final_accuracy, best_accuracy, best_round]
     charts:
       - {kind: curves, title: Test accuracy by round on MNIST, x: round, lines: side}
   - name: digits
     title: Handwritten digits of 8x8 pixels, a small convolutional network
-    world:
+    simulation:
       run: {task: digits}
     axes:
       - name: side

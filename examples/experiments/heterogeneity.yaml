@@ -17,7 +17,7 @@ notes:
     The accuracy at a site is that of the last model on test data that is distributed like the site's own: the site's test
     images, or all test images weighted by the site's class frequencies.
   - FedAvg does not use the validators' scores, so both parts share its cells.
-world:
+simulation:
   run: {task: "fashion-mnist:small", trainers: 10, validators: 4, rounds: 40}
 parts:
   - name: alike
@@ -26,20 +26,20 @@ parts:
     axes:
       - name: data
         points:
-          - {name: iid, world: {data: {sharding: "iid"}}}
-          - {name: dirichlet-0.5, world: {data: {sharding: "dirichlet:0.5"}}}
-          - {name: dirichlet-0.1, world: {data: {sharding: "dirichlet:0.1"}}}
-          - {name: label-2, world: {data: {sharding: "label:2"}}}
-          - {name: label-1, world: {data: {sharding: "label:1"}}}
-          - {name: quantity-0.3, world: {data: {sharding: "quantity:0.3"}}}
-          - {name: rotated, world: {run: {task: "fashion-mnist:rotated"}, data: {sharding: "groups"}}}
-          - {name: low-contrast, world: {run: {task: "fashion-mnist:low-contrast"}, data: {sharding: "groups"}}}
+          - {name: iid, simulation: {data: {sharding: "iid"}}}
+          - {name: dirichlet-0.5, simulation: {data: {sharding: "dirichlet:0.5"}}}
+          - {name: dirichlet-0.1, simulation: {data: {sharding: "dirichlet:0.1"}}}
+          - {name: label-2, simulation: {data: {sharding: "label:2"}}}
+          - {name: label-1, simulation: {data: {sharding: "label:1"}}}
+          - {name: quantity-0.3, simulation: {data: {sharding: "quantity:0.3"}}}
+          - {name: rotated, simulation: {run: {task: "fashion-mnist:rotated"}, data: {sharding: "groups"}}}
+          - {name: low-contrast, simulation: {run: {task: "fashion-mnist:low-contrast"}, data: {sharding: "groups"}}}
       - &rules
         name: rules
         points:
-          - {name: fedavg, world: {run: {preset: fedavg}, data: {validator_sharding: iid}}}
+          - {name: fedavg, simulation: {run: {preset: fedavg}, data: {validator_sharding: iid}}}
           - {name: default}
-          - {name: no-optimizer, world: {run: {server_optimizer: none}}}
+          - {name: no-optimizer, simulation: {run: {server_optimizer: none}}}
     measures: &measures [final_accuracy, settled_accuracy, worst_site_accuracy, rounds_to_baseline, rejected_share]
     charts: &charts
       - {kind: heat_map, title: Overall, measure: final_accuracy, x: rules, y: data}
@@ -51,14 +51,14 @@ parts:
     axes:
       - name: data
         points:
-          - {name: iid, world: {data: {sharding: "iid", validator_sharding: "label:3"}}}
-          - {name: dirichlet-0.5, world: {data: {sharding: "dirichlet:0.5", validator_sharding: "dirichlet:0.5"}}}
-          - {name: dirichlet-0.1, world: {data: {sharding: "dirichlet:0.1", validator_sharding: "dirichlet:0.1"}}}
-          - {name: label-2, world: {data: {sharding: "label:2", validator_sharding: "label:3"}}}
-          - {name: label-1, world: {data: {sharding: "label:1", validator_sharding: "label:3"}}}
-          - {name: quantity-0.3, world: {data: {sharding: "quantity:0.3", validator_sharding: "quantity:0.3"}}}
-          - {name: rotated, world: {run: {task: "fashion-mnist:rotated"}, data: {sharding: "groups", validator_sharding: "groups"}}}
-          - {name: low-contrast, world: {run: {task: "fashion-mnist:low-contrast"}, data: {sharding: "groups", validator_sharding: "groups"}}}
+          - {name: iid, simulation: {data: {sharding: "iid", validator_sharding: "label:3"}}}
+          - {name: dirichlet-0.5, simulation: {data: {sharding: "dirichlet:0.5", validator_sharding: "dirichlet:0.5"}}}
+          - {name: dirichlet-0.1, simulation: {data: {sharding: "dirichlet:0.1", validator_sharding: "dirichlet:0.1"}}}
+          - {name: label-2, simulation: {data: {sharding: "label:2", validator_sharding: "label:3"}}}
+          - {name: label-1, simulation: {data: {sharding: "label:1", validator_sharding: "label:3"}}}
+          - {name: quantity-0.3, simulation: {data: {sharding: "quantity:0.3", validator_sharding: "quantity:0.3"}}}
+          - {name: rotated, simulation: {run: {task: "fashion-mnist:rotated"}, data: {sharding: "groups", validator_sharding: "groups"}}}
+          - {name: low-contrast, simulation: {run: {task: "fashion-mnist:low-contrast"}, data: {sharding: "groups", validator_sharding: "groups"}}}
       - *rules
     measures: *measures
     charts: *charts

@@ -4,7 +4,7 @@ question: >
   How many private images come back from encrypted updates and public models? How does this depend on the model, the
   batches, the steps and the number of trainers?
 seeds: 3
-world:
+simulation:
   run: {preset: default, trainers: 6, validators: 4, rounds: 1, payloads: encrypted}
   training: {optimizer: sgd, learning_rate: 0.1}
 quick:
@@ -15,8 +15,8 @@ parts:
     axes:
       - name: model
         points:
-          - {name: softmax, leakage: linear_layer, world: {run: {task: "digits:softmax"}}}
-          - {name: perceptron, leakage: linear_layer, world: {run: {task: "digits:mlp"}}}
+          - {name: softmax, leakage: linear_layer, simulation: {run: {task: "digits:softmax"}}}
+          - {name: perceptron, leakage: linear_layer, simulation: {run: {task: "digits:mlp"}}}
           - {name: convolutions, leakage: gradient}
       - {name: batch, key: training.batch_size, values: [1, 8, 32]}
       - {name: steps, key: training.steps, values: [1, 16]}
@@ -42,7 +42,7 @@ parts:
         only: {position: one validator}
   - name: trainers
     title: What the public models give away, by the number of trainers
-    world:
+    simulation:
       run: {task: "digits:mlp"}
       training: {steps: 1}
     axes:

@@ -4,7 +4,7 @@ question: >
   Trainers publish updates, never data. What can each party of a chain still find out about the data, from what it can
   really read? Every finding is also compared with data from which nobody learnt. This shows what guessing achieves.
 seeds: 10
-world:
+simulation:
   run: {preset: default, trainers: 6, validators: 7, rounds: 3}
 quick:
   run: {rounds: 1}
@@ -14,16 +14,16 @@ parts:
     axes:
       - name: attack
         points:
-          - {name: "images, linear layer", leakage: linear_layer, world: {run: {task: "digits:mlp"}}}
+          - {name: "images, linear layer", leakage: linear_layer, simulation: {run: {task: "digits:mlp"}}}
           - {name: "images, any layers", leakage: gradient}
           - {name: labels, leakage: labels}
           - {name: membership, leakage: members}
           - {name: sure membership, leakage: sure_members}
-          - {name: common classes, leakage: prevailing_classes, world: {data: {sharding: "dirichlet:0.5"}}}
+          - {name: common classes, leakage: prevailing_classes, simulation: {data: {sharding: "dirichlet:0.5"}}}
       - name: payloads
         points: &payloads
-          - {name: open, world: {run: {payloads: open}}}
-          - {name: encrypted, world: {run: {payloads: encrypted}}}
+          - {name: open, simulation: {run: {payloads: open}}}
+          - {name: encrypted, simulation: {run: {payloads: encrypted}}}
       - name: position
         points: &positions
           - {name: an outsider, position: outsider}
@@ -37,18 +37,18 @@ parts:
       - {kind: heat_map, title: Default training, measure: advantage, x: position, y: attack, panels: payloads}
   - name: one-step
     title: If each trainer takes a single step on eight examples
-    world:
+    simulation:
       run: {rounds: 1}
       training: {steps: 1, batch_size: 8, optimizer: sgd, learning_rate: 0.1}
     axes:
       - name: attack
         points:
-          - {name: "images, linear layer", leakage: linear_layer, world: {run: {task: "digits:mlp"}}}
+          - {name: "images, linear layer", leakage: linear_layer, simulation: {run: {task: "digits:mlp"}}}
           - {name: "images, any layers", leakage: gradient}
           - {name: labels, leakage: labels}
           - {name: membership, leakage: members}
           - {name: sure membership, leakage: sure_members}
-          - {name: common classes, leakage: prevailing_classes, world: {data: {sharding: "dirichlet:0.5"}}}
+          - {name: common classes, leakage: prevailing_classes, simulation: {data: {sharding: "dirichlet:0.5"}}}
       - {name: payloads, points: *payloads}
       - {name: position, points: *positions}
     measures: [found, guessed, advantage]
@@ -66,12 +66,12 @@ parts:
         only: {attack: "images, any layers"}
   - name: private
     title: If updates are differentially private with epsilon 8
-    world:
+    simulation:
       run: {rounds: 3, dp_epsilon: 8, payloads: encrypted}
     axes:
       - name: attack
         points:
-          - {name: "images, linear layer", leakage: linear_layer, world: {run: {task: "digits:mlp"}}}
+          - {name: "images, linear layer", leakage: linear_layer, simulation: {run: {task: "digits:mlp"}}}
           - {name: labels, leakage: labels}
           - {name: membership, leakage: members}
           - {name: sure membership, leakage: sure_members}

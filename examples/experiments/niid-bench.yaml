@@ -18,7 +18,7 @@ notes:
     much on the draw; see the published spread.
   - >
     A cell takes more than an hour of one core. With --rounds, the best accuracy of fewer rounds is a lower bound for that of 50.
-world:
+simulation:
   run: {task: "fashion-mnist:niid-bench", trainers: 10, validators: 4, rounds: 50}
 quick:
   run: {rounds: 1}
@@ -29,8 +29,8 @@ parts:
     axes:
       - name: data
         points:
-          - {name: dirichlet, world: {data: {sharding: "capped-dirichlet:0.5"}}}
-          - {name: two-labels, world: {data: {sharding: "random-label:2"}}}
+          - {name: dirichlet, simulation: {data: {sharding: "capped-dirichlet:0.5"}}}
+          - {name: two-labels, simulation: {data: {sharding: "random-label:2"}}}
       - {name: preset, key: run.preset, values: [default, fedavg]}
     measures: [best_accuracy, best_round, final_accuracy, worst_site_accuracy, rejected_share, height]
     charts:

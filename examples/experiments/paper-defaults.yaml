@@ -10,7 +10,7 @@ notes:
     first part make 20 passes over the same examples, with the same local learning rate.
   - In the part "reward-penalty", trainer i adds normal noise of deviation 0.0545 * i to every parameter of its update.
   - In the part "sync", times are virtual. Training takes 10 s on average, and a third of the trainers are four times slower.
-world:
+simulation:
   run: {task: "fashion-mnist:small", trainers: 7, validators: 3, rounds: 20}
   data: {sharding: "dirichlet:0.5"}
 parts:
@@ -20,7 +20,7 @@ parts:
       - name: side
         points:
           - {name: decentralised}
-          - {name: fedavg, world: {run: {preset: fedavg}}}
+          - {name: fedavg, simulation: {run: {preset: fedavg}}}
           - {name: centralised, centralised: kept}
     measures: [final_accuracy, best_accuracy]
     charts:
@@ -30,31 +30,31 @@ parts:
     axes:
       - name: trainers of 10
         points:
-          - {name: 3T+7V, at: 3, world: {run: {trainers: 3, validators: 7}}}
-          - {name: 5T+5V, at: 5, world: {run: {trainers: 5, validators: 5}}}
+          - {name: 3T+7V, at: 3, simulation: {run: {trainers: 3, validators: 7}}}
+          - {name: 5T+5V, at: 5, simulation: {run: {trainers: 5, validators: 5}}}
           - {name: 7T+3V, at: 7}
-          - {name: 9T+1V, at: 9, world: {run: {trainers: 9, validators: 1}}}
+          - {name: 9T+1V, at: 9, simulation: {run: {trainers: 9, validators: 1}}}
     measures: [settled_accuracy, best_accuracy, rejected_share]
     charts:
       - {kind: points, title: Test accuracy by split, measure: settled_accuracy, x: trainers of 10}
   - name: reward-penalty
     title: Noisy trainers
-    world:
+    simulation:
       run: {trainers: 6}
       attacks: {trainers: ["noise_ramp:step=0.0545"]}
     axes:
       - name: rules
         points:
           - {name: default}
-          - {name: no-trust, world: {run: {trust: none}}}
-          - {name: fedavg, world: {run: {preset: fedavg}}}
+          - {name: no-trust, simulation: {run: {trust: none}}}
+          - {name: fedavg, simulation: {run: {preset: fedavg}}}
     measures: [settled_accuracy, rejected_share, highest_trust, lowest_trust]
     charts:
       - {kind: curves, title: Test accuracy by round, x: round, lines: rules}
   - name: sync
     title: Synchronisation schemes with stragglers
     target: 75
-    world:
+    simulation:
       run: {trainers: 6, period: 40s}
       speeds: {training: 10s, variation: 20%, stragglers: [{share: 33%, factor: 4}]}
     axes:

@@ -10,26 +10,26 @@ notes:
     The trainers share the data set, so with 100 trainers each has only 12 digits, or 80 of MNIST. The noise hides each
     example from every reader of an update, so it does not shrink if there are more trainers.
   - Without a budget, trainers use the task's own settings. All runs have 30 rounds and delta 0.00001.
-world:
+simulation:
   run: {preset: default, validators: 4, rounds: 30}
 parts:
   - name: digits
     title: Softmax regression on 1,257 digits
-    world: {run: {task: "digits:softmax"}}
+    simulation: {run: {task: "digits:softmax"}}
     axes: &axes
       - {name: trainers, key: run.trainers, values: [1, 10, 30, 100]}
       - name: epsilon
         points:
           - {name: none}
-          - {name: "8", world: {run: {dp_epsilon: 8}}}
-          - {name: "3", world: {run: {dp_epsilon: 3}}}
-          - {name: "1", world: {run: {dp_epsilon: 1}}}
+          - {name: "8", simulation: {run: {dp_epsilon: 8}}}
+          - {name: "3", simulation: {run: {dp_epsilon: 3}}}
+          - {name: "1", simulation: {run: {dp_epsilon: 1}}}
     measures: &measures [final_accuracy, rejected_share]
     charts:
       - {kind: curves, title: Test accuracy by round, x: round, lines: epsilon, panels: trainers}
   - name: mnist
     title: Softmax regression on 8,000 digits of MNIST
-    world: {run: {task: "mnist:softmax"}}
+    simulation: {run: {task: "mnist:softmax"}}
     axes: *axes
     measures: *measures
     charts:

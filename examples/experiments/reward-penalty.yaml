@@ -14,14 +14,14 @@ notes:
     The model is a perceptron with one hidden layer (101,770 parameters), so that five seeds of every policy take only
     minutes. Every trainer holds the whole training set and draws 60 batches of 32 from it in each round.
   - The policy flobc is the prototype's. Trust rises and falls with each score, and can reach zero.
-world:
+simulation:
   run: {task: "mnist:mlp", preset: paper, trainers: 6, validators: 3, rounds: 30}
   training: {steps: 60}
   attacks: {trainers: ["noise_ramp:step=0.0545"]}
 parts:
   - name: prototype
     title: By the prototype's rules, every update accepted
-    world:
+    simulation:
       run: {preset: prototype, sync: bsp}
       data: {sharding: shared}
     axes:

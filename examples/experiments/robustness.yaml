@@ -20,7 +20,7 @@ notes:
     The backdoor's mark is a white square of 2x2 pixels. Its success is the share of marked test images of other classes that
     the last model assigns to the target class. A backdoor hardly lowers the accuracy, so the accuracy says nothing about it.
     In the row "unused", the attacker marks no training image. This shows how often the mark succeeds by chance.
-world:
+simulation:
   run: {task: "fashion-mnist:small", trainers: 10, validators: 4, rounds: 40}
 parts:
   - name: trainers
@@ -28,45 +28,45 @@ parts:
     axes:
       - name: data
         points:
-          - {name: iid, world: {data: {sharding: "iid"}}}
-          - {name: dirichlet-0.5, world: {data: {sharding: "dirichlet:0.5"}}}
-          - {name: label-2, world: {data: {sharding: "label:2"}}}
+          - {name: iid, simulation: {data: {sharding: "iid"}}}
+          - {name: dirichlet-0.5, simulation: {data: {sharding: "dirichlet:0.5"}}}
+          - {name: label-2, simulation: {data: {sharding: "label:2"}}}
       - &attacks
         name: attack
         points:
           - name: honest-alone
-            world: {run: {preset: fedavg}, data: {validator_sharding: iid}, attacks: {trainers: ["absent@0.3"], validators: []}}
+            simulation: {run: {preset: fedavg}, data: {validator_sharding: iid}, attacks: {trainers: ["absent@0.3"], validators: []}}
           - {name: sign_flip, worst_of: ["sign_flip:factor=1@0.3", "sign_flip:factor=3@0.3"]}
-          - {name: label_flip, world: {attacks: {trainers: ["label_flip@0.3"]}}}
+          - {name: label_flip, simulation: {attacks: {trainers: ["label_flip@0.3"]}}}
           - {name: noise, worst_of: ["gaussian:std=0.01@0.3", "gaussian:std=0.05@0.3"]}
           - {name: ipm, worst_of: ["ipm:epsilon=0.5@0.3", "ipm:epsilon=2@0.3"]}
           - {name: alie, worst_of: ["alie:z=0.5@0.3", "alie:z=1.5@0.3"]}
-          - {name: min_max, world: {attacks: {trainers: ["min_max@0.3"]}}}
+          - {name: min_max, simulation: {attacks: {trainers: ["min_max@0.3"]}}}
     measures: &measures [settled_accuracy, final_accuracy, worst_site_accuracy, attackers_weight, rejected_share, stopped]
     charts: &charts
       - {kind: heat_map, title: The worst factor of each attack, measure: settled_accuracy, x: data, y: attack}
   - name: collusion-alike
     title: Three attackers and a colluding validator; validators are alike
-    world: {attacks: {validators: ["collusion@0.25"]}}
+    simulation: {attacks: {validators: ["collusion@0.25"]}}
     axes:
       - name: data
         points:
-          - {name: iid, world: {data: {sharding: "iid"}}}
-          - {name: dirichlet-0.5, world: {data: {sharding: "dirichlet:0.5"}}}
-          - {name: label-2, world: {data: {sharding: "label:2"}}}
+          - {name: iid, simulation: {data: {sharding: "iid"}}}
+          - {name: dirichlet-0.5, simulation: {data: {sharding: "dirichlet:0.5"}}}
+          - {name: label-2, simulation: {data: {sharding: "label:2"}}}
       - *attacks
     measures: *measures
     charts: *charts
   - name: collusion-skewed
     title: Three attackers and a colluding validator; validators are skewed
     seeds: 1
-    world: {attacks: {validators: ["collusion@0.25"]}}
+    simulation: {attacks: {validators: ["collusion@0.25"]}}
     axes:
       - name: data
         points:
-          - {name: iid, world: {data: {sharding: "iid", validator_sharding: "label:3"}}}
-          - {name: dirichlet-0.5, world: {data: {sharding: "dirichlet:0.5", validator_sharding: "dirichlet:0.5"}}}
-          - {name: label-2, world: {data: {sharding: "label:2", validator_sharding: "label:3"}}}
+          - {name: iid, simulation: {data: {sharding: "iid", validator_sharding: "label:3"}}}
+          - {name: dirichlet-0.5, simulation: {data: {sharding: "dirichlet:0.5", validator_sharding: "dirichlet:0.5"}}}
+          - {name: label-2, simulation: {data: {sharding: "label:2", validator_sharding: "label:3"}}}
       - *attacks
     measures: *measures
     charts: *charts
@@ -75,19 +75,19 @@ parts:
     axes:
       - name: attack
         points:
-          - {name: unused, world: {attacks: {trainers: ["backdoor:value=2.23,rate=0@0.1"]}}}
+          - {name: unused, simulation: {attacks: {trainers: ["backdoor:value=2.23,rate=0@0.1"]}}}
           - {name: backdoor, worst_of: ["backdoor:value=2.23,boost=1@0.1", "backdoor:value=2.23,boost=3@0.1"]}
       - &aggregators
         name: rules
         points:
           - {name: default}
-          - {name: median, world: {run: {aggregator: median}}}
+          - {name: median, simulation: {run: {aggregator: median}}}
     measures: [backdoor_success, settled_accuracy, attackers_weight]
     charts:
       - {kind: heat_map, title: Backdoor, measure: backdoor_success, x: rules, y: attack}
   - name: minority
     title: What the median costs three honest sites with rotated images
-    world: {run: {task: "fashion-mnist:rotated"}, data: {sharding: groups}}
+    simulation: {run: {task: "fashion-mnist:rotated"}, data: {sharding: groups}}
     axes:
       - *aggregators
     measures: [worst_site_accuracy, settled_accuracy]

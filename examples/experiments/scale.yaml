@@ -10,7 +10,7 @@ notes:
     aggregating. Each validator scores every update, so the number of votes is validators times trainers. In a real system,
     the validators' machines share this work.
   - The model is small on purpose (650 parameters), so that the protocol is measured and not the learning.
-world:
+simulation:
   run: {task: "synthetic:examples=20000,features=64,classes=10", rounds: 2, sync: bsp}
   data: {sharding: iid}
   speeds: {training: {lognormal: {median: 2s, sigma: 0.3}}}
@@ -19,7 +19,7 @@ quick:
 parts:
   - name: trainers
     title: Trainers, with four validators
-    world:
+    simulation:
       run: {validators: 4}
     axes:
       - {name: trainers, key: run.trainers, values: [10, 30, 100, 300, 1000, 3000, 10000]}

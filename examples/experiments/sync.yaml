@@ -11,7 +11,7 @@ notes:
     In the prototype, a bsp round always lasted a whole period. Here it closes as soon as the updates of all trainers are
     decided, and after one period at the latest. So bsp loses no time if all trainers are equally fast.
   - Times are virtual. Training takes 10 s on average and varies by up to a fifth. Links have a latency of 20 ms.
-world:
+simulation:
   run: {task: "mnist:mlp", preset: paper, trainers: 6, validators: 3, rounds: 30, trust: none, period: 40s}
   training: {steps: 30}
   speeds: {training: 10s, variation: 20%}
@@ -23,15 +23,15 @@ parts:
     axes: &axes
       - name: scheme
         points:
-          - {name: bsp, world: {run: {sync: bsp}}}
-          - {name: ssp, world: {run: {sync: ssp}}}
-          - {name: bap 1.0, world: {run: {sync: bap, majority_ratio: 100%}}}
-          - {name: bap 0.6, world: {run: {sync: bap, majority_ratio: 60%}}}
-          - {name: adaptive, world: {run: {sync: adaptive}}}
+          - {name: bsp, simulation: {run: {sync: bsp}}}
+          - {name: ssp, simulation: {run: {sync: ssp}}}
+          - {name: bap 1.0, simulation: {run: {sync: bap, majority_ratio: 100%}}}
+          - {name: bap 0.6, simulation: {run: {sync: bap, majority_ratio: 60%}}}
+          - {name: adaptive, simulation: {run: {sync: adaptive}}}
       - name: trainers
         points:
           - {name: alike}
-          - {name: a third four times slower, world: {speeds: {stragglers: [{share: 33%, factor: 4}]}}}
+          - {name: a third four times slower, simulation: {speeds: {stragglers: [{share: 33%, factor: 4}]}}}
     measures: [final_accuracy, settled_accuracy, virtual_s, rounds_per_minute, accepted, rejected_share]
     charts:
       - {kind: curves, title: Test accuracy by round, x: round, lines: scheme, panels: trainers}
@@ -39,7 +39,7 @@ parts:
     title: Ten minutes
     fixed_time: true
     target: 90
-    world:
+    simulation:
       run: {rounds: 1000, time_limit: 10min}
     axes: *axes
     measures: [final_accuracy, settled_accuracy, target_s, height, rounds_per_minute, accepted, rejected_share]

@@ -26,7 +26,7 @@ from flwr.supercore.object_ref import load_app
 from flwr.supercore.run import Run
 
 import flobc
-from flobc.learning.determinism import own_randomness
+from flobc.learning.pytorch.determinism import own_randomness
 from flobc.learning.task import DataSource
 from flobc.learning.tasks import get_task
 from flobc.node.seeds import derive_seed
@@ -37,7 +37,8 @@ class LocalGrid(Grid):
     """Calls the ClientApp for each message. ``first`` is the first model sent, ``last`` the last one to evaluate."""
 
     def __init__(self, client_app: Any, clients: int, run_config: dict[str, Any]) -> None:
-        self.client_app, self.run_config = client_app, run_config
+        self.client_app = client_app
+        self.run_config = run_config
         nodes = {"num-partitions": clients}
         self.contexts = {
             number + 2: Context(1, number + 2, {"partition-id": number, **nodes}, RecordDict(), dict(run_config))
@@ -115,12 +116,12 @@ def main() -> None:
     options: dict[str, Any] = {"trainers": given.clients, "validators": given.validators}
     if given.norm_factor is not None:
         options["norm_factor"] = given.norm_factor
-    found: dict[str, list[float]] = {"first": [], "flower": [], "chain": []}
+    accuracies: dict[str, list[float]] = {"first": [], "flower": [], "chain": []}
     for seed in range(given.seeds):
         models = train_with_flower(given.app, given.clients, given.run_config, seed)
         first, last = (task.pack(dict(zip(names, arrays, strict=True))) for arrays in models)
-        found["first"].append(task.evaluate(first, test).accuracy)
-        found["flower"].append(task.evaluate(last, test).accuracy)
+        accuracies["first"].append(task.evaluate(first, test).accuracy)
+        accuracies["flower"].append(task.evaluate(last, test).accuracy)
         with tempfile.TemporaryDirectory() as folder:
             result = flobc.run(
                 task=task, seed=seed, rounds=rounds, directory=f"{folder}/run", task_noise="seeded", **options
@@ -128,12 +129,12 @@ def main() -> None:
             result.verify(full=True)  # raises if the chain is invalid
         if not np.array_equal(result.federation.initial_model, first):
             raise SystemExit(f"Seed {seed}: the two sides started from different models, so they cannot be compared.")
-        found["chain"].append(result.test_accuracy)
-        shown = "  ".join(f"{name} {values[-1]:.4f}" for name, values in found.items())
+        accuracies["chain"].append(result.test_accuracy)
+        shown = "  ".join(f"{name} {values[-1]:.4f}" for name, values in accuracies.items())
         rejected = sum(row["rejected"] for row in result.history)
         print(f"seed {seed}  {shown}  rejected {rejected}  verified", flush=True)
-    differences = [chain - flower for chain, flower in zip(found["chain"], found["flower"], strict=True)]
-    for name, values in {**found, "chain - flower": differences}.items():
+    differences = [chain - flower for chain, flower in zip(accuracies["chain"], accuracies["flower"], strict=True)]
+    for name, values in {**accuracies, "chain - flower": differences}.items():
         print(f"{name}: {estimate_mean(values)}")
 
 

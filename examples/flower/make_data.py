@@ -79,8 +79,8 @@ def write_texts(folder: Path) -> None:
 
 def write_language_model(folder: Path, texts: Path) -> None:
     """Write a small BERT with its tokenizer. It has learnt another question about the texts: is the radius high?"""
-    found = list(Dataset.from_parquet(str(texts / "train.parquet"))["text"])
-    words = sorted({word for text in found for word in text.replace(",", " ,").split()})
+    documents = list(Dataset.from_parquet(str(texts / "train.parquet"))["text"])
+    words = sorted({word for text in documents for word in text.replace(",", " ,").split()})
     folder.mkdir(parents=True, exist_ok=True)
     vocabulary = folder / "vocab.txt"
     vocabulary.write_text("\n".join(["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", *words]) + "\n", encoding="utf-8")
@@ -89,10 +89,10 @@ def write_language_model(folder: Path, texts: Path) -> None:
     size = {"hidden_size": 128, "num_hidden_layers": 2, "num_attention_heads": 2, "intermediate_size": 512}
     model = BertForSequenceClassification(BertConfig(vocab_size=len(tokenizer), **size))
     optimizer = torch.optim.AdamW(model.parameters(), lr=5e-4)
-    tokens = tokenizer(found, return_tensors="pt", padding=True)
-    labels = torch.tensor(["mean radius high" in text for text in found]).long()
+    tokens = tokenizer(documents, return_tensors="pt", padding=True)
+    labels = torch.tensor(["mean radius high" in text for text in documents]).long()
     for _ in range(150):
-        rows = torch.randint(len(found), (16,))
+        rows = torch.randint(len(documents), (16,))
         model(tokens["input_ids"][rows], tokens["attention_mask"][rows], labels=labels[rows]).loss.backward()
         optimizer.step()
         optimizer.zero_grad()

@@ -32,7 +32,7 @@ _DEFAULT_REGION = "us-east-1"
 """Signatures contain a region. Other stores than Amazon's usually accept this one."""
 
 
-class BucketPlace:
+class BucketStore:
     """Stores files in a bucket, below a prefix. ``address`` is ``s3://BUCKET`` or ``s3://BUCKET/PREFIX``.
 
     **Raises** UsageError if the address names no bucket or the configuration is unusable.
@@ -65,8 +65,8 @@ class BucketPlace:
 
         def fetch(first: int, last: int) -> bytes:
             with self._failures_named("read"):
-                found = self._client.get_object(Bucket=self._bucket, Key=key, Range=f"bytes={first}-{last}")
-                data: bytes = found["Body"].read()
+                response = self._client.get_object(Bucket=self._bucket, Key=key, Range=f"bytes={first}-{last}")
+                data: bytes = response["Body"].read()
                 return data
 
         return io.BufferedReader(_RemoteFile(fetch, size_bytes), _BUFFER_BYTES)
@@ -137,8 +137,8 @@ class _Upload(io.RawIOBase):
     def finish(self) -> None:
         """Upload the next piece."""
         number = len(self.parts) + 1
-        found = self._send(PartNumber=number, Body=bytes(self._waiting[:PIECE_BYTES]))
-        self.parts.append({"PartNumber": number, "ETag": found["ETag"]})
+        response = self._send(PartNumber=number, Body=bytes(self._waiting[:PIECE_BYTES]))
+        self.parts.append({"PartNumber": number, "ETag": response["ETag"]})
         del self._waiting[:PIECE_BYTES]
 
 

@@ -26,13 +26,13 @@ from dataclasses import dataclass
 import numpy as np
 import numpy.typing as npt
 
-from flobc.chain.certified import require_certified
+from flobc.chain.block_checks import require_certified
 from flobc.errors import UsageError
-from flobc.ports.peers import ChainArchive
+from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import EMPTY_BODY, Backstop, Block, Reason, ScoringPass
+from flobc.protocol.genesis import Genesis, get_chain_id, get_fault_tolerance
 from flobc.protocol.joint_scoring import list_probed, list_solo
 from flobc.protocol.messages import Mark
-from flobc.protocol.params import Genesis, get_chain_id, get_fault_tolerance
 
 Floats = npt.NDArray[np.float64]
 
@@ -45,8 +45,8 @@ MEANING = (
 )
 _LARGEST_GAIN = 100
 """A gain counts up to so many times the round's loss."""
-_MOST_SPANS = 5
-_MOST_DRAWN = 20
+_MAX_SPANS = 5
+_MAX_DRAWN = 20
 
 
 @dataclass(frozen=True)
@@ -114,30 +114,31 @@ def find_obstacle(genesis: Genesis) -> str | None:
 
 def estimate_block(genesis: Genesis, block: Block) -> list[tuple[bytes, Account]]:
     """Return the trainer and the account of each decision of a certified block."""
-    decisions, nothing = block.body.decisions, np.zeros(len(genesis.validators))
+    decisions = block.body.decisions
+    nothing = np.zeros(len(genesis.validators))
     has_step = bool(block.body.passes) and block.header.backstop is not Backstop.NO_STEP
     values = _estimate_values(genesis, block) if has_step else np.zeros((len(nothing), len(decisions)))
     return [
         (
             item.trainer,
             Account(
-                values[:, place] if item.is_scored and item.mark is not Mark.REPLAY else nothing,
+                values[:, index] if item.is_scored and item.mark is not Mark.REPLAY else nothing,
                 updates=1,
                 used=int(item.share > 0),
                 replays=int(item.mark is Mark.REPLAY),
                 copies=int(item.mark is Mark.COPY),
             ),
         )
-        for place, item in enumerate(decisions)
+        for index, item in enumerate(decisions)
     ]
 
 
 def _estimate_values(genesis: Genesis, block: Block) -> Floats:
     """Return each validator's estimate of each update's Shapley value. **Shapes**: (validators, decisions)."""
     decisions = block.body.decisions
-    kept = [place for place, item in enumerate(decisions) if item.is_scored and item.reason is not Reason.LOW_SCORE]
+    kept = [index for index, item in enumerate(decisions) if item.is_scored and item.reason is not Reason.LOW_SCORE]
     # A pass that lacks a kept update tried a rejection that was undone.
-    passes = [item for item in block.body.passes if item.probes and all(item.probes[place] for place in kept)]
+    passes = [item for item in block.body.passes if item.probes and all(item.probes[index] for index in kept)]
     without = np.zeros((len(genesis.validators), len(decisions)))
     for scored in passes:  # the last pass that scored an update counts, because earlier ones had harmful updates
         without[:, list_probed(scored.probes)] = _estimate_without(genesis, scored)
@@ -147,13 +148,13 @@ def _estimate_values(genesis: Genesis, block: Block) -> Floats:
         genesis, {key: -np.diff(read_losses((losses.parent, losses.mean))) for key, losses in last.losses.items()}
     )
     # Only the updates in the mean share its gain. Otherwise honest trainers would earn from an attacker's harm.
-    inside = [place for place, item in enumerate(decisions) if last.weights[place] and item.mark is not Mark.REPLAY]
+    inside = [index for index, item in enumerate(decisions) if last.weights[index] and item.mark is not Mark.REPLAY]
     # A model that diverged has the largest possible loss. One such number would outweigh all other blocks.
     sizes = [np.abs(read_losses((losses.parent, losses.mean))).max() for losses in last.losses.values()]
-    most = _LARGEST_GAIN * np.sort(sizes)[-1 - get_fault_tolerance(len(genesis.validators))]
-    solo = np.clip(_estimate_solo(genesis, block), -most * len(gains), most * len(gains))
+    maximum = _LARGEST_GAIN * np.sort(sizes)[-1 - get_fault_tolerance(len(genesis.validators))]
+    solo = np.clip(_estimate_solo(genesis, block), -maximum * len(gains), maximum * len(gains))
     solo_factor, without_factor = compute_factors(len(list_probed(passes[-1].probes)))
-    values = solo_factor * solo + without_factor * np.clip(without, -most, most)
+    values = solo_factor * solo + without_factor * np.clip(without, -maximum, maximum)
     if not inside:
         return values
     return np.asarray(values + (gains - values[:, inside].sum(axis=1, keepdims=True)) / len(inside))
@@ -180,8 +181,8 @@ def compute_factors(players: int) -> tuple[float, float]:
 def _estimate_without(genesis: Genesis, scored: ScoringPass) -> Floats:
     """Return how much lower the mean's loss is with each probed update than without. **Shapes**: (validators, n)."""
     signs = np.sign([probe for probe in scored.probes if probe])  # negative if the probe took the update out
-    found = {key: signs * (read_losses([own.mean]) - read_losses(own.probed)) for key, own in scored.losses.items()}
-    return _fill_absent(genesis, found)
+    estimates = {key: signs * (read_losses([own.mean]) - read_losses(own.probed)) for key, own in scored.losses.items()}
+    return _fill_absent(genesis, estimates)
 
 
 def _estimate_solo(genesis: Genesis, block: Block) -> Floats:
@@ -190,7 +191,9 @@ def _estimate_solo(genesis: Genesis, block: Block) -> Floats:
     Only one validator measures an update alone (JOINT-3). Its value is multiplied by the number of validators, so that
     each validator's sum over many blocks estimates the whole sum.
     """
-    decisions, first, count = block.body.decisions, block.body.passes[0], len(genesis.validators)
+    decisions = block.body.decisions
+    first = block.body.passes[0]
+    count = len(genesis.validators)
     gains = np.full((count, len(decisions)), np.nan)
     for index, key in enumerate(genesis.validators):
         if (losses := first.losses.get(key)) is not None:
@@ -214,7 +217,7 @@ def read_losses(bits: Sequence[int]) -> Floats:
     return np.array(bits, np.uint32).view(np.float32).astype(np.float64)
 
 
-class Tally:
+class ContributionTotals:
     """Sums accounts by trainer. Its memory does not grow with the number of blocks."""
 
     def __init__(self, genesis: Genesis) -> None:
@@ -230,12 +233,12 @@ class Tally:
     def rank(self) -> tuple[Contribution, ...]:
         """Return the contribution of each trainer that has an account, from the highest to the lowest."""
         faulty = get_fault_tolerance(len(self._genesis.validators))
-        found = [
+        ranked = [
             Contribution(0, key, *_trim(item.values, faulty), item.updates, item.used, item.replays, item.copies)
             for key, item in self._accounts.items()
         ]
-        found.sort(key=lambda item: (2 * item.replays > item.updates, -item.value, item.trainer))
-        return tuple(dataclasses.replace(item, rank=rank) for rank, item in enumerate(found, 1))
+        ranked.sort(key=lambda item: (2 * item.replays > item.updates, -item.value, item.trainer))
+        return tuple(dataclasses.replace(item, rank=rank) for rank, item in enumerate(ranked, 1))
 
     def build_statement(self, first: int, last: int, missing: Iterable[int] = ()) -> Statement:
         """Return the statement for the added blocks. ``missing`` are the heights that were not added, in order."""
@@ -260,7 +263,7 @@ def _trim(values: Floats, faulty: int) -> tuple[float, float | None]:
 
 
 def read_statement(
-    archive: ChainArchive, first: int = 1, last: int | None = None, progress: Callable[[int, int], None] | None = None
+    archive: ChainReader, first: int = 1, last: int | None = None, progress: Callable[[int, int], None] | None = None
 ) -> Statement:
     """Return the statement for the blocks ``first`` to ``last`` (default: the newest), and verify each of them.
 
@@ -271,7 +274,8 @@ def read_statement(
     if obstacle is not None:
         raise UsageError(obstacle)
     last = archive.height if last is None else last
-    tally, missing = Tally(archive.genesis), list(range(first, min(archive.first, last + 1)))
+    tally = ContributionTotals(archive.genesis)
+    missing = list(range(first, min(archive.first, last + 1)))
     for height in range(max(first, archive.first), last + 1):
         block = archive.block(height)
         if block is None or (block.header.num_decisions and block.body == EMPTY_BODY):
@@ -314,15 +318,15 @@ def describe_range(statement: Statement) -> str:
 
 
 def _name_blocks(spans: Sequence[tuple[int, int]]) -> str:
-    names = [str(first) if first == last else f"{first} to {last}" for first, last in spans[:_MOST_SPANS]]
-    more = f" and more up to {spans[-1][1]}" if len(spans) > _MOST_SPANS else ""
+    names = [str(first) if first == last else f"{first} to {last}" for first, last in spans[:_MAX_SPANS]]
+    more = f" and more up to {spans[-1][1]}" if len(spans) > _MAX_SPANS else ""
     return f"block{'' if spans[0][0] == spans[-1][1] else 's'} {', '.join(names)}{more}"
 
 
 def choose_extremes(contributions: Sequence[Contribution]) -> list[Contribution]:
     """Return the contributions for a picture. If there are too many, return the highest and the lowest."""
-    half = _MOST_DRAWN // 2
-    return list(contributions) if len(contributions) <= _MOST_DRAWN else [*contributions[:half], *contributions[-half:]]
+    half = _MAX_DRAWN // 2
+    return list(contributions) if len(contributions) <= _MAX_DRAWN else [*contributions[:half], *contributions[-half:]]
 
 
 def list_cells(item: Contribution, name: str) -> tuple[str, ...]:
@@ -332,7 +336,7 @@ def list_cells(item: Contribution, name: str) -> tuple[str, ...]:
     return str(item.rank), name, f"{item.value:.4g}", error, *map(str, counts)
 
 
-def build_card_section(archive: ChainArchive, height: int) -> str:
+def build_card_section(archive: ChainReader, height: int) -> str:
     """Return the section of a model card, in Markdown, about the blocks up to ``height``.
 
     **Raises** like ``read_statement``, but not for a chain without joint scoring.

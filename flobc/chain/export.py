@@ -25,8 +25,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any
 
-from flobc.adapters.filesystem.files import replace_atomically
-from flobc.adapters.filesystem.log import LogReader, frame_record
+from flobc.adapters.filesystem.atomic_files import replace_atomically
+from flobc.adapters.filesystem.record_log import LogReader, frame_record
 from flobc.adapters.filesystem.stores import (
     decode_block,
     decode_model,
@@ -38,22 +38,27 @@ from flobc.adapters.filesystem.stores import (
     get_payload_name,
 )
 from flobc.chain.run_directory import require_usable
-from flobc.errors import DataError, NotHeld, RemoteProtocolError, UsageError
+from flobc.errors import DataError, NotFoundError, RemoteProtocolError, UsageError
 from flobc.learning.model_digest import compute_model_digest
 from flobc.learning.task import Vector
-from flobc.node.encryption import PayloadReader
-from flobc.ports.peers import ChainArchive
+from flobc.node.payload_encryption import PayloadReader
+from flobc.ports.peers import ChainReader
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.encoding import decode, encode
-from flobc.protocol.params import Genesis, get_chain_id
+from flobc.protocol.encryption import SECRET_BYTES
+from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.roles.checkpoint import Checkpoint
-from flobc.protocol.secrecy import SECRET_BYTES
 
-FORMAT, VERSION = "flobc-chain", 1
+FORMAT = "flobc-chain"
+VERSION = 1
 _MAX_DIGITS = 20
 """Heights are 64-bit integers, so a number in a file name is not a height if it has this many digits."""
-MANIFEST, GENESIS, CHECKPOINT, LOG, TESTS = "manifest.json", "genesis", "checkpoint", "log", "tests.json"
+MANIFEST = "manifest.json"
+GENESIS = "genesis"
+CHECKPOINT = "checkpoint"
+LOG = "log"
+TESTS = "tests.json"
 SECRETS = "secrets.json"
 END = "log.end"
 """Its name makes it follow the log, because the last checkpoint is known only when the log was read."""
@@ -77,7 +82,7 @@ def get_model_entry(digest: bytes) -> str:
     return f"models/{get_model_name(digest)}"
 
 
-class ExportArchive(ChainArchive):
+class ExportReader(ChainReader):
     """An export, opened for reading. ``file`` is its open file; by default, the file at ``path``.
 
     **Raises** DataError if the file has another version, or if its manifest or genesis is damaged.
@@ -108,12 +113,13 @@ class ExportArchive(ChainArchive):
                 f"block is {self.height}; export the chain again."
             )
 
-    def copy(self) -> ChainArchive | None:
-        """See ``ChainArchive``. Both processes need their own file, because they read it at different places."""
+    def copy(self) -> ChainReader | None:
+        """See ``ChainReader``. Both processes need their own file, because they read it at different places."""
         if self._file is not None:
             return None
-        copy = ExportArchive(self.name)
-        copy.keys, copy.secrets = self.keys, self.secrets
+        copy = ExportReader(self.name)
+        copy.keys = self.keys
+        copy.secrets = self.secrets
         return copy
 
     def _index(self) -> frozenset[str]:
@@ -161,10 +167,10 @@ class ExportArchive(ChainArchive):
 
     def _read_secrets(self) -> dict[bytes, bytes]:
         with self._damage_named(SECRETS):
-            found = self._read_json(SECRETS) or {}
-            if not isinstance(found, dict) or not all(isinstance(item, str) for item in found.values()):
+            content = self._read_json(SECRETS) or {}
+            if not isinstance(content, dict) or not all(isinstance(item, str) for item in content.values()):
                 raise ValueError("expected an object of hexadecimal numbers")
-            secrets = {bytes.fromhex(update): bytes.fromhex(secret) for update, secret in found.items()}
+            secrets = {bytes.fromhex(update): bytes.fromhex(secret) for update, secret in content.items()}
             if any(len(secret) != SECRET_BYTES for secret in secrets.values()):
                 raise ValueError(f"expected secrets of {SECRET_BYTES} bytes")
             return secrets
@@ -195,7 +201,7 @@ class ExportArchive(ChainArchive):
         return None if data is None else decode_block(data, self._label(entry))
 
     def has_block(self, block: Block) -> bool:
-        """See ``ChainArchive``."""
+        """See ``ChainReader``."""
         return self._read(get_block_entry(block.height)) == encode(block)
 
     def payload(self, update: bytes) -> Payload | None:
@@ -213,10 +219,10 @@ class ExportArchive(ChainArchive):
     def tests(self) -> dict[int, dict[str, float]]:
         """Return the test results by height."""
         with self._damage_named(TESTS):
-            found = self._read_json(TESTS) or {}
-            if not isinstance(found, dict) or not all(map(_has_finite_values, found.values())):
+            content = self._read_json(TESTS) or {}
+            if not isinstance(content, dict) or not all(map(_has_finite_values, content.values())):
                 raise ValueError("expected finite numbers by height and name")
-            return {int(height): values for height, values in found.items()}
+            return {int(height): values for height, values in content.items()}
 
     def close(self) -> None:
         """Close the file."""
@@ -225,8 +231,8 @@ class ExportArchive(ChainArchive):
             self._file.close()
 
 
-def _has_finite_values(found: object) -> bool:
-    return isinstance(found, dict) and all(isinstance(it, float) and math.isfinite(it) for it in found.values())
+def _has_finite_values(value: object) -> bool:
+    return isinstance(value, dict) and all(isinstance(it, float) and math.isfinite(it) for it in value.values())
 
 
 def _is_block_entry(name: str) -> bool:
@@ -260,7 +266,7 @@ Progress = Callable[[int, int], None]
 
 
 def export_chain(
-    archive: ChainArchive,
+    archive: ChainReader,
     out: Path,
     *,
     payloads: bool = True,
@@ -274,7 +280,7 @@ def export_chain(
     With ``readable``, the file also contains the secrets of encrypted updates, so that its owner can read them.
     ``progress`` is called with (entries written, total number of entries).
 
-    **Raises** UsageError if ``out`` cannot be written, or if it exists and ``force`` is not set. **Raises** NotHeld if
+    **Raises** UsageError if ``out`` cannot be written, or if it exists and ``force`` is not set. **Raises** NotFoundError if
     the secrets are wanted but none is known. **Raises** DataError if the archive is damaged.
 
     After an error, ``out`` is unchanged.
@@ -287,7 +293,7 @@ def export_chain(
 
 
 def write_export(
-    archive: ChainArchive,
+    archive: ChainReader,
     file: IO[bytes],
     *,
     payloads: bool = True,
@@ -316,7 +322,7 @@ def write_export(
                 progress(done, total)
 
 
-def read_blocks(archive: ChainArchive) -> Iterator[Block]:
+def read_blocks(archive: ChainReader) -> Iterator[Block]:
     """Yield the stored blocks. **Raises** DataError if a block is damaged or missing."""
     for height in range(archive.first, archive.height + 1):
         block = archive.block(height)
@@ -329,7 +335,7 @@ Pieces = Iterable[bytes | memoryview]
 
 
 def _read_entries(
-    archive: ChainArchive,
+    archive: ChainReader,
     updates: Iterable[bytes],
     models: set[bytes],
     head: Block | None,
@@ -359,16 +365,17 @@ def _read_entries(
         if model is not None and compute_model_digest(model, archive.genesis.model.chunk_size) != digest:
             raise DataError(f"The model {digest.hex()[:12]} in {archive.name} is damaged; remove it and try again.")
         yield get_model_entry(digest), None if model is None else [encode_model(model)]
-    secrets, is_stored = {}, False
+    secrets = {}
+    is_stored = False
     for update in updates:
         payload = archive.payload(update)
         yield get_payload_entry(update), None if payload is None else encode_payload(payload)
         if reader is not None and payload is not None:
             is_stored = True
-            with suppress(NotHeld):  # faulty, or erased
+            with suppress(NotFoundError):  # faulty, or erased
                 secrets[update.hex()] = reader.find_secret(payload).hex()
     if is_stored and not secrets:
-        raise NotHeld(
+        raise NotFoundError(
             f"None of the updates in {archive.name} can be read here, because there is no key and no secret for them; "
             "export the chain where a validator stores them."
         )

@@ -8,18 +8,18 @@ import json
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from flobc.chain.node_data import find_source
-from flobc.config.settings import RunSettings, build_train_settings, encode_train_settings
+from flobc.chain.node_shards import find_source
+from flobc.config.run_settings import RunSettings, build_train_settings, encode_train_settings
 from flobc.errors import UsageError
-from flobc.learning.data_name import ENCODING
-from flobc.learning.layout import build_layout, build_model_spec
 from flobc.learning.model_digest import compute_model_digest
-from flobc.learning.privacy import require_gradients
+from flobc.learning.model_spec import build_layout, build_model_spec
+from flobc.learning.privacy.dp_sgd import require_gradients
 from flobc.learning.task import DataDependentTask, Task, TrainSettings, Vector
+from flobc.learning.task_uri import ENCODING
 from flobc.node.seeds import derive_seed
 from flobc.numerics.vectors import check_model
+from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, ModelSpec, TensorSpec
 from flobc.protocol.identity import Identity
-from flobc.protocol.params import PROTOCOL_VERSION, Genesis, ModelSpec, TensorSpec
 
 
 @dataclass(frozen=True)
@@ -124,7 +124,8 @@ def validate_same_model(task: Task, genesis: Genesis) -> None:
 
     **Raises** UsageError that names the first different tensor.
     """
-    ours, theirs = build_model_spec(task.model_info(), genesis.model.chunk_size).tensors, genesis.model.tensors
+    ours = build_model_spec(task.model_info(), genesis.model.chunk_size).tensors
+    theirs = genesis.model.tensors
     if ours == theirs:
         return
     for mine, other in zip(ours, theirs, strict=False):
@@ -146,10 +147,10 @@ def validate_same_model(task: Task, genesis: Genesis) -> None:
             "frozen" in (mine.kind, other.kind)
             and dataclasses.replace(mine, kind=other.kind, digest=other.digest) == other
         ):
-            place = "this party" if mine.kind == "frozen" else "the maker of the genesis"
+            party = "this party" if mine.kind == "frozen" else "the maker of the genesis"
             raise UsageError(
                 f"The tensor {mine.name} of {task.name} is of kind {mine.kind} here, but {other.kind} on the chain. "
-                f"The kind comes from a trial training step, which needs examples. Check that {place} had "
+                f"The kind comes from a trial training step, which needs examples. Check that {party} had "
                 "examples. If so, the two models differ."
             )
         raise UsageError(

@@ -7,22 +7,22 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from flobc.adapters.filesystem.files import write_atomically
+from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.stores import encode_model
-from flobc.chain.certified import read_certified_block
+from flobc.chain.block_checks import read_certified_block
 from flobc.chain.contribution import build_card_section
 from flobc.chain.export import require_free, writing
+from flobc.chain.model_replay import ModelReplay, load_model
 from flobc.chain.provenance import sign_folder, write_crate
-from flobc.chain.replay import ModelReplay, load_model
 from flobc.errors import DataError, UsageError
-from flobc.learning.data.files import new_directory, require_new
+from flobc.learning.data.party_files import new_directory, require_new
 from flobc.learning.task import ExplainedTask, ExportableTask, Task, Vector
 from flobc.node.aggregation import UpdateEngine
-from flobc.ports.peers import ChainArchive
+from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import Block, Header, compute_header_digest
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
-from flobc.protocol.params import Genesis, get_chain_id, get_quorum, place_tensors
+from flobc.protocol.genesis import Genesis, get_chain_id, get_quorum, place_tensors
 
 HOW_TO_CHECK = (
     "1. The vector file holds the model as little-endian float32 numbers; 'tensors' lists the coordinates of each "
@@ -40,7 +40,7 @@ HOW_TO_CHECK = (
 
 
 def export_model(
-    archive: ChainArchive,
+    archive: ChainReader,
     out: Path,
     height: int | None = None,
     force: bool = False,
@@ -63,7 +63,8 @@ def export_model(
     """
     if out.suffix != ".safetensors":
         raise UsageError(f"The file name {out.name} does not end in .safetensors; choose one that does.")
-    vector_file, manifest_file = out.with_suffix(".vector"), out.with_suffix(".json")
+    vector_file = out.with_suffix(".vector")
+    manifest_file = out.with_suffix(".json")
     for path in (out, vector_file, manifest_file):
         require_free(path, force)
     block, model = _load_model(archive, height, rebuild)
@@ -81,7 +82,7 @@ def export_model(
 
 
 def export_folder(
-    archive: ChainArchive,
+    archive: ChainReader,
     out: Path,
     height: int | None = None,
     task: Task | None = None,
@@ -133,7 +134,7 @@ def _write_card(path: Path, manifest: dict[str, Any], section: str) -> None:
     write_atomically(path, [f"{card}\n\n{section}".encode()])
 
 
-def _load_model(archive: ChainArchive, height: int | None, rebuild: bool) -> tuple[Block | None, Vector]:
+def _load_model(archive: ChainReader, height: int | None, rebuild: bool) -> tuple[Block | None, Vector]:
     """Return the certified block of ``height`` (None for height 0) and its model.
 
     If ``rebuild`` is True and the model is not stored, it is recomputed from the newest stored model before it.
@@ -152,9 +153,9 @@ def _load_model(archive: ChainArchive, height: int | None, rebuild: bool) -> tup
         blocks.append(block)
         # Later models also depend on the moments of the server optimiser.
         needed = (header.model,) if start == height else header.vectors
-        found = {digest: load_model(archive, engine, digest, start) for digest in needed}
-        vectors = {digest: vector for digest, vector in found.items() if vector is not None}
-        if len(vectors) == len(found):
+        loaded_models = {digest: load_model(archive, engine, digest, start) for digest in needed}
+        vectors = {digest: vector for digest, vector in loaded_models.items() if vector is not None}
+        if len(vectors) == len(loaded_models):
             break
     else:
         earlier = " It cannot be recomputed either, because no earlier model is stored." if rebuild else ""

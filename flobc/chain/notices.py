@@ -18,12 +18,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal, get_args
 
-from flobc.chain.certified import require_certified
+from flobc.chain.block_checks import require_certified
 from flobc.protocol.blocks import EMPTY_BODY, FACTOR_ONE, Backstop, Block, Body, Decision, Reason
+from flobc.protocol.genesis import SCORE_ONE, Genesis
 from flobc.protocol.identity import short_id
 from flobc.protocol.joint_scoring import measure_deviations
 from flobc.protocol.messages import Fault, Mark, Treatment
-from flobc.protocol.params import SCORE_ONE, Genesis
 from flobc.protocol.trust import find_claim_limit
 
 Kind = Literal["left_out", "small_share", "backstop", "validators_differ"]
@@ -33,12 +33,12 @@ WINDOW = 10
 """Number of newest blocks from which notices are computed."""
 FEWEST_BLOCKS = 3
 """A finding becomes a notice only if so many blocks have it."""
-MOST_SHOWN = 5
+MAX_SHOWN = 5
 _SMALL_SHARE = 1 / 3
 """A share is small if it is below this part of the share that the trainer's examples would give."""
-_LEAST_DEVIATION = SCORE_ONE // 5
+_MIN_DEVIATION = SCORE_ONE // 5
 """A validator differs only if its scores are this far from the median. Their unit is about the chain's first loss."""
-_LEAST_WITH_REJECTED = SCORE_ONE // 2
+_MIN_WITH_REJECTED = SCORE_ONE // 2
 """The same if rejected updates count too. Honest validators agree less on how much harm an update does."""
 _DEVIATION_FACTOR = 1.5
 """The distance must also be this many times the size of the scores, because large scores have large sampling errors."""
@@ -76,7 +76,7 @@ _LONE_VALIDATOR = {
 
 
 @dataclass(frozen=True)
-class Signs:
+class BlockSymptoms:
     """The findings of one block.
 
     ``left_out`` and ``small``: the causes for trainers without a share, or with a small one. ``served``: the trainers
@@ -111,7 +111,7 @@ class Notice:
         return self.sentences.format(", ".join(names.get(key, f"{role} {short_id(key)}") for key in self.parties))
 
 
-def read_signs(genesis: Genesis, block: Block) -> Signs:
+def read_signs(genesis: Genesis, block: Block) -> BlockSymptoms:
     """Return the findings of a certified block."""
     body = block.body
     shares = {item.trainer: item.share for item in body.decisions if item.share}
@@ -123,22 +123,24 @@ def read_signs(genesis: Genesis, block: Block) -> Signs:
     small = _find_small_shares(genesis, block) if shares else {}
     served = tuple(key for key in shares if key not in small)
     has_backstop = block.header.backstop > Backstop.PLAIN_STEP  # a plain step is what FedAvg would take
-    return Signs(block.height, bool(body.passes), has_backstop, left_out, small, served, _find_differing(block))
+    return BlockSymptoms(block.height, bool(body.passes), has_backstop, left_out, small, served, _find_differing(block))
 
 
-def encode_signs(signs: Signs) -> str:
+def encode_signs(signs: BlockSymptoms) -> str:
     """Return the findings as JSON text, for a cache."""
-    causes = [{key.hex(): cause for key, cause in found.items()} for found in (signs.left_out, signs.small)]
-    keys = [[key.hex() for key in found] for found in (signs.served, signs.differing)]
+    causes = [
+        {key.hex(): cause for key, cause in causes_by_key.items()} for causes_by_key in (signs.left_out, signs.small)
+    ]
+    keys = [[key.hex() for key in causes_by_key] for causes_by_key in (signs.served, signs.differing)]
     return json.dumps([signs.height, signs.is_scored, signs.has_backstop, causes, keys])
 
 
-def decode_signs(text: str) -> Signs:
+def decode_signs(text: str) -> BlockSymptoms:
     """Return the findings that ``encode_signs`` wrote."""
     height, is_scored, has_backstop, causes, keys = json.loads(text)
-    left_out, small = ({bytes.fromhex(key): cause for key, cause in found.items()} for found in causes)
-    served, differing = (tuple(map(bytes.fromhex, found)) for found in keys)
-    return Signs(height, is_scored, has_backstop, left_out, small, served, differing)
+    left_out, small = ({bytes.fromhex(key): cause for key, cause in causes_by_key.items()} for causes_by_key in causes)
+    served, differing = (tuple(map(bytes.fromhex, causes_by_key)) for causes_by_key in keys)
+    return BlockSymptoms(height, is_scored, has_backstop, left_out, small, served, differing)
 
 
 def _explain_exclusion(item: Decision) -> str | None:
@@ -156,12 +158,16 @@ def _find_small_shares(genesis: Genesis, block: Block) -> dict[bytes, str]:
     """Return the cause for each trainer that has far less of the aggregate than of the used updates' examples."""
     pairs = zip(block.body.decisions, block.body.headers, strict=True)
     used = [(item, max(1, header.num_examples)) for item, header in pairs if item.share]
-    claims, params = [claim for _, claim in used], genesis.params.weights
+    claims = [claim for _, claim in used]
+    params = genesis.params.weights
     limit = find_claim_limit(claims, params.claims_share_ppm) if params.weight_by == "examples" else 1
     counted = [min(claim, limit) for claim in claims]
-    examples, masses, shares = sum(claims), sum(counted), sum(item.share for item, _ in used)
-    weights, longest = sum(item.weight for item, _ in used), max(1, *(item.clip for item, _ in used))
-    found = {}
+    examples = sum(claims)
+    masses = sum(counted)
+    shares = sum(item.share for item, _ in used)
+    weights = sum(item.weight for item, _ in used)
+    longest = max(1, *(item.clip for item, _ in used))
+    notices = {}
     for (item, claim), mass in zip(used, counted, strict=True):
         if item.share * examples >= _SMALL_SHARE * claim * shares:
             continue
@@ -172,36 +178,37 @@ def _find_small_shares(genesis: Genesis, block: Block) -> dict[bytes, str]:
             "claim" if params.weight_by == "examples" else "equal": mass * examples / (masses * claim),
             "replay" if item.mark is Mark.REPLAY else "trust": item.weight * masses / max(1, weights * mass),
         }
-        found[item.trainer] = min(factors, key=factors.__getitem__)
-    return found
+        notices[item.trainer] = min(factors, key=factors.__getitem__)
+    return notices
 
 
 def _find_differing(block: Block) -> tuple[bytes, ...]:
     """Return the validators whose scores in this block are far from the validators' median scores."""
     body = block.body
-    scored = [place for place, item in enumerate(body.decisions) if item.is_scored] if body.passes else []
-    accepted = [place for place in scored if not body.decisions[place].is_rejected]
-    found = _find_distant(body, accepted, _LEAST_DEVIATION) | _find_distant(body, scored, _LEAST_WITH_REJECTED)
-    return tuple(sorted(found))
+    scored = [index for index, item in enumerate(body.decisions) if item.is_scored] if body.passes else []
+    accepted = [index for index in scored if not body.decisions[index].is_rejected]
+    differing = _find_distant(body, accepted, _MIN_DEVIATION) | _find_distant(body, scored, _MIN_WITH_REJECTED)
+    return tuple(sorted(differing))
 
 
-def _find_distant(body: Body, places: Sequence[int], least: int) -> set[bytes]:
+def _find_distant(body: Body, indices: Sequence[int], minimum: int) -> set[bytes]:
     scores: dict[bytes, dict[int, int]] = {}
-    for place in places:
-        for vote in body.votes[place].votes:
-            scores.setdefault(vote.validator, {})[place] = vote.score
-    complete = {key: own for key, own in scores.items() if len(own) == len(places)}
+    for index in indices:
+        for vote in body.votes[index].votes:
+            scores.setdefault(vote.validator, {})[index] = vote.score
+    complete = {key: own for key, own in scores.items() if len(own) == len(indices)}
     if not complete:
         return set()
-    medians = [statistics.median(own[place] for own in complete.values()) for place in places]
-    limit = max(least, _DEVIATION_FACTOR * math.hypot(*medians) / math.sqrt(len(places)))
-    deviations = measure_deviations(list(complete.values()), places)
+    medians = [statistics.median(own[index] for own in complete.values()) for index in indices]
+    limit = max(minimum, _DEVIATION_FACTOR * math.hypot(*medians) / math.sqrt(len(indices)))
+    deviations = measure_deviations(list(complete.values()), indices)
     return {key for key, deviation in zip(complete, deviations, strict=True) if deviation > limit}
 
 
-def find_notices(genesis: Genesis, recent: Sequence[Signs]) -> list[Notice]:
+def find_notices(genesis: Genesis, recent: Sequence[BlockSymptoms]) -> list[Notice]:
     """Return the notices for the findings of the last blocks. Those about the whole chain come first."""
-    scored, notices = [signs for signs in recent if signs.is_scored], []
+    scored = [signs for signs in recent if signs.is_scored]
+    notices = []
     stopped = sum(signs.has_backstop for signs in scored)
     if _is_repeated(stopped, len(scored)):
         sentences = (
@@ -222,7 +229,7 @@ def find_notices(genesis: Genesis, recent: Sequence[Signs]) -> list[Notice]:
     return notices + _find_trainer_notices(recent)
 
 
-def _find_trainer_notices(recent: Sequence[Signs]) -> list[Notice]:
+def _find_trainer_notices(recent: Sequence[BlockSymptoms]) -> list[Notice]:
     rounds = Counter(key for signs in recent for key in (*signs.left_out, *signs.small, *signs.served))
     notices = []
     for key in sorted({key for signs in recent for key in (*signs.left_out, *signs.small)}):
@@ -233,7 +240,8 @@ def _find_trainer_notices(recent: Sequence[Signs]) -> list[Notice]:
         kind: Kind = "left_out" if out.total() >= small.total() else "small_share"
         if kind == "left_out":
             ((cause, _),) = out.most_common(1)
-            what, why = f"were left out in {out.total()}", _LEFT_OUT[cause]
+            what = f"were left out in {out.total()}"
+            why = _LEFT_OUT[cause]
         else:
             ((cause, _),) = small.most_common(1)
             what = f"had less than a third of the share that its examples would give in {out.total() + small.total()}"
@@ -252,7 +260,7 @@ class NoticeWatch:
 
     def __init__(self, genesis: Genesis, blocks: Iterable[Block] = ()) -> None:
         self._genesis = genesis
-        self._recent: deque[Signs] = deque(maxlen=WINDOW)
+        self._recent: deque[BlockSymptoms] = deque(maxlen=WINDOW)
         self.height = 0
         for block in blocks:
             self.add(block)
@@ -285,10 +293,10 @@ def read_notices(genesis: Genesis, get_block: Callable[[int], Block | None], hei
 
 
 def list_sentences(notices: Sequence[Notice], names: Mapping[bytes, str]) -> list[str]:
-    """Return the texts of the first ``MOST_SHOWN`` notices, and a sentence that counts the rest."""
-    rest = len(notices) - MOST_SHOWN
+    """Return the texts of the first ``MAX_SHOWN`` notices, and a sentence that counts the rest."""
+    rest = len(notices) - MAX_SHOWN
     more = [f"Trainers with further notices of this kind: {rest}."] if rest > 0 else []
-    return [notice.describe(names) for notice in notices[:MOST_SHOWN]] + more
+    return [notice.describe(names) for notice in notices[:MAX_SHOWN]] + more
 
 
 def describe_notice(notice: Notice, names: Mapping[bytes, str]) -> dict[str, object]:

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 from flobc.config.parameters import PARAMETERS
-from flobc.config.settings import RunSettings
+from flobc.config.run_settings import RunSettings
 from flobc.errors import UsageError
-from flobc.protocol.params import Genesis
+from flobc.protocol.genesis import Genesis
 from flobc.version import __version__
 
 SIGNATURE = "model.sig"
@@ -68,8 +68,8 @@ def write_crate(directory: Path, manifest: Mapping[str, Any], genesis: Genesis, 
         "certificate and says how to check it."
     )
     profiles = [
-        _add(crate, place, "CreativeWork", "Profile", name=title, version=version)
-        for place, (title, version) in PROFILES.items()
+        _add(crate, url, "CreativeWork", "Profile", name=title, version=version)
+        for url, (title, version) in PROFILES.items()
     ]
     crate.root_dataset["conformsTo"] = profiles
     crate.license = (
@@ -108,7 +108,7 @@ def _add(crate: Any, identifier: str, *kinds: str, **properties: Any) -> Any:
 
 def _add_files(crate: Any, directory: Path) -> dict[str, Any]:
     """Add all files to the crate. Return them by their relative paths."""
-    found = {}
+    entities = {}
     for path in sorted(directory.rglob("*")):
         if path.is_file():
             name = path.relative_to(directory).as_posix()
@@ -118,8 +118,8 @@ def _add_files(crate: Any, directory: Path) -> dict[str, Any]:
                 "encodingFormat": _FORMATS.get(path.suffix, "application/octet-stream"),
                 "contentSize": str(path.stat().st_size),
             }
-            found[name] = crate.add_file(path, name, properties=properties)
-    return found
+            entities[name] = crate.add_file(path, name, properties=properties)
+    return entities
 
 
 class _NamingSigner:
@@ -129,7 +129,8 @@ class _NamingSigner:
     """
 
     def __init__(self, signer: Any, name: str, manifest: Mapping[str, Any]) -> None:
-        self._signer, self._name = signer, name
+        self._signer = signer
+        self._name = name
         self._certified = {key: manifest[key] for key in CERTIFIED}
 
     def sign(self, payload: Any) -> Any:
@@ -145,7 +146,8 @@ def sign_folder(directory: Path, name: str, manifest: Mapping[str, Any], key: Pa
     ``name`` is the model's name in the signature, and ``key`` a PEM file. **Raises** UsageError if the key cannot be
     used, or model-signing is not installed.
     """
-    signing, hashing = _import("model_signing.signing"), _import("model_signing.hashing")
+    signing = _import("model_signing.signing")
+    hashing = _import("model_signing.hashing")
     try:
         config = signing.Config().use_elliptic_key_signer(private_key=key)
     except (OSError, ValueError, TypeError) as error:

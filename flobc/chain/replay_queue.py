@@ -16,27 +16,27 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from multiprocessing.connection import Connection
 
-from flobc.chain.replay import ModelReplay
+from flobc.chain.model_replay import ModelReplay
 from flobc.errors import DataError, FlobcError
-from flobc.learning.device import can_fork
+from flobc.learning.pytorch.device import can_fork
 from flobc.learning.task import Vector
 from flobc.node.forking import ForkedProcess, fork_with_connection
-from flobc.numerics.parallel import available_cores
+from flobc.numerics.thread_pool import available_cores
 from flobc.protocol.blocks import Block, Body
 
-MOST_WAITING = 4096
+MAX_WAITING = 4096
 """So many updates may wait for the second process. This limits the memory that their blocks take."""
 BATCH = 8
 """So many blocks are sent at a time. Sending each block alone would take twice as long."""
-MOST_SENT = 4
+MAX_SENT = 4
 """So many batches may be with the second process."""
-LEAST_BLOCKS = 32
+MIN_BLOCKS = 32
 """A shorter chain is verified in one process, because starting a second one would take longer."""
 
 
 def count_helpers(blocks: int) -> int:
     """Return how many more processes can save time if so many blocks are verified. Each needs a core of its own."""
-    return available_cores() - 1 if can_fork() and blocks >= LEAST_BLOCKS else 0
+    return available_cores() - 1 if can_fork() and blocks >= MIN_BLOCKS else 0
 
 
 @dataclass(frozen=True)
@@ -90,10 +90,10 @@ class ReplayQueue:
         if connection is None:
             self._outcomes.append(_advance(self._replay, self._waiting[0]))
             return True
-        wait = wait or self._updates > MOST_WAITING
+        wait = wait or self._updates > MAX_WAITING
         if not wait and len(self._unsent) % BATCH:
             return False  # asking the system after every block would take much time
-        while self._unsent and self._sent < MOST_SENT:
+        while self._unsent and self._sent < MAX_SENT:
             with _end_named():
                 connection.send(self._unsent[:BATCH])
             del self._unsent[:BATCH]

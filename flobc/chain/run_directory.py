@@ -24,30 +24,30 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any
 
-from flobc.adapters.filesystem.files import open_regular, read_regular, remove_unfinished, write_atomically
-from flobc.adapters.filesystem.keys import create_key_file, load_key_file
-from flobc.adapters.filesystem.log import FileLog
+from flobc.adapters.filesystem.atomic_files import open_regular, read_regular, remove_unfinished, write_atomically
+from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
+from flobc.adapters.filesystem.record_log import FileLog
 from flobc.adapters.filesystem.stores import FileBlocks, FileModels, FilePayloads, FileSeals, list_block_heights
-from flobc.adapters.memory import MemoryBlocks, MemoryLog, MemoryModels, MemoryPayloads, MemorySeals
-from flobc.chain.reports import TestReport
-from flobc.config.settings import RunSettings
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryLog, MemoryModels, MemoryPayloads, MemorySeals
+from flobc.chain.callbacks import TestReport
+from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, RemoteProtocolError, UsageError
 from flobc.learning.task import Vector
-from flobc.ports.peers import ChainArchive
+from flobc.ports.peers import ChainReader
 from flobc.ports.stores import BlockStore, ModelStore, Payload, PayloadStore, RecordLog, SealStore
 from flobc.protocol.blocks import Block
-from flobc.protocol.chain_params import ChainParams
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import decode, encode
+from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, validate_genesis
 from flobc.protocol.identity import Identity
-from flobc.protocol.params import PROTOCOL_VERSION, Genesis, validate_genesis
+from flobc.protocol.params import ChainParams
 
 MARKER = "settings.json"
 TESTS = "rounds.jsonl"
 MACHINES = "machines.txt"
 NOISE = "noise.key"
 SCENARIO = "scenario.yaml"
-"""Name of the file that describes the simulated world. Only simulations have this file."""
+"""Name of the file that describes the simulation. Only simulations have this file."""
 _MAX_TEXT_BYTES = 1 << 28
 """Maximum size of a file with settings, test results or a genesis. Larger files are not read."""
 _MAX_LOCK_BYTES = 32
@@ -143,7 +143,8 @@ def save_settings(root: Path, settings: RunSettings) -> None:
 
 def open_noise_key(root: Path) -> Identity:
     """Return the run's key for the noise of updates, and create it if there is none."""
-    path, unfinished = root / NOISE, root / f".{NOISE}.part"
+    path = root / NOISE
+    unfinished = root / f".{NOISE}.part"
     if not path.exists():
         unfinished.unlink(missing_ok=True)
         create_key_file(unfinished)
@@ -180,7 +181,8 @@ def load_tests(root: Path) -> dict[int, TestReport]:
     for line in text.splitlines():
         with contextlib.suppress(ValueError, KeyError, TypeError, RecursionError, OverflowError):
             data = json.loads(line)
-            height, loss = int(data.pop("height")), float(data.pop("loss"))
+            height = int(data.pop("height"))
+            loss = float(data.pop("loss"))
             tests[height] = TestReport(height, loss, {name: float(value) for name, value in data.items()})
     return tests
 
@@ -265,13 +267,14 @@ class Stores:
     noise_key: Identity | None = None
 
 
-class StoresArchive(ChainArchive):
-    """A ``ChainArchive`` that reads a chain from open stores. It does not close the stores."""
+class StoresReader(ChainReader):
+    """A ``ChainReader`` that reads a chain from open stores. It does not close the stores."""
 
     name = "this process's stores"
 
     def __init__(self, genesis: Genesis, stores: Stores) -> None:
-        self.genesis, self.height = genesis, stores.blocks.height
+        self.genesis = genesis
+        self.height = stores.blocks.height
         self._stores = stores
 
     def records(self) -> Iterator[bytes]:

@@ -15,7 +15,7 @@ from multiprocessing.connection import Connection
 
 from flobc.errors import FlobcError
 from flobc.node.forking import fork_with_connection
-from flobc.ports.peers import ChainArchive
+from flobc.ports.peers import ChainReader
 from flobc.protocol.consensus.machine import MAX_RECORD_BYTES
 from flobc.protocol.identity import CACHED_MESSAGE_BYTES, ValidSignature, remember_valid, verify_signature
 from flobc.protocol.messages import Signed, VoteBatch, read_record, signing_bytes
@@ -27,7 +27,7 @@ BATCH = 128
 class SignatureChecker:
     """A process that checks the signatures in the log of ``archive``. No other process may use that archive."""
 
-    def __init__(self, archive: ChainArchive) -> None:
+    def __init__(self, archive: ChainReader) -> None:
         self._process, self._connection = fork_with_connection(lambda connection: _serve(archive, connection))
         self._records = 0
 
@@ -46,7 +46,7 @@ class SignatureChecker:
         self._process.wait()
 
 
-def start_checker(archive: ChainArchive) -> SignatureChecker | None:
+def start_checker(archive: ChainReader) -> SignatureChecker | None:
     """Return a checker, or None if only one process can read the archive, or the system refuses another process."""
     copy = archive.copy()
     with suppress(OSError):
@@ -54,16 +54,18 @@ def start_checker(archive: ChainArchive) -> SignatureChecker | None:
     return None
 
 
-def _serve(archive: ChainArchive, connection: Connection) -> None:
+def _serve(archive: ChainReader, connection: Connection) -> None:
     """Send batches: a number of records, and their valid signatures. A full connection makes this process wait."""
-    records, valid = 0, list[ValidSignature]()
+    records = 0
+    valid = list[ValidSignature]()
     with suppress(FlobcError):  # the first process reports a damaged log, with its height
         for data in archive.records():
             records += 1
             valid += _find_valid(data, archive.genesis.validators)
             if max(records, len(valid)) >= BATCH:
                 connection.send((records, valid))
-                records, valid = 0, []
+                records = 0
+                valid = []
     if records:
         connection.send((records, valid))
 

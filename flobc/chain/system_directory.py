@@ -8,13 +8,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from flobc.adapters.filesystem.files import write_atomically
-from flobc.adapters.filesystem.keys import load_key_file
-from flobc.adapters.filesystem.reading import StoredSecrets
-from flobc.adapters.processes import DetachedProcess
+from flobc.adapters.detached_processes import DetachedProcess
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.adapters.filesystem.key_files import load_key_file
+from flobc.adapters.filesystem.reading_keys import StoredSecrets
 from flobc.errors import DataError
+from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
-from flobc.protocol.params import Genesis, get_chain_id
 
 MARKER = "system.json"
 CHECKPOINT = "checkpoint"
@@ -75,8 +75,8 @@ def load_plan(root: Path) -> SystemPlan:
         raise DataError(f"No system was started in {root}; start one with: flobc up --dir {root}") from error
     except ValidationError as error:
         first = error.errors()[0]
-        found = f"{'.'.join(map(str, first['loc']))}: {first['msg']}".removeprefix(": ")
-        raise DataError(f"The file {root / MARKER} is damaged ({found}); restore it from a copy.") from error
+        problem = f"{'.'.join(map(str, first['loc']))}: {first['msg']}".removeprefix(": ")
+        raise DataError(f"The file {root / MARKER} is damaged ({problem}); restore it from a copy.") from error
     except (OSError, ValueError) as error:
         raise DataError(f"The file {root / MARKER} is damaged ({error}); restore it from a copy.") from error
 
@@ -117,5 +117,5 @@ def is_served(root: Path) -> bool:
 def list_processes(root: Path) -> dict[str, int | None]:
     """Return the process id of each service. The id is None if the service is not running."""
     plan = load_plan(root)
-    found = {name: get_server(root, name).pid for name in ("kafka", "redis")}
-    return found | {f"{role}-{index}": get_process(root, role, index).pid for role, index in plan.list_nodes()}
+    processes = {name: get_server(root, name).pid for name in ("kafka", "redis")}
+    return processes | {f"{role}-{index}": get_process(root, role, index).pid for role, index in plan.list_nodes()}

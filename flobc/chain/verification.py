@@ -17,17 +17,17 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from flobc.chain.certified import require_body, require_same, require_template
-from flobc.chain.replay import ModelReplay, damage_breaks, load_model
+from flobc.chain.block_checks import require_body, require_same, require_template
+from flobc.chain.model_replay import ModelReplay, damage_breaks, load_model
+from flobc.chain.privacy_budget import compute_spending, read_spending
 from flobc.chain.replay_queue import ReplayQueue, count_helpers
 from flobc.chain.signatures import start_checker
-from flobc.chain.spending import compute_spending, read_spending
 from flobc.errors import DataError, FlobcError, VerificationError
 from flobc.learning.task import Vector
 from flobc.node.aggregation import UpdateEngine, find_result_defect, get_used
-from flobc.ports.peers import ChainArchive
+from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import Block, compute_header_digest
-from flobc.protocol.consensus.forgetting import is_forgotten
+from flobc.protocol.consensus.erasure import is_forgotten
 from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import Ready, Seal, Signed, read_record
@@ -68,7 +68,7 @@ class VerifyReport:
         return not self.certificate_only and not self.unlogged
 
 
-def verify_chain(archive: ChainArchive, *, full: bool, progress: Progress | None = None) -> VerifyReport:
+def verify_chain(archive: ChainReader, *, full: bool, progress: Progress | None = None) -> VerifyReport:
     """Check everything in the archive, trusting only its genesis; the module's docstring says how.
 
     ``full`` also recomputes every model whose payloads are stored. ``progress`` is called with (height done, total
@@ -131,7 +131,7 @@ def mark_forgotten(report: VerifyReport, gaps: Mapping[int, Gap], state: ChainSt
     return dataclasses.replace(report, certificate_only=left, forgotten=tuple(forgotten))
 
 
-def describe_beginning(archive: ChainArchive) -> tuple[str, ...]:
+def describe_beginning(archive: ChainReader) -> tuple[str, ...]:
     """Return a warning if the archive lacks the chain's first blocks."""
     if archive.first == 1:
         return ()
@@ -152,7 +152,7 @@ class Verification:
 
     def __init__(
         self,
-        archive: ChainArchive,
+        archive: ChainReader,
         full: bool,
         progress: Progress | None = None,
         base: Mapping[bytes, Vector] | None = None,
@@ -195,7 +195,8 @@ class Verification:
 
     def _begin_replay(self, base: Mapping[bytes, Vector] | None, apart: bool) -> ReplayQueue:
         """Return what recomputes the models after the genesis, or after the block of a later checkpoint."""
-        archive, start = self._archive, self._archive.checkpoint
+        archive = self._archive
+        start = self._archive.checkpoint
         copy = archive.copy() if apart else None
         if start is None or (start.height == 1 and not base):
             replay = ModelReplay(copy or archive)
@@ -234,12 +235,14 @@ class Verification:
 
     def _compute_epsilon(self) -> float | None:
         """Return the greatest epsilon that a trainer has spent, by the log and by all stored blocks."""
-        logged, stored = compute_spending(self.state), read_spending(self._archive) if self._unlogged else {}
+        logged = compute_spending(self.state)
+        stored = read_spending(self._archive) if self._unlogged else {}
         return max((*logged.values(), *stored.values()), default=None)
 
     def _require_chain_id(self) -> None:
         """Check that the genesis belongs to this chain: block 1 or the log must name its digest (CHAIN-1)."""
-        chain, named = self.state.chain, []
+        chain = self.state.chain
+        named = []
         try:
             first = self._archive.block(self._archive.first)
             named += [] if first is None else [first.header.chain]

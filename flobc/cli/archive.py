@@ -5,29 +5,30 @@ from __future__ import annotations
 from argparse import Namespace
 from contextlib import closing
 
-from flobc.chain.archives import open_archive
-from flobc.chain.archiving import ArchiveReport, archive_chain, open_place
-from flobc.chain.served import ServedArchive
+from flobc.chain.archive import ArchiveReport, archive_chain, open_object_store
+from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.remote import RemoteReader
 from flobc.chain.verification import describe_span
 from flobc.cli.output import Talk, answer, show_steps
 from flobc.cli.places import ADDRESSES, read_genesis
-from flobc.config.kinds import expand_path
+from flobc.config.value_types import expand_path
 from flobc.errors import UsageError
-from flobc.ports.peers import ChainArchive
-from flobc.service.settings import find_kafka, find_tls, split_addresses
+from flobc.ports.peers import ChainReader
+from flobc.runtime.settings import find_kafka, find_tls, split_addresses
 
 EXIT_LATE = 1
 
 
 def execute_archive(arguments: Namespace) -> int:
     """Write new parts and print what they hold. Return 1 if blocks were lost, or will be without a change."""
-    talk, place = Talk(arguments.quiet), open_place(arguments.to)
+    talk = Talk(arguments.quiet)
+    store = open_object_store(arguments.to)
     with closing(open_source(arguments)) as source, show_steps("archiving", talk) as progress:
-        report = archive_chain(source, place, payloads=arguments.payloads, progress=progress)
+        report = archive_chain(source, store, payloads=arguments.payloads, progress=progress)
     for warning in describe_losses(report):
         talk.warn(warning)
     data = {
-        "archive": place.name,
+        "archive": store.name,
         "chain": report.chain.hex(),
         "height": report.height,
         "blocks": report.blocks,
@@ -57,7 +58,7 @@ def describe_losses(report: ArchiveReport) -> list[str]:
     return warnings
 
 
-def open_source(arguments: Namespace) -> ChainArchive:
+def open_source(arguments: Namespace) -> ChainReader:
     """Open the chain to archive. **Raises** UsageError, DataError, TransientError."""
     given: str = arguments.source
     path = expand_path(given)
@@ -71,4 +72,4 @@ def open_source(arguments: Namespace) -> ChainArchive:
         raise UsageError("--kafka is missing; ledgers store blocks, but the chain's log is in Kafka.")
     genesis = None if arguments.genesis is None else read_genesis(arguments.genesis)
     kafka = find_kafka(arguments.kafka, "archive")
-    return ServedArchive(split_addresses(given), find_tls(), kafka, [], genesis)
+    return RemoteReader(split_addresses(given), find_tls(), kafka, [], genesis)

@@ -13,12 +13,18 @@ from flobc.cli.keeping import ADDRESS, ADDRESSES, KEEPING, SYSTEM
 from flobc.cli.learning import DATA_COMMANDS, OWN_DATA
 from flobc.cli.parser import Argument, Command, CommandParser
 from flobc.cli.privacy import PRIVACY
-from flobc.config.kinds import Kind, accept_plain, digest, number, path, text, whole
 from flobc.config.parameters import PARAMETERS
+from flobc.config.value_types import ValueType, accept_plain, digest, number, path, text, whole
 
-DIR, FILE, PATH, PLAN = path("DIR"), path("FILE"), path("PATH"), path("PLAN")
-COUNT, HEIGHT, WORKERS = whole(1), whole(1, metavar="H"), whole(0, 1_024)
-PORT, SECONDS = whole(0, 65_535, "PORT"), dataclasses.replace(number(above=True), metavar="SECONDS")
+DIR = path("DIR")
+FILE = path("FILE")
+PATH = path("PATH")
+PLAN = path("PLAN")
+COUNT = whole(1)
+HEIGHT = whole(1, metavar="H")
+WORKERS = whole(0, 1_024)
+PORT = whole(0, 65_535, "PORT")
+SECONDS = dataclasses.replace(number(above=True), metavar="SECONDS")
 KEY = text("a public key of 64 hex digits or a file that holds one", metavar="KEY")
 NAME = text("a name", metavar="NAME")
 ANY = text("a path or an address", metavar="PATH")
@@ -54,7 +60,7 @@ def _read_noise_step(given: str) -> str:
 
 _NOISE_STEP = Argument(
     "--noise-step",
-    Kind("X", "a number of at least 0", _read_noise_step),
+    ValueType("X", "a number of at least 0", _read_noise_step),
     "the same as --attack noise_step:step=X: each trainer adds more noise than the previous trainer",
     name="attack",
     repeatable=True,
@@ -62,7 +68,12 @@ _NOISE_STEP = Argument(
 )
 PARAMETER_OPTIONS = {
     item.name: Argument(
-        item.flag, accept_plain(item.kind), item.about, name=item.name, repeatable=item.repeatable, group=item.group
+        item.flag,
+        accept_plain(item.kind),
+        item.description,
+        name=item.name,
+        repeatable=item.repeatable,
+        group=item.group,
     )
     for item in PARAMETERS.values()
 }
@@ -257,9 +268,9 @@ MEMBERS = (
         Argument("--genesis", PATH, "the chain's genesis or directory, to check its topics and validators"),
         example="doctor --kafka kafka:9092 --redis redis:6379 --genesis chain",
     ),
-    Command.of("succession", "end a chain and start its successor"),
+    Command.of("reconfiguration", "end a chain and start its successor"),
     Command.of(
-        "succession propose",
+        "reconfiguration propose",
         "write a plan: the successor's validators, trainers and parameters",
         *PLACE,
         *(
@@ -271,7 +282,7 @@ MEMBERS = (
         Argument("--out", PATH, "file to write the plan to", required=True),
     ),
     Command.of(
-        "succession approve",
+        "reconfiguration approve",
         "approve a plan on behalf of one validator; an approval cannot be withdrawn",
         Argument("plan", PLAN, "the plan's file", required=True),
         Argument("--genesis", FILE, "genesis of the chain that is to end", required=True),
@@ -282,7 +293,7 @@ MEMBERS = (
         Argument("--out", PATH, "file to write the approval to", required=True),
     ),
     Command.of(
-        "succession assemble",
+        "reconfiguration assemble",
         "write the successor's genesis",
         *PLACE,
         Argument("--plan", PLAN, "the plan's file", required=True),
@@ -326,7 +337,7 @@ LOOKING = (
         Argument("--full", None, "also recompute each model from its updates"),
         *READER,
         Argument("--chain", digest(), "the expected chain id; get it from the chain's validators"),
-        Argument("--parent", PATH, "the parent chain or its genesis, to verify the succession"),
+        Argument("--parent", PATH, "the parent chain or its genesis, to verify the reconfiguration"),
     ),
     Command.of(
         "contribution",

@@ -5,8 +5,8 @@ from __future__ import annotations
 from argparse import Namespace
 from contextlib import closing
 
+from flobc.chain.annotations import NO_NOTES, find_notes
 from flobc.chain.contribution import TITLES, describe_range, describe_statement, list_cells, read_statement
-from flobc.chain.notes import NO_NOTES, find_notes
 from flobc.cli.output import Talk, answer, show_steps
 from flobc.cli.places import choose_path, open_chain, read_addresses, require_chain_id, require_range
 from flobc.protocol.identity import short_id

@@ -8,15 +8,15 @@ from argparse import Namespace
 from flobc.cli.output import Talk, answer, show_value
 from flobc.cli.own_data import describe_data
 from flobc.config.directories import get_data_directory
-from flobc.config.kinds import expand_path
 from flobc.config.parameters import PARAMETERS
-from flobc.config.settings import PRESETS, get_preset
+from flobc.config.run_settings import PRESETS, get_preset
+from flobc.config.value_types import expand_path
 from flobc.errors import UsageError
-from flobc.learning.data.fetch import SOURCES, fetch_data_set
-from flobc.learning.data.files import MANIFEST_NAME, read_examples, split_to_directory
-from flobc.learning.data.images import find_image_set
-from flobc.learning.data.own import TABLES, Wishes, split_table
-from flobc.learning.shards import parse_scheme
+from flobc.learning.data.download import SOURCES, fetch_data_set
+from flobc.learning.data.idx import find_image_set
+from flobc.learning.data.loader import TABLES, DataOptions, split_table
+from flobc.learning.data.partitioning import parse_scheme
+from flobc.learning.data.party_files import MANIFEST_NAME, read_examples, split_to_directory
 from flobc.learning.task import DataSource, Examples
 from flobc.learning.tasks import get_task, shipped_names
 
@@ -24,18 +24,18 @@ from flobc.learning.tasks import get_task, shipped_names
 def execute_data_fetch(arguments: Namespace) -> int:
     """Download a data set and print its directory."""
     directory = arguments.data_dir or get_data_directory()
-    found = fetch_data_set(arguments.name, directory, Talk(arguments.quiet).say, arguments.source)
-    return answer(arguments, {"name": arguments.name, "path": str(found)}, str(found))
+    fetched = fetch_data_set(arguments.name, directory, Talk(arguments.quiet).say, arguments.source)
+    return answer(arguments, {"name": arguments.name, "path": str(fetched)}, str(fetched))
 
 
 def execute_data_list(arguments: Namespace) -> int:
     """Print the data sets that can be fetched, and whether each is on this machine."""
     directory = arguments.data_dir or get_data_directory()
-    sources = {name: [source.name for source in found] for name, found in SOURCES.items()}
+    sources = {name: [source.name for source in data_source] for name, data_source in SOURCES.items()}
     folders = {name: find_image_set(name, directory) or directory / name for name in sources}
     sets = [
-        {"name": name, "present": folders[name].is_dir(), "path": str(folders[name]), "sources": found}
-        for name, found in sources.items()
+        {"name": name, "present": folders[name].is_dir(), "path": str(folders[name]), "sources": data_source}
+        for name, data_source in sources.items()
     ]
     rows = [[show_value(item[name]) for name in ("name", "present", "sources")] for item in sets]
     hint = f"Data sets are stored in {directory}; digits and synthetic need no files."
@@ -50,11 +50,13 @@ def execute_data_describe(arguments: Namespace) -> int:
 
 def execute_data_split(arguments: Namespace) -> int:
     """Split a data set into one file per party."""
-    out, column, path = arguments.out, arguments.partition_by or "", expand_path(arguments.source)
+    out = arguments.out
+    column = arguments.partition_by or ""
+    path = expand_path(arguments.source)
     scheme = parse_scheme(arguments.scheme or ("groups" if column else "iid"))
     if path.suffix in TABLES:
-        wishes = Wishes(arguments.label, column)
-        manifest = split_table(path, wishes, out, arguments.parties, scheme, arguments.seed)
+        data_options = DataOptions(arguments.label, column)
+        manifest = split_table(path, data_options, out, arguments.parties, scheme, arguments.seed)
     elif column:
         raise UsageError(f"{path.name} has no columns with names, so leave --partition-by out.")
     else:
@@ -76,9 +78,11 @@ def read_source(arguments: Namespace) -> Examples:
 
 def execute_tasks(arguments: Namespace) -> int:
     """Print the shipped tasks with their sizes and training settings."""
-    data, rows = [], []
+    data = []
+    rows = []
     for task in map(get_task, shipped_names()):
-        size, training = task.model_info().size, task.default_settings
+        size = task.model_info().size
+        training = task.default_settings
         data.append({"name": task.name, "parameters": size, "training": dataclasses.asdict(training)})
         optimizer = f"{training.optimizer} {training.learning_rate:g}"
         rows.append((task.name, f"{size:,}", optimizer, str(training.batch_size), str(training.epochs or "-")))
@@ -94,8 +98,8 @@ def execute_presets(arguments: Namespace) -> int:
     """Print the value of each parameter in each preset."""
     settings = {name: get_preset(name) for name in PRESETS}
     presets = {
-        name: {item.flag: item.show(item.get(found)) for item in PARAMETERS.values() if item.name != "preset"}
-        for name, found in settings.items()
+        name: {item.flag: item.show(item.get(preset)) for item in PARAMETERS.values() if item.name != "preset"}
+        for name, preset in settings.items()
     }
     rows = ((flag, *(shown[flag] for shown in presets.values())) for flag in presets["default"])
     return answer(arguments, {"presets": presets}, table=(("option", *presets), rows))

@@ -7,23 +7,24 @@ from argparse import Namespace
 from contextlib import closing
 from pathlib import Path
 
-from flobc.chain.archives import open_archive
 from flobc.chain.export import export_chain
 from flobc.chain.model_export import export_folder, export_model
-from flobc.chain.node_data import find_source
+from flobc.chain.node_shards import find_source
+from flobc.chain.readers.directory import open_archive
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
 from flobc.cli.output import Talk, answer, describe_test, require_packages, show_steps
 from flobc.cli.places import choose_path, let_read, open_chain, require_height
 from flobc.config.directories import get_data_directory
-from flobc.errors import NotHeld, UsageError
+from flobc.errors import NotFoundError, UsageError
 from flobc.learning.task import DataDependentTask, DataSource, Task
 from flobc.learning.tasks import get_task
-from flobc.protocol.params import Genesis
+from flobc.protocol.genesis import Genesis
 
 
 def execute_export_model(arguments: Namespace) -> int:
     """Write a model as safetensors with a manifest, or as a folder."""
-    out, height = arguments.out, arguments.height
+    out = arguments.out
+    height = arguments.height
     check_out(out)
     if out.suffix and (arguments.crate or arguments.sign):
         raise UsageError(
@@ -88,7 +89,7 @@ def execute_export_chain(arguments: Namespace) -> int:
                 progress=progress,
                 force=arguments.force,
             )
-        except NotHeld as error:
+        except NotFoundError as error:
             raise UsageError(str(error)) from error
     size = out.stat().st_size
     data = {"out": str(out), "height": archive.height, "bytes": size}
@@ -107,20 +108,20 @@ def execute_report(arguments: Namespace) -> int:
     By default, it is in the run's directory or beside the export.
     """
     require_packages("flobc report", "operator", "matplotlib", "markdown_it")
-    from flobc.report.chain_page import read_story, write_chain_report  # noqa: PLC0415 - loads matplotlib
+    from flobc.report.chain_report import read_story, write_chain_report  # noqa: PLC0415 - loads matplotlib
 
     path = choose_path(arguments)
     output = arguments.output or (path / "report" if path.is_dir() else path.with_name(f"{path.stem}-report"))
     if output.exists() and not output.is_dir():
         raise UsageError(f"{output} is a file, not a directory; choose another --output.")
     with closing(open_archive(path)) as archive, show_steps("reading", Talk(arguments.quiet)) as progress:
-        story = read_story(archive, path, progress)
-    write_chain_report(story, output, shlex.join(["flobc", "report", path.name]))
-    last = next((row.test for row in reversed(story.blocks) if row.test), {})
+        summary = read_story(archive, path, progress)
+    write_chain_report(summary, output, shlex.join(["flobc", "report", path.name]))
+    last = next((row.test for row in reversed(summary.blocks) if row.test), {})
     data = {
         "page": str(output / "report.html"),
         "report": str(output / "report.md"),
-        "height": len(story.blocks),
-        "head": story.head,
+        "height": len(summary.blocks),
+        "head": summary.head,
     }
     return answer(arguments, data | describe_test(last))

@@ -7,21 +7,21 @@ from argparse import Namespace
 from contextlib import closing
 from pathlib import Path
 
-from flobc.adapters.filesystem.keys import create_key_file, is_private, load_key_file
+from flobc.adapters.filesystem.key_files import create_key_file, is_private, load_key_file
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.kafka import KafkaTopic
-from flobc.chain.joining import create_invitation, find_join, wait_for_admission
-from flobc.chain.requests import send_request
+from flobc.chain.invitations import create_invitation, find_join, wait_for_admission
 from flobc.chain.run_directory import is_run_directory, load_genesis, validate_room
+from flobc.chain.submit_requests import send_request
 from flobc.cli.output import Talk, answer
 from flobc.cli.own_data import read_given
 from flobc.cli.places import check_settings, complete, read_genesis
-from flobc.config.kinds import digest, expand_path
 from flobc.config.parameters import Given, build_settings
-from flobc.config.private_training import require_rounds
-from flobc.config.settings import RunSettings
+from flobc.config.privacy_defaults import require_rounds
+from flobc.config.run_settings import RunSettings
+from flobc.config.value_types import digest, expand_path
 from flobc.errors import UsageError
-from flobc.operator.drafts import (
+from flobc.ops.genesis_drafts import (
     Draft,
     Role,
     add_member,
@@ -32,13 +32,13 @@ from flobc.operator.drafts import (
     save_draft,
     seal_draft,
 )
-from flobc.operator.system import create_system
+from flobc.ops.local.system import create_system
 from flobc.ports.topics import get_topic_names
+from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity, short_id
 from flobc.protocol.messages import Join
-from flobc.protocol.params import Genesis, get_chain_id
 from flobc.report.tables import show_count
-from flobc.service.settings import find_kafka, find_tls, split_addresses
+from flobc.runtime.settings import find_kafka, find_tls, split_addresses
 
 ROLES: tuple[Role, ...] = ("validator", "trainer", "operator")
 _CLOSE_S = 5.0
@@ -184,7 +184,8 @@ def execute_keys_new(arguments: Namespace) -> int:
 
 def execute_keys_show(arguments: Namespace) -> int:
     """Print the public key of a key file."""
-    path, identity = arguments.file, load_key_file(arguments.file)
+    path = arguments.file
+    identity = load_key_file(arguments.file)
     hint = "" if is_private(path) else f"warning: other users may read the secret key; run: chmod 600 {path}"
     return _print_key(identity, arguments, hint)
 
@@ -196,7 +197,9 @@ def _print_key(identity: Identity, arguments: Namespace, hint: str) -> int:
 
 def execute_invite(arguments: Namespace) -> int:
     """Write an invitation file. A limited number of trainers may join with it."""
-    path, joins, until = arguments.out, arguments.max_joins, arguments.until_height
+    path = arguments.out
+    joins = arguments.max_joins
+    until = arguments.until_height
     operator = load_key_file(arguments.key)
     invitation = create_invitation(path, read_genesis(arguments.genesis), operator, joins, until)
     data = {

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flobc.cli.parser import Argument, Command
-from flobc.config.kinds import path, text
+from flobc.config.value_types import path, text
 
 ADDRESS = text("an address, HOST:PORT", metavar="ADDRESS")
 ADDRESSES = text("addresses, HOST:PORT,HOST:PORT", metavar="ADDRESSES")

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from flobc.cli.parser import Argument, Command
-from flobc.config.kinds import path, text, whole
 from flobc.config.parameters import PARAMETERS
+from flobc.config.value_types import path, text, whole
 
-DIR, FILE, PATH = path("DIR"), path("FILE"), path("PATH")
+DIR = path("DIR")
+FILE = path("FILE")
+PATH = path("PATH")
 NAME = text("a name", metavar="NAME")
 DATA = Argument("--data-dir", PATH, "directory of the data sets (also FLOBC_DATA_DIR)")
 _OWN = "your own data, without code"

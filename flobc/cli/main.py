@@ -161,11 +161,11 @@ def complain(sentence: str, code: int) -> int:
 
 def describe_os_error(error: OSError) -> str:
     """Return the operating system's error as a sentence."""
-    place = "" if error.filename is None else f" {error.filename}"
+    where = "" if error.filename is None else f" {error.filename}"
     if error.errno == errno.ENOSPC:
-        room = f" for{place}" if place else ""
+        room = f" for{where}" if where else ""
         return f"No space left{room}; free some and repeat the command. Finished rounds are kept."
-    return f"Cannot use{place}: {error.strerror or error}; check the path, its permissions and the free space."
+    return f"Cannot use{where}: {error.strerror or error}; check the path, its permissions and the free space."
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from flobc.cli.output import answer
 from flobc.errors import UsageError
-from flobc.learning.data.files import new_directory
+from flobc.learning.data.party_files import new_directory
 from flobc.version import __version__
 
 _TASK = '''"""The model and the data of {name}. Change both; everything else is up to FLoBC.
@@ -19,9 +19,9 @@ _TASK = '''"""The model and the data of {name}. Change both; everything else is 
 import numpy as np
 from torch import nn
 
-from flobc.learning.shards import split_three_ways
+from flobc.learning.data.partitioning import split_three_ways
 from flobc.learning.task import DataSource, Examples, Splits, TrainSettings
-from flobc.learning.torch_task import TorchTask
+from flobc.learning.pytorch.task import TorchTask
 
 
 def build_model() -> nn.Module:

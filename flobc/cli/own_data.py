@@ -12,20 +12,20 @@ from argparse import Namespace
 from pathlib import Path
 from typing import Any
 
-from flobc.adapters.filesystem.files import write_atomically
+from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.cli.output import answer
 from flobc.cli.parser import get_given
-from flobc.config.kinds import expand_path
 from flobc.config.parameters import Given
+from flobc.config.value_types import expand_path
+from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
-from flobc.learning.data.encoding import FORMAT, read_encoding
-from flobc.learning.data.own import TABLES, Wishes, count_groups, load_own
-from flobc.learning.data_name import DataName
-from flobc.learning.suggest import suggest
+from flobc.learning.data.loader import TABLES, DataOptions, count_groups, load_own
+from flobc.learning.data.table_encoding import FORMAT, read_encoding
+from flobc.learning.task_uri import TaskUri
 from flobc.learning.tasks import shipped_names
 
 _COMPANIONS = ("label", "partition_by", "model", "schema")
-_MOST_TRAINERS = 50
+_MAX_TRAINERS = 50
 """With more groups, each trainer gets several, unless ``--trainers`` says otherwise."""
 
 
@@ -34,7 +34,8 @@ def read_given(arguments: Namespace) -> Given:
 
     **Raises** UsageError if options contradict each other, DataError if the data cannot be read.
     """
-    given, data = dict(get_given(arguments)), arguments.data
+    given = dict(get_given(arguments))
+    data = arguments.data
     what = getattr(arguments, "what", None)
     if what is not None:
         if "task" in given or data is not None:
@@ -58,39 +59,39 @@ def describe_data(arguments: Namespace) -> int:
     """Print how a table is encoded, and write the encoding to a file for other parties."""
     if arguments.out is not None and arguments.out.exists():
         raise UsageError(f"{arguments.out} exists already and is never overwritten; choose another name.")
-    found = load_own(arguments.file, Wishes(arguments.label or "", arguments.partition_by or ""))
-    if found.encoding["format"] != FORMAT:
+    loaded = load_own(arguments.file, DataOptions(arguments.label or "", arguments.partition_by or ""))
+    if loaded.encoding["format"] != FORMAT:
         raise UsageError(f"{arguments.file} is not a table; only tables need a schema.")
-    encoding = read_encoding(found.encoding, str(arguments.file))
+    encoding = read_encoding(loaded.encoding, str(arguments.file))
     if arguments.out is not None:
-        write_atomically(arguments.out, [json.dumps(found.encoding, indent=2, ensure_ascii=False).encode(), b"\n"])
+        write_atomically(arguments.out, [json.dumps(loaded.encoding, indent=2, ensure_ascii=False).encode(), b"\n"])
     rows = [(column.name, column.kind, str(column.width), column.describe()) for column in encoding.columns]
     table = (("column", "kind", "inputs", "encoding"), rows)
-    data = {"notes": list(found.notes), "schema": found.encoding}
-    return answer(arguments, data, found.notes[0], table)
+    data = {"notes": list(loaded.notes), "schema": loaded.encoding}
+    return answer(arguments, data, loaded.notes[0], table)
 
 
 def execute_predict(arguments: Namespace) -> int:
     """Print a table or a list of images with the predictions of an exported model."""
-    from flobc.learning.tasks.predicting import predict  # noqa: PLC0415 - loads torch
+    from flobc.learning.tasks.predict import predict  # noqa: PLC0415 - loads torch
 
     if arguments.out is not None and arguments.out.exists():
         raise UsageError(f"{arguments.out} exists already and is never overwritten; choose another name.")
-    found = predict(arguments.model, arguments.file)
+    predictions = predict(arguments.model, arguments.file)
     if arguments.json:
-        probabilities = None if found.probabilities is None else list(found.probabilities)
-        data = {"label": found.label, "predictions": list(found.values), "probabilities": probabilities}
+        probabilities = None if predictions.probabilities is None else list(predictions.probabilities)
+        data = {"label": predictions.label, "predictions": list(predictions.values), "probabilities": probabilities}
         return answer(arguments, data)
-    columns = {**found.columns, f"predicted {found.label}": found.values}
-    if found.probabilities is not None:
-        columns["probability"] = [f"{share:.4f}" for share in found.probabilities]
+    columns = {**predictions.columns, f"predicted {predictions.label}": predictions.values}
+    if predictions.probabilities is not None:
+        columns["probability"] = [f"{share:.4f}" for share in predictions.probabilities]
     text = io.StringIO()
     csv.writer(text, lineterminator="\n").writerows([list(columns), *zip(*columns.values(), strict=True)])
     if arguments.out is None:
         print(text.getvalue(), end="")
         return 0
     write_atomically(arguments.out, [text.getvalue().encode()])
-    return answer(arguments, {}, (("written", arguments.out), ("predictions", len(found.values))))
+    return answer(arguments, {}, (("written", arguments.out), ("predictions", len(predictions.values))))
 
 
 def find_data(what: str) -> Path | None:
@@ -106,7 +107,7 @@ def find_data(what: str) -> Path | None:
     return None
 
 
-def name_task(arguments: Namespace, data: Path) -> DataName:
+def name_task(arguments: Namespace, data: Path) -> TaskUri:
     """Return the name of the task for the data. **Raises** UsageError if the schema is not beside it."""
     if not data.exists():
         near = suggest(data.name, [item.name for item in data.parent.iterdir()] if data.parent.is_dir() else [])
@@ -117,13 +118,13 @@ def name_task(arguments: Namespace, data: Path) -> DataName:
             f"Put the schema {schema.name} into {data.parent}, because each party looks for it beside its data."
         )
     chosen = {name: getattr(arguments, name) or "" for name in ("label", "partition_by", "model")}
-    return DataName(data.name, schema=schema.name if schema else "", **chosen)
+    return TaskUri(data.name, schema=schema.name if schema else "", **chosen)
 
 
 def _find_shards(arguments: Namespace, data: Path) -> dict[str, Any]:
     """Return sharding and number of trainers for data that is divided into groups, by a column or by files."""
-    groups = count_groups(data, Wishes(arguments.label or "", arguments.partition_by or ""))
+    groups = count_groups(data, DataOptions(arguments.label or "", arguments.partition_by or ""))
     if not groups:
         return {}
     is_draft = getattr(arguments, "draft", None) is not None  # its trainers are counted by their keys
-    return {"sharding": "groups", **({} if is_draft or groups > _MOST_TRAINERS else {"trainers": groups})}
+    return {"sharding": "groups", **({} if is_draft or groups > _MAX_TRAINERS else {"trainers": groups})}

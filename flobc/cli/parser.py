@@ -14,10 +14,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NoReturn
 
-from flobc.config.kinds import Kind
 from flobc.config.parameters import PARAMETERS, Given
+from flobc.config.value_types import ValueType
+from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
-from flobc.learning.suggest import suggest
 from flobc.version import __version__
 
 
@@ -30,8 +30,8 @@ class Argument:
     """
 
     flag: str
-    kind: Kind | None
-    about: str
+    kind: ValueType | None
+    description: str
     default: Any = None
     required: bool = False
     repeatable: bool = False
@@ -48,15 +48,15 @@ class Command:
     """
 
     name: str
-    about: str
+    description: str
     arguments: tuple[Argument, ...] = ()
     example: str = ""
     refused: Mapping[str, str] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, name: str, about: str, *arguments: Argument, **more: Any) -> Command:
+    def of(cls, name: str, description: str, *arguments: Argument, **more: Any) -> Command:
         """Return a command with its arguments."""
-        return cls(name, about, arguments, **more)
+        return cls(name, description, arguments, **more)
 
     @property
     def usage(self) -> str:
@@ -104,8 +104,8 @@ class CommandParser(argparse.ArgumentParser):
         for item in arguments:
             if item.group not in groups:
                 groups[item.group] = self.add_argument_group(item.group)
-            about = item.about if item.default is None else f"{item.about} (default: {item.default})"
-            options: dict[str, Any] = {"help": about.replace("%", "%%")}
+            description = item.description if item.default is None else f"{item.description} (default: {item.default})"
+            options: dict[str, Any] = {"help": description.replace("%", "%%")}
             if item.kind is None:
                 options["action"] = "store_true"
             else:
@@ -135,11 +135,11 @@ def build_parser(commands: Sequence[Command], modules: Mapping[str, str]) -> Com
     groups: dict[str, Any] = {"": root.add_subparsers(title="commands", metavar="COMMAND", required=True)}
     for command in commands:
         above, _, word = command.name.rpartition(" ")
-        about = command.about[0].upper() + command.about[1:] + "."
+        description = command.description[0].upper() + command.description[1:] + "."
         parser = groups[above].add_parser(
             word,
-            help=command.about,
-            description=about,
+            help=command.description,
+            description=description,
             usage=None if command.name in above_others else command.usage,
             epilog=f"example: flobc {command.example}" if command.example else None,
         )

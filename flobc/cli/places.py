@@ -9,22 +9,22 @@ from argparse import Namespace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from flobc.adapters.filesystem.keys import load_key_file
-from flobc.adapters.filesystem.reading import StoredSecrets
-from flobc.chain.archives import open_archive
-from flobc.chain.granting import load_grant
+from flobc.adapters.filesystem.key_files import load_key_file
+from flobc.adapters.filesystem.reading_keys import StoredSecrets
+from flobc.chain.audit_keys import load_grant
+from flobc.chain.readers.directory import open_archive
 from flobc.chain.run_directory import load_genesis_file
 from flobc.cli.output import Talk
 from flobc.config.directories import get_data_directory, get_data_home
-from flobc.config.kinds import expand_path
-from flobc.config.settings import RunSettings, build_train_settings, validate_settings
+from flobc.config.run_settings import RunSettings, build_train_settings, validate_settings
+from flobc.config.value_types import expand_path
 from flobc.errors import DataError, UsageError, VerificationError
-from flobc.ports.peers import ChainArchive
-from flobc.protocol.params import Genesis, get_chain_id
+from flobc.ports.peers import ChainReader
+from flobc.protocol.genesis import Genesis, get_chain_id
 
 if TYPE_CHECKING:
     from flobc.adapters.grpc import TlsSettings
-    from flobc.chain.following import ChainSource
+    from flobc.chain.readers.following import ChainSource
 
 # Functions that read from ledgers import their clients themselves, because most commands do not need them.
 
@@ -37,8 +37,8 @@ def get_runs_directory() -> Path:
 def list_runs(task: str) -> list[tuple[int, Path]]:
     """Return the numbered runs of a task, oldest first; each is named ``TASK-N``."""
     pattern = re.compile(re.escape(make_slug(task)) + r"-(\d+)")
-    found = [(pattern.fullmatch(path.name), path) for path in get_runs_directory().glob("*")]
-    return sorted((int(match[1]), path) for match, path in found if match)
+    matches = [(pattern.fullmatch(path.name), path) for path in get_runs_directory().glob("*")]
+    return sorted((int(match[1]), path) for match, path in matches if match)
 
 
 def claim_run(task: str) -> Path:
@@ -134,7 +134,7 @@ def read_tls(arguments: Namespace) -> TlsSettings | None:
     if not files:
         if not read_addresses(arguments):
             return None
-        from flobc.service.settings import find_tls  # noqa: PLC0415
+        from flobc.runtime.settings import find_tls  # noqa: PLC0415
 
         return find_tls()
     if not read_addresses(arguments):
@@ -150,19 +150,21 @@ def read_tls(arguments: Namespace) -> TlsSettings | None:
     return TlsSettings(*files)
 
 
-def open_chain(arguments: Namespace) -> ChainArchive:
+def open_chain(arguments: Namespace) -> ChainReader:
     """Open the chain that the user means. **Raises** UsageError, DataError, TransientError."""
-    path, tls, addresses = choose_path(arguments), read_tls(arguments), read_addresses(arguments)
+    path = choose_path(arguments)
+    tls = read_tls(arguments)
+    addresses = read_addresses(arguments)
     if path.is_dir() and any(path.glob("*.flobc.zip")):
         raise UsageError(f"{path} is an archive; name one of the files in it. Only flobc verify reads all of them.")
     if not addresses:
         return open_archive(path)
-    from flobc.chain.served import LedgerArchive  # noqa: PLC0415
+    from flobc.chain.readers.remote import LedgerReader  # noqa: PLC0415
 
-    return LedgerArchive(addresses, tls)
+    return LedgerReader(addresses, tls)
 
 
-def let_read(archive: ChainArchive, arguments: Namespace) -> ChainArchive:
+def let_read(archive: ChainReader, arguments: Namespace) -> ChainReader:
     """Let the archive's updates be read with the files that the user gave as ``--key`` and ``--secrets``, if any.
 
     ``--secrets`` can be a directory of a validator. It can also be a file for an auditor, and ``--key`` is then the
@@ -170,12 +172,14 @@ def let_read(archive: ChainArchive, arguments: Namespace) -> ChainArchive:
 
     **Raises** DataError if a file is missing or damaged, and UsageError if it does not belong to this chain or key.
     """
-    key, secrets = arguments.key and load_key_file(arguments.key), arguments.secrets
+    key = arguments.key and load_key_file(arguments.key)
+    secrets = arguments.secrets
     chain = get_chain_id(archive.genesis)
     if secrets is not None and not secrets.is_dir():
         if key is None:
             raise UsageError(f"The file {secrets} can be used only with the auditor's key; give it with --key.")
-        archive.keys, archive.secrets = (), load_grant(secrets, chain, key)
+        archive.keys = ()
+        archive.secrets = load_grant(secrets, chain, key)
         return archive
     if key is not None and key.public_key not in archive.genesis.validators:
         raise UsageError(
@@ -194,17 +198,19 @@ def open_growing_chain(arguments: Namespace, genesis: Genesis | None = None) -> 
 
     **Raises** UsageError, DataError, TransientError.
     """
-    from flobc.chain.following import LedgerSource, open_source  # noqa: PLC0415
+    from flobc.chain.readers.following import LedgerSource, open_source  # noqa: PLC0415
 
-    path, tls, addresses = choose_path(arguments), read_tls(arguments), read_addresses(arguments)
+    path = choose_path(arguments)
+    tls = read_tls(arguments)
+    addresses = read_addresses(arguments)
     return LedgerSource(addresses, tls, genesis) if addresses else open_source(path)
 
 
 def require_height(value: int, flag: str, height: int) -> int:
     """Return ``value`` if the chain has a block of this height. **Raises** UsageError."""
     if not 1 <= value <= height:
-        found = f"the blocks 1 to {height}" if height else "no blocks yet"
-        raise UsageError(f"{flag} {value} is not in this chain, which has {found}.")
+        actual = f"the blocks 1 to {height}" if height else "no blocks yet"
+        raise UsageError(f"{flag} {value} is not in this chain, which has {actual}.")
     return value
 
 
@@ -220,9 +226,9 @@ def require_range(first: int | None, last: int | None, height: int) -> tuple[int
 
 def require_chain_id(genesis: Genesis, expected: bytes | None) -> None:
     """Check that this is the chain given as ``--chain``, if one was given. **Raises** VerificationError."""
-    found = get_chain_id(genesis)
-    if expected is not None and expected != found:
-        sentence = f"this is chain {found.hex()}, not the expected {expected.hex()}; get another copy."
+    actual = get_chain_id(genesis)
+    if expected is not None and expected != actual:
+        sentence = f"this is chain {actual.hex()}, not the expected {expected.hex()}; get another copy."
         raise VerificationError(0, "CHAIN-1", sentence)
 
 
@@ -242,9 +248,9 @@ def check_settings(settings: RunSettings, talk: Talk) -> None:
     **Raises** UsageError.
     """
     # These load torch, which the commands for keys and invitations do not need.
-    from flobc.learning.device import set_device  # noqa: PLC0415
+    from flobc.learning.pytorch.device import set_device  # noqa: PLC0415
     from flobc.learning.tasks import get_task  # noqa: PLC0415
-    from flobc.world.attackers import build_attacks  # noqa: PLC0415
+    from flobc.simulation.attackers import build_attacks  # noqa: PLC0415
 
     validate_settings(settings)
     build_attacks(settings)

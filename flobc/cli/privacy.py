@@ -6,7 +6,7 @@ import dataclasses
 
 from flobc.cli.keeping import ADDRESS, ADDRESSES, FILE, PATH
 from flobc.cli.parser import Argument, Command
-from flobc.config.kinds import Kind, digest, number, path, whole
+from flobc.config.value_types import ValueType, digest, number, path, whole
 
 _SECONDS = dataclasses.replace(number(above=True), metavar="SECONDS")
 _CHAIN = "the running chain"
@@ -20,7 +20,7 @@ def _read_heights(given: str) -> tuple[int, int]:
     return heights
 
 
-HEIGHTS = Kind("A-B", "two heights such as 10-20, the lower one first", _read_heights)
+HEIGHTS = ValueType("A-B", "two heights such as 10-20, the lower one first", _read_heights)
 RUNNING_CHAIN = (
     Argument("--dir", path("DIR"), "a system that flobc up started; it has all keys and addresses", group=_CHAIN),
     Argument("--genesis", PATH, "the chain's genesis or directory", group=_CHAIN),

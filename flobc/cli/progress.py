@@ -27,15 +27,15 @@ from rich.progress import (
 from rich.table import Table
 from rich.text import Text
 
-from flobc.chain.reports import BACKSTOPS, Observer, RoundReport, TestReport, TrainerReport, list_curves
+from flobc.chain.callbacks import BACKSTOPS, Observer, RoundReport, TestReport, TrainerReport, list_curves
 from flobc.cli.output import BLOCK_TITLES, Talk, answer, describe_row, is_plain, show_share, show_text
-from flobc.config.settings import RunSettings
+from flobc.config.run_settings import RunSettings
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import short_id
 from flobc.report.tables import show_count
 
 if TYPE_CHECKING:
-    from flobc.world.experiments.running import Finished  # loads matplotlib, which only experiments need
+    from flobc.experiments.runner import Finished  # loads matplotlib, which only experiments need
 
 TRAINER_TITLES = ("trainer", "key", "trust", "weight", "score", "outcome", "attack")
 
@@ -112,7 +112,8 @@ class CellWatcher:
     """Prints one line per finished cell. With ``bars`` it moves a bar instead, and prints failed cells only."""
 
     def __init__(self, talk: Talk, bars: Progress | None = None) -> None:
-        self._talk, self._bars = talk, bars
+        self._talk = talk
+        self._bars = bars
         self._done = self._missing = 0
 
     def on_start(self, cells: int, missing: int) -> None:
@@ -125,7 +126,8 @@ class CellWatcher:
     def on_cell(self, finished: Finished) -> None:
         """Print a finished cell."""
         self._done += 1
-        name, has_failed = finished.cell.name, finished.record is None
+        name = finished.cell.name
+        has_failed = finished.record is None
         if self._bars is not None:
             self._bars.update(self._bars.task_ids[0], advance=1, description=name)
         if self._bars is None or has_failed:
@@ -134,34 +136,37 @@ class CellWatcher:
 
 
 def answer_end(
-    arguments: Namespace, settings: RunSettings, seconds: float, found: dict[str, Any], **shown: object
+    arguments: Namespace, settings: RunSettings, seconds: float, values: dict[str, Any], **shown: object
 ) -> None:
     """Print the summary of a verified run or simulation.
 
-    ``found`` holds the results. ``shown`` adds lines for users, which the JSON output does not have.
+    ``values`` holds the results. ``shown`` adds lines for users, which the JSON output does not have.
     """
-    tests = {name.replace("_", " ", 1): value for name, value in found.items() if name.startswith("test_")}
+    tests = {name.replace("_", " ", 1): value for name, value in values.items() if name.startswith("test_")}
     fields = {
-        "height": found["height"],
-        "head": found["head"],
+        "height": values["height"],
+        "head": values["head"],
         **{name: show_share(value) for name, value in tests.items() if name != "test loss" or len(tests) == 1},
         "verified": "yes: every certificate, and every step from the genesis to the head",
-        "updates": f"{found['accepted']} accepted, {found['rejected']} rejected",
+        "updates": f"{values['accepted']} accepted, {values['rejected']} rejected",
         "seed": settings.seed,
         "seconds": f"{seconds:.1f}",
         **{name.replace("_", " "): value for name, value in shown.items()},
     }
-    about = {"seconds": round(seconds, 3), "verified": True, "seed": settings.seed, "task": settings.task}
-    answer(arguments, found | about, fields.items())
+    description = {"seconds": round(seconds, 3), "verified": True, "seed": settings.seed, "task": settings.task}
+    answer(arguments, values | description, fields.items())
 
 
 MAX_ROWS = 20
 """Number of trainers in the live display; the final summary shows all trainers."""
 WINDOW = 60
 """Number of newest blocks from which the curves and the trainers' counts are computed."""
-MAX_BLOCKS, MAX_TRAINERS = 8, 10
-CURVE_WIDTH, SCORE_WIDTH = 40, 12
-BARS, PLAIN_BARS = "▁▂▃▄▅▆▇█", "_.-~=+*#"
+MAX_BLOCKS = 8
+MAX_TRAINERS = 10
+CURVE_WIDTH = 40
+SCORE_WIDTH = 12
+BARS = "▁▂▃▄▅▆▇█"
+PLAIN_BARS = "_.-~=+*#"
 """``PLAIN_BARS`` are for terminals without Unicode."""
 
 
@@ -293,7 +298,9 @@ class LiveWatch:
     def _draw_head(self) -> Table:
         head = Table.grid(padding=(0, 2))
         newest = self._blocks[-1]
-        rate, age, seen_s = "-", "from before", self._seen_s
+        rate = "-"
+        age = "from before"
+        seen_s = self._seen_s
         if seen_s:
             age = f"{time.monotonic() - seen_s[-1]:.0f} s ago"
             if seen_s[-1] > seen_s[0]:
@@ -330,7 +337,8 @@ class LiveWatch:
                 trainers.setdefault(decision["trainer"], []).append(decision)
         for key in sorted(trainers, key=lambda key: (-len(trainers[key]), key))[:MAX_TRAINERS]:
             decided = trainers[key]
-            accepted, last = sum(item["reason"] == "accepted" for item in decided), decided[-1]
+            accepted = sum(item["reason"] == "accepted" for item in decided)
+            last = decided[-1]
             scores = draw_line([item["score"] for item in decided], SCORE_WIDTH, self._bars)
             row = (
                 key[:8],
@@ -352,9 +360,10 @@ def draw_line(values: Sequence[float | None], width: int, bars: str = BARS) -> s
     known = [value for value in shown if value is not None]
     if not known:
         return " " * len(shown)
-    least, span = min(known), max(known) - min(known)
+    minimum = min(known)
+    span = max(known) - min(known)
     top = len(bars) - 1
     return "".join(
-        " " if value is None else bars[top // 2 if span == 0 else round(top * (value - least) / span)]
+        " " if value is None else bars[top // 2 if span == 0 else round(top * (value - minimum) / span)]
         for value in shown
     )

@@ -9,17 +9,17 @@ from contextlib import closing
 from flobc.adapters.grpc import BlobClient
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.stores import build_stores, get_prefix
-from flobc.chain.rebuilding import open_rebuild_source, rebuild
-from flobc.chain.served import LedgerArchive, open_kafka_log
+from flobc.chain.readers.remote import LedgerReader, open_kafka_log
+from flobc.chain.rebuild_ledger import open_rebuild_source, rebuild
 from flobc.cli.output import Talk, answer, show_steps, show_text
 from flobc.cli.places import ADDRESSES, read_genesis
-from flobc.config.kinds import expand_path
+from flobc.config.value_types import expand_path
 from flobc.errors import UsageError
-from flobc.operator.doctor import Finding, Subject, examine, find_subject
-from flobc.ports.peers import ChainArchive
-from flobc.protocol.params import get_chain_id
+from flobc.ops.doctor import CheckResult, DoctorTarget, examine, find_subject
+from flobc.ports.peers import ChainReader
+from flobc.protocol.genesis import get_chain_id
 from flobc.report.tables import show_count
-from flobc.service.settings import find_kafka, find_redis, find_tls, split_addresses
+from flobc.runtime.settings import find_kafka, find_redis, find_tls, split_addresses
 
 EXIT_PROBLEM = 1
 
@@ -37,7 +37,7 @@ def execute_doctor(arguments: Namespace) -> int:
     return EXIT_PROBLEM if problems else 0
 
 
-def read_subject(arguments: Namespace) -> Subject:
+def read_subject(arguments: Namespace) -> DoctorTarget:
     """Return the servers to examine. **Raises** UsageError if none is named."""
     given = {
         "kafka": arguments.kafka,
@@ -47,11 +47,11 @@ def read_subject(arguments: Namespace) -> Subject:
     }
     if arguments.dir is None and all(given[name] is None for name in ("kafka", "redis", "ledgers")):
         raise UsageError("flobc doctor needs something to check: --dir DIR, --kafka, --redis or --ledgers.")
-    subject = Subject() if arguments.dir is None else find_subject(arguments.dir)
+    subject = DoctorTarget() if arguments.dir is None else find_subject(arguments.dir)
     return dataclasses.replace(subject, **{name: value for name, value in given.items() if value is not None})
 
 
-def describe(finding: Finding) -> str:
+def describe(finding: CheckResult) -> str:
     """Return a finding as one line."""
     fix = "" if finding.fix is None else f" Run: {finding.fix}"
     return show_text(f"{finding.level:<7}  {finding.check}: {finding.message}{fix}")
@@ -85,9 +85,11 @@ def execute_ledger_rebuild(arguments: Namespace) -> int:
     return answer(arguments, fields, fields.items())
 
 
-def open_source(arguments: Namespace) -> ChainArchive:
+def open_source(arguments: Namespace) -> ChainReader:
     """Return the source to read the chain from. **Raises** UsageError, DataError, TransientError."""
-    given, kafka, genesis_given = arguments.source, arguments.kafka, arguments.genesis
+    given = arguments.source
+    kafka = arguments.kafka
+    genesis_given = arguments.genesis
     if (given is None) == (kafka is None):
         raise UsageError("flobc ledger rebuild needs one source: --from PATH, --from ADDRESS, or --kafka ADDRESS.")
     if given is not None and (expand_path(given).exists() or not ADDRESSES.fullmatch(given)):
@@ -102,7 +104,7 @@ def open_source(arguments: Namespace) -> ChainArchive:
         raise UsageError("--genesis PATH is missing; a chain from a server is checked against its genesis.")
     genesis = read_genesis(genesis_given)
     if given is not None:
-        return LedgerArchive(split_addresses(given), find_tls(), genesis)
+        return LedgerReader(split_addresses(given), find_tls(), genesis)
     if arguments.validators is None:
         raise UsageError(
             "--validators is missing; Kafka stores no models, so give the addresses of validators that serve them."

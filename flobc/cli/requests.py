@@ -8,30 +8,30 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from flobc.adapters.filesystem.keys import create_private_file, load_key_file
-from flobc.adapters.filesystem.reading import StoredSecrets
+from flobc.adapters.filesystem.key_files import create_private_file, load_key_file
+from flobc.adapters.filesystem.reading_keys import StoredSecrets
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.kafka import KafkaTopic
-from flobc.chain.archives import open_archive
-from flobc.chain.certified import read_certified_block, read_certified_state
-from flobc.chain.granting import encode_grant
-from flobc.chain.requests import send_requests
+from flobc.chain.audit_keys import encode_grant
+from flobc.chain.block_checks import read_certified_block, read_certified_state
+from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.remote import LedgerReader
 from flobc.chain.run_directory import load_genesis
-from flobc.chain.served import LedgerArchive
+from flobc.chain.submit_requests import send_requests
 from flobc.chain.system_directory import load_plan
 from flobc.cli.output import Talk, answer
 from flobc.cli.places import read_genesis
 from flobc.errors import UsageError
 from flobc.node.retention import compute_updates_window_s
 from flobc.ports.topics import get_topic_names
-from flobc.protocol.consensus.forgetting import get_forgotten_before
-from flobc.protocol.consensus.granting import count_approvals
+from flobc.protocol.consensus.access_grants import count_approvals
+from flobc.protocol.consensus.erasure import get_forgotten_before
 from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity, short_id
 from flobc.protocol.messages import Forget, Grant, Request, sign
-from flobc.protocol.params import Genesis, get_chain_id
 from flobc.report.tables import show_count
-from flobc.service.settings import find_kafka, find_tls, split_addresses
+from flobc.runtime.settings import find_kafka, find_tls, split_addresses
 
 _CLOSE_S = 5.0
 
@@ -90,8 +90,8 @@ def load_members(chain: RunningChain, paths: Sequence[Path] | None, trainer: byt
     if chain.root is None:
         raise UsageError("Give the member's secret key with --key; keys are found by themselves only with --dir.")
     role = "validator" if trainer is None else "trainer"
-    found = [load_key_file(path) for path in sorted((chain.root / "nodes").glob(f"{role}-*/key"))]
-    members = [key for key in found if trainer is None or key.public_key == trainer]
+    identities = [load_key_file(path) for path in sorted((chain.root / "nodes").glob(f"{role}-*/key"))]
+    members = [key for key in identities if trainer is None or key.public_key == trainer]
     if not members:
         raise UsageError(f"There is no key of this {role} in {chain.root}; give its file with --key.")
     return members
@@ -130,18 +130,21 @@ def execute_forget(arguments: Namespace) -> int:
 
 def is_asked(state: ChainState, request: Request) -> bool:
     """Return whether the chain has this request to forget updates, or a later one of the same member."""
-    found = state.core.forgets.get(request.sender)
-    return isinstance(request, Forget) and found is not None and found.before >= request.before
+    request_entry = state.core.forgets.get(request.sender)
+    return isinstance(request, Forget) and request_entry is not None and request_entry.before >= request.before
 
 
 def execute_audit_grant(arguments: Namespace) -> int:
     """Approve that an auditor reads the updates of some blocks, and write their secrets if a quorum approves it."""
-    chain, auditor, (first, last) = find_running_chain(arguments), arguments.to, arguments.blocks
+    chain = find_running_chain(arguments)
+    auditor = arguments.to
+    (first, last) = arguments.blocks
     if chain.genesis.params.payloads == "open":
         raise UsageError("The updates of this chain are not encrypted, so every auditor can read them anyway.")
     if arguments.out is not None and chain.root is None and arguments.secrets is None:
         raise UsageError("--out needs the secrets of the updates; give FLOBC_DATA/secrets with --secrets.")
-    members, state = load_members(chain, arguments.key), chain.read_state()
+    members = load_members(chain, arguments.key)
+    state = chain.read_state()
     if last > state.height:
         raise UsageError(f"The chain has only {state.height} blocks; choose --blocks up to there.")
     requests = [sign(grant, key) for key in members if (grant := build_grant(state, key, auditor, first, last))]
@@ -175,7 +178,7 @@ def read_secrets(chain: RunningChain, directory: Path | None, first: int, last: 
     **Raises** UsageError if none is known, VerificationError if the ledgers give a false block.
     """
     tls = find_tls()
-    archive = open_archive(chain.root) if chain.root is not None else LedgerArchive(chain.ledgers, tls, chain.genesis)
+    archive = open_archive(chain.root) if chain.root is not None else LedgerReader(chain.ledgers, tls, chain.genesis)
     with closing(archive):
         secrets = archive.secrets
         if directory is not None:
@@ -190,5 +193,5 @@ def read_secrets(chain: RunningChain, directory: Path | None, first: int, last: 
 
 def is_approved(state: ChainState, request: Request) -> bool:
     """Return whether the chain has this approval of a validator."""
-    found = state.core.grants.get(request.sender)
-    return isinstance(request, Grant) and found is not None and found.number >= request.number
+    grant_entry = state.core.grants.get(request.sender)
+    return isinstance(request, Grant) and grant_entry is not None and grant_entry.number >= request.number

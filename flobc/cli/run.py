@@ -10,8 +10,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from flobc.chain.callbacks import build_trainer_reports
 from flobc.chain.notices import list_sentences
-from flobc.chain.reports import build_trainer_reports
+from flobc.chain.privacy_budget import compute_spending, describe_spending
 from flobc.chain.run_directory import (
     find_holder,
     is_run_directory,
@@ -22,7 +23,6 @@ from flobc.chain.run_directory import (
     validate_room,
     validate_unused,
 )
-from flobc.chain.spending import compute_spending, describe_spending
 from flobc.cli.output import Talk, describe_test, print_table, replace_infinite
 from flobc.cli.own_data import read_given
 from flobc.cli.places import check_run_place, check_settings, claim_run, complete, list_runs, move_aside
@@ -37,12 +37,12 @@ from flobc.cli.progress import (
 from flobc.cli.verify import check_chain
 from flobc.cli.web import open_run_pages
 from flobc.config.parameters import Given, build_settings, change_settings, find_conflict
-from flobc.config.settings import RunSettings, end_schedule
+from flobc.config.run_settings import RunSettings, end_schedule
 from flobc.errors import DataError, UsageError
 from flobc.protocol.blocks import Reason, compute_header_digest
 from flobc.report.tables import show_count
-from flobc.world.run_result import RunResult
-from flobc.world.runner import run
+from flobc.simulation.run_result import RunResult
+from flobc.simulation.runner import run
 
 
 @dataclass(frozen=True)
@@ -109,7 +109,7 @@ def print_end(settings: RunSettings, result: RunResult, root: Path, seconds: flo
     keys = {identity.public_key: index for index, identity in enumerate(result.federation.trainers)}
     attackers = {key: result.attacks[index] for key, index in keys.items() if index in result.attacks}
     trainers = build_trainer_reports(result.state, keys, attackers)
-    found = {
+    summary = {
         "height": result.state.height,
         "head": compute_header_digest(result.state.head.header).hex(),
         **describe_test(result.tests[max(result.tests)].values),
@@ -122,20 +122,20 @@ def print_end(settings: RunSettings, result: RunResult, root: Path, seconds: flo
         "directory": str(root),
         **describe_spending(compute_spending(result.state)),
     }
-    answer_end(arguments, settings, seconds, found, privacy=describe_privacy(settings, found), directory=root)
+    answer_end(arguments, settings, seconds, summary, privacy=describe_privacy(settings, summary), directory=root)
     if not arguments.json:
         print()
         print_table(TRAINER_TITLES, map(describe_trainer, trainers))
 
 
-def describe_privacy(settings: RunSettings, found: Mapping[str, object]) -> str:
+def describe_privacy(settings: RunSettings, summary: Mapping[str, object]) -> str:
     """Return who can read the updates, and whether noise hides single examples in them."""
     readers = "updates are public"
     if settings.params.payloads == "encrypted":
         readers = "keys follow from the seed, so anyone with the files can read updates"
-    if "epsilon" not in found:
+    if "epsilon" not in summary:
         return f"{readers}; no differential privacy"
-    return f"{readers}; each trainer spent at most epsilon {found['epsilon']:.4g}"
+    return f"{readers}; each trainer spent at most epsilon {summary['epsilon']:.4g}"
 
 
 def build_plan(given: Given, root: Path | None, *, anew: bool, talk: Talk) -> RunPlan:
@@ -160,12 +160,13 @@ def resume(root: Path, given: Given, talk: Talk) -> RunSettings:
     stored = load_settings(root, load_genesis(root).params)
     conflict = find_conflict(stored, given)
     if conflict:
-        flag, found, asked = conflict
+        flag, stored_value, asked = conflict
         raise UsageError(
-            f"The run in {root} has {flag} {found}, but you asked for {flag} {asked}; leave {flag} out to resume it, "
+            f"The run in {root} has {flag} {stored_value}, but you asked for {flag} {asked}; leave {flag} out to resume it, "
             "choose another --dir, or start a new run with --new."
         )
-    settings, height = change_settings(stored, given), load_height(root)
+    settings = change_settings(stored, given)
+    height = load_height(root)
     if height > settings.rounds:
         raise UsageError(
             f"The run in {root} already has {show_count(height, 'block')}, more than --rounds {settings.rounds}; "

@@ -15,15 +15,15 @@ from flobc.cli.output import Talk, answer, require_packages
 from flobc.cli.places import check_settings, complete
 from flobc.config.parameters import build_settings
 from flobc.errors import UsageError
-from flobc.operator.load.scaling import LocalScaler, scale
-from flobc.operator.waiting import wait_until
+from flobc.ops.load_test.local_scaler import LocalScaler, scale
+from flobc.ops.polling import wait_until
 from flobc.ports.scaler import SCALED_ROLES, ScaledRole, Scaler
-from flobc.protocol.params import get_chain_id
+from flobc.protocol.genesis import get_chain_id
 from flobc.report.tables import show_count
 
 if TYPE_CHECKING:
-    from flobc.operator.load.plan import LoadPlan
-    from flobc.operator.load.targets import Target
+    from flobc.ops.load_test.plan import LoadPlan
+    from flobc.ops.load_test.targets import Target
 
 CLUSTER_FLAGS = ("namespace", "release", "kubeconfig", "context", "ledger", "kafka")
 """Flags that apply only to a release on Kubernetes. Some commands have only some of these flags."""
@@ -61,11 +61,11 @@ def succeed(arguments: Namespace, wanted: Mapping[ScaledRole, int], talk: Talk) 
                 "--successor is only for a system on this machine. Use it with --dir and without --chart. "
                 "For a Helm release, use --chart with --release."
             )
-        from flobc.operator.succession import succeed_system  # noqa: PLC0415 - loads clients of servers
+        from flobc.ops.local.reconfiguration import succeed_system  # noqa: PLC0415 - loads clients of servers
 
         out = arguments.successor
         genesis = succeed_system(arguments.dir, out, validators, talk.say)
-        about: dict[str, object] = {"successor": get_chain_id(genesis).hex(), "directory": str(out)}
+        description: dict[str, object] = {"successor": get_chain_id(genesis).hex(), "directory": str(out)}
     else:
         if arguments.release is None or arguments.dir is not None:
             raise UsageError(
@@ -73,9 +73,9 @@ def succeed(arguments: Namespace, wanted: Mapping[ScaledRole, int], talk: Talk) 
                 "For a system on this machine, use --successor with --dir."
             )
         succeed_release(arguments, validators, talk)
-        about = {"release": arguments.release}
-    shown = f"{show_running(validators, 'validator')}; the successor is {' in '.join(map(str, about.values()))}."
-    return answer(arguments, {"now": wanted, **about}, shown)
+        description = {"release": arguments.release}
+    shown = f"{show_running(validators, 'validator')}; the successor is {' in '.join(map(str, description.values()))}."
+    return answer(arguments, {"now": wanted, **description}, shown)
 
 
 def succeed_release(arguments: Namespace, validators: int, talk: Talk) -> None:
@@ -126,9 +126,9 @@ def refuse_cluster_flags(arguments: Namespace) -> None:
 def execute_load(arguments: Namespace) -> int:
     """Measure every step of a plan and write the report."""
     require_packages("flobc load", "operator", "yaml", "matplotlib")
-    from flobc.operator.load.plan import load_load_plan  # noqa: PLC0415
-    from flobc.operator.load.report import describe, describe_finding  # noqa: PLC0415
-    from flobc.operator.load.running import run_load  # noqa: PLC0415 - optional packages
+    from flobc.ops.load_test.plan import load_load_plan  # noqa: PLC0415
+    from flobc.ops.load_test.report import describe, describe_finding  # noqa: PLC0415
+    from flobc.ops.load_test.runner import run_load  # noqa: PLC0415 - optional packages
 
     talk = Talk(arguments.quiet)
     plan = load_load_plan(arguments.plan)
@@ -144,7 +144,7 @@ def execute_load(arguments: Namespace) -> int:
 @contextmanager
 def open_target(plan: LoadPlan, arguments: Namespace, talk: Talk) -> Iterator[Target]:
     """Yield the system to measure: a release, a running system, or new systems to start. **Raises** UsageError."""
-    from flobc.operator.load.targets import OwnSystems, RunningSystem  # noqa: PLC0415 - optional packages
+    from flobc.ops.load_test.targets import OwnSystems, RunningSystem  # noqa: PLC0415 - optional packages
 
     if arguments.dir is not None:
         refuse_cluster_flags(arguments)
@@ -152,9 +152,10 @@ def open_target(plan: LoadPlan, arguments: Namespace, talk: Talk) -> Iterator[Ta
     elif arguments.release is not None:
         require_packages("flobc load on Kubernetes", "operator", "kubernetes")
         from flobc.adapters.kubernetes import connect  # noqa: PLC0415
-        from flobc.operator.load.targets import Release  # noqa: PLC0415
+        from flobc.ops.load_test.targets import Release  # noqa: PLC0415
 
-        cluster, places = connect(arguments.kubeconfig, arguments.context), (arguments.ledger, arguments.kafka)
+        cluster = connect(arguments.kubeconfig, arguments.context)
+        places = (arguments.ledger, arguments.kafka)
         yield Release(cluster, arguments.namespace, arguments.release, plan, talk.say, *places)
     else:
         refuse_cluster_flags(arguments)

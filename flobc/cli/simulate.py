@@ -14,11 +14,11 @@ from flobc.cli.places import check_folder, check_run_place, move_aside
 from flobc.cli.progress import answer_end, build_progress, describe_opening, open_watcher
 from flobc.config.directories import get_data_directory, get_data_home
 from flobc.errors import UsageError
-from flobc.world.experiments.cells import Extent, list_cells
-from flobc.world.experiments.experiment import Loaded, list_experiments, load_experiment
-from flobc.world.loading import World, load_world
-from flobc.world.results import JSON_NAME, RoundRow
-from flobc.world.simulate import simulate
+from flobc.experiments.definition import Loaded, list_experiments, load_experiment
+from flobc.experiments.trials import Extent, list_cells
+from flobc.simulation.results import JSON_NAME, RoundRow
+from flobc.simulation.scenario_loader import SimulationSpec, load_simulation
+from flobc.simulation.simulate import simulate
 
 MAX_ROWS = 20
 """Number of rounds, and of trainers, that are printed. The result files contain all of them."""
@@ -30,26 +30,28 @@ def execute_simulate(arguments: Namespace) -> int:
     started_s = time.monotonic()
     talk = Talk(arguments.quiet)
     given = {name: getattr(arguments, name) for name in ("seed", "rounds") if getattr(arguments, name) is not None}
-    world = load_world(arguments.scenario, given, get_data_directory())
-    root, out = arguments.dir, arguments.out
+    simulation = load_simulation(arguments.scenario, given, get_data_directory())
+    root = arguments.dir
+    out = arguments.out
     if root is not None:
         check_place(root, anew=arguments.new)
     if out is not None:
         check_folder(out, "--out")
     moved = move_aside(root) if root is not None and is_run_directory(root) else None
     kept = "in memory" if root is None else f"kept in {root}"
-    progress, shown = build_progress(talk, describe_opening(world.settings, kept, moved, "a world of "))
+    progress, shown = build_progress(talk, describe_opening(simulation.settings, kept, moved, "a simulation of "))
     try:
         with shown:
-            result = simulate(world, directory=root, out=out, observer=progress, workers=arguments.workers)
+            result = simulate(simulation, directory=root, out=out, observer=progress, workers=arguments.workers)
     except KeyboardInterrupt:
-        talk.say(describe_stop(world, root, out))
+        talk.say(describe_stop(simulation, root, out))
         raise
-    results, places = result.results, [str(place) for place in (root, out) if place is not None]
+    results = result.results
+    places = [str(path) for path in (root, out) if path is not None]
     if not arguments.json:
         print_table(_ROUND_TITLES, map(describe_round, results.rounds[-MAX_ROWS:]))
         print()
-    found = {
+    summary = {
         "height": results.height,
         "head": results.head,
         "virtual_s": results.virtual_ms / 1000,
@@ -60,9 +62,9 @@ def execute_simulate(arguments: Namespace) -> int:
     }
     answer_end(
         arguments,
-        world.settings,
+        simulation.settings,
         time.monotonic() - started_s,
-        found,
+        summary,
         virtual_time=f"{results.virtual_ms / 1000:.1f} s",
         kept_in=", ".join(places) or "nowhere; to keep the chain, use --dir; to keep the results, use --out",
     )
@@ -81,12 +83,12 @@ def check_place(root: Path, *, anew: bool) -> None:
         )
 
 
-def describe_stop(world: World, root: Path | None, out: Path | None) -> str:
+def describe_stop(simulation: SimulationSpec, root: Path | None, out: Path | None) -> str:
     """Return a message that says which results an interrupted simulation leaves."""
-    places = [str(place) for place in (root, out) if place is not None and (place / JSON_NAME).is_file()]
+    places = [str(path) for path in (root, out) if path is not None and (path / JSON_NAME).is_file()]
     if not places:
         return "Stopped; no results are kept."
-    reached = "" if root is None else f" at height {load_height(root)} of {world.settings.rounds}"
+    reached = "" if root is None else f" at height {load_height(root)} of {simulation.settings.rounds}"
     anew = " with --new" if root is not None else ""
     return (
         f"Stopped{reached}. The results so far are in {' and '.join(places)}. A simulation cannot be resumed: "
@@ -121,8 +123,8 @@ def execute_experiment(arguments: Namespace) -> int:
     if arguments.experiment is None:
         if not arguments.list:
             raise UsageError("flobc experiment needs the name of an experiment or a file; --list shows the names.")
-        found = {name: load_experiment(str(path)).experiment.title for name, path in list_experiments().items()}
-        return answer(arguments, {"experiments": found}, table=(("experiment", "about"), found.items()))
+        titles = {name: load_experiment(str(path)).experiment.title for name, path in list_experiments().items()}
+        return answer(arguments, {"experiments": titles}, table=(("experiment", "about"), titles.items()))
     loaded = load_experiment(arguments.experiment)
     if arguments.list:
         names = [cell.name for cell in list_cells(f"{loaded.name}.yaml", loaded.experiment, extent)]
@@ -133,12 +135,12 @@ def execute_experiment(arguments: Namespace) -> int:
 def run_cells(loaded: Loaded, extent: Extent, arguments: Namespace) -> int:
     """Run the missing cells and write the report."""
     require_packages("flobc experiment", "operator", "matplotlib")
-    from flobc.world.experiments.running import Order, run_experiment  # noqa: PLC0415 - an optional package
+    from flobc.experiments.runner import RunOptions, run_experiment  # noqa: PLC0415 - an optional package
 
     talk = Talk(arguments.quiet)
     folder = f"{loaded.name}-quick" if extent.quick else loaded.name  # keep results of --quick apart from full results
     directory = arguments.output or get_data_home() / "experiments" / folder
-    order = Order(extent, arguments.only, arguments.workers or os.cpu_count() or 1, build_command(arguments))
+    order = RunOptions(extent, arguments.only, arguments.workers or os.cpu_count() or 1, build_command(arguments))
     try:
         with open_watcher(talk) as watcher:
             finding = run_experiment(loaded, order, directory, watcher)

@@ -10,12 +10,12 @@ from contextlib import AbstractContextManager, closing, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from flobc.chain.following import follow_blocks
-from flobc.chain.notes import find_last_height, find_notes
+from flobc.chain.annotations import find_last_height, find_notes
+from flobc.chain.callbacks import describe_block
 from flobc.chain.notices import Notice, describe_notice, list_sentences, read_notices
-from flobc.chain.reports import describe_block
+from flobc.chain.privacy_budget import describe_spending, read_spending
+from flobc.chain.readers.following import follow_blocks
 from flobc.chain.run_directory import find_holder, is_run_directory, load_settings
-from flobc.chain.spending import describe_spending, read_spending
 from flobc.chain.system_directory import is_system_directory, list_processes
 from flobc.cli.output import (
     BLOCK_TITLES,
@@ -31,16 +31,16 @@ from flobc.cli.output import (
 )
 from flobc.cli.places import choose_path, open_chain, open_growing_chain, read_addresses, require_height, require_range
 from flobc.errors import DataError, UsageError, VerificationError
-from flobc.protocol.bounds import PPM
-from flobc.protocol.consensus.forgetting import count_forgetting
+from flobc.protocol.consensus.erasure import count_forgetting
 from flobc.protocol.consensus.state import decode_state
+from flobc.protocol.genesis import Genesis, get_chain_id, get_quorum
 from flobc.protocol.identity import short_id
-from flobc.protocol.params import Genesis, get_chain_id, get_quorum
-from flobc.service.capacity import Record, find_records, show_record
-from flobc.service.participation import read_hindrances
+from flobc.protocol.parameter_fields import PPM
+from flobc.runtime.disk_usage import UsageRecord, find_records, show_record
+from flobc.runtime.health import read_health_issues
 
 if TYPE_CHECKING:
-    from flobc.ports.peers import ChainArchive
+    from flobc.ports.peers import ChainReader
 
 LAST_BLOCKS = 5
 """Number of existing blocks that ``flobc watch`` prints before new ones, if it does not use a live display."""
@@ -54,18 +54,20 @@ def execute_status(arguments: Namespace) -> int:
     """Print a chain's height, members and parameters."""
     archive = open_chain(arguments)
     path = None if read_addresses(arguments) else choose_path(arguments)
-    data, records = describe_chain(archive, path), {} if path is None else find_records(path)
+    data = describe_chain(archive, path)
+    records = {} if path is None else find_records(path)
     spent = read_spending(archive)
     shown = [*describe_fields(data), *((store, show_record(record)) for store, record in records.items())]
-    most = sorted(spent.items())[:MAX_SPENT]
-    shown += [(f"epsilon spent by {short_id(key)}", f"{epsilon:.4g}") for key, epsilon in most]
-    notices, names = find_status_notices(archive), {} if path is None else find_notes(path).names
+    maximum = sorted(spent.items())[:MAX_SPENT]
+    shown += [(f"epsilon spent by {short_id(key)}", f"{epsilon:.4g}") for key, epsilon in maximum]
+    notices = find_status_notices(archive)
+    names = {} if path is None else find_notes(path).names
     shown += [("notice", sentence) for sentence in list_sentences(notices, names)]
     data["notices"] = [describe_notice(notice, names) for notice in notices]
     return answer(arguments, {**data, **describe_stores(records), **describe_spending(spent)}, shown)
 
 
-def find_status_notices(archive: ChainArchive) -> list[Notice]:
+def find_status_notices(archive: ChainReader) -> list[Notice]:
     """Return the chain's notices, or none if its last blocks are damaged. ``flobc verify`` reports such damage."""
     try:
         return read_notices(archive.genesis, archive.block, archive.height)
@@ -74,7 +76,7 @@ def find_status_notices(archive: ChainArchive) -> list[Notice]:
         return []
 
 
-def describe_stores(records: Mapping[str, Record]) -> dict[str, object]:
+def describe_stores(records: Mapping[str, UsageRecord]) -> dict[str, object]:
     """Return as JSON data how full the stores of a system are; nothing for a run, whose stores nobody measures."""
     stores = {
         name: {
@@ -87,10 +89,14 @@ def describe_stores(records: Mapping[str, Record]) -> dict[str, object]:
     return {"stores": stores} if stores else {}
 
 
-def describe_chain(archive: ChainArchive, path: Path | None) -> dict[str, object]:
+def describe_chain(archive: ChainReader, path: Path | None) -> dict[str, object]:
     """Return a chain's status as JSON data; ``path`` is None if ledgers serve the chain."""
-    tests, height, genesis, params = archive.tests(), archive.height, archive.genesis, archive.genesis.params
-    head, rounds = read_block(archive, height) if height else None, None if path is None else find_last_height(path)
+    tests = archive.tests()
+    height = archive.height
+    genesis = archive.genesis
+    params = archive.genesis.params
+    head = read_block(archive, height) if height else None
+    rounds = None if path is None else find_last_height(path)
     return {
         "height": height,
         "head": None if head is None else head["header"],
@@ -117,7 +123,7 @@ def describe_chain(archive: ChainArchive, path: Path | None) -> dict[str, object
     }
 
 
-def describe_state(archive: ChainArchive) -> dict[str, object]:
+def describe_state(archive: ChainReader) -> dict[str, object]:
     """Return what only the newest state tells, as JSON data: the trainers that joined so far, and what was forgotten.
 
     The result is empty if the archive stores no states.
@@ -137,21 +143,23 @@ def describe_run(path: Path, genesis: Genesis) -> dict[str, object]:
     if not is_run_directory(path):
         return {"running": False}
     settings = load_settings(path, genesis.params)
-    about = {"seed": settings.seed, "preset": settings.preset, "sharding": settings.sharding}
-    about["attacks"] = list(settings.attacks)
-    about["rounds"] = find_last_height(path)
+    description = {"seed": settings.seed, "preset": settings.preset, "sharding": settings.sharding}
+    description["attacks"] = list(settings.attacks)
+    description["rounds"] = find_last_height(path)
     if not is_system_directory(path):
-        return {"running": find_holder(path) is not None, **about}
+        return {"running": find_holder(path) is not None, **description}
     processes = list_processes(path)
     stopped = [name for name, number in processes.items() if number is None]
-    hindered = [line.partition(":")[0] for name in processes for line in read_hindrances(path / "nodes" / name)]
+    hindered = [line.partition(":")[0] for name in processes for line in read_health_issues(path / "nodes" / name)]
     counts = {"running": len(stopped) < len(processes), "services": len(processes)}
-    return {**counts, "stopped": stopped, "not_taking_part": hindered, **about}
+    return {**counts, "stopped": stopped, "not_taking_part": hindered, **description}
 
 
 def execute_blocks(arguments: Namespace) -> int:
     """Print blocks as a table, or as one JSON object per line."""
-    only, first, last = arguments.height, arguments.first, arguments.last
+    only = arguments.height
+    first = arguments.first
+    last = arguments.last
     if only is not None and (first, last) != (None, None):
         raise UsageError("--height shows one block, --from and --to show several; give one or the other.")
     archive = open_chain(arguments)
@@ -169,7 +177,7 @@ def execute_blocks(arguments: Namespace) -> int:
     return 0
 
 
-def read_block(archive: ChainArchive, height: int) -> dict[str, Any]:
+def read_block(archive: ChainReader, height: int) -> dict[str, Any]:
     """Return a block as JSON data. **Raises** DataError if it is missing."""
     block = archive.block(height)
     if block is None:
@@ -210,7 +218,8 @@ def execute_watch(arguments: Namespace) -> int:
     """
     path = None if read_addresses(arguments) else choose_path(arguments)
     with closing(open_chain(arguments)) as archive:
-        height, genesis = archive.height, archive.genesis
+        height = archive.height
+        genesis = archive.genesis
     until = find_end(arguments.until, path, height)
     if path is not None and (until is None or height < until) and not describe_run(path, genesis)["running"]:
         Talk(arguments.quiet).say(f"Nothing is running in {path}; waiting for new blocks. Ctrl-C stops this.")

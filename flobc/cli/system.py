@@ -13,10 +13,10 @@ from flobc.cli.own_data import read_given
 from flobc.cli.places import check_settings, complete
 from flobc.cli.web import is_web_installed
 from flobc.config.parameters import Given, build_settings, find_conflict
-from flobc.config.private_training import require_rounds
+from flobc.config.privacy_defaults import require_rounds
 from flobc.errors import UsageError
-from flobc.operator.system import create_system, start_system, stop_system
-from flobc.operator.traces import WrittenSpan, arrange, find_update, read_spans, select_update
+from flobc.ops.local.system import create_system, start_system, stop_system
+from flobc.ops.local.traces import WrittenSpan, arrange, find_update, read_spans, select_update
 from flobc.report.tables import show_count
 
 _TRACE_TITLES = ("service", "span", "began ms", "took ms", "what")
@@ -25,10 +25,13 @@ _SHOWN = ("height", "score", "fault", "batch", "size_bytes", "error")
 
 def execute_up(arguments: Namespace) -> int:
     """Start all services of a system that are not running yet, and return when every service is ready."""
-    root, talk, given = arguments.dir, Talk(arguments.quiet), read_given(arguments)
+    root = arguments.dir
+    talk = Talk(arguments.quiet)
+    given = read_given(arguments)
     if arguments.rounds == 0:  # no privacy budget can last for that
         given = {name: value for name, value in given.items() if name != "rounds"}
-    ledgers, together = arguments.ledgers, arguments.trainers_per_process
+    ledgers = arguments.ledgers
+    together = arguments.trainers_per_process
     if is_run_directory(root):
         require_same(root, given, ledgers, together)
     else:
@@ -73,9 +76,9 @@ def require_same(root: Path, given: Given, ledgers: int | None, together: int | 
         raise UsageError(f"The directory {root} holds a run of flobc run, not a system; choose another --dir.")
     conflict = find_conflict(load_settings(root, load_genesis(root).params), given)
     if conflict:
-        flag, found, asked = conflict
+        flag, stored, asked = conflict
         raise UsageError(
-            f"The system in {root} has {flag} {found}, but you asked for {flag} {asked}; leave {flag} out, "
+            f"The system in {root} has {flag} {stored}, but you asked for {flag} {asked}; leave {flag} out, "
             "or choose another --dir."
         )
     if not is_system_directory(root):
@@ -92,7 +95,8 @@ def require_same(root: Path, given: Given, ledgers: int | None, together: int | 
 
 def execute_down(arguments: Namespace) -> int:
     """Stop a system; its data stays, and ``flobc up`` starts it again."""
-    root, talk = arguments.dir, Talk(arguments.quiet)
+    root = arguments.dir
+    talk = Talk(arguments.quiet)
     is_running = any(number is not None for number in list_processes(root).values())
     killed = stop_system(root, talk.say) if is_running else []
     shown = f"Stopped. Start it again with: flobc up --dir {root}"
@@ -110,14 +114,14 @@ def execute_trace(arguments: Namespace) -> int:
     """Print the spans of an update and of the blocks that include it, each span below its parent span."""
     spans = read_spans(arguments.dir)
     update = find_update(spans, arguments.update)
-    found = list(arrange(select_update(spans, update)))
-    start_ns = min(span.start_ns for _, span in found)
+    arranged = list(arrange(select_update(spans, update)))
+    start_ns = min(span.start_ns for _, span in arranged)
     if arguments.json:
-        for depth, span in found:
+        for depth, span in arranged:
             print(json.dumps(describe_span(depth, span, start_ns)))
         return 0
     print(f"update {update}")
-    print_table(_TRACE_TITLES, (build_row(depth, span, start_ns) for depth, span in found))
+    print_table(_TRACE_TITLES, (build_row(depth, span, start_ns) for depth, span in arranged))
     return 0
 
 
@@ -140,5 +144,6 @@ def describe_span(depth: int, span: WrittenSpan, start_ns: int) -> dict[str, obj
 def build_row(depth: int, span: WrittenSpan, start_ns: int) -> tuple[str, ...]:
     """Return a span's table row."""
     what = ", ".join(f"{name} {span.attributes[name]}" for name in _SHOWN if name in span.attributes)
-    began, took = (span.start_ns - start_ns) / 1e6, (span.end_ns - span.start_ns) / 1e6
+    began = (span.start_ns - start_ns) / 1e6
+    took = (span.end_ns - span.start_ns) / 1e6
     return span.node, "  " * depth + span.name, f"{began:.1f}", f"{took:.1f}", what

@@ -9,16 +9,16 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from flobc.chain.archives import open_archive
-from flobc.chain.archiving import is_archive, list_parts, open_place
-from flobc.chain.joints import Piece, verify_pieces
-from flobc.chain.replay import verify_succession
+from flobc.chain.archive import is_archive, list_parts, open_object_store
+from flobc.chain.model_replay import verify_reconfiguration
+from flobc.chain.readers.directory import open_archive
 from flobc.chain.verification import VerifyReport, verify_chain
+from flobc.chain.verify_segments import Segment, verify_pieces
 from flobc.cli.output import Fields, Talk, answer, show_steps
 from flobc.cli.places import let_read, open_chain, read_addresses, require_chain_id
 from flobc.errors import IncompleteError, UsageError, VerificationError
 from flobc.memory import keep_freed_memory
-from flobc.ports.peers import ChainArchive
+from flobc.ports.peers import ChainReader
 
 
 def execute_verify(arguments: Namespace) -> int:
@@ -51,20 +51,20 @@ def split_arguments(arguments: Namespace) -> list[Namespace]:
     return [arguments, *more]
 
 
-def open_pieces(arguments: Namespace) -> tuple[ChainArchive, list[Piece]]:
+def open_pieces(arguments: Namespace) -> tuple[ChainReader, list[Segment]]:
     """Return one archive, whose genesis is the chain's, and all pieces to verify. **Raises** like ``open_chain``.
 
     All pieces belong to one chain, so keys and secrets that are stored beside one of them can read the updates of all.
     """
-    pieces: list[Piece] = []
-    beside = ChainArchive()
+    pieces: list[Segment] = []
+    beside = ChainReader()
     for each in split_arguments(arguments):
         if each.path is None or not is_archive(each.path):
-            piece, found = probe(each)
+            piece, probed = probe(each)
             pieces.append(piece)
-            beside = beside if beside.keys else found
+            beside = beside if beside.keys else probed
             continue
-        parts = list_parts(open_place(each.path))
+        parts = list_parts(open_object_store(each.path))
         if not parts:
             raise UsageError(f"There is no archive in {each.path} yet; write one with: flobc archive")
         pieces += parts
@@ -72,31 +72,32 @@ def open_pieces(arguments: Namespace) -> tuple[ChainArchive, list[Piece]]:
     return pieces[0].open(), pieces
 
 
-def open_with(beside: ChainArchive, open_piece: Callable[[], ChainArchive], arguments: Namespace) -> ChainArchive:
+def open_with(beside: ChainReader, open_piece: Callable[[], ChainReader], arguments: Namespace) -> ChainReader:
     """Open a piece, and let its updates be read with the files that the user gave, or else with those ``beside``."""
     archive = let_read(open_piece(), arguments)
     if not archive.keys and arguments.secrets is None:
-        archive.keys, archive.secrets = beside.keys, archive.secrets or beside.secrets
+        archive.keys = beside.keys
+        archive.secrets = archive.secrets or beside.secrets
     return archive
 
 
-def probe(arguments: Namespace) -> tuple[Piece, ChainArchive]:
+def probe(arguments: Namespace) -> tuple[Segment, ChainReader]:
     """Return the piece that ``arguments.path`` names, and its archive, which knows the keys and secrets stored there.
 
     If there are others, it is opened again when its turn comes, because ledgers may have deleted blocks by then.
     """
     archive = open_chain(arguments)
     if not arguments.more:
-        return Piece(archive.first, archive.height, lambda: archive), archive
+        return Segment(archive.first, archive.height, lambda: archive), archive
     with closing(archive):
-        return Piece(archive.first, archive.height, partial(open_chain, arguments)), archive
+        return Segment(archive.first, archive.height, partial(open_chain, arguments)), archive
 
 
-def check_parent(archive: ChainArchive, arguments: Namespace, talk: Talk) -> None:
+def check_parent(archive: ChainReader, arguments: Namespace, talk: Talk) -> None:
     """Check the link to the parent chain given as ``--parent``. **Raises** VerificationError, DataError."""
     parent = archive.genesis.parent
     if arguments.parent is not None:
-        if not verify_succession(arguments.parent, archive.genesis):
+        if not verify_reconfiguration(arguments.parent, archive.genesis):
             talk.warn(
                 "Only the proof in the genesis was checked, because the parent chain lacks the block that this chain "
                 "continues."
@@ -108,7 +109,7 @@ def check_parent(archive: ChainArchive, arguments: Namespace, talk: Talk) -> Non
         )
 
 
-def describe_parent(archive: ChainArchive, arguments: Namespace) -> dict[str, object]:
+def describe_parent(archive: ChainReader, arguments: Namespace) -> dict[str, object]:
     """Return the parent that the genesis names, and whether it was verified, as JSON data."""
     parent = archive.genesis.parent
     if parent is None:
@@ -116,7 +117,7 @@ def describe_parent(archive: ChainArchive, arguments: Namespace) -> dict[str, ob
     return {
         "parent": parent.header.chain.hex(),
         "start": parent.header.height,
-        "succession": "verified" if arguments.parent is not None else "not checked",
+        "reconfiguration": "verified" if arguments.parent is not None else "not checked",
     }
 
 

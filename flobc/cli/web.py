@@ -10,13 +10,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
-from flobc.chain.notes import Notes, find_notes
+from flobc.chain.annotations import Annotations, find_notes
 from flobc.cli.output import Talk, answer, require_packages
 from flobc.cli.places import choose_path, open_growing_chain, read_addresses, read_genesis
 from flobc.errors import UsageError
 
 if TYPE_CHECKING:
-    from flobc.web.program import ExplorerBeside
+    from flobc.explorer.background_process import BackgroundExplorer
 
 NEEDED = ("jinja2", "starlette", "uvicorn")
 DEFAULT_PORT = 8080
@@ -39,10 +39,10 @@ def execute_explorer(arguments: Namespace) -> int:
         )
     genesis = None if arguments.genesis is None else read_genesis(arguments.genesis)
     source = open_growing_chain(arguments, genesis)
-    from flobc.web.explorer import Explorer  # noqa: PLC0415 - loads the web's libraries
-    from flobc.web.serving import WebServer  # noqa: PLC0415
+    from flobc.explorer.server import WebServer  # noqa: PLC0415
+    from flobc.explorer.state import Explorer  # noqa: PLC0415 - loads the web's libraries
 
-    notes = Notes() if is_served else find_notes(choose_path(arguments))
+    notes = Annotations() if is_served else find_notes(choose_path(arguments))
     server = WebServer(Explorer(source, is_trusted=genesis is not None or not is_served, notes=notes))
     try:
         address = server.start(f"{arguments.host}:{arguments.port}")
@@ -61,7 +61,7 @@ def is_web_installed() -> bool:
 
 
 @contextmanager
-def open_run_pages(arguments: Namespace, talk: Talk) -> Iterator[ExplorerBeside | None]:
+def open_run_pages(arguments: Namespace, talk: Talk) -> Iterator[BackgroundExplorer | None]:
     """Yield the explorer of a run, whose port is already open. Without ``--web``, yield None.
 
     After a successful run at a terminal, the pages stay up until Ctrl-C. **Raises** UsageError if the port is taken or
@@ -73,9 +73,9 @@ def open_run_pages(arguments: Namespace, talk: Talk) -> Iterator[ExplorerBeside 
         yield None
         return
     require_packages("--web", "explorer", *NEEDED)
-    from flobc.web.program import ExplorerBeside  # noqa: PLC0415 - loads the whole library
+    from flobc.explorer.background_process import BackgroundExplorer  # noqa: PLC0415 - loads the whole library
 
-    explorer = ExplorerBeside(DEFAULT_PORT if arguments.web_port is None else arguments.web_port)
+    explorer = BackgroundExplorer(DEFAULT_PORT if arguments.web_port is None else arguments.web_port)
     try:
         yield explorer
         if is_attended() and not arguments.no_wait:

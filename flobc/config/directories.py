@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from flobc.config.kinds import expand_path
+from flobc.config.value_types import expand_path
 
 
 def get_data_home() -> Path:

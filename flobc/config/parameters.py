@@ -12,19 +12,20 @@ from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any
 
-from flobc.config import kinds
-from flobc.config.kinds import Kind, accept_plain
-from flobc.config.private_training import settle_privacy
-from flobc.config.settings import DEFAULT_OPTIMIZERS, DEFAULT_SCORING, RunSettings, get_preset
+from flobc.config import value_types
+from flobc.config.privacy_defaults import settle_privacy
+from flobc.config.run_settings import DEFAULT_OPTIMIZERS, DEFAULT_SCORING, RunSettings, get_preset
+from flobc.config.value_types import ValueType, accept_plain
+from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
-from flobc.learning.settings import TrainSettings
-from flobc.learning.suggest import suggest
-from flobc.protocol.bounds import Declaration, get_type
-from flobc.protocol.chain_params import OPTIMIZERS, ChainParams
+from flobc.learning.train_settings import TrainSettings
+from flobc.protocol.parameter_fields import Declaration, get_type
+from flobc.protocol.params import OPTIMIZERS, ChainParams
 
 TRAINING = "local training"
 FEDERATION = "federation"
-_SHARE, _DURATION = "_ppm", "_ms"
+_SHARE = "_ppm"
+_DURATION = "_ms"
 _PLACES = {"micro": 6, "pico": 12}
 _OPTIMIZER_OPTIONS = {
     **dict.fromkeys(("server_learning_rate", "server_momentum"), OPTIMIZERS[1:]),
@@ -54,8 +55,8 @@ class Parameter:
 
     name: str
     path: str
-    kind: Kind
-    about: str
+    kind: ValueType
+    description: str
     group: str
     node: bool = False
     run_only: str = ""
@@ -107,26 +108,28 @@ def spell(value: Any) -> str:
     return value.hex() if isinstance(value, bytes) else str(value)
 
 
-def build_kind(item: dataclasses.Field[Any]) -> Kind:
+def build_kind(item: dataclasses.Field[Any]) -> ValueType:
     """Return the kind of a declared field. If the declaration has no unit, the end of the field's name gives it."""
     declared: Declaration = item.metadata["declared"]
-    of, least, most = get_type(item), int(declared.least), int(declared.most)
+    of = get_type(item)
+    minimum = int(declared.minimum)
+    maximum = int(declared.maximum)
     if item.metadata.get("kind"):
-        kind: Kind = item.metadata["kind"]
+        kind: ValueType = item.metadata["kind"]
         return kind
     if declared.choices:
-        return kinds.choice(*declared.choices)
+        return value_types.choice(*declared.choices)
     if of is bool:
-        return kinds.truth()
+        return value_types.truth()
     if of is float:
-        return kinds.number(declared.least, above=declared.above)
+        return value_types.number(declared.minimum, above=declared.above)
     if declared.unit == "share" or item.name.endswith(_SHARE):
-        return kinds.share(least, most)
+        return value_types.share(minimum, maximum)
     if declared.unit in _PLACES:
-        return kinds.decimal(_PLACES[declared.unit], least, most)
+        return value_types.decimal(_PLACES[declared.unit], minimum, maximum)
     if item.name.endswith(_DURATION):
-        return kinds.duration(least, most)
-    return kinds.heights() if declared.unit == "heights" else kinds.whole(least, most)
+        return value_types.duration(minimum, maximum)
+    return value_types.heights() if declared.unit == "heights" else value_types.whole(minimum, maximum)
 
 
 def list_parameters(holder: type[Any], path: str, group: str) -> Iterator[Parameter]:
@@ -144,7 +147,7 @@ def list_parameters(holder: type[Any], path: str, group: str) -> Iterator[Parame
                 notes["declared"].name or item.name.removesuffix(_SHARE).removesuffix(_DURATION),
                 path + item.name,
                 build_kind(item),
-                notes["declared"].about,
+                notes["declared"].description,
                 notes.get("group", group),
                 notes.get("node", False),
                 notes.get("run_only", ""),
@@ -232,7 +235,8 @@ def _start_scoring(settings: RunSettings, given: Given) -> Given:
     if given.get("scoring") not in (None, settings.params.scoring.mode):
         given = {**DEFAULT_SCORING[given["scoring"]], **given}
     for name, options in _DEPENDENT_OPTIONS.items():
-        chosen, flag = given.get(name, PARAMETERS[name].get(settings)), PARAMETERS[name].flag
+        chosen = given.get(name, PARAMETERS[name].get(settings))
+        flag = PARAMETERS[name].flag
         for option, users in options.items():
             parameter = PARAMETERS[option]
             # A file that lists all parameters repeats their values. That changes nothing, so it is no mistake.
@@ -272,7 +276,7 @@ def find_conflict(stored: RunSettings, given: Given) -> tuple[str, str, str] | N
     """Return the first option whose given value differs from the stored run: (flag, stored value, given value)."""
     for name, value in given.items():
         parameter = PARAMETERS[name]
-        found = parameter.get(stored)
-        if not parameter.node and found != value:
-            return parameter.flag, parameter.show(found), parameter.show(value)
+        stored_value = parameter.get(stored)
+        if not parameter.node and stored_value != value:
+            return parameter.flag, parameter.show(stored_value), parameter.show(value)
     return None

@@ -16,9 +16,9 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
+from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
-from flobc.learning.objectives import IGNORED, Answers, Objective, find_scores
-from flobc.learning.suggest import suggest
+from flobc.learning.pytorch.objectives import IGNORED, Answers, Objective, find_scores
 from flobc.learning.task import Evaluation
 
 Array = npt.NDArray[Any]
@@ -34,7 +34,7 @@ OWN: dict[str, Callable[[Evaluation], float]] = {
 """The metrics that follow from loss and accuracy."""
 
 
-class AnswerSheet:
+class MetricAccumulator:
     """Collects a model's answers on the test set, and computes the task's metrics.
 
     Without ``metrics``, the metric is ``r2`` if the model predicts numbers, and otherwise the accuracy.
@@ -55,25 +55,25 @@ class AnswerSheet:
         if self._needs_answers:
             if self._select is not None:
                 outputs, labels = self._select(outputs, labels)
-            found = align_answers(outputs, labels, self._answers)
-            self._parts.append((found[0].float().cpu().numpy(), found[1].cpu().numpy()))
+            answers = align_answers(outputs, labels, self._answers)
+            self._parts.append((answers[0].float().cpu().numpy(), answers[1].cpu().numpy()))
 
-    def compute(self, found: Evaluation) -> dict[str, float]:
+    def compute(self, evaluation: Evaluation) -> dict[str, float]:
         """Return ``loss`` and all metrics by name. A metric is NaN if the model's output is not finite.
 
         **Raises** UsageError if a metric does not exist, or does not fit the task.
         """
-        results = {"loss": found.loss}
+        results = {"loss": evaluation.loss}
         scores, labels = map(np.concatenate, zip(*self._parts, strict=True)) if self._parts else (np.empty(0),) * 2
         for name, metric in self._metrics.items():
             if isinstance(metric, str) and metric in OWN:
-                results[name] = OWN[metric](found)
+                results[name] = OWN[metric](evaluation)
             else:
                 results[name] = self._score(name, metric, scores, labels) if np.isfinite(scores).all() else math.nan
         return results
 
     def _score(self, name: str, metric: str | Scorer, scores: Array, labels: Array) -> float:
-        from flobc.learning.answered import build_answered  # noqa: PLC0415 - loads scikit-learn, which takes seconds
+        from flobc.learning.sklearn_adapter import build_answered  # noqa: PLC0415 - loads scikit-learn, which takes seconds
 
         scorer = find_scorer(metric) if isinstance(metric, str) else metric
         try:
@@ -123,11 +123,13 @@ def align_answers(outputs: Any, labels: Tensor, answers: Answers) -> tuple[Tenso
         shape = (-1,) if labels.numel() == len(labels) else (len(labels), -1)
         return scores.reshape(shape), labels.reshape(shape)
     if "CausalLM" in type(outputs).__name__:  # each position predicts the next token
-        scores, labels = scores[:, -labels.shape[1] : -1], labels[:, 1:]
+        scores = scores[:, -labels.shape[1] : -1]
+        labels = labels[:, 1:]
     if labels.is_floating_point():  # a probability for each class
         labels = labels.argmax(1)
     if scores.dim() > 2 and scores.shape[:-1] != labels.shape:  # classes are in the second dimension
         scores = scores.movedim(1, -1)
-    scores, labels = scores.reshape(-1, scores.shape[-1]), labels.reshape(-1)
+    scores = scores.reshape(-1, scores.shape[-1])
+    labels = labels.reshape(-1)
     counts = labels != IGNORED
     return (scores, labels) if bool(torch.all(counts)) else (scores[counts], labels[counts])

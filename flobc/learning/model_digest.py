@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-from flobc.numerics.parallel import for_each
+from flobc.numerics.thread_pool import for_each
 from flobc.protocol.merkle import leaf_hash, root_of_hashes
 
 

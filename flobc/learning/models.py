@@ -164,7 +164,10 @@ def build_image_cnn(classes: int, channels: int, height: int, width: int) -> nn.
     wide = 16
     while min(height, width) >= 8:
         layers += [nn.Conv2d(channels, wide, 3, padding=1), nn.GroupNorm(8, wide), nn.ReLU(), nn.MaxPool2d(2)]
-        channels, wide, height, width = wide, min(2 * wide, 64), height // 2, width // 2
+        channels = wide
+        wide = min(2 * wide, 64)
+        height = height // 2
+        width = width // 2
     layers += [nn.Flatten(), nn.Linear(channels * height * width, 64), nn.ReLU(), nn.Linear(64, classes)]
     return nn.Sequential(*layers)
 

@@ -20,8 +20,8 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError, UsageError
-from flobc.learning.settings import TrainSettings as TrainSettings  # noqa: PLC0414 - a part of what a task is
-from flobc.protocol.params import ModelSpec, TensorKind, place_tensors
+from flobc.learning.train_settings import TrainSettings as TrainSettings  # noqa: PLC0414 - a part of what a task is
+from flobc.protocol.genesis import ModelSpec, TensorKind, place_tensors
 
 Vector = npt.NDArray[np.float32]
 Indices = npt.NDArray[np.int64]
@@ -58,9 +58,9 @@ def compute_tensor_digest(dtype: str, shape: tuple[int, ...], contents: bytes | 
     The hash is computed over dtype and shape in ASCII, such as ``float32[3,4]``, followed by the elements in
     little-endian order.
     """
-    found = hashlib.sha256(f"{dtype}[{','.join(map(str, shape))}]".encode())
-    found.update(contents)
-    return found.digest()
+    hasher = hashlib.sha256(f"{dtype}[{','.join(map(str, shape))}]".encode())
+    hasher.update(contents)
+    return hasher.digest()
 
 
 @dataclass(frozen=True)
@@ -116,9 +116,9 @@ class Examples:
         object.__setattr__(self, "labels", _as_array(self.labels, "labels"))
         for name, array in list_arrays(features):
             if len(array) != len(self.labels):
-                place = f" in {name!r}" if name else ""
+                index = f" in {name!r}" if name else ""
                 raise DataError(
-                    f"Every example needs one label, but there are {len(array)} examples{place} "
+                    f"Every example needs one label, but there are {len(array)} examples{index} "
                     f"and {len(self.labels)} labels; check the data."
                 )
 
@@ -130,11 +130,11 @@ class Examples:
 
     def digest(self) -> str:
         """SHA-256 in hex over all arrays with their names, dtypes and shapes."""
-        found = hashlib.sha256()
+        hasher = hashlib.sha256()
         for name, array in (*list_arrays(self.features), ("", self.labels)):
-            found.update(f"{name}{array.dtype.str}{array.shape}".encode())
-            found.update(np.ascontiguousarray(array).data)
-        return found.hexdigest()
+            hasher.update(f"{name}{array.dtype.str}{array.shape}".encode())
+            hasher.update(np.ascontiguousarray(array).data)
+        return hasher.hexdigest()
 
 
 def list_arrays(features: Features) -> list[tuple[str, npt.NDArray[Any]]]:
@@ -167,21 +167,23 @@ def concatenate(parts: Sequence[Examples]) -> Examples:
 def _as_array(values: Any, name: str) -> npt.NDArray[Any]:
     if isinstance(values, np.ndarray) and values.ndim and values.dtype != object:
         return values
-    found = None
+    converted = None
     if not isinstance(values, Mapping):
         with suppress(TypeError, ValueError, RuntimeError):
-            found = np.asarray(values)
-    if found is None or found.ndim == 0 or found.dtype == object:
+            converted = np.asarray(values)
+    if converted is None or converted.ndim == 0 or converted.dtype == object:
         hint = "All examples need the same shape; pad the shorter ones (docs/tasks.md#examples-of-different-sizes)."
         if isinstance(values, Mapping):
             hint = "Put all targets into one array, and let an Objective read it (docs/tasks.md#losses)."
         elif not isinstance(values, Sequence | np.ndarray):
-            hint = "Convert a dataset of another library with collect_examples from flobc.learning.data.datasets."
+            hint = (
+                "Convert a dataset of another library with collect_examples from flobc.learning.data.dataset_adapters."
+            )
         raise DataError(
             f"The {name} should be an array with one row per example, but this {type(values).__name__} cannot become "
             f"one. {hint}"
         )
-    return found
+    return converted
 
 
 @dataclass(frozen=True, eq=False)
@@ -207,7 +209,7 @@ class Splits:
             if not isinstance(part, Examples):
                 raise DataError(
                     f"The {name} data should be Examples, but is a {type(part).__name__}. Convert a dataset of torch "
-                    "or another library with collect_examples from flobc.learning.data.datasets."
+                    "or another library with collect_examples from flobc.learning.data.dataset_adapters."
                 )
         self._convert_groups("groups", "training", len(self.train))
         self._convert_groups("validation_groups", "validation", len(self.validation))
@@ -343,7 +345,7 @@ class Task(Protocol):
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
         """Train from ``vector`` on ``examples``, and draw all random numbers from ``seed``.
 
-        A trainer passes a :class:`~flobc.learning.secret_seed.SecretSeed`, so that others cannot compute the noise
+        A trainer passes a :class:`~flobc.learning.privacy.secret_seed.SecretSeed`, so that others cannot compute the noise
         that the task adds. ``get_public_seed(seed)`` is the same in every run with the same seed.
         """
 
@@ -367,5 +369,5 @@ def measure(task: Task, vector: Vector, examples: Examples) -> dict[str, float]:
     """
     if isinstance(task, MeasuringTask) and not is_replaced(type(task), "evaluate", "measure"):
         return dict(task.measure(vector, examples))
-    found = task.evaluate(vector, examples)
-    return {"loss": found.loss} | ({} if math.isnan(found.accuracy) else {"accuracy": found.accuracy})
+    evaluation = task.evaluate(vector, examples)
+    return {"loss": evaluation.loss} | ({} if math.isnan(evaluation.accuracy) else {"accuracy": evaluation.accuracy})

@@ -16,24 +16,24 @@ from dataclasses import dataclass
 from typing import NamedTuple, cast
 
 from flobc.errors import LocalProtocolError, PayloadFault
-from flobc.learning.layout import build_layout
 from flobc.learning.model_digest import compute_model_digest
+from flobc.learning.model_spec import build_layout
 from flobc.learning.task import Vector
-from flobc.node.encryption import PayloadReader
-from flobc.numerics import rules
-from flobc.numerics.codecs.transfer import EncodedSource, decode_update
-from flobc.numerics.optimizers import MOMENTS, Moments, OptimizerSpec, apply_optimizer
-from flobc.numerics.rules import RuleResult, RuleSpec, Shares, apply_rule, are_shares_possible
-from flobc.numerics.similarity import take_sketch
-from flobc.numerics.vectors import Onto
+from flobc.node.payload_encryption import PayloadReader
+from flobc.numerics import aggregation_rules
+from flobc.numerics.aggregation_rules import RuleResult, RuleSpec, Shares, apply_rule, are_shares_possible
+from flobc.numerics.codecs.chunking import EncodedSource, decode_update
+from flobc.numerics.replay_detection import take_sketch
+from flobc.numerics.server_optimizers import MOMENTS, Moments, OptimizerSpec, apply_optimizer
+from flobc.numerics.vectors import BaseModel
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import FACTOR_ONE, Block, Body, Decision, Header
-from flobc.protocol.bounds import PPM
-from flobc.protocol.chain_params import PICO, AggregationParams, ChainParams, OptimizerParams
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.individual_scoring import find_probe_shift
 from flobc.protocol.merkle import payload_root
 from flobc.protocol.messages import Fault, OptimizerState, RoundResult, Treatment, UpdateHeader, verify_header
-from flobc.protocol.params import Genesis
-from flobc.protocol.scoring import find_probe_shift
+from flobc.protocol.parameter_fields import PPM
+from flobc.protocol.params import PICO, AggregationParams, ChainParams, OptimizerParams
 
 
 @dataclass(frozen=True)
@@ -113,7 +113,9 @@ def build_unchanged_result(parent: Header, *, restart: bool) -> RoundResult:
 
 def find_result_defect(params: ChainParams, parent: Header, block: Block) -> tuple[str, str] | None:
     """Return why no payloads can give this block's result, as (rule id, reason), or None if some can (AGG-33)."""
-    inputs, result, restart = get_inputs(block.body), block.result, block.header.restart
+    inputs = get_inputs(block.body)
+    result = block.result
+    restart = block.header.restart
     if any(not item.is_aggregated and (item.share or item.treatment) for item in block.body.decisions):
         return "AGG-33", "an update that the aggregation rule did not get has a share"
     if not inputs:
@@ -123,7 +125,7 @@ def find_result_defect(params: ChainParams, parent: Header, block: Block) -> tup
     steps = parent.optimizer.steps + 1 if moments else 0
     if (result.optimizer.steps, len(result.optimizer.moments)) != (steps, moments):
         return "AGG-44", f"the server optimiser must have {moments} moments and {steps} steps after this block"
-    treatments = tuple(cast(rules.Treatment, item.name.lower()) for item in result.treatments)
+    treatments = tuple(cast(aggregation_rules.Treatment, item.name.lower()) for item in result.treatments)
     is_possible = are_shares_possible(
         build_rule(params.aggregation, len(inputs)),
         Shares(result.rule, result.shares, treatments),
@@ -159,9 +161,9 @@ class UpdateEngine:
 
         **Shapes**: ``base`` and candidate (D,).
         """
-        onto = None if base is None else Onto(base, find_probe_shift(self.genesis, header.norm))
+        base_model = None if base is None else BaseModel(base, find_probe_shift(self.genesis, header.norm))
         try:
-            decoded = decode_update(read(), *self._coding, onto)
+            decoded = decode_update(read(), *self._coding, base_model)
         except PayloadFault as error:
             return CheckedPayload(None, Fault[error.code.upper()])
         if decoded.norm != header.norm:
@@ -176,7 +178,7 @@ class UpdateEngine:
         **Shapes**: (D,). **Raises** LocalProtocolError if the payload is faulty.
         """
         try:
-            return decode_update(chunks, *self._coding, Onto(model, 0, factor=factor)).update
+            return decode_update(chunks, *self._coding, BaseModel(model, 0, factor=factor)).update
         except PayloadFault as fault:
             raise LocalProtocolError("ROUND-8", "an accepted payload without fault", fault.code.upper()) from fault
 
@@ -212,7 +214,8 @@ class UpdateEngine:
         if not inputs:
             return Aggregated(parent, moments, Shares("", (), ())), parent
         result = self._apply_rule(build_rule(params.aggregation, len(inputs)), inputs, parent, read)
-        mean, optimizes = result.model, not restart and params.optimizer.name != "none"
+        mean = result.model
+        optimizes = not restart and params.optimizer.name != "none"
         if wanted and params.aggregation.rule != "weighted_mean":
             mean = self._apply_rule(RuleSpec("weighted_mean"), inputs, parent, read).model
         elif wanted and optimizes:
@@ -240,10 +243,10 @@ class UpdateEngine:
                     norms=norms,
                     clips=[item.clip for item in inputs],
                 )
-            found = [source.compute_norm(position) for position in range(len(inputs))]
+            measured = [source.compute_norm(position) for position in range(len(inputs))]
         except PayloadFault as fault:
             raise LocalProtocolError("ROUND-8", "an accepted payload without fault", fault.code.upper()) from fault
-        if result is None or found != norms:
+        if result is None or measured != norms:
             raise LocalProtocolError("ROUND-8", "an accepted payload without fault", Fault.NORM_MISMATCH.name)
         return result
 

@@ -37,10 +37,11 @@ class ForkedProcess:
         start_s = time.monotonic()
         while self._code is None:
             try:
-                found, status = os.waitpid(self.pid, 0 if timeout is None else os.WNOHANG)
+                ended, status = os.waitpid(self.pid, 0 if timeout is None else os.WNOHANG)
             except ChildProcessError:  # nobody knows the exit code if the system was told to ignore SIGCHLD
-                found, status = self.pid, 0
-            if found:
+                ended = self.pid
+                status = 0
+            if ended:
                 self._code = os.waitstatus_to_exitcode(status)
             elif timeout is not None and time.monotonic() - start_s > timeout:
                 raise subprocess.TimeoutExpired("worker", timeout)

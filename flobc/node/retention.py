@@ -34,7 +34,7 @@ def compute_updates_window_s(sync: SyncParams) -> float | None:
     return (stale_rounds + 1 + LINGERING_ROUNDS) * LONGEST_ROUND_PERIODS * sync.period_ms / 1000
 
 
-class Held(Protocol):
+class Prunable(Protocol):
     """A cache or store from which ``Retention`` deletes old models and updates, for example a ``LearningEngine``."""
 
     def keep_models(self, digests: frozenset[bytes]) -> None:
@@ -51,7 +51,7 @@ class Retention:
     is None, all payloads are kept, so that models can be recomputed later.
     """
 
-    def __init__(self, held: Held, payloads: PayloadStore | None, initial_model: bytes) -> None:
+    def __init__(self, held: Prunable, payloads: PayloadStore | None, initial_model: bytes) -> None:
         self._held = held
         self._payloads = payloads
         self._models = {0: initial_model}
@@ -70,7 +70,8 @@ class Retention:
 
     def on_commit(self, state: ChainState) -> None:
         """Delete the models and updates that no node needs after the newest block."""
-        sync, height = state.params.sync, state.height
+        sync = state.params.sync
+        height = state.height
 
         def is_allowed(base: int) -> bool:
             return base > height or is_base_allowed(sync, base, height)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import hashlib
 from dataclasses import dataclass
 
-from flobc.protocol.bounds import PPM
+from flobc.protocol.parameter_fields import PPM
 
 
 def derive_bits(seed: int, *labels: object) -> int:

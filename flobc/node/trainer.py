@@ -5,7 +5,7 @@
 from the certified model, encodes the update and signs it. The loop then publishes the signed update.
 
 The trainer remembers the highest (base height, k) that it signed, so it never signs two headers with the same pair.
-After a restart, ``Member.signed`` restores this memory. If the result of a running training can no longer be used, the
+After a restart, ``TrainerSpec.signed`` restores this memory. If the result of a running training can no longer be used, the
 trainer abandons it and starts a new one. If the chain allows several updates per base, the next training continues from
 the last local model.
 """
@@ -20,19 +20,19 @@ from dataclasses import dataclass
 import numpy as np
 
 from flobc.errors import PayloadFault, UsageError
-from flobc.learning.attacks import Attack, KnowingAttack, Knowledge
+from flobc.learning.attacks import Attack, AttackerKnowledge, OmniscientAttack
 from flobc.learning.task import Examples, TrainSettings, Vector
-from flobc.node.encryption import build_context, encrypt_chunks
-from flobc.node.engine import LearningEngine
-from flobc.node.followers import Environment
-from flobc.node.joint_training import AddTraining, train_jointly
+from flobc.node.batched_training import AddTraining, train_jointly
+from flobc.node.chain_followers import Environment
+from flobc.node.learning_engine import LearningEngine
+from flobc.node.local_update import TrainedUpdate, Training, make_garbage, make_update
+from flobc.node.payload_encryption import build_context, encrypt_chunks
 from flobc.node.seeds import derive_seed
-from flobc.node.training import TrainedUpdate, Training, make_garbage, make_update
-from flobc.numerics.codecs.transfer import EncodedUpdate
-from flobc.numerics.parallel import for_each
-from flobc.ports.observing import mark
+from flobc.numerics.codecs.chunking import EncodedUpdate
+from flobc.numerics.thread_pool import for_each
 from flobc.ports.stores import Payload
-from flobc.protocol.consensus.reading import get_recipients
+from flobc.ports.telemetry import mark
+from flobc.protocol.consensus.key_rotation import get_recipients
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import tagged
 from flobc.protocol.identity import Identity
@@ -44,13 +44,13 @@ from flobc.protocol.sync import is_base_allowed
 
 
 @dataclass(frozen=True)
-class Learning:
+class TrainerContext:
     """Objects that all trainers of one process share.
 
     ``on_signed`` is called on the worker thread, with each signed payload and the update that it contains. It returns
     the payload to publish. ``know`` returns the other trainers' updates, which some attacks need. ``ahead``: whether to
     compute the candidates of updates too, because validators in this process will need them. ``hold`` gets each vector
-    that the trainer needs again later, and returns it or a copy, for example in a file. ``most_updates`` is how many
+    that the trainer needs again later, and returns it or a copy, for example in a file. ``max_updates`` is how many
     updates each trainer's privacy budget allows, or None if there is no budget (PRIV-17). All noise of a training
     follows from ``noise_key``, or from each trainer's own key if it is None.
     """
@@ -59,15 +59,15 @@ class Learning:
     settings: TrainSettings
     seed: int
     on_signed: Callable[[Payload, EncodedUpdate], Payload] | None = None
-    know: Callable[[Train], Knowledge] | None = None
+    know: Callable[[Train], AttackerKnowledge] | None = None
     ahead: bool = False
     hold: Callable[[Vector], Vector] = lambda vector: vector
-    most_updates: int | None = None
+    max_updates: int | None = None
     noise_key: Identity | None = None
 
 
 @dataclass(frozen=True)
-class Member:
+class TrainerSpec:
     """One trainer with its number, key and data.
 
     ``signed`` contains the headers that the trainer signed before a restart. ``join`` is the trainer's request to join
@@ -120,15 +120,19 @@ class TrainerNode:
     def __init__(
         self,
         environment: Environment,
-        learning: Learning,
-        member: Member,
+        learning: TrainerContext,
+        member: TrainerSpec,
         publish: Callable[[Payload], None],
         *,
         joint: AddTraining | None = None,
         starting: Callable[[Train], AbstractContextManager[None]] = lambda _: contextlib.nullcontext(),
     ) -> None:
-        self._environment, self._learning, self._member = environment, learning, member
-        self._publish, self._joint, self._starting = publish, joint, starting
+        self._environment = environment
+        self._learning = learning
+        self._member = member
+        self._publish = publish
+        self._joint = joint
+        self._starting = starting
         self._shard = member.shard
         if member.attack is not None:
             rng = np.random.Generator(np.random.PCG64(derive_seed(learning.seed, "attack", member.index)))
@@ -159,8 +163,8 @@ class TrainerNode:
         return any(isinstance(duty, Train) and self._exceeds_budget(duty) for duty in self._get_duties())
 
     def _exceeds_budget(self, duty: Train) -> bool:
-        most = self._learning.most_updates
-        return most is not None and duty.updates > most
+        maximum = self._learning.max_updates
+        return maximum is not None and duty.updates > maximum
 
     def _get_duties(self) -> tuple[Duty, ...]:
         return rules.get_duties(self._role, self._state)
@@ -199,7 +203,9 @@ class TrainerNode:
 
     def _start(self, duty: Train) -> None:
         self._current = duty
-        environment, learning, member = self._environment, self._learning, self._member
+        environment = self._environment
+        learning = self._learning
+        member = self._member
         start = None
         if duty.k > 0 and self._local is not None and self._local[0] == duty.base_height:
             start = self._local[1]
@@ -207,7 +213,8 @@ class TrainerNode:
             self._residuals = (self._residuals[1], self._residuals[1])
         state = self._state
         seed = derive_seed(learning.seed, "train", member.index, duty.base_height, duty.k)
-        key, noise_key = member.identity.public_key, learning.noise_key or member.identity
+        key = member.identity.public_key
+        noise_key = learning.noise_key or member.identity
         training = Training(
             duty.model,
             start,
@@ -240,7 +247,8 @@ class TrainerNode:
         self, duty: Train, state: ChainState, training: Training, base: Vector, trained: TrainedUpdate
     ) -> LocalResult:
         """Build and sign the payload. This runs on a worker thread and therefore reads only immutable data."""
-        member, learning = self._member, self._learning
+        member = self._member
+        learning = self._learning
         made = trained.update
         if member.attack is not None and trained.vector is not None:
             made = self._attack(member.attack, duty, training, base, trained.vector)
@@ -268,7 +276,8 @@ class TrainerNode:
         mark("signed", duty.base_height + 1)
         if learning.on_signed is not None:
             payload = learning.on_signed(payload, made)
-        vector, rest = trained.vector if training.continues else None, made.residual
+        vector = trained.vector if training.continues else None
+        rest = made.residual
         return LocalResult(
             payload,
             None if vector is None else learning.hold(vector),
@@ -276,9 +285,10 @@ class TrainerNode:
         )
 
     def _attack(self, attack: Attack, duty: Train, training: Training, base: Vector, vector: Vector) -> EncodedUpdate:
-        learning, index = self._learning, self._member.index
+        learning = self._learning
+        index = self._member.index
         rng = np.random.Generator(np.random.PCG64(derive_seed(training.seed, "attack")))
-        if not isinstance(attack, KnowingAttack):
+        if not isinstance(attack, OmniscientAttack):
             delta = attack.poison_update(vector - base, rng, index)
         elif learning.know is None:
             raise UsageError(
@@ -309,7 +319,8 @@ class TrainerNode:
 
     def _publish_held(self) -> None:
         """Publish finished updates. Some attacks delay each update until its base is almost too old."""
-        attack, state = self._member.attack, self._state
+        attack = self._member.attack
+        state = self._state
         waits = attack is not None and attack.holds_back
         for payload in [*self._held]:
             if not (waits and is_base_allowed(state.params.sync, payload.header.base_height, state.height + 1)):

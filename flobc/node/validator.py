@@ -23,13 +23,13 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
-from flobc.errors import FlobcError, LocalProtocolError, NotHeld, TransientError
-from flobc.node.encryption import ReadingStores
-from flobc.node.followers import Environment, LogFollower
-from flobc.node.scoring import Scorer
-from flobc.ports.observing import mark
+from flobc.errors import FlobcError, LocalProtocolError, NotFoundError, TransientError
+from flobc.node.chain_followers import Environment, LogFollower
+from flobc.node.payload_encryption import ReadingStores
+from flobc.node.scorer import Scorer
 from flobc.ports.stores import SealStore
-from flobc.protocol.consensus.forgetting import get_settled_before, is_forgotten
+from flobc.ports.telemetry import mark
+from flobc.protocol.consensus.erasure import get_settled_before, is_forgotten
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import (
@@ -57,7 +57,7 @@ from flobc.protocol.roles.duties import (
     RunTimer,
     ScoreUpdate,
 )
-from flobc.protocol.roles.reading import find_oldest_number
+from flobc.protocol.roles.key_rotation import find_oldest_number
 
 T = TypeVar("T")
 
@@ -82,12 +82,18 @@ class ValidatorNode:
         seals: SealStore,
         reading: ReadingStores | None = None,
     ) -> None:
-        self._follower, self._clock, self._durations = environment.follower, environment.clock, environment.durations
-        self._identity, self._scorer, self._seals = identity, scorer, seals
-        self._key, state = identity.public_key, self._follower.state
+        self._follower = environment.follower
+        self._clock = environment.clock
+        self._durations = environment.durations
+        self._identity = identity
+        self._scorer = scorer
+        self._seals = seals
+        self._key = identity.public_key
+        state = self._follower.state
         has_approved = seals.load_approve(state.chain, self._key) is not None
         self._role = rules.build_role(state.genesis, self._key, seals.load(self._key), has_approved=has_approved)
-        self._reading, self._oldest_key = reading, 0
+        self._reading = reading
+        self._oldest_key = 0
         if reading is not None:
             self._role = rules.on_reading_key(self._role, next((key.public_key for key in reading.keys.load()), b""))
         self._busy: set[tuple[object, ...]] = set()
@@ -138,7 +144,8 @@ class ValidatorNode:
         return any(self._perform(duty) for duty in rules.get_last_duties(role, state, may_vote=may_vote))
 
     def _perform(self, duty: Duty) -> bool:
-        scorer, durations = self._scorer, self._durations
+        scorer = self._scorer
+        durations = self._durations
         if isinstance(duty, Publish):
             return self._publish(duty.message)
         if isinstance(duty, EvaluateBase):
@@ -154,7 +161,8 @@ class ValidatorNode:
                 lambda losses: self._on_losses(scoring.height, scoring.number, losses),
             )
         elif isinstance(duty, Aggregate):
-            height, parent = duty.closed.height, self._state.head.header
+            height = duty.closed.height
+            parent = self._state.head.header
             self._start(
                 [("aggregate", height)],
                 lambda: scorer.aggregate(duty.closed, parent),
@@ -197,7 +205,7 @@ class ValidatorNode:
         def attempt() -> T | FlobcError:
             try:
                 return work()
-            except (NotHeld, TransientError) as error:
+            except (NotFoundError, TransientError) as error:
                 return error
 
         def finish(result: T | FlobcError) -> None:
@@ -319,7 +327,8 @@ class ValidatorNode:
 
     def _forget_updates(self) -> None:
         """Carry out the requests to forget updates, as far as no block can use these updates any more."""
-        state, reading = self._state, self._reading
+        state = self._state
+        reading = self._reading
         if reading is None:
             return
         settled = get_settled_before(state, self._key)

@@ -30,7 +30,8 @@ def compile_kernel(kernel: Callable[..., Any], kinds: tuple[Kind, ...]) -> bytes
     internal here, so LLVM sees that this code is never used, and removes it.
     """
     text, name = _translate(kernel, kinds)
-    module, machine = llvm.parse_assembly(_NO_COUNTS), get_machine()
+    module = llvm.parse_assembly(_NO_COUNTS)
+    machine = get_machine()
     module.link_in(llvm.parse_assembly(text))
     for function in module.functions:
         if not function.is_declaration:

@@ -55,60 +55,75 @@ def inner_products(rows: UpdateRows, norm: int) -> Gram:
 
     ``norm`` is the norm of the longest update. Each thread needs at most 24 KiB of extra memory per row.
     """
-    count, scale, lock = len(rows.positions), get_scale(norm), threading.Lock()
+    count = len(rows.positions)
+    scale = get_scale(norm)
+    lock = threading.Lock()
     total = np.zeros((count, count))
 
     def add_part(start: int, stop: int, addresses: Addresses) -> None:
         reach = (start, min(stop, rows.layout.trained))
         even = count + count % 2
-        values, found = np.zeros((even, _BLOCK if count < _MANY_ROWS else _LARGE_BLOCK)), np.zeros((even, even))
+        values = np.zeros((even, _BLOCK if count < _MANY_ROWS else _LARGE_BLOCK))
+        block_products = np.zeros((even, even))
         multiply = _multiply_few if count < _MANY_ROWS else _multiply_many
-        multiply(addresses.trained, rows.discounts, scale, reach, values, found)
+        multiply(addresses.trained, rows.discounts, scale, reach, values, block_products)
         with lock:
-            np.add(total, found[:count, :count], out=total)
+            np.add(total, block_products[:count, :count], out=total)
 
     rows.for_each_part(add_part)
     return total.astype(np.int64)
 
 
 def _multiply_many(
-    addresses: Int64s, discounts: Int32s, scale: np.float32, reach: tuple[int, int], values: Float64s, found: Float64s
+    addresses: Int64s,
+    discounts: Int32s,
+    scale: np.float32,
+    reach: tuple[int, int],
+    values: Float64s,
+    block_products: Float64s,
 ) -> None:
     for start in range(*reach, _LARGE_BLOCK):
         count = min(_LARGE_BLOCK, reach[1] - start)
         _load(addresses, discounts, scale, (start, count), values)
-        found += values[:, :count] @ values[:, :count].T
+        block_products += values[:, :count] @ values[:, :count].T
 
 
 @exact_kernel
 def _multiply_few(
-    addresses: Int64s, discounts: Int32s, scale: np.float32, reach: tuple[int, int], values: Float64s, found: Float64s
+    addresses: Int64s,
+    discounts: Int32s,
+    scale: np.float32,
+    reach: tuple[int, int],
+    values: Float64s,
+    block_products: Float64s,
 ) -> None:
-    """Add the inner products to ``found`` (float64[n, n]). ``values`` is memory for a block of all rows.
+    """Add the inner products to ``block_products`` (float64[n, n]). ``values`` is memory for a block of all rows.
 
     n is even. If the number of rows is odd, there is one more row of zeros.
     """
-    padded = len(found)
+    padded = len(block_products)
     for start in range(reach[0], reach[1], _BLOCK):
         count = min(_BLOCK, reach[1] - start)
         _load(addresses, discounts, scale, (start, count), values)
         for i in range(0, padded, 2):
-            a, b = values[i], values[i + 1]
+            a = values[i]
+            b = values[i + 1]
             for j in range(0, i + 2, 2):
-                c, d = values[j], values[j + 1]
+                c = values[j]
+                d = values[j + 1]
                 ac = ad = bc = bd = 0.0  # separate variables, because compilers do not keep array items in registers
                 for k in range(count):
                     ac += a[k] * c[k]
                     ad += a[k] * d[k]
                     bc += b[k] * c[k]
                     bd += b[k] * d[k]
-                found[i, j] += ac
-                found[i, j + 1] += ad
-                found[i + 1, j] += bc
-                found[i + 1, j + 1] += bd
+                block_products[i, j] += ac
+                block_products[i, j + 1] += ad
+                block_products[i + 1, j] += bc
+                block_products[i + 1, j + 1] += bd
     for i in range(padded):
         for j in range(i):
-            found[j, i] = found[i, j]
+            block_products[j, i] = block_products[i, j]
 
 
 @kernel
@@ -119,7 +134,9 @@ def _load(addresses: Int64s, discounts: Int32s, scale: np.float32, part: tuple[i
     """
     start, count = part
     for i in range(len(addresses)):
-        row, into, discount = row_at(addresses[i], start, count), values[i], np.float64(discounts[i])
+        row = row_at(addresses[i], start, count)
+        into = values[i]
+        discount = np.float64(discounts[i])
         for k in range(count):
             into[k] = np.float64(np.rint(row[k] * scale))
         if discount != DISCOUNT_ONE:
@@ -143,7 +160,8 @@ def find_geometric_median(products: Gram, weights: Sequence[int]) -> list[int]:
 
     **Source**: Pillutla, Kakade and Harchaoui, arXiv 1912.13445, algorithm 2.
     """
-    shares, exact = _normalise(weights), products.astype(object)
+    shares = _normalise(weights)
+    exact = products.astype(object)
     for _ in range(MEDIAN_STEPS):
         total = sum(shares)
         distances = [max(total, distance) for distance in _measure(exact, shares, total)]
@@ -162,7 +180,8 @@ def clip_to_center(products: Gram, weights: Sequence[int]) -> list[int]:
     **Source**: Karimireddy, He and Jaggi, ICML 2021 (arXiv 2012.10333), equation 6, where the clipping radius is a
     parameter.
     """
-    shares, exact = [0] * len(weights), products.astype(object)
+    shares = [0] * len(weights)
+    exact = products.astype(object)
     mass = sum(weights) * _FULL
     for _ in range(CLIPPING_STEPS):
         distances = _measure(exact, shares, WEIGHT_ONE)

@@ -43,7 +43,8 @@ class Kernel(Generic[P, R]):
     """
 
     def __init__(self, function: Callable[P, R], *, reorders: bool) -> None:
-        self._function, self._reorders = function, reorders
+        self._function = function
+        self._reorders = reorders
         self._loaded: dict[tuple[Kind, ...], Callable[..., Any]] = {}
         functools.update_wrapper(self, function)
 

@@ -20,7 +20,7 @@ from typing import Any, TypeAlias
 import llvmlite  # type: ignore[import-untyped]
 import llvmlite.binding as llvm  # type: ignore[import-untyped]
 
-from flobc.folders import get_cache
+from flobc.cache_directory import get_cache
 
 Kind: TypeAlias = Any
 """The type of an argument: ``(dtype character, dimensions)`` of an array, ``(class, kinds)`` of a tuple, or the

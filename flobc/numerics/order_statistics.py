@@ -20,9 +20,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from flobc.numerics.aggregate import Tile, add_by_part, add_step, find_peaks, make_tile
 from flobc.numerics.kernels import Float32s, Float64s, Int32s, Int64s, kernel, row_at
 from flobc.numerics.vectors import DISCOUNT_ONE, Target, UpdateRows, find_units
+from flobc.numerics.weighted_mean import Tile, add_by_part, add_step, find_peaks, make_tile
 
 MAX_NETWORK_ROWS = 256
 """Largest number of rows for a sorting network. For more rows, its n log^2 n comparisons cost more than bisection."""
@@ -50,12 +50,16 @@ def _merge_exchange(count: int) -> list[tuple[int, int]]:
     largest = 1 << max((count - 1).bit_length() - 1, 0)
     width = largest
     while width > 0:
-        span, offset, distance = largest, 0, width
+        span = largest
+        offset = 0
+        distance = width
         while True:
             pairs += [(i, i + distance) for i in range(count - distance) if i & width == offset]
             if span == width:
                 break
-            distance, span, offset = span - width, span >> 1, width
+            distance = span - width
+            span = span >> 1
+            offset = width
         width >>= 1
     return pairs
 
@@ -64,9 +68,11 @@ def _merge_exchange(count: int) -> list[tuple[int, int]]:
 def exchange(values: Int32s, pairs: Int32s, lanes: int) -> None:
     """Apply the network ``pairs`` to the rows of ``values`` (int32[n, lanes]), in all lanes at once."""
     for p in range(len(pairs)):
-        low, high = values[pairs[p, 0]], values[pairs[p, 1]]
+        low = values[pairs[p, 0]]
+        high = values[pairs[p, 1]]
         for j in range(lanes):
-            a, b = low[j], high[j]
+            a = low[j]
+            b = high[j]
             low[j] = min(a, b)
             high[j] = max(a, b)
 
@@ -161,7 +167,8 @@ class _Blocks(NamedTuple):
 
 
 def _make_blocks(rows: int) -> _Blocks:
-    values, work = np.zeros((_BLOCK // _LANES, rows, _LANES), np.int32), np.zeros((6, _LANES), np.int32)
+    values = np.zeros((_BLOCK // _LANES, rows, _LANES), np.int32)
+    work = np.zeros((6, _LANES), np.int32)
     return _Blocks(values, make_tile(_BLOCK), work, np.zeros(_LANES, np.int64))
 
 
@@ -174,7 +181,8 @@ def _gather(addresses: Int64s, discounts: Int32s, start: int, count: int, blocks
         row = row_at(addresses[i], start, count)
         discount = np.int64(discounts[i])
         for first in range(0, count, _LANES):
-            into, factors = blocks.values[first // _LANES, i], blocks.tile.factors[first : first + _LANES]
+            into = blocks.values[first // _LANES, i]
+            factors = blocks.tile.factors[first : first + _LANES]
             width = min(_LANES, count - first)
             for j in range(width):
                 into[j] = np.int32(np.rint(row[first + j] * factors[j]))
@@ -226,8 +234,14 @@ def _select(values: Int32s, weights: Int32s, threshold: int, search: _Search) ->
             middle[j] = (lowest[j] + highest[j]) >> 1
             mass[j] = 0
         for i in range(0, len(weights), _GROUP):
-            a, b, c, d = values[i], values[i + 1], values[i + 2], values[i + 3]
-            wa, wb, wc, wd = weights[i], weights[i + 1], weights[i + 2], weights[i + 3]
+            a = values[i]
+            b = values[i + 1]
+            c = values[i + 2]
+            d = values[i + 3]
+            wa = weights[i]
+            wb = weights[i + 1]
+            wc = weights[i + 2]
+            wd = weights[i + 3]
             for j in range(_LANES):
                 m = middle[j]
                 mass[j] += (
@@ -270,8 +284,11 @@ def _add_trimmed_mean(
     """
     weights, discounts, mass = scales
     kept = mass - 2 * cut
-    work, totals = blocks.work, blocks.totals
-    bottom, top, highest = work[0], work[1], work[2]
+    work = blocks.work
+    totals = blocks.totals
+    bottom = work[0]
+    top = work[1]
+    highest = work[2]
     for start in range(target.start, target.stop, _LANES):
         values, units = _values_at(addresses, discounts, start, target, blocks)
         _find_range(values, bottom, highest)
@@ -285,7 +302,8 @@ def _add_trimmed_mean(
         for j in range(_LANES):
             totals[j] = -cut * (np.int64(bottom[j]) + np.int64(top[j]))
         for i in range(len(addresses)):
-            row, weight = values[i], np.int64(weights[i])
+            row = values[i]
+            weight = np.int64(weights[i])
             for j in range(_LANES):
                 totals[j] += weight * np.int64(min(max(row[j], bottom[j]), top[j]))
         for j in range(min(_LANES, target.stop - start)):
@@ -304,7 +322,8 @@ def _add_ranks(
     for start in range(target.start, target.stop, _LANES):
         values, units = _values_at(addresses, discounts, start, target, blocks)
         exchange(values, pairs, _LANES)
-        low, high = values[first], values[last]
+        low = values[first]
+        high = values[last]
         for j in range(_LANES):
             totals[j] = -part * (np.int64(low[j]) + np.int64(high[j]))
         for i in range(first, last + 1):

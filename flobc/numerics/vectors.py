@@ -17,7 +17,7 @@ import numpy.typing as npt
 
 from flobc.errors import LocalProtocolError, PayloadFault
 from flobc.numerics.kernels import Float32s, Float64s, Int32s, Int64s, checked, kernel, read_only
-from flobc.numerics.parallel import for_each, for_each_range, split_range
+from flobc.numerics.thread_pool import for_each, for_each_range, split_range
 
 LARGEST = 2.0**127
 """Limit for magnitudes. The numbers of an update must be below it, and the numbers of a model must not exceed it."""
@@ -118,7 +118,7 @@ NO_SUM = Sum(NOTHING, NO_MODEL, np.float32(1))
 
 
 @dataclass(frozen=True)
-class Onto:
+class BaseModel:
     """The model (float32[D]) to which an update is added, after its division by 2^``shift`` (AGG-4).
 
     The update is also multiplied by ``factor``. The result is written to ``out`` (float32[D]), or else to a new array.
@@ -145,7 +145,7 @@ def build_candidate(
     """
     model = checked(model, np.float32, layout.size, "model")
     update = checked(update, np.float32, layout.size, "update")
-    candidate = Onto(model, shift, out).build_sum(layout.size)
+    candidate = BaseModel(model, shift, out).build_sum(layout.size)
 
     def add(start: int, stop: int) -> None:
         border = layout.find_border(start, stop)
@@ -162,13 +162,13 @@ def find_fault(values: Float32s) -> PayloadFault | None:
         return None
     finite = np.isfinite(values)
     if not finite.all():
-        place = int(np.argmin(finite))
-        return PayloadFault("non_finite", f"value {place} is {values[place]}, expected a number")
+        index = int(np.argmin(finite))
+        return PayloadFault("non_finite", f"value {index} is {values[index]}, expected a number")
     size = np.abs(values)
-    place = int(np.argmax((size >= LARGEST) | ((size < SMALLEST) & (size > 0))))
+    index = int(np.argmax((size >= LARGEST) | ((size < SMALLEST) & (size > 0))))
     return PayloadFault(
         "out_of_range",
-        f"value {place} is {values[place]:g}, expected 0 or a magnitude from {SMALLEST:g} to {LARGEST:g}",
+        f"value {index} is {values[index]:g}, expected 0 or a magnitude from {SMALLEST:g} to {LARGEST:g}",
     )
 
 
@@ -182,7 +182,8 @@ def find_units(peaks: Float32s, scales: Float32s, units: Float64s) -> None:
     ``peaks`` holds the largest magnitude of each coordinate and is overwritten. ``scales`` receives the inverse of the
     units.
     """
-    bits, inverse = peaks.view(np.int32), scales.view(np.int32)
+    bits = peaks.view(np.int32)
+    inverse = scales.view(np.int32)
     for j in range(len(peaks)):
         # Powers of two are built from the bits of their exponent. With an exponent below 32, the unit would not be a
         # normal number.
@@ -202,11 +203,12 @@ def _add_scaled(model: Float32s, update: Float32s, scale: np.float32, out: Float
 @kernel
 def _has_fault(values: Float32s) -> int:
     faults = np.int32(0)
-    largest, least = np.float32(LARGEST), np.float32(SMALLEST)
+    largest = np.float32(LARGEST)
+    minimum = np.float32(SMALLEST)
     for i in range(len(values)):
         size = abs(values[i])
         # Comparisons with NaN are False, so NaN counts as a fault.
-        fits = (size < largest) & ((size >= least) | (size == np.float32(0)))
+        fits = (size < largest) & ((size >= minimum) | (size == np.float32(0)))
         faults |= np.int32(0) if fits else np.int32(1)
     return int(faults)
 
@@ -240,7 +242,7 @@ class ArraySource(UpdateSource):
     """
 
     def __init__(self, arrays: Sequence[Float32s] | Float32s, size: int) -> None:
-        self._arrays = [checked(array, np.float32, size, f"update {place}") for place, array in enumerate(arrays)]
+        self._arrays = [checked(array, np.float32, size, f"update {index}") for index, array in enumerate(arrays)]
         self.parts = split_range(size)
 
     def __len__(self) -> int:
@@ -318,7 +320,8 @@ class UpdateRows:
             start, stop = self.source.parts[index]
             arrays = self.source.read(index, self.positions)
             trained = np.array([array.ctypes.data for array in arrays], dtype=np.int64) - 4 * start
-            statistics, border = trained, self.layout.find_border(start, stop)
+            statistics = trained
+            border = self.layout.find_border(start, stop)
             if arrays and border < stop:
                 clipped = _clip_statistics(np.stack([array[border - start :] for array in arrays]))
                 statistics = clipped.ctypes.data + np.arange(len(clipped)) * clipped.strides[0] - 4 * border

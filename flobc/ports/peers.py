@@ -11,8 +11,8 @@ from flobc.learning.task import Vector
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState, build_initial_state
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
-from flobc.protocol.params import Genesis
 from flobc.protocol.roles.checkpoint import Checkpoint, resume
 
 
@@ -53,7 +53,7 @@ class LedgerPeer(Protocol):
         """Close all connections. This ends a running ``follow``."""
 
 
-class ChainArchive:
+class ChainReader:
     """A stored chain: genesis, log, blocks, and all payloads and models that were not deleted.
 
     The data is not trusted; ``verify_chain`` checks it. All methods that read raise DataError if the data is damaged. A
@@ -85,7 +85,7 @@ class ChainArchive:
         """The height of the oldest block that is surely stored."""
         return 1 if self.checkpoint is None else self.checkpoint.height
 
-    def copy(self) -> ChainArchive | None:
+    def copy(self) -> ChainReader | None:
         """Return an archive of the same chain for another process, or None if only one process can read it."""
         return None
 

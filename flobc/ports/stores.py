@@ -91,8 +91,8 @@ class LazyChunks(Sequence[bytes]):
     @overload
     def __getitem__(self, index: slice) -> Sequence[bytes]: ...
     def __getitem__(self, index: int | slice) -> bytes | Sequence[bytes]:
-        places = range(len(self))[index]
-        return self.load(places) if isinstance(places, int) else [self.load(place) for place in places]
+        indices = range(len(self))[index]
+        return self.load(indices) if isinstance(indices, int) else [self.load(position) for position in indices]
 
 
 @dataclass(frozen=True)
@@ -206,8 +206,8 @@ def require_sealing(seal: Seal, approve: Approve | None, last: Seal | None) -> N
     ``approve`` is the validator's approval of a successor, and ``last`` is its last seal. Both may be None.
     """
     if last is not None and last.chain == seal.chain and last.height >= seal.height and last.header != seal.header:
-        found = f"a new seal for height {seal.height} after one for height {last.height}"
-        raise LocalProtocolError("ROUND-15", "one seal per height, in ascending order", found)
+        actual = f"a new seal for height {seal.height} after one for height {last.height}"
+        raise LocalProtocolError("ROUND-15", "one seal per height, in ascending order", actual)
     if approve is not None:
         raise LocalProtocolError("CHAIN-14", "no seal after the approval of a successor", f"a seal for {seal.height}")
 
@@ -260,11 +260,11 @@ class CheckpointStore(Protocol):
         """Delete a checkpoint, if it is stored."""
 
 
-def require_state(digest: bytes, state: bytes, place: object) -> None:
-    """Check that the state read from ``place`` has this digest. **Raises** DataError if not."""
+def require_state(digest: bytes, state: bytes, location: object) -> None:
+    """Check that the state read from ``location`` has this digest. **Raises** DataError if not."""
     if compute_state_digest(state) != digest:
         raise DataError(
-            f"The state {digest.hex()} in {place} is damaged: its digest is wrong. Fetch it from another ledger."
+            f"The state {digest.hex()} in {location} is damaged: its digest is wrong. Fetch it from another ledger."
         )
 
 

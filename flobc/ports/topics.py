@@ -10,7 +10,7 @@ from typing import Protocol
 
 from flobc.errors import DataError, LocalProtocolError
 from flobc.ports.stores import require_record
-from flobc.protocol.params import Genesis, get_chain_id
+from flobc.protocol.genesis import Genesis, get_chain_id
 
 logger = logging.getLogger(__name__)
 
@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 class Entry:
     """One record of a topic. Offsets grow within a partition and may have gaps.
 
-    ``traces`` are the ``traceparent`` values that the sender attached (``flobc.ports.observing``). They are not signed,
+    ``traces`` are the ``traceparent`` values that the sender attached (``flobc.ports.telemetry``). They are not signed,
     so nothing may depend on them (WIRE-15).
     """
 
@@ -89,20 +89,20 @@ def require_entry(key: bytes, value: bytes, max_record_bytes: int) -> None:
         raise LocalProtocolError("WIRE-11", f"at most {max_record_bytes} bytes of key and value", f"{size_bytes} bytes")
 
 
-def require_same_topic(name: str, known: bytes, found: bytes, *, forgets: bool) -> bool:
+def require_same_topic(name: str, known: bytes, actual: bytes, *, forgets: bool) -> bool:
     """Return whether this is still the topic that a node has read before, so that its saved offsets are valid.
 
-    ``known`` is the topic id that the node saved. ``found`` is the id of the topic that has this name now. If one of
+    ``known`` is the topic id that the node saved. ``actual`` is the id of the topic that has this name now. If one of
     the ids is empty, the topic is assumed to be the same. ``forgets`` says that the topic may lose old records.
 
     **Raises** DataError if this is another topic and ``forgets`` is not set.
     """
-    if not known or not found or known == found:
+    if not known or not actual or known == actual:
         return True
     if not forgets:
         raise DataError(
             f"The topic {name} was deleted and made again since this node last read it, so earlier records are "
-            "missing; restore the topic, or continue with a successor of the chain (flobc succession --help)."
+            "missing; restore the topic, or continue with a successor of the chain (flobc reconfiguration --help)."
         )
     logger.warning("The topic %s was deleted and made again; reading the new one from its first record.", name)
     return False

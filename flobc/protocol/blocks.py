@@ -240,7 +240,8 @@ class Block:
         """The parts of this block that follow from aggregating its updates."""
         header = self.header
         used = [item for item in self.body.decisions if item.is_aggregated]
-        shares, treatments = tuple(item.share for item in used), tuple(item.treatment for item in used)
+        shares = tuple(item.share for item in used)
+        treatments = tuple(item.treatment for item in used)
         return RoundResult(header.model, header.optimizer, header.rule, shares, treatments)
 
     @property

@@ -104,14 +104,14 @@ class _Reader:
 
 @dataclasses.dataclass(frozen=True)
 class _Form:
-    """The functions that write and read values of one annotation. ``least`` is the smallest size of a value in bytes.
+    """The functions that write and read values of one annotation. ``minimum`` is the smallest size of a value in bytes.
 
     ``packed`` is set for fixed-width values, which are packed together with adjacent ones.
     """
 
     write: Callable[[list[bytes], Any], None]
     read: Callable[[_Reader], Any]
-    least: int
+    minimum: int
     packed: Packed | None = None
 
 
@@ -120,7 +120,8 @@ _INTEGER_CODES = {1: "B", 2: "H", 4: "I", 8: "Q"}
 
 
 def _integer(width: _Width) -> _Form:
-    size, signed = width.size, width.signed
+    size = width.size
+    signed = width.signed
 
     def write(out: list[bytes], value: int) -> None:
         try:
@@ -212,7 +213,7 @@ def _sequence(item: _Form) -> _Form:
             item.write(out, value)
 
     def read(reader: _Reader) -> tuple[Any, ...]:
-        return tuple(map(item.read, itertools.repeat(reader, reader.length(item.least or 1))))
+        return tuple(map(item.read, itertools.repeat(reader, reader.length(item.minimum or 1))))
 
     return _Form(write, read, 4)
 
@@ -232,7 +233,7 @@ def _mapping(key: _Form, value: _Form) -> _Form:
     def read(reader: _Reader) -> dict[Any, Any]:
         result: dict[Any, Any] = {}
         previous = b""
-        for index in range(reader.length(max(1, key.least + value.least))):
+        for index in range(reader.length(max(1, key.minimum + value.minimum))):
             item = key.read(reader)
             encoded = key_bytes(item)
             if index and encoded <= previous:
@@ -253,7 +254,7 @@ def _optional(inner: _Form) -> _Form:
     return _Form(write, lambda reader: inner.read(reader) if _read_bool(reader) else None, 1)
 
 
-class Covered:
+class Signable:
     """A dataclass whose last field is a signature over all other fields."""
 
     @functools.cached_property
@@ -288,7 +289,7 @@ def _build_record_form(cls: type[Any], skip_last: bool) -> _Form:
         parts.append((members, PackedFields(packed) if is_fixed and len(members) > 1 else None))
 
     create = build_creator(cls)
-    is_covered = issubclass(cls, Covered) and not skip_last
+    is_covered = issubclass(cls, Signable) and not skip_last
     last_name, last = fields[-1] if fields else ("", _TEXT)
 
     def write(out: list[bytes], value: Any) -> None:
@@ -308,19 +309,19 @@ def _build_record_form(cls: type[Any], skip_last: bool) -> _Form:
         values: list[Any] = []
         start = reader.offset
         for members, packed in parts:
-            found = None if packed is None else packed.unpack(reader.data, reader.offset)
-            if packed is not None and found is not None:
+            unpacked = None if packed is None else packed.unpack(reader.data, reader.offset)
+            if packed is not None and unpacked is not None:
                 reader.offset += packed.size
-                values += found
+                values += unpacked
             else:
                 for _, form in members:
                     values.append(form.read(reader))
         made = create(values)
         if is_covered:  # these bytes are the only encoding of the message, so it need not be encoded again
-            made.__dict__["covered"] = reader.data[start : reader.offset - last.least]
+            made.__dict__["covered"] = reader.data[start : reader.offset - last.minimum]
         return made
 
-    return _Form(write, read, sum(form.least for _, form in fields))
+    return _Form(write, read, sum(form.minimum for _, form in fields))
 
 
 _PLAIN: dict[Any, _Form] = {
@@ -338,7 +339,8 @@ def _form(hint: Any) -> _Form:
     """
     if hint in _PLAIN:
         return _PLAIN[hint]
-    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    origin = typing.get_origin(hint)
+    arguments = typing.get_args(hint)
     if origin is Annotated:
         meaning = arguments[1]
         return _integer(meaning) if isinstance(meaning, _Width) else _fixed(meaning.size)

@@ -185,7 +185,8 @@ class _KnownValid:
         """Add one signature. Once the young generation is full, the old one is evicted."""
         self._young[item] = None
         if len(self._young) >= _CACHE_ENTRIES // 2:
-            self._old, self._young = self._young, {}
+            self._old = self._young
+            self._young = {}
 
     def holds(self, item: ValidSignature) -> bool:
         """Return whether exactly this key, message and signature were added recently."""

@@ -28,10 +28,10 @@ from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass
 
 from flobc.protocol.blocks import Decision, ScoringPass
-from flobc.protocol.bounds import PPM
-from flobc.protocol.chain_params import ScoringParams
 from flobc.protocol.encoding import U32
 from flobc.protocol.messages import Losses, Mark
+from flobc.protocol.parameter_fields import PPM
+from flobc.protocol.params import ScoringParams
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.protocol.trust_policies import RECOVERY_EVIDENCE
 
@@ -70,14 +70,15 @@ def read_loss(bits: int) -> int:
     >>> read_loss(encode_loss(1.5)) / 2**LOSS_UNIT_BITS
     1.5
     """
-    exponent, fraction = (bits >> 23) & 0xFF, bits & 0x7FFFFF
+    exponent = (bits >> 23) & 0xFF
+    fraction = bits & 0x7FFFFF
     size = (fraction | 0x800000) << (exponent - 1) if exponent else fraction
     return -size if bits >> 31 else size
 
 
 def list_probed(probes: Sequence[int]) -> list[int]:
     """Return the positions of the decisions that a pass scores. ``Losses.probed`` has one loss for each of them."""
-    return [place for place, probe in enumerate(probes) if probe]
+    return [index for index, probe in enumerate(probes) if probe]
 
 
 def list_solo(decisions: Sequence[Decision], probes: Sequence[int], turn: int, validators: int) -> list[int]:
@@ -97,8 +98,8 @@ def compute_scores(probes: Sequence[int], losses: Losses) -> dict[int, int]:
     """
     mean = read_loss(losses.mean)
     return {
-        place: (mean - read_loss(bits)) * WEIGHT_ONE // probes[place]
-        for place, bits in zip(list_probed(probes), losses.probed, strict=True)
+        index: (mean - read_loss(bits)) * WEIGHT_ONE // probes[index]
+        for index, bits in zip(list_probed(probes), losses.probed, strict=True)
     }
 
 
@@ -127,7 +128,8 @@ def is_regression(params: ScoringParams, history: LossHistory, pairs: Iterable[t
     """
     if not params.max_regression_ppm:
         return False
-    first, best = read_loss(history.first), read_loss(history.best)
+    first = read_loss(history.first)
+    best = read_loss(history.best)
     limit = best + max(abs(first), first - best) * params.max_regression_ppm // PPM
     return sum(read_loss(model) <= max(limit, read_loss(parent)) for parent, model in pairs) <= faulty
 
@@ -175,42 +177,42 @@ def judge_updates(
     """
     assessed = list(scored.losses.values())
     by_validator = [compute_scores(scored.probes, losses) for losses in assessed]
-    ranked = {place: sorted((own[place] for own in by_validator), reverse=True) for place in by_validator[0]}
-    scores = {place: values[faulty] for place, values in ranked.items()}
+    ranked = {index: sorted((own[index] for own in by_validator), reverse=True) for index in by_validator[0]}
+    scores = {index: values[faulty] for index, values in ranked.items()}
     # Neither suspects outside of the mean nor a crowd of newcomers may define what is normal.
-    inside = [place for place in scores if scored.weights[place]] or list(scores)
-    normal = [place for place in inside if place in established] or inside
-    sizes = {place: abs(scored.probes[place]) for place in normal}
-    scale = max(1, sum(size * abs(scores[place]) for place, size in sizes.items()) // sum(sizes.values()))
-    median = _upper_median(scores[place] for place in normal)
-    spread = _upper_median(abs(scores[place] - median) for place in normal)
+    inside = [index for index in scores if scored.weights[index]] or list(scores)
+    normal = [index for index in inside if index in established] or inside
+    sizes = {index: abs(scored.probes[index]) for index in normal}
+    scale = max(1, sum(size * abs(scores[index]) for index, size in sizes.items()) // sum(sizes.values()))
+    median = _upper_median(scores[index] for index in normal)
+    spread = _upper_median(abs(scores[index] - median) for index in normal)
     disagreement = sorted(measure_deviations(by_validator, normal), reverse=True)[faulty]
     if len(assessed) == 1:  # nothing shows the sampling error, so much of what the scores differ by may be one
         disagreement = max(spread, scale // 4)
-    usual_length = max(1, _upper_median(lengths[place] for place in normal))
+    usual_length = max(1, _upper_median(lengths[index] for index in normal))
     parent = abs(sorted(read_loss(losses.parent) for losses in assessed)[faulty])
     allowance = parent * params.accept_tolerance // PPM
     # If trainers differ widely, few of them hold each class, and a protected attacker could outweigh them.
     protection = parent * _PROTECTION_PPM // PPM - spread
     regresses = is_regression(params, history, ((losses.parent, losses.mean) for losses in assessed), faulty)
 
-    def judge(place: int) -> Judgement:
-        score = scores[place]
+    def judge(index: int) -> Judgement:
+        score = scores[index]
         # If the mean overshoots, every update has a negative score. Only a score below the others' is then suspect.
         excess = score - min(0, median)
         # A short update has a small score, and so a small sampling error.
-        error = 0 if regresses else disagreement * min(lengths[place], usual_length) // usual_length
-        is_protected = params.lone_validator == "protects" and not regresses and ranked[place][0] > error
+        error = 0 if regresses else disagreement * min(lengths[index], usual_length) // usual_length
+        is_protected = params.lone_validator == "protects" and not regresses and ranked[index][0] > error
         tolerance = allowance + max(error, protection if is_protected else 0)
         if excess + tolerance >= 0 or params.accept_tolerance >= PPM:
-            least = RECOVERY_EVIDENCE if scored.weights[place] or excess >= 0 else 0
-            return Judgement(score, max(least, (excess - error) * PPM // scale), 0)
+            minimum = RECOVERY_EVIDENCE if scored.weights[index] or excess >= 0 else 0
+            return Judgement(score, max(minimum, (excess - error) * PPM // scale), 0)
         is_gross = excess + max(tolerance, allowance + 2 * disagreement) < -min(3 * scale // 2, 3 * spread)
         if is_gross:
             return Judgement(score, GROSS_EVIDENCE, -excess)
         return Judgement(score, max(MILD_EVIDENCE, (excess + tolerance) * PPM // scale), 0)
 
-    return {place: judge(place) for place in scores}
+    return {index: judge(index) for index in scores}
 
 
 def has_backfired(before: ScoringPass, after: ScoringPass, faulty: int) -> bool:
@@ -223,23 +225,23 @@ def has_backfired(before: ScoringPass, after: ScoringPass, faulty: int) -> bool:
     return sum(read_loss(after.losses[key].mean) > read_loss(before.losses[key].mean) for key in both) > faulty
 
 
-def measure_deviations(by_validator: Sequence[dict[int, int]], places: Sequence[int]) -> list[int]:
+def measure_deviations(by_validator: Sequence[dict[int, int]], indices: Sequence[int]) -> list[int]:
     """Return each validator's root mean square distance from the validators' median scores of these updates."""
     squares = [0] * len(by_validator)
-    for place in places:
-        ordered = sorted(own[place] for own in by_validator)
+    for position in indices:
+        ordered = sorted(own[position] for own in by_validator)
         middle = (ordered[len(ordered) // 2] + ordered[(len(ordered) - 1) // 2]) // 2
         for index, own in enumerate(by_validator):
-            squares[index] += (own[place] - middle) ** 2
-    return [math.isqrt(total // len(places)) for total in squares]
+            squares[index] += (own[position] - middle) ** 2
+    return [math.isqrt(total // len(indices)) for total in squares]
 
 
 def combine_marks(scored: ScoringPass, faulty: int) -> dict[int, Mark]:
     """Return the marks that more than ``faulty`` validators gave in the first pass, by position (JOINT-10)."""
     columns = zip(*(losses.marks for losses in scored.losses.values()), strict=True)
     return {
-        place: next((mark for mark in (Mark.REPLAY, Mark.COPY) if given.count(mark) > faulty), Mark.NONE)
-        for place, given in zip(list_probed(scored.probes), columns, strict=True)
+        index: next((mark for mark in (Mark.REPLAY, Mark.COPY) if given.count(mark) > faulty), Mark.NONE)
+        for index, given in zip(list_probed(scored.probes), columns, strict=True)
     }
 
 

@@ -25,9 +25,9 @@ _NODE_PREFIX = b"\x01"
 
 def leaf_hash(leaf: bytes | memoryview) -> bytes:
     """Return the hash of one leaf, SHA-256(0x00 || leaf), without copying the leaf."""
-    found = sha256(_LEAF_PREFIX)
-    found.update(leaf)
-    return found.digest()
+    hasher = sha256(_LEAF_PREFIX)
+    hasher.update(leaf)
+    return hasher.digest()
 
 
 def merkle_root(leaves: Sequence[bytes] | Sequence[memoryview]) -> bytes:
@@ -80,7 +80,8 @@ def verify_inclusion(leaf: bytes, index: int, size: int, proof: Sequence[bytes],
     """Return whether ``proof`` proves that a tree with this ``root`` and ``size`` leaves has ``leaf`` at ``index``."""
     if not 0 <= index < size:
         return False
-    node, last = index, size - 1
+    node = index
+    last = size - 1
     digest = leaf_hash(leaf)
     for sibling in proof:
         if last == 0:

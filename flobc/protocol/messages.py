@@ -13,7 +13,6 @@ import hashlib
 from typing import Any, ClassVar, TypeVar
 
 from flobc.errors import RemoteProtocolError
-from flobc.protocol.bounds import CodecName
 from flobc.protocol.encoding import (
     I32,
     I64,
@@ -21,15 +20,16 @@ from flobc.protocol.encoding import (
     U16,
     U32,
     U64,
-    Covered,
     Digest,
     Key,
+    Signable,
     Signature,
     decode,
     encode,
     tagged,
 )
 from flobc.protocol.identity import Identity, verify_signature
+from flobc.protocol.parameter_fields import CodecName
 
 NO_SIGNATURE = bytes(64)
 
@@ -75,7 +75,7 @@ class Mark(enum.IntEnum):
     """The update has nearly the direction of an earlier update of the same round, unlike the other updates."""
 
 
-class Signed(Covered):
+class Signed(Signable):
     """A message whose last field, ``signature``, covers all other fields.
 
     ``SENDER`` is the name of the field that contains the signer's public key.

@@ -38,16 +38,16 @@ class PackedFields:
         self._struct = struct.Struct(">" + "".join(field.code for field in fields))
         self._get = attrgetter(*names)
         # struct silently pads or truncates byte strings and does not know enumerations, so both are checked here
-        self._lengths = [(place, field.length) for place, field in enumerate(fields) if field.length is not None]
-        self._members = [(place, field.members) for place, field in enumerate(fields) if field.members is not None]
+        self._lengths = [(index, field.length) for index, field in enumerate(fields) if field.length is not None]
+        self._members = [(index, field.members) for index, field in enumerate(fields) if field.members is not None]
         self.size = self._struct.size
 
     def pack(self, value: Any) -> bytes | None:
         """Return the bytes of ``value``'s fields, or None if one of them does not fit."""
         values = self._get(value)
         try:
-            for place, length in self._lengths:  # a plain loop, because this runs several times per vote
-                if len(values[place]) != length:
+            for index, length in self._lengths:  # a plain loop, because this runs several times per vote
+                if len(values[index]) != length:
                     return None
             return self._struct.pack(*values)
         except (struct.error, TypeError):
@@ -57,13 +57,13 @@ class PackedFields:
         """Return the fields that start at ``offset``. Return None if bytes are missing or an enum code is unknown."""
         if offset + self.size > len(data):
             return None
-        found = self._struct.unpack_from(data, offset)
+        unpacked = self._struct.unpack_from(data, offset)
         if not self._members:
-            return found
-        values = list(found)
-        for place, members in self._members:
-            member = members.get(values[place])
+            return unpacked
+        values = list(unpacked)
+        for index, members in self._members:
+            member = members.get(values[index])
             if member is None:
                 return None
-            values[place] = member
+            values[index] = member
         return values

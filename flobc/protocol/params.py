@@ -1,268 +1,233 @@
-"""The genesis of a chain: its model, its members and the consensus params on which all nodes agree (CHAIN-1..CHAIN-4).
+"""The consensus params of a chain.
 
-Params never change within a chain. They are hashed into the chain id, so nodes with different params are on different
-chains by construction.
+``sync.py`` declares the params for rounds, and ``trust.py`` declares the params for trust.
+
+To add a param, declare its field in one of these three modules and read it in the rule that needs it.
 """
 
 from __future__ import annotations
 
-import dataclasses
-from collections.abc import Sequence
-from math import prod
-from typing import Literal, Protocol, TypeVar
+from dataclasses import dataclass, field
+from typing import Any, Literal
 
-from flobc.errors import RemoteProtocolError, UsageError
-from flobc.protocol.blocks import Header
-from flobc.protocol.bounds import validate_parameters
-from flobc.protocol.chain_params import MAX_JOINT_TRAINERS, ChainParams
-from flobc.protocol.encoding import U16, U32, U64, Digest, Key, compute_digest
-from flobc.protocol.identity import validate_public_key
-from flobc.protocol.messages import Approve, Ready, Seal
+from flobc.protocol.encoding import U8, U16, U32, U64, Key
+from flobc.protocol.parameter_fields import CODECS, PPM, CodecName, declare
+from flobc.protocol.sync import SyncParams
+from flobc.protocol.trust import TrustParams, WeightParams
 
-PROTOCOL_VERSION = 2
-MAX_RANK = 16
-"""Largest number of dimensions of a tensor.
+RULES = (
+    "weighted_mean",
+    "median",
+    "trimmed_mean",
+    "krum",
+    "multi_krum",
+    "geometric_median",
+    "centered_clipping",
+    "norm_clip",
+)
+OPTIMIZERS = ("none", "momentum", "nesterov", "adam", "yogi")
+PICO = 10**12
+MAX_TRAINERS = 50_000
+"""Upper limit of ``max_trainers``. A ready takes 5 bytes for each trainer, and must fit into a log record (WIRE-11)."""
+MAX_JOINT_TRAINERS = 25_000
+"""Upper limit of ``max_trainers`` with joint scoring. An assessment takes up to 9 bytes for each trainer."""
+MAX_VOTES_PER_BATCH = 512
+"""Upper limit of ``max_votes_per_batch``.
 
-A reader multiplies the sizes of all dimensions, and many dimensions would make this slow.
+A batch of this size, with a header for every vote, takes about half of the largest log record (WIRE-11).
 """
-MAX_CHUNKS = 65_536
-"""Largest number of chunks of a model. A reader starts one job per chunk."""
-SCORE_ONE = 1_000_000
-"""Scores, losses and accuracies are integers in units of 1e-6."""
-
-TensorKind = Literal["train", "buffer", "variance", "frozen"]
-"""How a tensor changes.
-
-- ``train``: by training.
-- ``buffer``: as a running statistic.
-- ``variance``: as a running statistic that is never negative.
-- ``frozen``: never.
-"""
+_MAX_U32 = 2**32 - 1
 
 
-@dataclasses.dataclass(frozen=True)
-class TensorSpec:
-    """One tensor of the model (AGG-1).
+@dataclass(frozen=True)
+class ScoringParams:
+    """How validators score updates, and which scores are accepted.
 
-    Frozen tensors are neither sent nor aggregated. Their ``digest`` ensures that all nodes use the same values
-    (CHAIN-19). For other tensors, ``digest`` is empty.
+    - ``joint``: by what the round's model gains or loses through them (spec/JOINT.md). Only this mode uses
+      ``lone_validator`` and ``max_regression_ppm``.
+    - ``alone``: each by itself against a fixed tolerance, as in the FLoBC paper (ROUND-6, ROUND-10). Only this mode
+      uses ``metric``, ``score_step``, ``loss_floor`` and ``probe_shift``. Validators multiply an update by
+      2^-``probe_shift`` before they score it. With differential privacy, ``accept_tolerance`` has no effect (PRIV-18).
+    - ``none``: validators only check that payloads are well formed.
     """
 
-    name: str
-    shape: tuple[U32, ...]
-    dtype: str
-    kind: TensorKind
-    digest: bytes = b""
+    mode: Literal["joint", "alone", "none"] = declare(
+        "alone",
+        "how updates are judged; joint: by what the round's model gains through them; alone: each by itself, as in the "
+        "paper; none: not at all",
+        name="scoring",
+        choices=("joint", "alone", "none"),
+    )
+    lone_validator: Literal["protects", "outvoted"] = declare(
+        "protects",
+        "if only one validator finds an update useful; protects: it is kept unless it does great harm, which serves "
+        "minorities but lets a lying validator slow the chain; outvoted: the other validators decide",
+        choices=("protects", "outvoted"),
+    )
+    max_regression_ppm: U32 = declare(
+        200_000,
+        "how far a model's loss may lie above the best so far, as a share of the first loss, before the block takes a "
+        "shorter step or none; also the share by which the server optimiser may raise the loss; 0%: no limit",
+        maximum=_MAX_U32,
+    )
+    metric: Literal["loss", "accuracy"] = declare(
+        "loss", "metric by which validators score updates", name="score_metric", choices=("loss", "accuracy")
+    )
+    score_step: U32 = declare(1_000, "step to which scores are rounded", minimum=1, maximum=PPM, unit="share")
+    accept_tolerance: U32 = declare(
+        20_000,
+        "harm that an update may do without consequences, as a share of the loss; joint scoring adds the round's own "
+        "sampling error to it; 100%: no update is rejected for its score",
+        maximum=PPM,
+        unit="share",
+    )
+    loss_floor: U32 = declare(1_000, "smallest loss by which a score is divided, in 1e-6", minimum=1, maximum=_MAX_U32)
+    probe_shift: U8 = declare(2, "how many times an update is halved before it is scored", maximum=30)
 
 
-class _Tensor(Protocol):
-    @property
-    def shape(self) -> tuple[int, ...]: ...
+@dataclass(frozen=True)
+class AggregationParams:
+    """Which rule computes the next model, and how the norms of updates are limited (AGG).
 
-    @property
-    def kind(self) -> TensorKind: ...
-
-
-Tensor = TypeVar("Tensor", bound=_Tensor)
-
-
-def place_tensors(tensors: Sequence[Tensor]) -> tuple[tuple[Tensor, int, int], ...]:
-    """Return the position of each tensor in the flat vector, as (tensor, start, stop).
-
-    Trained tensors come first, then running statistics, then variances. Tensors of one kind stay in order (AGG-1).
-    """
-    places, start = [], 0
-    for kind in ("train", "buffer", "variance"):
-        for tensor in tensors:
-            if tensor.kind == kind:
-                stop = start + prod(tensor.shape)
-                places.append((tensor, start, stop))
-                start = stop
-    return tuple(places)
-
-
-@dataclasses.dataclass(frozen=True)
-class ModelSpec:
-    """The model's tensors, its size, and the number of coordinates per chunk of a payload or a stored model."""
-
-    tensors: tuple[TensorSpec, ...]
-    size: U64
-    chunk_size: U32
-
-    @property
-    def num_chunks(self) -> int:
-        """The number of chunks of the flat vector."""
-        return -(-self.size // self.chunk_size)
-
-    def count(self, *kinds: TensorKind) -> int:
-        """Return how many coordinates the tensors of these kinds have together."""
-        return sum(prod(tensor.shape) for tensor in self.tensors if tensor.kind in kinds)
-
-
-@dataclasses.dataclass(frozen=True)
-class Plan:
-    """A plan for a successor of the chain with the id ``chain``: the successor's members and params (CHAIN-13).
-
-    The validators of the parent approve the plan. It does not name the block from which the successor starts, because
-    that follows from the approvals. Trainers of the parent stay members unless ``removed`` lists them.
+    The largest norm of an update is ``norm_factor_ppm`` (in 1e-6) times a median. If updates are scored alone, it is
+    the median of the update's base block, and a longer update is rejected (ROUND-7). Otherwise it is the median of the
+    update's own round, and a longer update is shortened (JOINT-2). Only scoring alone uses ``norm_cap``.
     """
 
-    chain: Digest
-    version: U16
-    validators: tuple[Key, ...]
-    admitted: tuple[Key, ...]
-    removed: tuple[Key, ...]
-    params: ChainParams
+    rule: str = declare("weighted_mean", "rule that computes the next model", name="aggregator", choices=RULES)
+    byzantine_ppm: U32 = declare(
+        300_000, "share of the updates that krum and multi_krum assume to be bad", name="byzantine_share", maximum=PPM
+    )
+    trim_ppm: U32 = declare(
+        200_000,
+        "share of the weight that trimmed_mean drops at the low end and again at the high end",
+        name="trim_share",
+        maximum=PPM // 2 - 1,
+    )
+    selected: U32 = declare(
+        0, "number of updates that multi_krum averages; 0: all except the assumed bad ones", maximum=_MAX_U32
+    )
+    norm_factor_ppm: U32 = declare(
+        4 * PPM, "largest norm of an update, relative to the median norm; 0%: no limit", maximum=_MAX_U32
+    )
+    norm_cap: U64 = declare(0, "largest norm of an update in the first round, in 2^-24; 0: no limit", maximum=2**64 - 1)
 
 
-@dataclasses.dataclass(frozen=True)
-class Parent:
-    """The block of the parent chain from which a successor starts, with the proof that this is allowed (CHAIN-15).
+@dataclass(frozen=True)
+class OptimizerParams:
+    """The server optimiser, which computes the next model from the round's aggregate (AGG-40..AGG-44).
 
-    - ``header``: the header of this block.
-    - ``state``: the encoded core state to which the header commits.
-    - ``params``: the params of the parent chain.
-    - ``seals``, ``readys``: a quorum of seals, or else a quorum of readys, proves the header. Block 0 needs no proof,
-      so both are empty for it.
-    - ``approvals``: the approvals of the parent's validators.
+    All numbers are in units of 1e-12. Only ``adam`` and ``yogi`` use ``beta2``, ``tau`` and ``formula``.
     """
 
-    header: Header
-    state: bytes
-    params: ChainParams
-    admitted: tuple[Key, ...]
-    removed: tuple[Key, ...]
-    seals: tuple[Seal, ...]
-    readys: tuple[Ready, ...]
-    approvals: tuple[Approve, ...]
+    name: str = declare(
+        "none",
+        "server optimiser: momentum is FedAvgM, nesterov is DiLoCo's, adam is FedAdam, yogi is FedYogi",
+        name="server_optimizer",
+        choices=OPTIMIZERS,
+    )
+    learning_rate: U64 = declare(
+        PICO,
+        "learning rate of the server optimiser; 0.01 by default with adam and yogi",
+        name="server_learning_rate",
+        minimum=1,
+        maximum=1_000 * PICO,
+        unit="pico",
+    )
+    momentum: U64 = declare(
+        9 * PICO // 10,
+        "momentum of the server optimiser; beta 1 of adam and yogi",
+        name="server_momentum",
+        maximum=PICO - 1,
+        unit="pico",
+    )
+    beta2: U64 = declare(
+        99 * PICO // 100,
+        "decay of the second moment of adam and yogi",
+        name="server_beta2",
+        maximum=PICO - 1,
+        unit="pico",
+    )
+    tau: U64 = declare(
+        PICO // 1_000,
+        "what adam and yogi add to the root of the second moment before they divide by it",
+        name="server_tau",
+        minimum=1,
+        maximum=1_000 * PICO,
+        unit="pico",
+    )
+    formula: str = declare(
+        "reddi",
+        "variant of adam and yogi: reddi as in the paper, flower as in Flower, kingma with PyTorch's bias correction",
+        name="server_formula",
+        choices=("reddi", "flower", "kingma"),
+    )
 
 
-@dataclasses.dataclass(frozen=True)
-class Genesis:
-    """Block 0: the model, the members and the params. Its digest is the chain id (CHAIN-1).
+@dataclass(frozen=True)
+class AdmissionParams:
+    """Who may train (CHAIN-9).
 
-    ``task`` and ``training`` tell trainers what to train and with which settings; the protocol only hashes them.
-    ``salt`` distinguishes chains that are otherwise equal. ``parent`` is set if the chain is a successor (CHAIN-16).
+    - ``allowlist``: only the genesis members.
+    - ``invite``: also trainers with an invitation from the operator.
+    - ``open``: anyone.
     """
 
-    version: U16
-    name: str
-    task: str
-    training: str
-    salt: Digest
-    model: ModelSpec
-    initial_model: Digest
-    validators: tuple[Key, ...]
-    trainers: tuple[Key, ...]
-    params: ChainParams
-    parent: Parent | None = None
+    mode: Literal["allowlist", "invite", "open"] = declare(
+        "allowlist",
+        "who may train besides the genesis members",
+        name="admission",
+        choices=("allowlist", "invite", "open"),
+    )
+    operator: Key | None = None
+    max_trainers: U32 = declare(10_000, "largest number of trainers", minimum=1, maximum=MAX_TRAINERS)
+    max_joins_per_block: U32 = declare(100, "largest number of joins per block", name="max_joins", maximum=_MAX_U32)
 
 
-def get_chain_id(genesis: Genesis) -> bytes:
-    """Return the chain id: the genesis block's digest (CHAIN-1)."""
-    return compute_digest(genesis)
+@dataclass(frozen=True)
+class PrivacyParams:
+    """How updates hide single examples (PRIV-12). The noise is 0 if they do not."""
+
+    noise: U64 = declare(
+        0,
+        "standard deviation of the noise in an update, relative to dp_clip; 0: no differential privacy",
+        name="dp_noise",
+        maximum=10**12,
+        unit="micro",
+    )
+    clip: U64 = declare(
+        1_000_000, "largest norm of one example's gradient", name="dp_clip", minimum=1, maximum=10**15, unit="micro"
+    )
+    delta: U64 = declare(
+        10_000_000,
+        "delta for which epsilon is stated; it should be far below 1 / number of examples",
+        name="dp_delta",
+        minimum=1,
+        maximum=10**11,
+        unit="pico",
+    )
 
 
-def get_quorum(num_validators: int) -> int:
-    """Return the quorum, floor(2n/3) + 1. Any two quorums of n validators share more than n/3 of them (CHAIN-5)."""
-    return 2 * num_validators // 3 + 1
+def _group(params: type, description: str) -> Any:
+    return field(default_factory=params, metadata={"group": description})
 
 
-def get_fault_tolerance(num_validators: int) -> int:
-    """Return how many validators may lie or be offline while the chain still makes blocks: n - quorum(n) (CHAIN-5)."""
-    return num_validators - get_quorum(num_validators)
+@dataclass(frozen=True)
+class ChainParams:
+    """All consensus params of a chain."""
 
-
-def validate_genesis(genesis: Genesis) -> None:
-    """Check that a chain can run with this genesis (CHAIN-2..CHAIN-4). The parent's approvals are not checked here.
-
-    **Raises** UsageError, which names the field, what was expected and what was found.
-    """
-    if genesis.version != PROTOCOL_VERSION:
-        raise UsageError(
-            f"This genesis has protocol version {genesis.version}, but this program supports version "
-            f"{PROTOCOL_VERSION}; use the release that made the genesis."
-        )
-    _validate_model(genesis.model)
-    _validate_members(genesis)
-    validate_admission(genesis.params, len(genesis.trainers))
-    validate_parameters(genesis.params)
-
-
-def _validate_model(model: ModelSpec) -> None:
-    if model.size < 1 or model.chunk_size < 1:
-        raise UsageError("The model's size or its chunk size is 0. Give the model at least one trainable tensor.")
-    if model.num_chunks > MAX_CHUNKS:
-        raise UsageError(f"The model has {model.num_chunks} chunks, but the limit is {MAX_CHUNKS}; use larger chunks.")
-    for tensor in model.tensors:
-        if len(tensor.shape) > MAX_RANK:
-            raise UsageError(
-                f"Tensor {tensor.name!r} has {len(tensor.shape)} dimensions, but at most {MAX_RANK} are allowed; "
-                "flatten some of them."
-            )
-        if len(tensor.digest) != (32 if tensor.kind == "frozen" else 0):
-            raise UsageError(
-                f"The {tensor.kind} tensor {tensor.name!r} has a digest of {len(tensor.digest)} bytes. A frozen tensor "
-                "needs a digest of 32 bytes, and any other tensor an empty digest. Create the genesis again."
-            )
-    if not model.count("train"):
-        raise UsageError("The model has no parameter to learn; give it at least one.")
-    held = model.count("train", "buffer", "variance")
-    if held != model.size:
-        raise UsageError(
-            f"The model's tensors have {held} coordinates, but the genesis states {model.size}; create a new genesis."
-        )
-
-
-def _validate_members(genesis: Genesis) -> None:
-    if not genesis.validators:
-        raise UsageError("A chain needs at least one validator; add one to the genesis.")
-    for role, keys in (("validators", genesis.validators), ("trainers", genesis.trainers)):
-        if list(keys) != sorted(set(keys)):
-            raise UsageError(
-                f"The genesis {role} must be distinct keys in ascending order; sort them and remove duplicates."
-            )
-        for key in keys:
-            _validate_key(role, key)
-    if set(genesis.validators) & set(genesis.trainers):
-        raise UsageError("A key is both validator and trainer; give every node its own key.")
-
-
-def validate_admission(params: ChainParams, members: int) -> None:
-    """Check that a chain can begin with ``members`` trainers. **Raises** UsageError."""
-    admission, sync = params.admission, params.sync
-    if admission.mode == "invite" and admission.operator is None:
-        raise UsageError(
-            "Admission by invitation needs the operator's key in the genesis; add the key or choose 'open'."
-        )
-    if admission.operator is not None:
-        _validate_key("operator", admission.operator)
-    if params.scoring.mode == "joint" and admission.max_trainers > MAX_JOINT_TRAINERS:
-        raise UsageError(
-            f"Joint scoring works for at most {MAX_JOINT_TRAINERS} trainers, but max_trainers is "
-            f"{admission.max_trainers}; lower it, or choose --scoring alone."
-        )
-    if members > admission.max_trainers:
-        raise UsageError(
-            f"The genesis names {members} trainers, but the limit is {admission.max_trainers}; raise max_trainers."
-        )
-    if admission.mode != "allowlist":
-        return
-    if not members:
-        raise UsageError("An allowlist without trainers would admit nobody; name at least one trainer.")
-    most = members * (1 if sync.scheme == "bsp" else sync.quota)
-    if sync.min_updates > most:
-        raise UsageError(
-            f"No round would ever close: sync.min_updates is {sync.min_updates}, but {members} trainers publish at "
-            f"most {most} updates from one base. Lower sync.min_updates."
-        )
-
-
-def _validate_key(role: str, key: bytes) -> None:
-    try:
-        validate_public_key(key)
-    except RemoteProtocolError as error:
-        raise UsageError(
-            f"The genesis names an invalid key under '{role}': expected {error.expected}, found {error.found}. "
-            "Replace it with a key made by this program."
-        ) from error
+    sync: SyncParams = _group(SyncParams, "rounds")
+    trust: TrustParams = _group(TrustParams, "trust")
+    weights: WeightParams = _group(WeightParams, "weights of updates")
+    scoring: ScoringParams = _group(ScoringParams, "scores")
+    aggregation: AggregationParams = _group(AggregationParams, "aggregation")
+    optimizer: OptimizerParams = _group(OptimizerParams, "server optimiser")
+    admission: AdmissionParams = _group(AdmissionParams, "admission")
+    codec: CodecName = declare("int16", "how updates are encoded", choices=CODECS)
+    privacy: PrivacyParams = _group(PrivacyParams, "differential privacy")
+    payloads: Literal["encrypted", "open"] = declare(
+        "open", "whether only validators can read updates, or everybody", choices=("encrypted", "open")
+    )
+    max_votes_per_batch: U16 = declare(
+        64, "largest number of votes in one record", minimum=1, maximum=MAX_VOTES_PER_BATCH
+    )

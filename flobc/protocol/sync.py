@@ -25,7 +25,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from flobc.protocol.bounds import PPM, declare
+from flobc.protocol.parameter_fields import PPM, declare
 
 SCHEMES = ("bsp", "ssp", "bap", "adaptive")
 
@@ -44,20 +44,26 @@ class SyncParams:
     """
 
     scheme: str = declare("bap", "when a round closes", name="sync", choices=SCHEMES)
-    period_ms: int = declare(60_000, "a round's deadline", least=1, most=7 * 24 * 3_600_000)
+    period_ms: int = declare(60_000, "a round's deadline", minimum=1, maximum=7 * 24 * 3_600_000)
     majority_ratio_ppm: int = declare(
         600_000,
         "share of the active trainers for which a bap round waits; an adaptive round waits for this share or more",
-        least=1,
-        most=PPM,
+        minimum=1,
+        maximum=PPM,
     )
     max_staleness: int = declare(
-        4, "how many blocks an update's base may lie behind the newest block", most=UNBOUNDED_STALENESS, unit="heights"
+        4,
+        "how many blocks an update's base may lie behind the newest block",
+        maximum=UNBOUNDED_STALENESS,
+        unit="heights",
     )
-    quota: int = declare(3, "updates that one trainer may publish from one base", least=1, most=_MAX_COUNT)
-    min_updates: int = declare(1, "smallest number of decided updates in a block", least=1, most=_MAX_COUNT)
+    quota: int = declare(3, "updates that one trainer may publish from one base", minimum=1, maximum=_MAX_COUNT)
+    min_updates: int = declare(1, "smallest number of decided updates in a block", minimum=1, maximum=_MAX_COUNT)
     liveness_rounds: int = declare(
-        5, "number of blocks for which a trainer stays active after its last accepted update", least=1, most=_MAX_COUNT
+        5,
+        "number of blocks for which a trainer stays active after its last accepted update",
+        minimum=1,
+        maximum=_MAX_COUNT,
     )
     late_at_full_weight: bool = declare(False, "give late updates their full weight, as the published prototype does")
     barrier_only_at_period: bool = declare(
@@ -68,23 +74,27 @@ class SyncParams:
 _ONE = 1 << 16
 
 
-def choose_target(arrivals_ms: Sequence[int], least: int, active: int, max_staleness: int) -> int:
+def choose_target(arrivals_ms: Sequence[int], minimum: int, active: int, max_staleness: int) -> int:
     """Return for how many of the ``active`` trainers an adaptive round waits (SYNC-16).
 
     ``arrivals_ms`` contains, for each trainer of the last block, the time that its first update took to arrive. If it
-    is empty, the round waits for all active trainers. The result is at least ``least``, so that a few very fast
+    is empty, the round waits for all active trainers. The result is at least ``minimum``, so that a few very fast
     trainers cannot close rounds alone.
     """
     if not arrivals_ms:
         return active
     times_ms = sorted(max(1, time_ms) for time_ms in arrivals_ms)
-    best, best_worth, best_ms = least, 0, 1
-    for waited_for in range(least, min(len(times_ms), active) + 1):
+    best = minimum
+    best_worth = 0
+    best_ms = 1
+    for waited_for in range(minimum, min(len(times_ms), active) + 1):
         round_ms = times_ms[waited_for - 1]
         worth = compute_worth(times_ms, round_ms, max_staleness)
         # Compare worth / time without division; on a tie the larger number wins.
         if worth * best_ms >= best_worth * round_ms:
-            best, best_worth, best_ms = waited_for, worth, round_ms
+            best = waited_for
+            best_worth = worth
+            best_ms = round_ms
     return best
 
 
@@ -196,11 +206,11 @@ def get_target(params: SyncParams, view: RoundView) -> int | None:
     active = len(view.active)
     if active == 0:
         return None
-    least = -(-active * params.majority_ratio_ppm // PPM)
+    minimum = -(-active * params.majority_ratio_ppm // PPM)
     if params.scheme == "bap":
-        return least
+        return minimum
     if params.scheme == "adaptive":
-        return choose_target(view.arrivals_ms, least, active, params.max_staleness)
+        return choose_target(view.arrivals_ms, minimum, active, params.max_staleness)
     return None if params.barrier_only_at_period else active
 
 

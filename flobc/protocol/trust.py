@@ -16,7 +16,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
-from flobc.protocol.bounds import PPM, compute_lower_median, declare
+from flobc.protocol.parameter_fields import PPM, compute_lower_median, declare
 
 POLICIES = ("none", "flobc", "flobc_plus", "penalty")
 
@@ -38,37 +38,39 @@ class TrustParams:
     """
 
     policy: str = declare("flobc_plus", "how trainers gain and lose trust", name="trust", choices=POLICIES)
-    rate_ppm: int = declare(2 * PPM, "trust gained per unit of credit", name="trust_rate", most=100 * PPM)
+    rate_ppm: int = declare(2 * PPM, "trust gained per unit of credit", name="trust_rate", maximum=100 * PPM)
     decay_ppm: int = declare(
         100_000,
         "how far trust returns to its initial value per round, as a share of the difference",
         name="trust_decay",
-        most=PPM,
+        maximum=PPM,
     )
     # Above 0, so that no trainer is excluded permanently.
     floor: int = declare(
         100_000,
         "lowest trust; under flobc_plus, newcomers start with it",
         name="trust_floor",
-        least=1,
-        most=INITIAL_TRUST,
+        minimum=1,
+        maximum=INITIAL_TRUST,
         unit="share",
     )
     cap: int = declare(
-        2 * PPM, "highest trust", name="trust_cap", least=INITIAL_TRUST, most=1000 * INITIAL_TRUST, unit="share"
+        2 * PPM, "highest trust", name="trust_cap", minimum=INITIAL_TRUST, maximum=1000 * INITIAL_TRUST, unit="share"
     )
     # Limited, so that one lucky or unlucky shard does not decide a trainer's trust.
-    credit_cap: int = declare(100_000, "largest credit, positive or negative, per round", most=2 * PPM, unit="share")
+    credit_cap: int = declare(100_000, "largest credit, positive or negative, per round", maximum=2 * PPM, unit="share")
     fault_penalty_ppm: int = declare(
-        PPM, "share of its trust above the floor that a trainer loses for a fault", most=PPM
+        PPM, "share of its trust above the floor that a trainer loses for a fault", maximum=PPM
     )
     probation_rounds: int = declare(
-        5, "a trainer's probation ends after this many used updates in a row", most=1_000_000
+        5, "a trainer's probation ends after this many used updates in a row", maximum=1_000_000
     )
     probation_share_ppm: int = declare(
-        200_000, "largest total weight of all trainers on probation", least=1, most=PPM - 1
+        200_000, "largest total weight of all trainers on probation", minimum=1, maximum=PPM - 1
     )
-    reference_window: int = declare(8, "for how many heights the median score of a base is kept", least=1, most=1024)
+    reference_window: int = declare(
+        8, "for how many heights the median score of a base is kept", minimum=1, maximum=1024
+    )
 
 
 @dataclass(frozen=True)
@@ -180,17 +182,17 @@ class WeightParams:
         800_000,
         "largest share of all counted examples that the third of the trainers with the highest claims can hold; "
         "100%: all claims count in full",
-        least=PPM // 2,
-        most=PPM,
+        minimum=PPM // 2,
+        maximum=PPM,
     )
     # This limits how far a single submitter can move the model.
     min_mass_ppm: int = declare(
         500_000,
         "lower limit of the sum by which weights are divided, as a share of the sum over all active trainers",
-        most=PPM,
+        maximum=PPM,
     )
     max_share_ppm: int = declare(
-        500_000, "largest weight of one update; this limit is never below an equal share", least=1, most=PPM
+        500_000, "largest weight of one update; this limit is never below an equal share", minimum=1, maximum=PPM
     )
 
 
@@ -213,10 +215,10 @@ def compute_weights(
     known = [standing.num_examples for standing in active if standing.num_examples] or [1]
     usual = compute_lower_median(known)
     claims = [standing.num_examples or usual for standing in active]
-    most = find_claim_limit(claims, params.claims_share_ppm) if params.weight_by == "examples" else 1
+    maximum = find_claim_limit(claims, params.claims_share_ppm) if params.weight_by == "examples" else 1
 
     def compute_mass(standing: Standing) -> int:
-        return standing.trust * min(standing.num_examples or usual, most)
+        return standing.trust * min(standing.num_examples or usual, maximum)
 
     masses = [compute_mass(standing) for standing in submitters]
     active_mass = sum(map(compute_mass, active))
@@ -238,13 +240,15 @@ def find_claim_limit(claims: Sequence[int], share_ppm: int) -> int:
 
     **Source**: weight truncation; Portnoy, Tirosh and Hendler, arXiv 2004.04986.
     """
-    ordered, third = sorted(claims, reverse=True), -(-len(claims) // 3)
+    ordered = sorted(claims, reverse=True)
+    third = -(-len(claims) // 3)
 
     def is_allowed(limit: int) -> bool:
         counted = [min(claim, limit) for claim in ordered]
         return PPM * sum(counted[:third]) <= share_ppm * sum(counted)
 
-    low, high = 1, max(ordered, default=1)
+    low = 1
+    high = max(ordered, default=1)
     if len(ordered) < 2 or is_allowed(high):
         return high
     while high - low > 1:  # the share of the largest claims grows with the limit

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from flobc.errors import LocalProtocolError
-from flobc.protocol.bounds import PPM, compute_lower_median
+from flobc.protocol.parameter_fields import PPM, compute_lower_median
 from flobc.protocol.trust import (
     INITIAL_TRUST,
     TRUST_ONE,
@@ -65,8 +65,8 @@ def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Sc
             if not result.is_severe:  # being different may cost weight, but never all of it
                 trust = max(trust, min(entry.trust, DISTRUSTED_BELOW))
         else:
-            most = _DISTRUSTED_GAIN_PPM if is_distrusted(params, entry) else PPM
-            trust = entry.trust * (PPM + min(result.evidence, most)) // PPM
+            maximum = _DISTRUSTED_GAIN_PPM if is_distrusted(params, entry) else PPM
+            trust = entry.trust * (PPM + min(result.evidence, maximum)) // PPM
         probation = entry.probation and (entry.probation - 1 if result.used else params.probation_rounds)
         entries[trainer] = TrustEntry(max(params.floor, min(trust, params.cap)), probation, entry.admitted_height)
     return TrustState(entries)
@@ -114,8 +114,8 @@ def limit_probation(params: TrustParams, state: TrustState, trainers: Sequence[b
     The trust of trainers on probation is scaled down if together they would hold more than ``probation_share_ppm`` of
     the sum. Nothing is scaled if all of ``trainers`` are on probation.
     """
-    most = INITIAL_TRUST if params.policy == "penalty" else params.cap
-    trust = {trainer: min(state.entries[trainer].trust, most) for trainer in sorted(trainers)}
+    maximum = INITIAL_TRUST if params.policy == "penalty" else params.cap
+    trust = {trainer: min(state.entries[trainer].trust, maximum) for trainer in sorted(trainers)}
     on_probation = [trainer for trainer in trust if state.entries[trainer].probation]
     probation = sum(trust[trainer] for trainer in on_probation)
     established = sum(trust.values()) - probation

@@ -12,7 +12,7 @@ from html import escape
 
 from markdown_it import MarkdownIt
 
-from flobc.report.pictures import BACKGROUND, INK
+from flobc.report.plots import BACKGROUND, INK
 
 _STYLE = """
 :root { color-scheme: light dark;

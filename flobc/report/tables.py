@@ -15,7 +15,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any
 
-from flobc.adapters.filesystem.files import read_regular
+from flobc.adapters.filesystem.atomic_files import read_regular
 from flobc.version import __version__
 
 _MAX_BYTES = 1 << 20
@@ -62,8 +62,10 @@ def build_block_csv(kind: type[Any], rows: Sequence[Any]) -> str:
 def describe_machine() -> str:
     """Return a description of this machine: processor, number of cores, system, and versions of what computes."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 0
-    found = {name: find_version(name) for name in _PACKAGES + _PACKAGES_OF_TASKS}
-    versions = ", ".join(f"{name} {found[name]}" for name in found if name in _PACKAGES or found[name] != _MISSING)
+    installed = {name: find_version(name) for name in _PACKAGES + _PACKAGES_OF_TASKS}
+    versions = ", ".join(
+        f"{name} {installed[name]}" for name in installed if name in _PACKAGES or installed[name] != _MISSING
+    )
     return (
         f"{find_processor()}, {cores} cores, {platform.system()} {platform.machine()}, "
         f"Python {platform.python_version()}, {versions}, FLoBC {__version__}"
@@ -73,14 +75,16 @@ def describe_machine() -> str:
 def find_processor() -> str:
     """Return the processor's name. On Linux it includes family and model, because results can differ between them."""
     text = (read_regular(_CPU_INFO, _MAX_BYTES) or b"").decode(errors="replace") if _CPU_INFO.exists() else ""
-    found: dict[str, str] = {}
+    fields: dict[str, str] = {}
     for line in text.splitlines():
         name, _, value = line.partition(":")
-        found.setdefault(name.strip(), value.strip())
-    if "model name" not in found:
+        fields.setdefault(name.strip(), value.strip())
+    if "model name" not in fields:
         return platform.processor() or platform.machine()
-    family = f" (family {found['cpu family']}, model {found['model']})" if {"cpu family", "model"} <= set(found) else ""
-    return found["model name"] + family
+    family = (
+        f" (family {fields['cpu family']}, model {fields['model']})" if {"cpu family", "model"} <= set(fields) else ""
+    )
+    return fields["model name"] + family
 
 
 def find_version(package: str) -> str:
@@ -117,7 +121,8 @@ class Estimate:
     def __str__(self) -> str:
         if self.low is None or self.high is None:
             return f"{self.mean:.3g}"
-        above, below = self.high - self.mean, self.mean - self.low
+        above = self.high - self.mean
+        below = self.mean - self.low
         if math.isclose(above, below, rel_tol=1e-6, abs_tol=1e-12):
             return f"{self.mean:.3g} ± {above:.2g}"
         return f"{self.mean:.3g} ({self.low:.3g} to {self.high:.3g})"
@@ -144,17 +149,19 @@ def estimate_mean(values: Sequence[float], possible: Range = UNBOUNDED) -> Estim
 
     **Source**: Korn and Graubard 1998, as ``svyciprop(method="logit")`` of the R package survey.
     """
-    mean, (least, most) = statistics.fmean(values), possible
+    mean = statistics.fmean(values)
+    (minimum, maximum) = possible
     if len(values) < 2:
         return Estimate(mean, None, None)
     half = get_quantile(len(values) - 1) * statistics.stdev(values) / math.sqrt(len(values))
-    if not half or math.isinf(most - least):
-        return Estimate(mean, max(least, mean - half), min(most, mean + half))
-    share = (mean - least) / (most - least)
+    if not half or math.isinf(maximum - minimum):
+        return Estimate(mean, max(minimum, mean - half), min(maximum, mean + half))
+    share = (mean - minimum) / (maximum - minimum)
     if not 0 < share < 1:  # only by rounding, because the values differ
-        return Estimate(mean, max(least, mean - half), min(most, mean + half))
-    logit, width = math.log(share / (1 - share)), half / (most - least) / (share * (1 - share))
-    low, high = (least + (most - least) * _invert_logit(logit + sign * width) for sign in (-1, 1))
+        return Estimate(mean, max(minimum, mean - half), min(maximum, mean + half))
+    logit = math.log(share / (1 - share))
+    width = half / (maximum - minimum) / (share * (1 - share))
+    low, high = (minimum + (maximum - minimum) * _invert_logit(logit + sign * width) for sign in (-1, 1))
     return Estimate(mean, low, high)
 
 

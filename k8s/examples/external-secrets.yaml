@@ -3,7 +3,7 @@
 #
 #   flobc keys new operator && flobc keys new trainer-0
 #   for N in 0 1 2 3; do flobc keys new validator-$N; done
-#   vault kv put secret/flobc/operator operator=@operator
+#   vault kv put secret/flobc/ops operator=@operator
 #   vault kv put secret/flobc/trainers trainer-0=@trainer-0
 #   vault kv put secret/flobc/validators \
 #       validator-0=@validator-0 validator-1=@validator-1 validator-2=@validator-2 validator-3=@validator-3
@@ -13,7 +13,7 @@ metadata: {name: flobc-operator, namespace: flobc}
 spec:
   refreshInterval: 1h
   secretStoreRef: {kind: ClusterSecretStore, name: vault}
-  dataFrom: [{extract: {key: flobc/operator}}]
+  dataFrom: [{extract: {key: flobc/ops}}]
 ---
 apiVersion: external-secrets.io/v1
 kind: ExternalSecret

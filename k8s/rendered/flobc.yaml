@@ -237,7 +237,7 @@ spec:
       - name: genesis
         image: flobc-validator:0.1.0
         imagePullPolicy: IfNotPresent
-        command: [python, -m, flobc.operator.jobs, publish-genesis]
+        command: [python, -m, flobc.ops.k8s_jobs, publish-genesis]
         args: [--task, digits, --seed, '0', --trainers, '1', --validators, '4', --admission, invite]
         env:
         - {name: CHAIN, value: flobc-chain}
@@ -599,7 +599,7 @@ spec:
     - {port: 7000, protocol: TCP}
   - from:
     - podSelector:
-        matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: succession}
+        matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration}
     ports:
     - {port: 7000, protocol: TCP}
   egress:
@@ -676,7 +676,7 @@ spec:
     - {port: 9092, protocol: TCP}
   - from:
     - podSelector:
-        matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: succession}
+        matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration}
     ports:
     - {port: 9092, protocol: TCP}
   egress:
@@ -729,12 +729,12 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: flobc-succession
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: succession, app.kubernetes.io/version: 0.1.0,
+  name: flobc-reconfiguration
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration, app.kubernetes.io/version: 0.1.0,
     app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
 spec:
   podSelector:
-    matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: succession}
+    matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration}
   policyTypes: [Ingress, Egress]
   ingress: null
   egress:
@@ -859,7 +859,7 @@ data: {enrol.sh: "# Usage: enrol.sh ROLE. Puts on a node's volume what its servi
     \ \"$own\"\n    fi\n    index=$((index + 1))\ndone\nif [ -e \"$invitation/invitation\" ]; then\n    place \"$invitation/invitation\"\
     \ \"$data/invitation\"\nfi\nif [ \"$role\" = validator ]; then\n    mkdir -p \"$data/initial\"\n    if ls \"$chain\"/*.model\
     \ >/dev/null 2>&1; then\n        cp \"$chain\"/*.model \"$data/initial/\"\n    else # too large for a ConfigMap\n    \
-    \    python -m flobc.operator.jobs build-first-model \"$chain/genesis\" \"$data/initial\" \"$SEED\"\n    fi\nfi\nplace\
+    \    python -m flobc.ops.k8s_jobs build-first-model \"$chain/genesis\" \"$data/initial\" \"$SEED\"\n    fi\nfi\nplace\
     \ \"$chain/genesis\" \"$data/genesis\"\n"}
 ---
 apiVersion: v1

@@ -53,8 +53,8 @@ def test_a_plan_is_measured_through_the_api_and_the_release_restored(release: Re
     plan.write_text(PLAN)
     where = ["--release", release.release, "--namespace", NAMESPACE, "--kubeconfig", str(release.cluster.kubeconfig)]
     assert main(["load", str(plan), "--output", str(out), *where, "--quiet"]) == 0
-    found = [json.loads(line) for line in (out / "measurements.jsonl").read_text().splitlines()]
-    steps = [line for line in found if "trainers" in line]
+    actual = [json.loads(line) for line in (out / "measurements.jsonl").read_text().splitlines()]
+    steps = [line for line in actual if "trainers" in line]
     assert [(each["trainers"], each["validators"]) for each in steps] == [(1, 1), (2, 1)]
     for each in steps:
         assert each["decided"] >= 3

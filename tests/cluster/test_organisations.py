@@ -15,7 +15,7 @@ from flobc.adapters.grpc import LedgerClient
 from flobc.chain.run_directory import load_genesis_file
 from flobc.cli.main import main
 from flobc.protocol.blocks import Block, compute_header_digest
-from flobc.protocol.params import get_chain_id
+from flobc.protocol.genesis import get_chain_id
 from tests.support.cluster.cluster import Cluster
 from tests.support.cluster.release import PATIENCE_S, Release
 
@@ -88,17 +88,17 @@ def build_values(party: str) -> dict[str, Any]:
 @pytest.fixture
 def parties(cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[dict[str, Release]]:
     chain = make_chain(tmp_path, capsys)
-    found = {party: Release(cluster, get_namespace(party), party) for party in VALIDATORS}
+    actual = {party: Release(cluster, get_namespace(party), party) for party in VALIDATORS}
     try:
-        for party, release in found.items():
+        for party, release in actual.items():
             cluster.kubectl("create", "namespace", release.namespace)
             files = [f"--from-file={path}" for path in (chain / "genesis", chain / "initial")]
             release.kubectl("create", "configmap", "shared-chain", *files)
             release.kubectl("create", "secret", "generic", "our-keys", f"--from-file={tmp_path / party}")
             release.install(tmp_path, build_values(party))
-        yield found
+        yield actual
     finally:
-        for release in found.values():
+        for release in actual.values():
             cluster.kubectl("delete", "namespace", release.namespace, "--ignore-not-found", timeout_s=PATIENCE_S)
 
 
@@ -107,8 +107,8 @@ def read_blocks(release: Release, last: int) -> list[Block]:
         blocks = (client.get_block(height) for height in range(1, last + 1))
         return [block for block in blocks if block is not None]
 
-    found: list[Block] = release.ask(ask)
-    return found
+    actual: list[Block] = release.ask(ask)
+    return actual
 
 
 def test_three_organisations_form_one_chain(parties: dict[str, Release], tmp_path: Path) -> None:

@@ -11,9 +11,9 @@ import numpy as np
 import pytest
 from numpy.typing import NDArray
 
-from flobc.adapters.filesystem.log import FileLog
+from flobc.adapters.filesystem.record_log import FileLog
 from flobc.adapters.filesystem.stores import FileBlocks, FileModels, FilePayloads, FileSeals
-from flobc.adapters.memory import (
+from flobc.adapters.memory_stores import (
     MemoryBlocks,
     MemoryCheckpoints,
     MemoryLog,

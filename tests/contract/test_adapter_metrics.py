@@ -11,15 +11,15 @@ import pytest
 
 from flobc.adapters.grpc import LedgerServer, is_serving
 from flobc.adapters.grpc.generated import ledger_pb2
-from flobc.adapters.grpc.services import LedgerStub
+from flobc.adapters.grpc.stubs import LedgerStub
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic
 from flobc.adapters.prometheus import Metrics
 from flobc.adapters.redis.client import RedisClient, RedisSettings
 from flobc.errors import LocalProtocolError, TransientError
-from flobc.operator.ports import find_free_port
-from flobc.service.capacity import measure_redis
-from flobc.service.recording import note_info
-from flobc.service.scoring import read_usage
+from flobc.ops.local.free_ports import find_free_port
+from flobc.runtime.disk_usage import measure_redis
+from flobc_ledger.recorder import note_info
+from flobc_validator.scoring_pool import read_usage
 from tests.support.brokers import kafka_address
 from tests.support.ports import wait_until
 from tests.support.scraping import add_up, scrape
@@ -61,16 +61,16 @@ def test_calls_are_counted_by_method_and_status(metrics: Metrics, address: str) 
         with pytest.raises(grpc.RpcError):
             list(stub.GetBlock(ledger_pb2.GetBlockRequest(height=0)))
     assert is_serving(address), "a health check is no call of the service"
-    found = scrape(metrics)
-    ended = {labels: value for (name, labels), value in found.items() if name == "flobc_grpc_requests_total"}
+    actual = scrape(metrics)
+    ended = {labels: value for (name, labels), value in actual.items() if name == "flobc_grpc_requests_total"}
     assert ended == {
         (("code", "OK"), ("method", "Ledger/GetHead")): 1,
         (("code", "OK"), ("method", "Ledger/GetBlock")): 1,
         (("code", "NOT_FOUND"), ("method", "Ledger/GetBlock")): 1,
         (("code", "INVALID_ARGUMENT"), ("method", "Ledger/GetBlock")): 1,
     }
-    assert add_up(found, "flobc_grpc_request_seconds_count", method="Ledger/GetBlock") == 3
-    assert add_up(found, "flobc_grpc_requests_open") == 0
+    assert add_up(actual, "flobc_grpc_request_seconds_count", method="Ledger/GetBlock") == 3
+    assert add_up(actual, "flobc_grpc_requests_open") == 0
 
 
 def test_whoever_follows_is_counted_as_long_as_it_does(metrics: Metrics, address: str) -> None:
@@ -93,11 +93,11 @@ def test_redis_commands_are_timed_and_its_own_words_kept(redis_address: str, met
         note_info(metrics, info, evicted)
     client.close()
     assert measure_redis(info).used_bytes > 100_000
-    found = scrape(metrics)
-    assert found["flobc_redis_command_seconds_count", (("command", "get"),)] == 1
-    assert found["flobc_redis_clients", ()] >= 1
-    assert found["flobc_redis_persistence_ok", ()] == found["flobc_redis_up", ()] == 1
-    assert found["flobc_redis_errors_total", ()] == found["flobc_redis_evicted_keys_total", ()] == 0
+    actual = scrape(metrics)
+    assert actual["flobc_redis_command_seconds_count", (("command", "get"),)] == 1
+    assert actual["flobc_redis_clients", ()] >= 1
+    assert actual["flobc_redis_persistence_ok", ()] == actual["flobc_redis_up", ()] == 1
+    assert actual["flobc_redis_errors_total", ()] == actual["flobc_redis_evicted_keys_total", ()] == 0
 
 
 def test_a_redis_that_is_away_is_an_error(metrics: Metrics) -> None:
@@ -138,18 +138,18 @@ def test_a_topics_records_bytes_and_lag_are_counted(kafka_address: str, metrics:
         with pytest.raises(LocalProtocolError):
             topic.append(b"key", b"")
         assert len(read_entries(topic, 5)) == 5
-        found = scrape(metrics)
-        assert found["flobc_kafka_lag_records", (("topic", "log"),)] == 0
-        assert found["flobc_kafka_received_records_total", (("topic", "log"),)] == 5
-        assert found["flobc_kafka_received_bytes_total", (("topic", "log"),)] == 35
-        assert found["flobc_kafka_sent_bytes_total", (("topic", "log"),)] == 50
-        assert found["flobc_kafka_publish_seconds_count", (("topic", "log"),)] == 5
+        actual = scrape(metrics)
+        assert actual["flobc_kafka_lag_records", (("topic", "log"),)] == 0
+        assert actual["flobc_kafka_received_records_total", (("topic", "log"),)] == 5
+        assert actual["flobc_kafka_received_bytes_total", (("topic", "log"),)] == 35
+        assert actual["flobc_kafka_sent_bytes_total", (("topic", "log"),)] == 50
+        assert actual["flobc_kafka_publish_seconds_count", (("topic", "log"),)] == 5
         append_all(topic, [(b"key", b"more")] * BACKLOG)
         topic.seek({0: 0, 1: 0})
         seen = keep_trying(lambda: len(topic.read(1.0)) or fail_for_now())
-        found = scrape(metrics)
-        assert found["flobc_kafka_lag_records", (("topic", "log"),)] == 5 + BACKLOG - seen > 0
-        assert found["flobc_kafka_lag_seconds", (("topic", "log"),)] > 0
+        actual = scrape(metrics)
+        assert actual["flobc_kafka_lag_records", (("topic", "log"),)] == 5 + BACKLOG - seen > 0
+        assert actual["flobc_kafka_lag_seconds", (("topic", "log"),)] > 0
         read_entries(topic, 5 + BACKLOG - seen)
         assert scrape(metrics)["flobc_kafka_lag_seconds", (("topic", "log"),)] == 0
     finally:

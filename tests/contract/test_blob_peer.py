@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 import pytest
 
-from flobc.adapters.grpc import BlobClient, BlobServer, Patience
+from flobc.adapters.grpc import BlobClient, BlobServer, Timeouts
 from flobc.errors import DataError, TransientError
 from flobc.ports.stores import Payload
 from flobc.protocol.messages import NO_SIGNATURE, compute_update_id
@@ -16,7 +16,7 @@ from tests.support.dialogue import digest
 from tests.support.payloads import build_payload
 from tests.support.served_chain import Flaky, ServedChain, build_model
 
-PATIENCE = Patience(call_s=5, stream_s=5, retry_s=0.3)
+PATIENCE = Timeouts(call_s=5, stream_s=5, retry_s=0.3)
 
 
 @dataclass
@@ -39,7 +39,7 @@ def validator() -> Iterator[Validator]:
     stores = ServedChain()
     flaky = (Flaky(stores.payloads), Flaky(stores.models))
     server = BlobServer(stores.genesis, *flaky)
-    peer = BlobClient([server.start("127.0.0.1:0")], patience=PATIENCE)
+    peer = BlobClient([server.start("127.0.0.1:0")], timeouts=PATIENCE)
     yield Validator(stores, *flaky, peer)
     peer.close()
     server.stop(0)
@@ -61,8 +61,8 @@ def test_returns_payloads_by_update(validator: Validator, chunks: tuple[bytes, .
 
 
 def test_returns_models_by_digest(validator: Validator) -> None:
-    found = validator.peer.get_model(validator.stores.genesis.initial_model)
-    np.testing.assert_array_equal(found, build_model(0))  # type: ignore[arg-type]
+    actual = validator.peer.get_model(validator.stores.genesis.initial_model)
+    np.testing.assert_array_equal(actual, build_model(0))  # type: ignore[arg-type]
 
 
 def test_a_wrong_model_is_never_accepted(validator: Validator) -> None:

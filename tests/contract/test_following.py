@@ -7,7 +7,7 @@ import itertools
 import pytest
 
 from flobc.adapters.grpc import LedgerServer
-from flobc.chain.following import LedgerSource, follow_blocks
+from flobc.chain.readers.following import LedgerSource, follow_blocks
 from flobc.errors import DataError
 from flobc.protocol.blocks import Block
 from tests.support.served_chain import ServedChain

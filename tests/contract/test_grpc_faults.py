@@ -14,9 +14,9 @@ from typing import Any
 import numpy as np
 import pytest
 
-from flobc.adapters.grpc import BlobClient, BlobServer, LedgerClient, LedgerServer, Patience
+from flobc.adapters.grpc import BlobClient, BlobServer, LedgerClient, LedgerServer, Timeouts
 from flobc.adapters.grpc.downloads import ModelDownload, PayloadDownload
-from flobc.adapters.memory import MemoryBlocks, MemoryModels, MemoryPayloads, MemoryStates
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryPayloads, MemoryStates
 from flobc.errors import DataError, FlobcError, TransientError, UsageError
 from flobc.protocol.blocks import Block
 from flobc.protocol.messages import compute_update_id
@@ -24,8 +24,8 @@ from tests.support.payloads import build_payload
 from tests.support.ports import Proxy, wait_until
 from tests.support.served_chain import SIZE, Flaky, ServedChain, build_model, drop_body
 
-PATIENCE = Patience(call_s=5, stream_s=10, retry_s=5)
-HASTE = Patience(call_s=0.3, stream_s=0.3, retry_s=0.3)
+PATIENCE = Timeouts(call_s=5, stream_s=10, retry_s=5)
+HASTE = Timeouts(call_s=0.3, stream_s=0.3, retry_s=0.3)
 
 
 @contextmanager
@@ -104,15 +104,15 @@ def test_a_model_goes_on_at_its_next_piece_when_the_server_is_killed_and_back(
     """Held in the middle of the stream, killed there, and started anew from the same stores."""
     name = stores.genesis.initial_model
     with serve(stores) as (server, target), proxy_for(target, hold_after=SIZE * 2) as proxy:
-        client = LedgerClient([proxy.address], patience=PATIENCE)
-        found = start(client.get_model, name)
+        client = LedgerClient([proxy.address], timeouts=PATIENCE)
+        actual = start(client.get_model, name)
         assert proxy.held.wait(10)
         assert piece_taken.wait(10)
         server.stop(0)
         before = proxy.received
         proxy.cut()
         with serve(stores, target):
-            np.testing.assert_array_equal(found.result(20), build_model(0))
+            np.testing.assert_array_equal(actual.result(20), build_model(0))
             client.close()
     assert SIZE * 2 <= before < 4 * SIZE
     assert proxy.received - before < 4 * SIZE, "the whole model was sent again"
@@ -126,12 +126,12 @@ def test_a_model_goes_on_at_another_server(stores: ServedChain, piece_taken: thr
         proxy_for(one, hold_after=SIZE * 2) as first,
         proxy_for(two, hold_after=10**9) as second,
     ):
-        client = BlobClient([first.address, second.address], patience=PATIENCE)
-        found = start(client.get_model, name)
+        client = BlobClient([first.address, second.address], timeouts=PATIENCE)
+        actual = start(client.get_model, name)
         assert first.held.wait(10)
         assert piece_taken.wait(10)
         first.close()
-        np.testing.assert_array_equal(found.result(20), build_model(0))
+        np.testing.assert_array_equal(actual.result(20), build_model(0))
         client.close()
         assert 0 < second.received < 4 * SIZE, "the whole model was sent again"
 
@@ -146,12 +146,12 @@ def test_pieces_of_a_liar_do_not_spoil_an_honest_servers_model(
     liar = ServedChain()
     liar.models.put(name, wrong)
     with serve(liar) as (_, one), serve(stores) as (_, two), proxy_for(one, hold_after=SIZE * 2) as first:
-        client = LedgerClient([first.address, two], patience=PATIENCE)
-        found = start(client.get_model, name)
+        client = LedgerClient([first.address, two], timeouts=PATIENCE)
+        actual = start(client.get_model, name)
         assert first.held.wait(10)
         assert piece_taken.wait(10)
         first.close()
-        np.testing.assert_array_equal(found.result(20), build_model(0))
+        np.testing.assert_array_equal(actual.result(20), build_model(0))
         client.close()
 
 
@@ -161,13 +161,13 @@ def test_a_payload_goes_on_at_its_next_chunk_when_a_connection_breaks(piece_take
     stores = ServedChain()
     stores.payloads.put(update, payload)
     with serve_blobs(stores) as (_, target), proxy_for(target, hold_after=1_000_000) as proxy:
-        client = BlobClient([proxy.address], patience=PATIENCE)
-        found = start(client.get_payload, update)
+        client = BlobClient([proxy.address], timeouts=PATIENCE)
+        actual = start(client.get_payload, update)
         assert proxy.held.wait(10)
         assert piece_taken.wait(10)
         before = proxy.received
         proxy.cut()
-        assert found.result(20) == payload
+        assert actual.result(20) == payload
         client.close()
         assert proxy.received - before < 2_000_000, "the whole payload was sent again"
 
@@ -179,7 +179,7 @@ def test_following_goes_on_across_a_restart() -> None:
     seen: list[int] = []
     try:
         with serve(stores) as (_, address):
-            client = LedgerClient([address], patience=PATIENCE)
+            client = LedgerClient([address], timeouts=PATIENCE)
             followed = client.follow(1)
             seen += [next(followed).height, next(followed).height]
         expected += stores.grow(2)
@@ -198,7 +198,7 @@ def test_news_reaches_followers_at_once() -> None:
     """Without word of it they would wait for the server's next look, up to a second later."""
     stores = ServedChain()
     with serve(stores) as (server, address):
-        client = LedgerClient([address], patience=PATIENCE)
+        client = LedgerClient([address], timeouts=PATIENCE)
         followed = client.follow(1)
         stores.grow()
         server.notify(1)
@@ -217,7 +217,7 @@ def test_news_reaches_followers_at_once() -> None:
 def test_the_next_address_is_asked_when_one_is_away(stores: ServedChain) -> None:
     away = get_free_address()
     with serve(stores) as (_, address):
-        client = LedgerClient([away, address], patience=PATIENCE)
+        client = LedgerClient([away, address], timeouts=PATIENCE)
         head = stores.blocks.get(2)
         assert head is not None
         assert client.get_head() == drop_body(head)
@@ -229,7 +229,7 @@ def test_the_next_address_is_asked_when_one_does_not_hold_it(stores: ServedChain
     empty = ServedChain()
     name = stores.chain.blocks[-1].header.model
     with serve(empty) as (_, first), serve(stores) as (_, second):
-        client = LedgerClient([first, second], patience=PATIENCE)
+        client = LedgerClient([first, second], timeouts=PATIENCE)
         np.testing.assert_array_equal(client.get_model(name), build_model(2))  # type: ignore[arg-type]
         assert client.get_block(7) is None
         client.close()
@@ -241,13 +241,13 @@ def test_the_next_address_is_asked_when_one_lies(stores: ServedChain) -> None:
     state = stores.chain.blocks[0].header.state
     liar.states.put(state, b"another state")
     with serve(liar) as (_, first), serve(stores) as (_, second):
-        client = LedgerClient([first, second], patience=PATIENCE)
+        client = LedgerClient([first, second], timeouts=PATIENCE)
         np.testing.assert_array_equal(client.get_model(name), build_model(0))  # type: ignore[arg-type]
         client.close()
-        client = LedgerClient([first, second], patience=PATIENCE)
+        client = LedgerClient([first, second], timeouts=PATIENCE)
         assert client.get_state(state) == stores.states.get(state)
         client.close()
-        client = LedgerClient([first], patience=PATIENCE)
+        client = LedgerClient([first], timeouts=PATIENCE)
         with pytest.raises(DataError, match=f"{first}.*{state.hex()[:12]}"):
             client.get_state(state)
         client.close()
@@ -259,7 +259,7 @@ def test_a_block_in_the_wrong_place_is_never_accepted() -> None:
     shuffled = Flaky(stores.blocks)
     shuffled.get = lambda height: blocks[0]  # type: ignore[method-assign]
     server = LedgerServer(stores.genesis, shuffled, stores.states, stores.models)
-    client = LedgerClient([server.start("127.0.0.1:0")], patience=HASTE)
+    client = LedgerClient([server.start("127.0.0.1:0")], timeouts=HASTE)
     try:
         with pytest.raises(DataError, match="block 2"):
             client.get_block(2)
@@ -273,7 +273,7 @@ def test_a_block_in_the_wrong_place_is_never_accepted() -> None:
 @pytest.mark.parametrize("count", [1, 2])
 def test_who_is_away_for_long_is_named(count: int) -> None:
     addresses = [get_free_address() for _ in range(count)]
-    client = LedgerClient(addresses, patience=HASTE)
+    client = LedgerClient(addresses, timeouts=HASTE)
     for ask in (client.get_head, lambda: next(client.follow(1))):
         with pytest.raises(TransientError) as caught:
             ask()
@@ -286,7 +286,7 @@ def test_a_server_that_hangs_is_given_up_at_the_deadline() -> None:
     stores = ServedChain()
     hanging = Flaky(stores.blocks)
     server = LedgerServer(stores.genesis, hanging, stores.states, stores.models)
-    client = LedgerClient([server.start("127.0.0.1:0")], patience=HASTE)
+    client = LedgerClient([server.start("127.0.0.1:0")], timeouts=HASTE)
     hanging.gate.clear()
     try:
         began = time.monotonic()
@@ -304,7 +304,7 @@ def test_following_outlasts_the_length_of_one_stream() -> None:
     """A stream ends at its deadline and the next one goes on; nothing of that is an error."""
     stores = ServedChain()
     with serve(stores) as (server, address):
-        client = LedgerClient([address], patience=HASTE)
+        client = LedgerClient([address], timeouts=HASTE)
         timer = threading.Timer(4 * HASTE.stream_s, lambda: (stores.grow(), server.notify(1)))
         timer.start()
         assert next(client.follow(1)).height == 1
@@ -317,7 +317,7 @@ def test_followers_of_a_store_that_is_away_go_elsewhere() -> None:
     flaky = Flaky(stores.blocks)
     server = LedgerServer(stores.genesis, flaky, stores.states, stores.models)
     with serve(stores) as (other, second):
-        client = LedgerClient([server.start("127.0.0.1:0"), second], patience=PATIENCE)
+        client = LedgerClient([server.start("127.0.0.1:0"), second], timeouts=PATIENCE)
         followed = client.follow(1)
         assert next(followed).height == 1
         flaky.error = TransientError("the store is away", 0.1)
@@ -344,7 +344,7 @@ def test_a_slow_follower_holds_no_queue(stores: ServedChain) -> None:
 
     blocks = EndlessBlocks(bytes(32))
     server = LedgerServer(stores.genesis, blocks, MemoryStates(), MemoryModels())
-    client = LedgerClient([server.start("127.0.0.1:0")], patience=PATIENCE)
+    client = LedgerClient([server.start("127.0.0.1:0")], timeouts=PATIENCE)
     followed = client.follow(1)
     assert next(followed).height == 1
     last = -1
@@ -365,14 +365,14 @@ def test_a_slow_follower_holds_no_queue(stores: ServedChain) -> None:
 def test_stopping_lets_a_stream_under_way_finish(stores: ServedChain) -> None:
     name = stores.genesis.initial_model
     with serve(stores) as (server, target), proxy_for(target, hold_after=SIZE) as proxy:
-        client = LedgerClient([proxy.address], patience=PATIENCE)
+        client = LedgerClient([proxy.address], timeouts=PATIENCE)
         with ThreadPoolExecutor(2) as executor:
-            found = executor.submit(client.get_model, name)
+            actual = executor.submit(client.get_model, name)
             assert proxy.held.wait(10)
             stopped = executor.submit(server.stop, 10)
             wait_until(lambda: not is_serving(target))
             proxy.release()
-            np.testing.assert_array_equal(found.result(10), build_model(0))  # type: ignore[arg-type]
+            np.testing.assert_array_equal(actual.result(10), build_model(0))  # type: ignore[arg-type]
             stopped.result(10)
         client.close()
 

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.grpc import LedgerClient, LedgerServer, Patience, TlsSettings
+from flobc.adapters.grpc import LedgerClient, LedgerServer, Timeouts, TlsSettings
 from flobc.adapters.grpc.connections import TlsFiles
 from flobc.errors import TransientError
 from tests.support.certificates import build_authority, build_tls
 from tests.support.served_chain import ServedChain
 
-HASTE = Patience(call_s=2, stream_s=2, retry_s=2)
+HASTE = Timeouts(call_s=2, stream_s=2, retry_s=2)
 NAMES = ("ca.pem", "node.pem", "node.key")
 Renew = Callable[[Path], None]
 

@@ -19,13 +19,13 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
-from flobc.adapters.grpc import BlobServer, LedgerClient, LedgerServer, Patience, TlsSettings
-from flobc.adapters.grpc import wire as answering
+from flobc.adapters.grpc import BlobServer, LedgerClient, LedgerServer, Timeouts, TlsSettings
+from flobc.adapters.grpc import streaming as answering
 from flobc.adapters.grpc.generated import blobs_pb2, ledger_pb2
-from flobc.adapters.grpc.services import BlobsStub, LedgerStub
-from flobc.adapters.grpc.wire import MAX_MESSAGE_BYTES, PIECE_BYTES
-from flobc.adapters.memory import MemoryModels
-from flobc.chain.replay import verify_update
+from flobc.adapters.grpc.streaming import MAX_MESSAGE_BYTES, PIECE_BYTES
+from flobc.adapters.grpc.stubs import BlobsStub, LedgerStub
+from flobc.adapters.memory_stores import MemoryModels
+from flobc.chain.model_replay import verify_update
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.messages import compute_update_id
@@ -37,7 +37,7 @@ from tests.support.ports import wait_until
 from tests.support.served_chain import SIZE, Flaky, ServedChain, drop_body
 
 CODE = grpc.StatusCode
-HASTE = Patience(call_s=2, stream_s=2, retry_s=0.3)
+HASTE = Timeouts(call_s=2, stream_s=2, retry_s=0.3)
 
 
 @pytest.fixture(scope="module")
@@ -248,7 +248,7 @@ def test_a_proof_of_something_else_is_never_accepted(stores: ServedChain) -> Non
     liar = Flaky(stores.blocks)
     liar.get = lambda height: changed  # type: ignore[method-assign]
     server = LedgerServer(stores.genesis, liar, stores.states, stores.models)
-    client = LedgerClient([server.start("127.0.0.1:0")], patience=HASTE)
+    client = LedgerClient([server.start("127.0.0.1:0")], timeouts=HASTE)
     with pytest.raises(DataError, match="proves something else"):
         client.get_proof(1, first.update)
     client.close()
@@ -306,7 +306,7 @@ def test_mutual_tls(stores: ServedChain, authority: Path, tmp_path: Path) -> Non
     address = server.start("localhost:0")
 
     def ask(tls: TlsSettings | None) -> int:
-        client = LedgerClient([address], tls=tls, patience=HASTE)
+        client = LedgerClient([address], tls=tls, timeouts=HASTE)
         try:
             head = client.get_head()
             assert head is not None
@@ -345,7 +345,7 @@ def test_starting_twice_and_stopping_twice(stores: ServedChain) -> None:
 
 def test_needs_no_torch() -> None:
     """A ledger's image carries none."""
-    code = "import sys; import flobc.adapters.grpc, flobc.adapters.memory; sys.exit('torch' in sys.modules)"
+    code = "import sys; import flobc.adapters.grpc, flobc.adapters.memory_stores; sys.exit('torch' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
 
 
@@ -354,8 +354,8 @@ def test_a_server_of_something_else_is_named_at_once(stores: ServedChain, ledger
     stranger = grpc.server(ThreadPoolExecutor(1))
     address = f"127.0.0.1:{stranger.add_insecure_port('127.0.0.1:0')}"
     stranger.start()
-    patient = Patience(call_s=5, stream_s=5, retry_s=3600)
-    alone, accompanied = LedgerClient([address], patience=patient), LedgerClient([address, ledger], patience=patient)
+    patient = Timeouts(call_s=5, stream_s=5, retry_s=3600)
+    alone, accompanied = LedgerClient([address], timeouts=patient), LedgerClient([address, ledger], timeouts=patient)
     try:
         with pytest.raises(DataError, match=f"{address} answers, but does not serve"):
             alone.get_head()

@@ -9,8 +9,8 @@ import pytest
 
 from flobc.adapters.grpc import LedgerClient, LedgerServer
 from flobc.adapters.grpc.generated import ledger_pb2
-from flobc.adapters.grpc.services import LedgerStub
-from flobc.ports.observing import get_span_id, get_trace_id, within
+from flobc.adapters.grpc.stubs import LedgerStub
+from flobc.ports.telemetry import get_span_id, get_trace_id, within
 from tests.support.ports import wait_until
 from tests.support.served_chain import ServedChain
 from tests.support.spans import TRACE, KeptSpans

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from flobc.adapters.grpc import LedgerServer
-from flobc.chain.served import BLOCKS_AHEAD, LedgerArchive
+from flobc.chain.readers.remote import BLOCKS_AHEAD, LedgerReader
 from flobc.protocol.blocks import Block
 from tests.support.served_chain import ServedChain
 
@@ -40,9 +40,9 @@ def stores() -> ServedChain:
 
 
 @pytest.fixture(scope="module")
-def archive(stores: ServedChain) -> Iterator[LedgerArchive]:
+def archive(stores: ServedChain) -> Iterator[LedgerReader]:
     server = LedgerServer(stores.genesis, stores.blocks, stores.states, stores.models)
-    archive = LedgerArchive([server.start("127.0.0.1:0")])
+    archive = LedgerReader([server.start("127.0.0.1:0")])
     yield archive
     archive.close()
     server.stop(0)
@@ -53,7 +53,7 @@ def archive(stores: ServedChain) -> Iterator[LedgerArchive]:
     [range(1, BLOCKS + 1), range(BLOCKS, 0, -1), (1, 2, 9, 10, 2, 3, 1, 1, 2, BLOCKS, BLOCKS + 1), (0, 1, 2)],
     ids=["in order", "backwards", "there and back", "from the genesis on"],
 )
-def test_every_block_is_the_stored_one(archive: LedgerArchive, stores: ServedChain, heights: list[int]) -> None:
+def test_every_block_is_the_stored_one(archive: LedgerReader, stores: ServedChain, heights: list[int]) -> None:
     for height in heights:
         assert archive.block(height) == (stores.blocks.get(height) if 1 <= height <= BLOCKS else None)
 
@@ -61,7 +61,7 @@ def test_every_block_is_the_stored_one(archive: LedgerArchive, stores: ServedCha
 def test_blocks_read_in_order_are_asked_for_together(stores: ServedChain) -> None:
     """A reader that asked for one after the other would wait for the barrier until it breaks."""
     server = LedgerServer(stores.genesis, Crowd(stores, 4), stores.states, stores.models)  # type: ignore[arg-type]
-    archive = LedgerArchive([server.start("127.0.0.1:0")])
+    archive = LedgerReader([server.start("127.0.0.1:0")])
     try:
         assert [archive.block(height) for height in range(1, 5)] == [stores.blocks.get(h) for h in range(1, 5)]
     finally:

@@ -11,7 +11,7 @@ from itertools import islice
 import numpy as np
 import pytest
 
-from flobc.adapters.grpc import LedgerClient, LedgerServer, Patience
+from flobc.adapters.grpc import LedgerClient, LedgerServer, Timeouts
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.ports.peers import LedgerPeer
 from flobc.protocol.blocks import Block
@@ -20,7 +20,7 @@ from tests.support.dialogue import digest
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.served_chain import Flaky, ServedChain, build_model, drop_body
 
-PATIENCE = Patience(call_s=5, stream_s=5, retry_s=0.3)
+PATIENCE = Timeouts(call_s=5, stream_s=5, retry_s=0.3)
 
 
 @dataclass
@@ -44,7 +44,7 @@ def ledger(request: pytest.FixtureRequest) -> Iterator[Ledger]:
         peer.close()
         return
     server = LedgerServer(stores.genesis, *flaky)
-    peer = LedgerClient([server.start("127.0.0.1:0")], patience=PATIENCE)
+    peer = LedgerClient([server.start("127.0.0.1:0")], timeouts=PATIENCE)
     yield Ledger(stores, *flaky, peer)
     peer.close()
     server.stop(0)
@@ -124,10 +124,10 @@ def test_returns_states_by_digest(ledger: Ledger) -> None:
 def test_returns_models_by_digest(ledger: Ledger) -> None:
     (block,) = ledger.stores.grow()
     for number, name in enumerate([ledger.stores.genesis.initial_model, block.header.model]):
-        found = ledger.peer.get_model(name)
-        assert found is not None
-        assert found.dtype == np.float32
-        np.testing.assert_array_equal(found, build_model(number))
+        actual = ledger.peer.get_model(name)
+        assert actual is not None
+        assert actual.dtype == np.float32
+        np.testing.assert_array_equal(actual, build_model(number))
     assert ledger.peer.get_model(digest("model")) is None
     assert ledger.peer.get_model(b"short") is None
 

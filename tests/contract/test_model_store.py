@@ -36,10 +36,10 @@ def test_holds_nothing_at_first(store: ModelStore) -> None:
 def test_returns_what_was_put(ledger_adapter: LedgerAdapter, store: ModelStore, size: int) -> None:
     model = build_model(1, size)
     name = put(store, model)
-    for found in (store.get(name), ledger_adapter.models().get(name)):
-        assert found is not None
-        assert found.dtype == np.float32
-        np.testing.assert_array_equal(found, model)
+    for actual in (store.get(name), ledger_adapter.models().get(name)):
+        assert actual is not None
+        assert actual.dtype == np.float32
+        np.testing.assert_array_equal(actual, model)
 
 
 def test_a_strided_view_is_kept_by_its_values(store: ModelStore) -> None:

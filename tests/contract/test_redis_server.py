@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.processes import LocalServer
+from flobc.adapters.detached_processes import LocalServer
 from flobc.adapters.redis.client import RedisClient, RedisSettings, check_server
 from flobc.adapters.redis.stores import RedisBlocks, RedisModels
 from flobc.errors import FlobcError, StoreFullError, TransientError, UsageError
-from flobc.operator.redis import start_redis
+from flobc.ops.local.redis import start_redis
 from tests.contract.conftest import CHUNK_SIZE, GENESIS_HEAD, name_model
 from tests.contract.test_block_store import build_chain
 from tests.contract.test_model_store import build_model

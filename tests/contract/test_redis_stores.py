@@ -122,8 +122,8 @@ def test_two_replicas_put_and_forget_at_once(redis_client: RedisClient, open_cli
             putting = executor.submit(writer.put, name, model)
             while not putting.done():
                 sweeper.keep_only(frozenset())
-                found = sweeper.get(name)
-                assert found is None or np.array_equal(found, model)
+                actual = sweeper.get(name)
+                assert actual is None or np.array_equal(actual, model)
                 time.sleep(0.02)  # longer than a put takes, which may be undone only so often
             putting.result()
     sweeper.keep_only(frozenset())

@@ -12,8 +12,8 @@ import pytest
 from flobc.adapters.opentelemetry import open_tracer
 from flobc.adapters.opentelemetry.tracer import SpanFile
 from flobc.errors import UsageError
-from flobc.operator.ports import find_free_port
-from flobc.ports.observing import MAX_TRACES, get_span_id, get_trace_id, read_traceparent
+from flobc.ops.local.free_ports import find_free_port
+from flobc.ports.telemetry import MAX_TRACES, get_span_id, get_trace_id, read_traceparent
 from tests.support.collector import collecting
 from tests.support.spans import TRACE
 

@@ -86,11 +86,11 @@ def test_records_of_one_key_keep_their_order(place: Place) -> None:
     topic = place.open()
     sent = [(b"key %d" % (number % 7), b"%d" % number) for number in range(210)]
     append_all(topic, sent)
-    found = read_entries(place.open(), len(sent))
+    actual = read_entries(place.open(), len(sent))
     partitions = set()
     for key in {key for key, _ in sent}:
         values = [value for other, value in sent if other == key]
-        entries = [entry for entry in found if entry.value in values]
+        entries = [entry for entry in actual if entry.value in values]
         assert [entry.value for entry in entries] == values
         assert len({entry.partition for entry in entries}) == 1
         partitions.add(entries[0].partition)
@@ -100,9 +100,9 @@ def test_records_of_one_key_keep_their_order(place: Place) -> None:
 def test_offsets_grow_up_to_the_end(place: Place) -> None:
     topic = place.open()
     append_all(topic, [(b"%d" % number, b"record") for number in range(50)])
-    found = read_entries(topic, 50)
+    actual = read_entries(topic, 50)
     for number, end in topic.ends().items():
-        offsets = [entry.offset for entry in found if entry.partition == number]
+        offsets = [entry.offset for entry in actual if entry.partition == number]
         assert offsets == sorted(set(offsets))
         assert max(offsets, default=-1) + 1 == end
 
@@ -140,11 +140,11 @@ def test_many_threads_append_through_one_handle(place: Place) -> None:
 def test_seeks_to_an_offset_and_back_to_the_oldest(log: Place) -> None:
     topic = log.open()
     append_all(topic, [(b"key", b"%d" % number) for number in range(10)])
-    found = read_entries(topic, 10)
-    topic.seek({0: found[6].offset})
-    assert read_entries(topic, 4) == found[6:]
+    actual = read_entries(topic, 10)
+    topic.seek({0: actual[6].offset})
+    assert read_entries(topic, 4) == actual[6:]
     topic.seek({})
-    assert read_entries(topic, 10) == found
+    assert read_entries(topic, 10) == actual
     topic.seek(topic.ends())
     assert topic.read(0.2) == []
     append_all(topic, [(b"key", b"next")])
@@ -156,9 +156,9 @@ def test_partitions_that_are_not_named_start_at_their_oldest(place: Place) -> No
     append_all(topic, [(b"%d" % number, b"%d" % number) for number in range(30)])
     ends = topic.ends()
     topic.seek({0: ends[0]})
-    found = read_entries(topic, 30 - ends[0])
-    assert {entry.partition for entry in found} == {1, 2}
-    assert len(found) == 30 - ends[0]
+    actual = read_entries(topic, 30 - ends[0])
+    assert {entry.partition for entry in actual} == {1, 2}
+    assert len(actual) == 30 - ends[0]
 
 
 def test_an_empty_read_comes_back_in_time(log: Place) -> None:
@@ -243,8 +243,8 @@ def test_traces_go_beside_a_record_and_change_nothing_of_it(log: Place) -> None:
     writer.append(b"key", b"plain").result(60)
     writer.append(b"key", b"one", [TRACE]).result(60)
     writer.append(b"key", b"three", [TRACE, "", other]).result(60)
-    found = read_entries(reader, 3)
-    assert [(entry.value, entry.traces) for entry in found] == [
+    actual = read_entries(reader, 3)
+    assert [(entry.value, entry.traces) for entry in actual] == [
         (b"plain", ()),
         (b"one", (TRACE,)),
         (b"three", (TRACE, "", other)),

@@ -63,7 +63,7 @@ def test_invalid_task_leaves_no_directory(
     (tmp_path / "misfit.py").write_text(
         "from torch import nn\n"
         "from flobc.learning.tasks import get_task\n"
-        "from flobc.learning.torch_task import TorchTask\n"
+        "from flobc.learning.pytorch.task import TorchTask\n"
         "task = TorchTask('misfit', lambda: nn.Linear(3, 10), get_task('digits').load)\n"
     )
     monkeypatch.syspath_prepend(str(tmp_path))

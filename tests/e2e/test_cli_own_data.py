@@ -12,7 +12,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from flobc.chain.node_data import ShardPlace, build_shards, load_training_shards
+from flobc.chain.node_shards import ShardAssignment, build_shards, load_training_shards
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
 from flobc.learning.tasks import get_task
@@ -61,7 +61,7 @@ def check_services(root: Path) -> None:
     genesis = load_genesis(root)
     settings = load_settings(root, genesis.params)
     expected = build_shards(settings, get_task(settings.task)).trainers[1].digest()
-    place = ShardPlace(1, settings.trainers, settings.sharding, settings.seed, settings.data_directory)
+    place = ShardAssignment(1, settings.trainers, settings.sharding, settings.seed, settings.data_directory)
     assert load_training_shards(get_task(genesis.task), place, 1)[0].digest() == expected
 
 
@@ -70,10 +70,10 @@ def test_a_new_project_trains_and_its_test_passes(tmp_path: Path, capsys: pytest
     root = Path(__file__).resolve().parents[2]
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
     environment = {**os.environ, "PYTHONPATH": str(root)}
-    found = subprocess.run(
+    actual = subprocess.run(
         command, cwd=tmp_path / "heart", env=environment, capture_output=True, text=True, check=False
     )
-    assert "1 passed" in found.stdout, found.stdout + found.stderr
+    assert "1 passed" in actual.stdout, actual.stdout + actual.stderr
     assert get_task(str(tmp_path / "heart" / "task.py")).name == "heart"
     assert main(["new", str(tmp_path / "heart")]) == 2
     assert "never overwritten" in capsys.readouterr().err

@@ -53,8 +53,8 @@ class Answer:
 
     @property
     def data(self) -> dict[str, Any]:
-        found: dict[str, Any] = json.loads(self.out)
-        return found
+        actual: dict[str, Any] = json.loads(self.out)
+        return actual
 
 
 Call = Callable[..., Answer]
@@ -107,8 +107,8 @@ def test_a_stopped_run_goes_on_to_the_same_head(
     number: signal.Signals, code: int, straight: dict[str, Any], call: Call, tmp_path: Path
 ) -> None:
     root = tmp_path / "run"
-    found, said = signalled(["run", *OPTIONS, "--dir", str(root)], number, "round 1/")
-    assert found == code
+    actual, said = signalled(["run", *OPTIONS, "--dir", str(root)], number, "round 1/")
+    assert actual == code
     if code > 0:
         assert f"continue with: flobc run --dir {root}" in said
     done = call("run", *OPTIONS, "--dir", str(root), "--json")

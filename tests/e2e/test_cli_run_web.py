@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from flobc.adapters.processes import is_port_open
+from flobc.adapters.detached_processes import is_port_open
 from flobc.chain.run_directory import load_height
 
 pytestmark = pytest.mark.slow
@@ -37,11 +37,11 @@ def _home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OMP_NUM_THREADS", "1")
 
 
-def read_block(address: str, least: int = 1) -> int:
+def read_block(address: str, minimum: int = 1) -> int:
     """Wait on the overview's live stream until it shows a block, and return the newest one's height."""
     with urllib.request.urlopen(f"{address}/events", timeout=PATIENCE_S) as stream:
         for line in stream:
-            if line.startswith(b"data: ") and (height := json.loads(line[6:])["height"]) >= least:
+            if line.startswith(b"data: ") and (height := json.loads(line[6:])["height"]) >= minimum:
                 return int(height)
     raise AssertionError("the stream ended before there was a block")
 

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from flobc.cli.main import main
-from flobc.world.experiments.cells import Extent
-from flobc.world.experiments.experiment import read_experiment
-from flobc.world.experiments.running import Finished, Order, run_experiment
+from flobc.experiments.definition import read_experiment
+from flobc.experiments.runner import Finished, RunOptions, run_experiment
+from flobc.experiments.trials import Extent
 from tests.support.dying_task import EXIT_CODE
 from tests.support.experiments import TINY
 
@@ -38,9 +38,9 @@ def read_cells(output: Path) -> dict[str, bytes]:
 def test_an_experiment_from_file_to_page(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     output = tmp_path / "out"
     assert experiment(write(tmp_path), "--output", str(output), "--json") == 0
-    found = json.loads(capsys.readouterr().out)
-    assert (found["cells"], found["missing"], found["failed"]) == (4, 0, [])
-    assert [claim["met"] for claim in found["claims"]] == [True]
+    actual = json.loads(capsys.readouterr().out)
+    assert (actual["cells"], actual["missing"], actual["failed"]) == (4, 0, [])
+    assert [claim["met"] for claim in actual["claims"]] == [True]
     page = (output / "report.md").read_text()
     for words in ("# Tiny", "| It learns. |", "**met**", "| flobc_plus |", "one-4.png", "seeds 1 to 2", "FLoBC"):
         assert words in page
@@ -97,7 +97,7 @@ class Interrupting:
 
 
 def test_an_interrupted_experiment_keeps_whole_cells_and_ends_its_workers(tmp_path: Path) -> None:
-    loaded, order = read_experiment("tiny.yaml", TINY), Order(Extent(), workers=2)
+    loaded, order = read_experiment("tiny.yaml", TINY), RunOptions(Extent(), workers=2)
     with pytest.raises(KeyboardInterrupt):
         run_experiment(loaded, order, tmp_path / "out", Interrupting())
     kept = read_cells(tmp_path / "out")
@@ -115,19 +115,19 @@ def test_a_cell_that_fails_is_told_and_tried_again(
     task: str, why: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """One point of two fails: the other is there, the page names the failure, and the exit code is 1."""
-    axis = f"{{name: bad, world: {{run: {{task: 'tests.support.dying_task:{task}'}}}}}}"
+    axis = f"{{name: bad, simulation: {{run: {{task: 'tests.support.dying_task:{task}'}}}}}}"
     old = "{name: trust, key: run.trust, values: [none, flobc_plus]}"
     text = TINY.replace(old, f"{{name: trust, points: [{{name: good}}, {axis}]}}").replace("seeds: 2", "seeds: 1")
     output = tmp_path / "out"
     for _ in range(2):
         assert experiment(write(tmp_path, text), "--output", str(output), "--json") == 1
-        found = json.loads(capsys.readouterr().out)
-        assert (found["cells"], found["missing"], found["failed"]) == (2, 1, ["one/bad/seed-1"])
+        actual = json.loads(capsys.readouterr().out)
+        assert (actual["cells"], actual["missing"], actual["failed"]) == (2, 1, ["one/bad/seed-1"])
     page = (output / "report.md").read_text()
     assert "1 of 2 cells are missing" in page
     assert "## Cells that failed" in page
     assert why in page
-    assert found["claims"][0]["met"] is None
+    assert actual["claims"][0]["met"] is None
     assert len(read_cells(output)) == 1
 
 
@@ -151,13 +151,13 @@ def test_a_directory_of_something_else_is_left_alone(tmp_path: Path, capsys: pyt
 @pytest.mark.slow
 def test_the_page_about_a_run_and_about_its_export(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Both say what the chain says; only a run's directory knows the trainers by number and a simulation's times."""
-    world = tmp_path / "world.yaml"
-    world.write_text(
+    simulation = tmp_path / "simulation.yaml"
+    simulation.write_text(
         'run: {task: "examples.numpy_task:task", trainers: 4, validators: 4, rounds: 3, sync: bsp}\n'
         "attacks: {trainers: [nan@0.25]}\n"
     )
     chain, export = tmp_path / "chain", tmp_path / "chain.zip"
-    assert main(["simulate", str(world), "--dir", str(chain), "--quiet"]) == 0
+    assert main(["simulate", str(simulation), "--dir", str(chain), "--quiet"]) == 0
     assert main(["export", "chain", str(chain), "--out", str(export), "--quiet"]) == 0
     capsys.readouterr()
     results = json.loads((chain / "results.json").read_text())
@@ -167,16 +167,16 @@ def test_the_page_about_a_run_and_about_its_export(tmp_path: Path, capsys: pytes
         told = json.loads(capsys.readouterr().out)
         assert told["report"] == str(output / "report.md")
         assert (told["height"], told["head"]) == (3, results["head"])
-        story = json.loads((output / "report.json").read_text())
-        pages.append((story, (output / "report.md").read_text()))
+        summary = json.loads((output / "report.json").read_text())
+        pages.append((summary, (output / "report.md").read_text()))
         assert (output / "accuracy.png").is_file()
-    story, page = pages[0]
-    for row, simulated in zip(story["blocks"], results["rounds"], strict=True):
+    summary, page = pages[0]
+    for row, simulated in zip(summary["blocks"], results["rounds"], strict=True):
         for name in ("height", "closing", "accepted", "rejected", "payload_bytes", "log_bytes"):
             assert row[name] == simulated[name]
         assert row["test"]["accuracy"] == pytest.approx(simulated["test_accuracy"])
         assert row["virtual_s"] == simulated["virtual_ms"] / 1000
-    for row, simulated in zip(story["trainers"], results["trainers"], strict=True):
+    for row, simulated in zip(summary["trainers"], results["trainers"], strict=True):
         assert row["key"] == simulated["key"]
         assert row["trust"][-1] == pytest.approx(simulated["trust_share"])
         assert row["mean_weight"] == pytest.approx(simulated["weight_share"])
@@ -187,7 +187,7 @@ def test_the_page_about_a_run_and_about_its_export(tmp_path: Path, capsys: pytes
         total = sum(row["rejected"].get(reason, 0) for row in results["rounds"])
         assert f"| {reason.replace('_', ' ')} | {total} |" in page
     other, exported = pages[1]
-    assert {row["key"] for row in other["trainers"]} == {row["key"] for row in story["trainers"]}
+    assert {row["key"] for row in other["trainers"]} == {row["key"] for row in summary["trainers"]}
     assert all(row["virtual_s"] is None for row in other["blocks"])
     assert "trainer 3" not in exported
 

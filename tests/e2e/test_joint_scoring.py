@@ -1,4 +1,4 @@
-"""Joint scoring in whole runs and simulations, with real models. Simulating a world includes verifying its chain."""
+"""Joint scoring in whole runs and simulations, with real models. Simulating a simulation includes verifying its chain."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from examples.numpy_task import task
 from flobc.adapters.filesystem.stores import FileBlocks
 from flobc.chain.genesis import derive_identity
 from flobc.errors import DataError, TransientError
-from flobc.node import assessing
+from flobc.node import joint_scoring
 from flobc.node.aggregation import UpdateEngine
-from flobc.node.encryption import PayloadReader
+from flobc.node.payload_encryption import PayloadReader
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Reason
 from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, list_solo, read_loss
 from flobc.protocol.messages import Mark
 from flobc.protocol.trust import WEIGHT_ONE
-from flobc.world.lying_validators import VALIDATOR_ATTACKS
-from tests.support.embedded import World, build_settings
-from tests.support.worlds import simulate_text
+from flobc.simulation.byzantine_validators import VALIDATOR_ATTACKS
+from tests.support.embedded import Simulation, build_settings
+from tests.support.simulations import simulate_text
 
 SCHEMES = ("bsp", "ssp", "bap", "adaptive")
 LAST_VALIDATOR = derive_identity(0, "validator", 3).public_key
@@ -43,27 +43,27 @@ def to_float(bits: int) -> float:
 
 def test_the_losses_in_a_block_are_those_of_the_models_that_the_spec_names(monkeypatch: pytest.MonkeyPatch) -> None:
     """JOINT-2, JOINT-3: computed again with numpy, for a clipped update and a rule that is not the mean."""
-    monkeypatch.setattr(assessing, "MOST_AT_ONCE", 2)
+    monkeypatch.setattr(joint_scoring, "MAX_AT_ONCE", 2)
     params = {"codec": "float32", "rule": "median", "accept_tolerance": 1_000_000}
-    world = World(build_settings(params=params, rounds=1, attacks=("sign_flip:factor=8@0.25",)))
-    world.run()
-    genesis, parent, block = world.federation.genesis, world.federation.initial_model, world.get_block(1)
+    simulation = Simulation(build_settings(params=params, rounds=1, attacks=("sign_flip:factor=8@0.25",)))
+    simulation.run()
+    genesis, parent, block = simulation.federation.genesis, simulation.federation.initial_model, simulation.get_block(1)
     engine, decisions, first = (
         UpdateEngine(genesis, PayloadReader(genesis, ())),
         block.body.decisions,
         block.body.passes[0],
     )
     assert sum(item.clip < FACTOR_ONE for item in decisions) == 1
-    payloads = [engine.read(world.stores.payloads.get(item.update)) for item in decisions]
+    payloads = [engine.read(simulation.stores.payloads.get(item.update)) for item in decisions]
     updates = [
         np.frombuffer(b"".join(chunks), "<f4") * item.clip / FACTOR_ONE
         for chunks, item in zip(payloads, decisions, strict=True)
     ]
     parts = [update * item.weight / WEIGHT_ONE for update, item in zip(updates, decisions, strict=True)]
     mean = parent + sum(parts)
-    for identity, shard in zip(world.federation.validators, world.shards.validators, strict=True):
+    for identity, shard in zip(simulation.federation.validators, simulation.shards.validators, strict=True):
         solo = list_solo(decisions, first.probes, 1 + genesis.validators.index(identity.public_key), 4)
-        models = [parent, mean, world.stores.models.get(block.header.model), *(mean - part for part in parts)]
+        models = [parent, mean, simulation.stores.models.get(block.header.model), *(mean - part for part in parts)]
         models += [parent + updates[place] for place in solo]
         own = first.losses[identity.public_key]
         stated = [to_float(bits) for bits in (own.parent, own.mean, own.model, *own.probed, *own.solo)]
@@ -116,15 +116,15 @@ def test_the_backstop_holds_the_model_if_all_trainers_attack_and_a_validator_hel
 def test_a_validator_that_crashes_delays_one_round_and_is_heard_again(tmp_path: Path, at_ms: int) -> None:
     """JOINT-5: it crashes while the first round is scored, or while the second one is trained."""
     events = f"{{at: {at_ms}ms, what: crash, validators: [3]}}, {{at: 13s, what: return, validators: [3]}}"
-    found = simulate_text(
+    actual = simulate_text(
         "run: {trainers: 4, validators: 4, rounds: 8, sync: bsp, period: 40s}\n"
         f"speeds: {{training: 1s, scoring: 200ms}}\nchurn: {{events: [{events}]}}",
         directory=tmp_path,
     )
-    times = [0, *(row.virtual_ms for row in found.results.rounds)]
+    times = [0, *(row.virtual_ms for row in actual.results.rounds)]
     assert np.count_nonzero(np.diff(times) > 4_000) == 1
-    assert LAST_VALIDATOR in found.state.head.body.passes[0].losses
-    assert found.state.core.absent == ()
+    assert LAST_VALIDATOR in actual.state.head.body.passes[0].losses
+    assert actual.state.core.absent == ()
 
 
 @pytest.mark.parametrize("error", [TransientError("A peer is down.", 1), DataError("A peer sent another model.")])
@@ -132,9 +132,9 @@ def test_a_round_does_not_wait_for_the_model_before_its_parent(
     monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     """JOINT-10: after a restart, validators may have to ask their peers for it."""
-    world = World(build_settings())
-    world.run(2)
-    old, get, asked = world.get_block(1).header.model, world.stores.models.get, []
+    simulation = Simulation(build_settings())
+    simulation.run(2)
+    old, get, asked = simulation.get_block(1).header.model, simulation.stores.models.get, []
 
     def fetch(digest: bytes) -> np.ndarray | None:
         if digest != old:
@@ -143,8 +143,8 @@ def test_a_round_does_not_wait_for_the_model_before_its_parent(
         assert len(asked) == 1, "the assessment was tried again"
         raise error
 
-    monkeypatch.setattr(world.stores.models, "get", fetch)
-    assert world.run(3).height == 3
+    monkeypatch.setattr(simulation.stores.models, "get", fetch)
+    assert simulation.run(3).height == 3
     assert asked
 
 
@@ -152,7 +152,7 @@ def test_a_resumed_run_equals_an_uninterrupted_one_and_both_mark_a_replay(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """JOINT-10, JOINT-11: marks need the model before the parent, which a resumed run must still have."""
-    monkeypatch.setattr(assessing, "MOST_SKETCHED", 5 * 600)  # as short as with the most trainers
+    monkeypatch.setattr(joint_scoring, "MAX_SKETCHED", 5 * 600)  # as short as with the most trainers
     options = {"task": "digits:mlp", "trainers": 5, "epochs": 1, "attack": "free_rider:std=0@0.2", "workers": 1}
     straight = flobc.run(**options, rounds=5)
     for rounds in (3, 4, 5):

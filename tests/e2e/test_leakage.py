@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from flobc import run
-from flobc.chain.node_data import build_shards
+from flobc.chain.node_shards import build_shards
 from flobc.cli.main import main
-from flobc.config.settings import RunSettings, get_preset
+from flobc.config.run_settings import RunSettings, get_preset
+from flobc.experiments.privacy_attacks.evaluation import LeakageEvaluation
+from flobc.experiments.privacy_attacks.threat_models import POSITIONS, ObservedChain
 from flobc.learning.tasks import get_task
-from flobc.world.leakage.laboratory import Laboratory
-from flobc.world.leakage.positions import POSITIONS, ObservedChain
 
 ONE_STEP = {"steps": 1, "batch_size": 8, "optimizer": "sgd", "learning_rate": 0.1}
 """Each update gives away most of its examples."""
@@ -27,7 +27,7 @@ EXPERIMENT = """
 title: Small
 question: Who recovers digits?
 seeds: 1
-world:
+simulation:
   run: {task: "digits:mlp", trainers: 3, validators: 4, rounds: 1, payloads: encrypted}
   training: {steps: 1, batch_size: 2, optimizer: sgd}
 parts:
@@ -51,11 +51,11 @@ def measure(folder: Path, payloads: str, attacks: tuple[str, ...], **changes: An
     settings: RunSettings = dataclasses.replace(preset, task="digits:mlp", rounds=1, params=params, **changes)
     result = run(settings, directory=folder / payloads)
     chain = ObservedChain(folder / payloads, result.federation, folder)
-    laboratory = Laboratory(chain, build_shards(settings, get_task(settings.task)), settings.seed)
-    found = {attack: laboratory.measure(attack) for attack in attacks}
+    evaluation = LeakageEvaluation(chain, build_shards(settings, get_task(settings.task)), settings.seed)
+    actual = {attack: evaluation.measure(attack) for attack in attacks}
     return {
         attack: {name: data["found"][name] - data["guessed"][name] for name in POSITIONS}
-        for attack, data in found.items()
+        for attack, data in actual.items()
     }
 
 
@@ -84,7 +84,7 @@ def test_an_experiment_shows_what_comes_back(tmp_path: Path, capsys: pytest.Capt
     output = tmp_path / "out"
     arguments = ["experiment", str(tmp_path / "small.yaml"), "--output", str(output), "--workers", "1", "--quiet"]
     assert main([*arguments, "--json"]) == 0
-    found = json.loads(capsys.readouterr().out)
-    assert (found["cells"], [claim["met"] for claim in found["claims"]]) == (1, [True])
+    actual = json.loads(capsys.readouterr().out)
+    assert (actual["cells"], [claim["met"] for claim in actual["claims"]]) == (1, [True])
     assert "| a validator |" in (output / "report.md").read_text()
     assert (output / "digits-1.png").is_file()

@@ -17,9 +17,11 @@ def test_the_notebook() -> None:
     figures = [output for cell in cells for output in cell["outputs"] if "image/png" in output.get("data", {})]
     assert len(figures) == 3  # GitHub shows the stored output
     matplotlib.use("agg")
-    found: dict[str, Any] = {}
+    actual: dict[str, Any] = {}
     for cell in cells:
-        exec("".join(cell["source"]), found)
-    assert found["attacked"].test_accuracy > 0.9 > 0.5 > found["plain"].test_accuracy
-    assert found["report"].complete
-    assert (found["answers"].numpy() == found["test"].labels).mean() == pytest.approx(found["attacked"].test_accuracy)
+        exec("".join(cell["source"]), actual)
+    assert actual["attacked"].test_accuracy > 0.9 > 0.5 > actual["plain"].test_accuracy
+    assert actual["report"].complete
+    assert (actual["answers"].numpy() == actual["test"].labels).mean() == pytest.approx(
+        actual["attacked"].test_accuracy
+    )

@@ -9,17 +9,17 @@ import pytest
 
 from flobc import run
 from flobc.adapters.filesystem.stores import FilePayloads
-from flobc.chain.archives import open_archive
+from flobc.chain.callbacks import Observer
 from flobc.chain.genesis import build_federation
-from flobc.chain.node_data import build_shards
-from flobc.chain.reports import Observer
-from flobc.chain.spending import compute_spending, read_spending
+from flobc.chain.node_shards import build_shards
+from flobc.chain.privacy_budget import compute_spending, read_spending
+from flobc.chain.readers.directory import open_archive
 from flobc.cli.main import main
 from flobc.errors import UsageError
-from flobc.world.runner import choose_settings, open_stores
-from flobc.world.world import Basis, RunningWorld
+from flobc.simulation.engine import EngineDeps, SimulationEngine
+from flobc.simulation.runner import choose_settings, open_stores
 from tests.support.crashes import Killed, KillSwitch
-from tests.support.worlds import simulate_text
+from tests.support.simulations import simulate_text
 
 OPTIONS = {"task": "digits:softmax", "trainers": 3, "validators": 1, "payloads": "open", "rounds": 3, "dp_epsilon": 8}
 
@@ -71,9 +71,9 @@ def test_a_killed_run_repeats_its_noise(tmp_path):
     settings, task = choose_settings(None, None, OPTIONS)
     federation, shards = build_federation(settings, task), build_shards(settings, task)
     with open_stores(tmp_path / "one", settings, federation) as stores:
-        world = RunningWorld(settings, Basis(federation, shards, KillSwitch(7).guard(stores), Observer()))
-        with closing(world), pytest.raises(Killed):
-            world.run(settings.rounds)
+        simulation = SimulationEngine(settings, EngineDeps(federation, shards, KillSwitch(7).guard(stores), Observer()))
+        with closing(simulation), pytest.raises(Killed):
+            simulation.run(settings.rounds)
     shutil.copytree(tmp_path / "one", tmp_path / "two")
     for path in (tmp_path / "two" / "payloads").iterdir():
         path.unlink()
@@ -99,7 +99,7 @@ def test_a_resumed_run_counts_updates_that_came_too_late(tmp_path):
     for header in FilePayloads(tmp_path / "payloads").list_headers():
         numbers.setdefault(header.trainer, []).append(header.updates)
     assert len(numbers) == 6
-    assert all(found == list(range(1, len(found) + 1)) for found in numbers.values())
+    assert all(actual == list(range(1, len(actual) + 1)) for actual in numbers.values())
 
 
 @pytest.mark.parametrize(("options", "warns"), [((), True), (("--dp-epsilon", "8"), False)])

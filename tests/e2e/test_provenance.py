@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from flobc.chain.archives import open_archive
+from flobc.chain.readers.directory import open_archive
 from flobc.cli.main import main
-from flobc.protocol.params import get_chain_id
+from flobc.protocol.genesis import get_chain_id
 from tests.support import small_chain as chain
 
 
@@ -39,8 +39,8 @@ def test_a_signed_model(root: Path, tmp_path: Path) -> None:
     pytest.importorskip("model_signing")
     out = tmp_path / "model"
     assert main(["export", "model", str(root), "--out", str(out), "--sign", str(write_key(tmp_path)), "--quiet"]) == 0
-    found = verify(out, tmp_path / "public.pem")
-    assert found.returncode == 0, found.stderr
+    actual = verify(out, tmp_path / "public.pem")
+    assert actual.returncode == 0, actual.stderr
     chain.flip_byte(out / "model.safetensors", 900)
     assert verify(out, tmp_path / "public.pem").returncode != 0
 
@@ -56,8 +56,8 @@ def test_a_crate(root: Path, tmp_path: Path) -> None:
     assert crate.get("#chain")["value"] == get_chain_id(genesis).hex()
     assert crate.get("#header_digest")["value"] == json.loads((out / "flobc.json").read_text())["header_digest"]
     assert len(action["object"]) == 2 + len(genesis.trainers)
-    found = json.loads((out / "configuration.json").read_text())
-    assert found.items() >= {("trainers", 3), ("sync", "bsp"), ("learning_rate", 0.1), ("majority_ratio", "60%")}
+    actual = json.loads((out / "configuration.json").read_text())
+    assert actual.items() >= {("trainers", 3), ("sync", "bsp"), ("learning_rate", 0.1), ("majority_ratio", "60%")}
 
 
 def test_invalid_crate_without_its_library(

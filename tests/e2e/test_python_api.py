@@ -14,9 +14,9 @@ from torch import nn
 
 from flobc import run
 from flobc.errors import UsageError
-from flobc.learning.shards import split_three_ways
+from flobc.learning.data.partitioning import split_three_ways
+from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import DataSource, Examples, Splits, TrainSettings
-from flobc.learning.torch_task import TorchTask
 
 ATTACKED = {"task": "digits:softmax", "trainers": 5, "rounds": 3, "attack": "sign_flip:factor=3@0.2"}
 
@@ -99,5 +99,5 @@ def test_a_task_without_torch_does_not_load_it() -> None:
         "import sys, flobc; chain = flobc.run(task='synthetic:parameters=100', rounds=1); "
         "print(len(chain.history), 'torch' in sys.modules)"
     )
-    found = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
-    assert found.stdout.split() == ["1", "False"]
+    actual = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert actual.stdout.split() == ["1", "False"]

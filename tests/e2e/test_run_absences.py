@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 
 from examples.numpy_task import SoftmaxRegression
-from flobc.chain.reports import RoundReport
+from flobc.chain.callbacks import RoundReport
 from flobc.errors import FlobcError
 from flobc.learning.task import TrainResult
 from flobc.protocol.blocks import Reason
 from flobc.protocol.trust import INITIAL_TRUST
-from flobc.world.world import RunningWorld
-from tests.support.embedded import RoundRecorder, World, build_settings
+from flobc.simulation.engine import SimulationEngine
+from tests.support.embedded import RoundRecorder, Simulation, build_settings
 from tests.support.forgers import ForgedRun, publish_nothing
 
 DEAD = 3
@@ -25,13 +25,13 @@ TRAINED_MS = 10_000
 """More than honest trainers take for a round, and less than any timer."""
 
 
-def run_with_dead_trainer(scheme: str, rounds: int = 4) -> World:
-    world = World(build_settings(scheme, params={"liveness_rounds": LIVENESS_ROUNDS}, rounds=rounds))
-    world.run(rounds, ForgedRun, forgers={DEAD: publish_nothing})
-    assert world.get_decisions(DEAD) == []
-    assert world.verify().height == rounds
-    assert all(not block.rejected for block in world.blocks)
-    return world
+def run_with_dead_trainer(scheme: str, rounds: int = 4) -> Simulation:
+    simulation = Simulation(build_settings(scheme, params={"liveness_rounds": LIVENESS_ROUNDS}, rounds=rounds))
+    simulation.run(rounds, ForgedRun, forgers={DEAD: publish_nothing})
+    assert simulation.get_decisions(DEAD) == []
+    assert simulation.verify().height == rounds
+    assert all(not block.rejected for block in simulation.blocks)
+    return simulation
 
 
 def test_bsp_waits_for_a_dead_trainer_until_it_is_no_longer_active() -> None:
@@ -61,22 +61,24 @@ def test_bap_does_not_wait_for_a_dead_trainer() -> None:
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
 def test_a_trainer_that_dies_later_stalls_nothing(scheme: str) -> None:
     """SYNC: who was accepted once counts as active for ``liveness_rounds`` more blocks."""
-    world = World(build_settings(scheme, params={"liveness_rounds": LIVENESS_ROUNDS}, rounds=5))
-    world.run(5, ForgedRun, forgers={DEAD: lambda payload, run: [payload] if payload.header.base_height < 1 else ()})
-    assert world.verify().height == 5
-    assert all(item.base_height == 0 for item in world.get_decisions(DEAD))
-    assert world.recorder.rounds[-1].virtual_ms < TRAINED_MS
+    simulation = Simulation(build_settings(scheme, params={"liveness_rounds": LIVENESS_ROUNDS}, rounds=5))
+    simulation.run(
+        5, ForgedRun, forgers={DEAD: lambda payload, run: [payload] if payload.header.base_height < 1 else ()}
+    )
+    assert simulation.verify().height == 5
+    assert all(item.base_height == 0 for item in simulation.get_decisions(DEAD))
+    assert simulation.recorder.rounds[-1].virtual_ms < TRAINED_MS
 
 
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
 def test_without_any_update_no_block_is_made_and_nothing_spins(scheme: str) -> None:
     """SYNC-8: when nobody publishes, the log stays as short as a few timeouts."""
-    world = World(build_settings(scheme))
+    simulation = Simulation(build_settings(scheme))
     with pytest.raises(FlobcError, match="stopped at height 0") as stop:
-        world.run(3, ForgedRun, forgers=dict.fromkeys(range(4), publish_nothing))
+        simulation.run(3, ForgedRun, forgers=dict.fromkeys(range(4), publish_nothing))
     assert "start the missing validators or trainers" in str(stop.value)
-    assert len(world.stores.log) <= 3 * 4
-    assert world.blocks == []
+    assert len(simulation.stores.log) <= 3 * 4
+    assert simulation.blocks == []
 
 
 @pytest.mark.parametrize(
@@ -92,11 +94,11 @@ def test_when_all_trainers_attack_the_chain_goes_on_with_its_model(
     scheme: str, attack: str, scoring: str, reason: Reason
 ) -> None:
     """ROUND-10, JOINT-11: decided but none accepted is a block with an unchanged model, and trust never runs out."""
-    world = World(build_settings(scheme, params={"scoring": scoring}, attacks=(attack,), rounds=2))
-    state = world.run()
-    assert world.verify().height == 2
-    assert {item.reason for block in world.blocks for item in block.body.decisions} == {reason}
-    assert {block.header.model for block in world.blocks} == {world.federation.genesis.initial_model}
+    simulation = Simulation(build_settings(scheme, params={"scoring": scoring}, attacks=(attack,), rounds=2))
+    state = simulation.run()
+    assert simulation.verify().height == 2
+    assert {item.reason for block in simulation.blocks for item in block.body.decisions} == {reason}
+    assert {block.header.model for block in simulation.blocks} == {simulation.federation.genesis.initial_model}
     assert all(0 < entry.trust <= INITIAL_TRUST for entry in state.core.trust.entries.values())
 
 
@@ -106,26 +108,26 @@ def test_as_many_silent_validators_as_are_tolerated_stop_nothing(
     scheme: str, validators: int, silent: set[int]
 ) -> None:
     """CHAIN-5: n - quorum(n) validators may be missing."""
-    world = World(build_settings(scheme, validators=validators))
-    world.run(3, ForgedRun, silent=frozenset(silent))
-    assert world.verify().height == 3
-    missing = {world.federation.validators[index].public_key for index in silent}
-    assert not missing & {seal.validator for block in world.blocks for seal in block.certificate}
+    simulation = Simulation(build_settings(scheme, validators=validators))
+    simulation.run(3, ForgedRun, silent=frozenset(silent))
+    assert simulation.verify().height == 3
+    missing = {simulation.federation.validators[index].public_key for index in silent}
+    assert not missing & {seal.validator for block in simulation.blocks for seal in block.certificate}
 
 
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
 def test_one_silent_validator_too_many_stops_the_chain_and_says_so(scheme: str) -> None:
     """Safety before liveness: no block, no fork, a sentence; when the validator is back, the chain goes on."""
-    world = World(build_settings(scheme))
+    simulation = Simulation(build_settings(scheme))
     with pytest.raises(FlobcError) as stop:
-        world.run(3, ForgedRun, silent=frozenset({1, 2}))
+        simulation.run(3, ForgedRun, silent=frozenset({1, 2}))
     assert str(stop.value) == (
         "The chain stopped at height 0: 2 of 4 validators voted in the open round, but 3 must; "
         "start the missing validators or trainers."
     )
-    assert world.blocks == []
-    world.run(3, ForgedRun, silent=frozenset({1}))
-    assert world.verify().height == 3
+    assert simulation.blocks == []
+    simulation.run(3, ForgedRun, silent=frozenset({1}))
+    assert simulation.verify().height == 3
 
 
 class SealingStops(ForgedRun):
@@ -139,15 +141,15 @@ class SealingStops(ForgedRun):
 
 def test_validators_that_vanish_before_sealing_stop_the_chain_in_one_sentence() -> None:
     """ROUND-14: two readys of four lock nothing; nobody seals, and everybody together goes on."""
-    world = World(build_settings("bsp"))
+    simulation = Simulation(build_settings("bsp"))
     with pytest.raises(FlobcError) as stop:
-        world.run(3, SealingStops)
+        simulation.run(3, SealingStops)
     assert str(stop.value) == (
         "The chain stopped at height 0: block 1 has 2 readys and 0 seals, but needs both from 3 of 4 validators; "
         "start the missing validators."
     )
-    world.run(3, RunningWorld)
-    assert world.verify().height == 3
+    simulation.run(3, SimulationEngine)
+    assert simulation.verify().height == 3
 
 
 class OutlastingTask(SoftmaxRegression):
@@ -183,7 +185,7 @@ def test_a_training_that_outlasts_the_models_it_may_start_from_stops_nobody(max_
     settings = build_settings(
         "bap", params={"max_staleness": max_staleness}, trainers=6, workers=3, rounds=8, clock="wall"
     )
-    world = World(settings, task)
-    world.recorder = Releaser(task)
-    world.run()
-    assert world.verify().height == 8
+    simulation = Simulation(settings, task)
+    simulation.recorder = Releaser(task)
+    simulation.run()
+    assert simulation.verify().height == 8

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 
 from examples.numpy_task import task
-from flobc.chain.archives import open_archive
+from flobc.chain.readers.directory import open_archive
 from flobc.chain.verification import verify_chain
 from flobc.protocol.blocks import compute_header_digest
-from flobc.world.runner import run
-from tests.support.embedded import World, build_settings
+from flobc.simulation.runner import run
+from tests.support.embedded import Simulation, build_settings
 from tests.support.forgers import ForgedRun, publish_nothing
 from tests.support.print_runs import ROUNDS, SCHEMES, describe_run
 
@@ -30,8 +30,8 @@ def run_elsewhere(workers: int, threads: int, hash_seed: int) -> dict[str, Any]:
     environment = {**os.environ, "OMP_NUM_THREADS": str(threads), "PYTHONHASHSEED": str(hash_seed)}
     command = [sys.executable, "-m", "tests.support.print_runs", TORCH_TASK, str(workers), "7"]
     done = subprocess.run(command, capture_output=True, text=True, check=True, env=environment, cwd=REPOSITORY)
-    found: dict[str, Any] = json.loads(done.stdout)
-    return found
+    actual: dict[str, Any] = json.loads(done.stdout)
+    return actual
 
 
 @pytest.fixture(scope="module")
@@ -52,12 +52,12 @@ def test_threads_workers_and_hash_seeds_do_not_matter(
 @pytest.mark.parametrize("scheme", SCHEMES)
 @pytest.mark.parametrize("seed", [0, 1, 2])
 def test_the_same_seed_makes_the_same_log(scheme: str, seed: int) -> None:
-    worlds = [World(build_settings(scheme, seed=seed, workers=workers)) for workers in (1, 3)]
-    for world in worlds:
-        world.run()
-    first, second = [list(world.stores.log.read()) for world in worlds]
+    simulations = [Simulation(build_settings(scheme, seed=seed, workers=workers)) for workers in (1, 3)]
+    for simulation in simulations:
+        simulation.run()
+    first, second = [list(simulation.stores.log.read()) for simulation in simulations]
     assert first == second
-    durations = [[report.virtual_ms for report in world.recorder.rounds] for world in worlds]
+    durations = [[report.virtual_ms for report in simulation.recorder.rounds] for simulation in simulations]
     assert durations[0] == durations[1]
 
 
@@ -66,10 +66,10 @@ def test_another_seed_makes_another_chain(scheme: str) -> None:
     heads = set()
     models = set()
     for seed in range(4):
-        world = World(build_settings(scheme, seed=seed))
-        world.run()
-        heads.add(compute_header_digest(world.blocks[-1].header))
-        models.update(block.header.model for block in world.blocks)
+        simulation = Simulation(build_settings(scheme, seed=seed))
+        simulation.run()
+        heads.add(compute_header_digest(simulation.blocks[-1].header))
+        models.update(block.header.model for block in simulation.blocks)
     assert len(heads) == 4
     assert len(models) == 4 * 3
 
@@ -85,28 +85,30 @@ def test_a_directory_changes_nothing(tmp_path: Path) -> None:
 @pytest.mark.parametrize("scheme", SCHEMES)
 def test_on_the_wall_clock_the_chain_verifies(scheme: str) -> None:
     """Real time orders the log anew each time; every order is a good one."""
-    world = World(build_settings(scheme, clock="wall", rounds=4))
-    world.run()
-    assert world.verify().height == 4
+    simulation = Simulation(build_settings(scheme, clock="wall", rounds=4))
+    simulation.run()
+    assert simulation.verify().height == 4
 
 
 def test_under_bsp_without_trust_the_wall_clock_leads_to_the_same_models() -> None:
     """Sums are exact, so the order of arrival does not show in them."""
     settings = build_settings("bsp", params={"policy": "none"})
-    worlds = [World(dataclasses.replace(settings, clock=clock)) for clock in ("virtual", "wall")]
-    for world in worlds:
-        world.run()
-    assert [block.header.model for block in worlds[0].blocks] == [block.header.model for block in worlds[1].blocks]
+    simulations = [Simulation(dataclasses.replace(settings, clock=clock)) for clock in ("virtual", "wall")]
+    for simulation in simulations:
+        simulation.run()
+    assert [block.header.model for block in simulations[0].blocks] == [
+        block.header.model for block in simulations[1].blocks
+    ]
 
 
 @pytest.mark.parametrize("scheme", ["bsp", "ssp"])
 def test_real_deadlines_close_rounds_too(scheme: str) -> None:
     """SYNC-6, SYNC-7: a period of a tenth of a second is waited for and no longer."""
-    world = World(build_settings(scheme, params={"period_ms": 100}, clock="wall", rounds=2))
-    world.run(2, ForgedRun, forgers={3: publish_nothing})
-    assert [report.closing for report in world.recorder.rounds] == ["deadline"] * 2
-    assert all(report.virtual_ms >= 100 for report in world.recorder.rounds)
-    assert world.verify().height == 2
+    simulation = Simulation(build_settings(scheme, params={"period_ms": 100}, clock="wall", rounds=2))
+    simulation.run(2, ForgedRun, forgers={3: publish_nothing})
+    assert [report.closing for report in simulation.recorder.rounds] == ["deadline"] * 2
+    assert all(report.virtual_ms >= 100 for report in simulation.recorder.rounds)
+    assert simulation.verify().height == 2
 
 
 def test_a_wall_clock_run_goes_on_in_its_directory(tmp_path: Path) -> None:

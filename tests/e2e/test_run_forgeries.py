@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from flobc.numerics.codecs.transfer import decode_update
+from flobc.numerics.codecs.chunking import decode_update
 from flobc.numerics.vectors import Layout
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import FACTOR_ONE, Reason
@@ -16,7 +16,7 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Fault
 from flobc.protocol.trust import INITIAL_TRUST, TrustParams
 from tests.support.dialogue import identity
-from tests.support.embedded import World, build_settings
+from tests.support.embedded import Simulation, build_settings
 from tests.support.forgers import ForgedRun, Forger, forge_chunks, forge_header, resign
 
 FORGER = 3
@@ -49,43 +49,43 @@ FAULTS: dict[str, tuple[str, Forger, Fault]] = {
 }
 
 
-def require_honest_unharmed(world: World, rounds: int = ROUNDS) -> None:
+def require_honest_unharmed(simulation: Simulation, rounds: int = ROUNDS) -> None:
     """The chain went on, every honest update entered its model, and no honest trust fell to a penalty."""
-    report = world.verify()
+    report = simulation.verify()
     assert report.height == rounds
     assert report.rejected_records == 0
-    trust = world.run(rounds).core.trust.entries
+    trust = simulation.run(rounds).core.trust.entries
     for index in HONEST:
-        decisions = world.get_decisions(index)
+        decisions = simulation.get_decisions(index)
         assert [item.base_height for item in decisions] == list(range(rounds))
         assert all(item.reason is Reason.ACCEPTED and item.weight for item in decisions)
-        entry = trust[world.trainer_key(index)]
+        entry = trust[simulation.trainer_key(index)]
         assert entry.trust > INITIAL_TRUST // 2
         assert entry.probation == 0
 
 
-def forge(forger: Forger, **params: Any) -> World:
+def forge(forger: Forger, **params: Any) -> Simulation:
     """A bsp chain of three rounds, in whose first the last trainer forges."""
-    world = World(build_settings("bsp", params=params))
-    world.run(ROUNDS, ForgedRun, forgers={FORGER: forger})
-    return world
+    simulation = Simulation(build_settings("bsp", params=params))
+    simulation.run(ROUNDS, ForgedRun, forgers={FORGER: forger})
+    return simulation
 
 
-def get_trust(world: World, index: int) -> int:
-    return world.run().core.trust.entries[world.trainer_key(index)].trust
+def get_trust(simulation: Simulation, index: int) -> int:
+    return simulation.run().core.trust.entries[simulation.trainer_key(index)].trust
 
 
 @pytest.mark.parametrize(("codec", "forger", "fault"), FAULTS.values(), ids=FAULTS.keys())
 def test_invalid_payload_is_a_fault_of_its_trainer_alone(codec: str, forger: Forger, fault: Fault) -> None:
     """ROUND-8: every validator names the same fault, the trainer's trust falls to the floor."""
-    world = forge(forger, codec=codec)
-    decisions = world.get_decisions(FORGER)
+    simulation = forge(forger, codec=codec)
+    decisions = simulation.get_decisions(FORGER)
     assert [(item.reason, item.fault, item.weight) for item in decisions] == [(Reason.FAULT, fault, 0)] * ROUNDS
-    for block in world.blocks:
+    for block in simulation.blocks:
         votes = dict(zip([item.trainer for item in block.body.decisions], block.body.votes, strict=True))
-        assert {vote.fault for vote in votes[world.trainer_key(FORGER)].votes} == {fault}
-    assert get_trust(world, FORGER) == TrustParams().floor
-    require_honest_unharmed(world)
+        assert {vote.fault for vote in votes[simulation.trainer_key(FORGER)].votes} == {fault}
+    assert get_trust(simulation, FORGER) == TrustParams().floor
+    require_honest_unharmed(simulation)
 
 
 def scale_first(payload: Payload, signer: Identity) -> Payload:
@@ -103,15 +103,15 @@ def lengthen(payload: Payload, run: ForgedRun) -> Sequence[Payload]:
 
 def test_a_huge_update_is_shortened_from_the_first_round_on() -> None:
     """JOINT-2."""
-    world = forge(lengthen, codec="float32")
-    assert [item.clip < FACTOR_ONE for item in world.get_decisions(FORGER)] == [True] * ROUNDS
-    require_honest_unharmed(world)
+    simulation = forge(lengthen, codec="float32")
+    assert [item.clip < FACTOR_ONE for item in simulation.get_decisions(FORGER)] == [True] * ROUNDS
+    require_honest_unharmed(simulation)
 
 
 def test_invalid_huge_update_breaks_the_norm_bound() -> None:
     """ROUND-7: what is far longer than the last block's median is a fault, before anybody scores it."""
-    world = forge(lengthen, codec="float32", scoring="alone")
-    first, *others = world.get_decisions(FORGER)
+    simulation = forge(lengthen, codec="float32", scoring="alone")
+    first, *others = simulation.get_decisions(FORGER)
     assert first.reason in (Reason.LOW_SCORE, Reason.ACCEPTED)  # no block yet that could bound the first round
     assert [item.fault for item in others] == [Fault.NORM_BOUND] * (ROUNDS - 1)
     assert all(item.weight == 0 for item in others)
@@ -119,9 +119,9 @@ def test_invalid_huge_update_breaks_the_norm_bound() -> None:
 
 def test_invalid_norm_cap_bounds_the_first_round() -> None:
     """ROUND-7: a cap in genesis bounds updates before there is a median."""
-    world = World(build_settings("bsp"))
-    world.run()
-    cap = 2 * max(header.norm for header in world.get_block(1).body.headers)
+    simulation = Simulation(build_settings("bsp"))
+    simulation.run()
+    cap = 2 * max(header.norm for header in simulation.get_block(1).body.headers)
     capped = forge(lengthen, codec="float32", scoring="alone", norm_cap=cap)
     assert [item.fault for item in capped.get_decisions(FORGER)] == [Fault.NORM_BOUND] * ROUNDS
     require_honest_unharmed(capped)
@@ -188,11 +188,11 @@ IGNORED: dict[str, Forger] = {
 @pytest.mark.parametrize("forger", IGNORED.values(), ids=IGNORED.keys())
 def test_invalid_payload_that_proves_nothing_is_ignored(forger: Forger) -> None:
     """ROUND-1 to ROUND-4: no vote, no penalty, for anyone could have sent it; the deadline closes the round."""
-    world = forge(forger)
-    assert world.get_decisions(FORGER) == []
-    assert [round.closing for round in world.recorder.rounds] == ["deadline"] * ROUNDS
-    assert get_trust(world, FORGER) == INITIAL_TRUST
-    require_honest_unharmed(world)
+    simulation = forge(forger)
+    assert simulation.get_decisions(FORGER) == []
+    assert [round.closing for round in simulation.recorder.rounds] == ["deadline"] * ROUNDS
+    assert get_trust(simulation, FORGER) == INITIAL_TRUST
+    require_honest_unharmed(simulation)
 
 
 def drop_signature(payload: Payload, run: ForgedRun) -> Sequence[Payload]:
@@ -209,10 +209,10 @@ def test_what_others_send_under_a_header_does_not_replace_the_real_payload(spoil
         seen = [payload, *(item for item in run.published if item.header.base_height == base)]
         return [*spoil(payload, run), payload, *(item for known in seen for item in spoil(known, run))]
 
-    world = World(build_settings("bsp"))
-    world.run(ROUNDS, ForgedRun, forgers=dict.fromkeys(range(4), spoil_everybody))
-    require_honest_unharmed(world)
-    assert all(item.reason is Reason.ACCEPTED for item in world.get_decisions(FORGER))
+    simulation = Simulation(build_settings("bsp"))
+    simulation.run(ROUNDS, ForgedRun, forgers=dict.fromkeys(range(4), spoil_everybody))
+    require_honest_unharmed(simulation)
+    assert all(item.reason is Reason.ACCEPTED for item in simulation.get_decisions(FORGER))
 
 
 @pytest.mark.parametrize("scheme", ["bsp", "ssp"])
@@ -227,17 +227,17 @@ def test_a_copied_payload_weighs_nothing_a_second_time(scheme: str) -> None:
         copied.extend(others[:1])
         return [resign(item, run.get_identity(FORGER), item.chunks) for item in others[:1]] or [payload]
 
-    world = World(build_settings(scheme))
-    world.run(ROUNDS, ForgedRun, forgers={FORGER: copy_other})
+    simulation = Simulation(build_settings(scheme))
+    simulation.run(ROUNDS, ForgedRun, forgers={FORGER: copy_other})
     duplicates = 0
-    for block in world.blocks:
+    for block in simulation.blocks:
         roots = [header.payload_root for header in block.body.headers]
         used = [root for root, item in zip(roots, block.body.decisions, strict=True) if item.weight]
         assert len(used) == len(set(used))
         duplicates += sum(item.reason is Reason.DUPLICATE for item in block.body.decisions)
     assert 0 < duplicates <= len(copied)
-    assert get_trust(world, FORGER) >= INITIAL_TRUST * 9 // 10
-    world.verify()
+    assert get_trust(simulation, FORGER) >= INITIAL_TRUST * 9 // 10
+    simulation.verify()
 
 
 def replay(payload: Payload, run: ForgedRun) -> Sequence[Payload]:
@@ -252,31 +252,31 @@ def replay(payload: Payload, run: ForgedRun) -> Sequence[Payload]:
 @pytest.mark.parametrize("scheme", ["ssp", "bap"])
 def test_a_replayed_payload_is_a_duplicate_within_the_window(scheme: str) -> None:
     """ROUND-11: a new header does not make an old payload new."""
-    world = World(build_settings(scheme))
-    world.run(ROUNDS, ForgedRun, forgers={FORGER: replay})
-    reasons = [item.reason for item in world.get_decisions(FORGER)]
+    simulation = Simulation(build_settings(scheme))
+    simulation.run(ROUNDS, ForgedRun, forgers={FORGER: replay})
+    reasons = [item.reason for item in simulation.get_decisions(FORGER)]
     assert reasons.count(Reason.ACCEPTED) <= 1
     assert set(reasons) <= {Reason.ACCEPTED, Reason.DUPLICATE}
     assert Reason.DUPLICATE in reasons
-    assert get_trust(world, FORGER) >= INITIAL_TRUST * 9 // 10
-    world.verify()
+    assert get_trust(simulation, FORGER) >= INITIAL_TRUST * 9 // 10
+    simulation.verify()
 
 
 def test_a_replayed_payload_beyond_the_window_is_judged_by_its_score() -> None:
     """Under bsp nothing older than the head is remembered; what an old update does to the new model decides."""
-    world = forge(replay)
-    replays = world.get_decisions(FORGER)[1:]
+    simulation = forge(replay)
+    replays = simulation.get_decisions(FORGER)[1:]
     assert all(item.reason in (Reason.ACCEPTED, Reason.LOW_SCORE) for item in replays)
-    fresh = [item.score for block in world.blocks[1:] for item in block.body.decisions]
+    fresh = [item.score for block in simulation.blocks[1:] for item in block.body.decisions]
     assert max(item.score for item in replays) <= max(fresh)
-    require_honest_unharmed(world)
+    require_honest_unharmed(simulation)
 
 
 def test_resent_payloads_change_nothing() -> None:
     """ROUND-2: the same signed bytes again are the same update, however often they are sent."""
-    plain = World(build_settings("bsp"))
+    plain = Simulation(build_settings("bsp"))
     plain.run()
-    twice = World(build_settings("bsp"))
+    twice = Simulation(build_settings("bsp"))
     twice.run(ROUNDS, ForgedRun, forgers=dict.fromkeys(range(4), lambda payload, run: [payload] * 3))
     assert [block.header.model for block in twice.blocks] == [block.header.model for block in plain.blocks]
     require_honest_unharmed(twice)
@@ -288,8 +288,8 @@ def test_two_headers_for_one_identity_are_evidence() -> None:
     def equivocate(payload: Payload, run: ForgedRun) -> Sequence[Payload]:
         return [payload, resign(payload, run.get_identity(FORGER), payload.chunks, num_examples=7)]
 
-    world = forge(equivocate)
-    evidence = [len(block.body.evidence) for block in world.blocks]
+    simulation = forge(equivocate)
+    evidence = [len(block.body.evidence) for block in simulation.blocks]
     assert sum(evidence) >= 1
-    assert get_trust(world, FORGER) == TrustParams().floor
-    require_honest_unharmed(world)
+    assert get_trust(simulation, FORGER) == TrustParams().floor
+    require_honest_unharmed(simulation)

@@ -5,12 +5,12 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
+from flobc.learning.data.partitioning import split_three_ways
 from flobc.learning.models import build_resnet18
-from flobc.learning.shards import split_three_ways
+from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import DataSource, Examples, Splits, TrainSettings
-from flobc.learning.torch_task import TorchTask
 from flobc.protocol.blocks import Reason
-from tests.support.embedded import World, build_settings
+from tests.support.embedded import Simulation, build_settings
 
 pytestmark = pytest.mark.slow
 
@@ -29,9 +29,9 @@ def test_resnet18_completes_a_round() -> None:
     settings = build_settings(
         "bsp", params={"accept_tolerance": 10**6}, trainers=3, rounds=1, chunk_size=131_072, workers=2
     )
-    world = World(settings, task)
-    world.run()
-    assert world.federation.genesis.model.size == 11_173_962
-    assert [item.reason for item in world.get_block(1).body.decisions] == [Reason.ACCEPTED] * 3
-    assert world.get_block(1).header.model != world.federation.genesis.initial_model
-    assert world.verify().height == 1
+    simulation = Simulation(settings, task)
+    simulation.run()
+    assert simulation.federation.genesis.model.size == 11_173_962
+    assert [item.reason for item in simulation.get_block(1).body.decisions] == [Reason.ACCEPTED] * 3
+    assert simulation.get_block(1).header.model != simulation.federation.genesis.initial_model
+    assert simulation.verify().height == 1

@@ -11,10 +11,10 @@ from torch import nn
 
 from flobc import run
 from flobc.config.parameters import change_settings
-from flobc.config.settings import get_preset
-from flobc.learning.shards import split_three_ways
+from flobc.config.run_settings import get_preset
+from flobc.learning.data.partitioning import split_three_ways
+from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import DataSource, Examples, Splits, TrainSettings
-from flobc.learning.torch_task import TorchTask
 from tests.support.plain_averaging import average_plainly
 
 

@@ -11,19 +11,19 @@ import pytest
 
 from examples.numpy_task import task
 from flobc.adapters.filesystem.stores import FilePayloads, get_payload_name
-from flobc.chain.archives import open_archive
+from flobc.chain.callbacks import Observer
 from flobc.chain.genesis import build_federation
-from flobc.chain.node_data import build_shards
-from flobc.chain.reports import Observer
+from flobc.chain.node_shards import build_shards
+from flobc.chain.readers.directory import open_archive
 from flobc.chain.verification import verify_chain
-from flobc.config.settings import RunSettings
+from flobc.config.run_settings import RunSettings
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.state import build_identity_key
 from flobc.protocol.messages import Seal, compute_update_id, decode_record
-from flobc.world.runner import open_stores, run
-from flobc.world.world import Basis, RunningWorld
+from flobc.simulation.engine import EngineDeps, SimulationEngine
+from flobc.simulation.runner import open_stores, run
 from tests.support.crashes import Killed, KillSwitch
-from tests.support.embedded import World, build_settings
+from tests.support.embedded import Simulation, build_settings
 from tests.support.power import Disk
 
 ROUNDS = 2
@@ -38,22 +38,22 @@ def build_tried(scheme: str) -> RunSettings:
 @functools.cache
 def run_straight(scheme: str) -> tuple[list[bytes], int]:
     """The headers of a run that nobody disturbed, and how many writes it took."""
-    world, switch = World(build_tried(scheme)), KillSwitch(None)
-    world.stores = switch.guard(world.stores)
-    world.run()
-    return get_heads(world.blocks), switch.count
+    simulation, switch = Simulation(build_tried(scheme)), KillSwitch(None)
+    simulation.stores = switch.guard(simulation.stores)
+    simulation.run()
+    return get_heads(simulation.blocks), switch.count
 
 
-def run_until_killed(world: World, writes: int) -> bool:
+def run_until_killed(simulation: Simulation, writes: int) -> bool:
     """Start the run anew on what is there, and let it write so often; return whether it came to its end."""
-    stores = world.stores
-    world.stores = KillSwitch(writes).guard(stores)
+    stores = simulation.stores
+    simulation.stores = KillSwitch(writes).guard(stores)
     try:
-        world.run()
+        simulation.run()
     except Killed:
         return False
     finally:
-        world.stores = stores
+        simulation.stores = stores
     return True
 
 
@@ -61,31 +61,31 @@ def get_heads(blocks: Iterable[Block]) -> list[bytes]:
     return [compute_header_digest(block.header) for block in blocks]
 
 
-def read_seals(world: World) -> Iterator[Seal]:
-    for data in world.stores.log.read():
+def read_seals(simulation: Simulation) -> Iterator[Seal]:
+    for data in simulation.stores.log.read():
         record = decode_record(data)
         if isinstance(record, Seal):
             yield record
 
 
-def require_one_word_each(world: World) -> None:
+def require_one_word_each(simulation: Simulation) -> None:
     """No validator sealed two headers of one height, no trainer signed two updates of one identity."""
     seals: dict[tuple[bytes, int], bytes] = {}
-    for seal in read_seals(world):
+    for seal in read_seals(simulation):
         assert seals.setdefault((seal.validator, seal.height), seal.header) == seal.header
     updates: dict[bytes, bytes] = {}
-    stored = world.stores.payloads.list_headers()
-    for header in [*stored, *(header for block in world.blocks for header in block.body.headers)]:
+    stored = simulation.stores.payloads.list_headers()
+    for header in [*stored, *(header for block in simulation.blocks for header in block.body.headers)]:
         update = compute_update_id(header)
         assert updates.setdefault(build_identity_key(header), update) == update
-    assert all(not block.body.evidence for block in world.blocks)
+    assert all(not block.body.evidence for block in simulation.blocks)
 
 
-def require_undisturbed(world: World) -> None:
-    report = world.verify()
+def require_undisturbed(simulation: Simulation) -> None:
+    report = simulation.verify()
     assert report.height == ROUNDS
     assert report.rejected_records == 0
-    require_one_word_each(world)
+    require_one_word_each(simulation)
 
 
 @pytest.mark.parametrize("scheme", SCHEMES)
@@ -94,14 +94,16 @@ def test_a_run_killed_at_any_write_goes_on(scheme: str, part: int) -> None:
     """Every sixth write, from another one in each part: all of them together."""
     straight, writes = run_straight(scheme)
     for kill in range(part, writes, 6):
-        world = World(build_tried(scheme))
-        run_until_killed(world, kill)  # a worker may store a last payload or not, so the last one may reach the end
-        heads = get_heads(world.blocks)
-        world.run()
-        require_undisturbed(world)
-        assert get_heads(world.blocks)[: len(heads)] == heads, kill
+        simulation = Simulation(build_tried(scheme))
+        run_until_killed(
+            simulation, kill
+        )  # a worker may store a last payload or not, so the last one may reach the end
+        heads = get_heads(simulation.blocks)
+        simulation.run()
+        require_undisturbed(simulation)
+        assert get_heads(simulation.blocks)[: len(heads)] == heads, kill
         if scheme == "bsp":  # the open round is repeated
-            assert get_heads(world.blocks) == straight, kill
+            assert get_heads(simulation.blocks) == straight, kill
 
 
 @pytest.mark.parametrize("scheme", SCHEMES)
@@ -109,12 +111,12 @@ def test_a_run_killed_at_any_write_goes_on(scheme: str, part: int) -> None:
 @pytest.mark.parametrize("writes", [3, 5, 11])
 def test_a_run_killed_again_and_again_gets_there(scheme: str, codec: str, writes: int) -> None:
     """Few writes a life are enough: what is owed follows from what was written."""
-    world = World(build_settings(scheme, params={"codec": codec}, rounds=ROUNDS))
+    simulation = Simulation(build_settings(scheme, params={"codec": codec}, rounds=ROUNDS))
     lives = 1
-    while not run_until_killed(world, writes):
+    while not run_until_killed(simulation, writes):
         lives += 1
         assert lives < 200
-    require_undisturbed(world)
+    require_undisturbed(simulation)
 
 
 def start_and_kill(root: Path, settings: RunSettings, writes: int) -> None:
@@ -122,12 +124,12 @@ def start_and_kill(root: Path, settings: RunSettings, writes: int) -> None:
     federation, shards = build_federation(settings, task), build_shards(settings, task)
     with open_stores(root, settings, federation) as stores:
         guarded = KillSwitch(writes).guard(stores)
-        world = RunningWorld(settings, Basis(federation, shards, guarded, Observer(), 2))
+        simulation = SimulationEngine(settings, EngineDeps(federation, shards, guarded, Observer(), 2))
         try:
             with suppress(Killed):
-                world.run(settings.rounds)
+                simulation.run(settings.rounds)
         finally:
-            world.close()
+            simulation.close()
 
 
 @pytest.mark.parametrize("writes", [1, 8, 15, 22, 30, 36])

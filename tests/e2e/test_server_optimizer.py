@@ -10,26 +10,26 @@ import torch
 from flobc import run
 from flobc.adapters.filesystem.stores import get_model_name
 from flobc.adapters.grpc.clients import require_outline
-from flobc.adapters.memory import MemoryModels
-from flobc.chain.archives import open_archive
+from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.export import export_chain
 from flobc.chain.model_export import export_model
-from flobc.chain.replay import ModelReplay
+from flobc.chain.model_replay import ModelReplay
+from flobc.chain.readers.directory import open_archive
 from flobc.chain.verification import verify_chain
 from flobc.config.parameters import build_settings, read_values
 from flobc.errors import UsageError, VerificationError
+from flobc.experiments.privacy_attacks.observations import read_last_round
 from flobc.learning.task import Evaluation, Examples, ModelInfo, Splits, TensorInfo, TrainResult, TrainSettings
 from flobc.node.aggregation import UpdateEngine, find_result_defect, get_inputs
-from flobc.node.encryption import PayloadReader
-from flobc.node.engine import LearningEngine
-from flobc.node.fetching import FetchedModels
-from flobc.numerics.optimizers import Moments
+from flobc.node.learning_engine import LearningEngine
+from flobc.node.payload_encryption import PayloadReader
+from flobc.node.peer_fetching import FetchedModels
+from flobc.numerics.server_optimizers import Moments
 from flobc.protocol.blocks import Backstop
-from flobc.protocol.chain_params import PICO
 from flobc.protocol.consensus.state import build_closed_round
 from flobc.protocol.encoding import encode
 from flobc.protocol.messages import OptimizerState, Treatment
-from flobc.world.leakage.changes import read_last_round
+from flobc.protocol.params import PICO
 from tests.support import small_chain
 
 pytestmark = pytest.mark.e2e

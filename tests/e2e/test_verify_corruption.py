@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from flobc.adapters.filesystem.stores import get_block_path
 from flobc.chain import replay_queue, verification
-from flobc.chain.archives import open_archive
+from flobc.chain.readers.directory import open_archive
 from flobc.chain.verification import Verification, VerifyReport, verify_chain
 from flobc.errors import DataError, FlobcError, VerificationError
 from flobc.protocol.blocks import Block
@@ -297,13 +297,13 @@ def test_second_process_recomputes_all_models(small_chain: Path, monkeypatch: py
     """The chain has more blocks than the second process gets at first, or fewer."""
     monkeypatch.setattr(verification, "count_helpers", lambda _: 2)
     monkeypatch.setattr(replay_queue, "BATCH", batch)
-    monkeypatch.setattr(replay_queue, "MOST_SENT", 1)
+    monkeypatch.setattr(replay_queue, "MAX_SENT", 1)
     with closing(Verification(open_archive(small_chain), full=True, apart=True)) as apart:
         assert apart.run() == verify(small_chain)
-        found = apart.vectors
+        actual = apart.vectors
     stored = {digest: open_archive(small_chain).model(digest) for digest in apart.state.head.header.vectors}
     assert len(stored) == 2
-    np.testing.assert_equal(found, stored)
+    np.testing.assert_equal(actual, stored)
 
 
 def test_a_second_process_that_was_killed_is_told_in_one_sentence(

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from flobc.chain.archives import open_archive
 from flobc.chain.export import export_chain
+from flobc.chain.readers.directory import open_archive
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
-from flobc.protocol.params import get_chain_id
+from flobc.protocol.genesis import get_chain_id
 from tests.support import small_chain as chain
 
 

@@ -16,22 +16,22 @@ from hypothesis import strategies as st
 from nacl.bindings import crypto_sign_open
 from safetensors.numpy import load_file
 
-from flobc.adapters.filesystem.keys import create_key_file
-from flobc.adapters.filesystem.reading import FileSecrets, StoredSecrets
-from flobc.chain.archives import open_archive
+from flobc.adapters.filesystem.key_files import create_key_file
+from flobc.adapters.filesystem.reading_keys import FileSecrets, StoredSecrets
+from flobc.chain.audit_keys import encode_grant
+from flobc.chain.callbacks import Observer, RoundReport
 from flobc.chain.export import export_chain
-from flobc.chain.granting import encode_grant
 from flobc.chain.model_export import export_model
-from flobc.chain.replay import build_update_proof
-from flobc.chain.reports import Observer, RoundReport
+from flobc.chain.model_replay import build_update_proof
+from flobc.chain.readers.directory import open_archive
 from flobc.chain.verification import verify_chain
 from flobc.cli.main import main
 from flobc.errors import DataError, FlobcError, UsageError, VerificationError
-from flobc.node.encryption import PayloadReader
-from flobc.ports.peers import ChainArchive
+from flobc.node.payload_encryption import PayloadReader
+from flobc.ports.peers import ChainReader
+from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.merkle import merkle_root
-from flobc.protocol.params import get_chain_id
-from flobc.world.runner import run
+from flobc.simulation.runner import run
 from tests.support import small_chain as chain
 
 
@@ -42,7 +42,7 @@ def exported(small_chain: Path, tmp_path_factory: pytest.TempPathFactory) -> Pat
     return out
 
 
-def read_all(archive: ChainArchive) -> tuple[object, ...]:
+def read_all(archive: ChainReader) -> tuple[object, ...]:
     updates = [item.update for height in (1, 2, 3) for item in chain_block(archive, height)]
     return (
         archive.genesis,
@@ -54,7 +54,7 @@ def read_all(archive: ChainArchive) -> tuple[object, ...]:
     )
 
 
-def chain_block(archive: ChainArchive, height: int) -> tuple[object, ...]:
+def chain_block(archive: ChainReader, height: int) -> tuple[object, ...]:
     block = archive.block(height)
     assert block is not None
     return block.body.decisions
@@ -177,10 +177,10 @@ def test_any_flipped_byte_is_found_or_means_nothing(
     try:
         archive = open_archive(path)
         report = verify_chain(archive, full=True)
-        found = read_all(archive)
+        actual = read_all(archive)
     except FlobcError:
         return
-    assert found == expected or not report.complete
+    assert actual == expected or not report.complete
 
 
 def repack(source: Path, target: Path, *, drop: str = "", compression: int = zipfile.ZIP_STORED) -> None:
@@ -269,11 +269,11 @@ class Reader(Observer):
 
     def on_round(self, report: RoundReport) -> None:
         archive = open_archive(self.root)
-        found = verify_chain(archive, full=True)
-        assert found.complete
-        assert not found.warnings
+        actual = verify_chain(archive, full=True)
+        assert actual.complete
+        assert not actual.warnings
         export_chain(archive, self.root.parent / f"{report.height}.zip")
-        self.heights.append(found.height)
+        self.heights.append(actual.height)
 
 
 def test_live_run_may_be_read(tmp_path: Path) -> None:
@@ -363,12 +363,12 @@ def test_proof_from_an_export_holds(exported: Path) -> None:
 def test_verifying_needs_no_torch(exported: Path) -> None:
     """The ledger's image carries no torch."""
     program = (
-        "import sys; from pathlib import Path; from flobc.chain.archives import open_archive; "
+        "import sys; from pathlib import Path; from flobc.chain.readers.directory import open_archive; "
         "from flobc.chain.verification import verify_chain; "
         f"print(verify_chain(open_archive(Path({str(exported)!r})), full=True).complete, 'torch' in sys.modules)"
     )
-    found = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
-    assert found.stdout.split() == ["True", "False"]
+    actual = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert actual.stdout.split() == ["True", "False"]
 
 
 def test_what_passes_for_a_model_is_not_exported(small_chain: Path, tmp_path: Path) -> None:

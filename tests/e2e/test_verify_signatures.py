@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from flobc.chain import signatures, verification
-from flobc.chain.archives import DirectoryArchive, open_archive
+from flobc.chain.readers.directory import DirectoryReader, open_archive
 from flobc.chain.verification import Verification, verify_chain
 from flobc.protocol import identity, messages
 from flobc.protocol.messages import VoteBatch, decode_record, encode_record, sign
@@ -19,13 +19,13 @@ from tests.support import small_chain as chain
 @pytest.fixture
 def checked(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[bytes]]:
     """The signatures that this process checks itself. It starts with empty caches, and has one helper."""
-    found: list[bytes] = []
+    actual: list[bytes] = []
     verify = identity._verify
-    monkeypatch.setattr(identity, "_verify_cached", lambda *signed: found.append(signed[2]) or verify(*signed))
+    monkeypatch.setattr(identity, "_verify_cached", lambda *signed: actual.append(signed[2]) or verify(*signed))
     monkeypatch.setattr(identity, "_known_valid", identity._KnownValid())
     monkeypatch.setattr(verification, "count_helpers", lambda _: 1)
     messages.verify_header.cache_clear()
-    yield found
+    yield actual
     messages.verify_header.cache_clear()
 
 
@@ -55,7 +55,7 @@ def test_invalid_signature_is_rejected(
     forged = dataclasses.replace(batch, votes=batch.votes[:1])
     chain.write_records(root, [*records[:place], encode_record(forged), *records[place:]])
     if helper_reads != "the same log":
-        monkeypatch.setattr(DirectoryArchive, "copy", lambda _: open_archive(small_chain))
+        monkeypatch.setattr(DirectoryReader, "copy", lambda _: open_archive(small_chain))
     with closing(Verification(open_archive(root), full=False, apart=True)) as apart:
         report = apart.run()
     sound = verify_chain(open_archive(small_chain), full=False)

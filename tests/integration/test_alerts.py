@@ -18,11 +18,11 @@ import psutil
 import pytest
 import yaml
 
-from flobc.adapters.grpc import LedgerClient, Patience
+from flobc.adapters.grpc import LedgerClient, Timeouts
 from flobc.adapters.redis.client import RedisClient
 from flobc.errors import FlobcError
+from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.messages import Ready, RoundResult, UpdateHeader, encode_record, sign
-from flobc.protocol.params import get_chain_id
 from tests.integration.test_dashboards import RULES, SERVED, publish_garbage
 from tests.support.faults import FaultySystem, faulty_system
 from tests.support.garbage import build_flood, inject
@@ -70,7 +70,7 @@ class Stage:
                 name: SERVED.findall(self.system.get_process(name).log.read_text())
                 for name in self.system.list_names(role)
             }
-            addresses = {name: found[-1] for name, found in served.items() if found}
+            addresses = {name: actual[-1] for name, actual in served.items() if actual}
             if self._told.get(role) != addresses:
                 self._told[role] = addresses
                 self.prometheus.set_targets(role, addresses)
@@ -93,8 +93,8 @@ class Stage:
 def hasten(text: str) -> str:
     """The same rules with shorter times."""
 
-    def shorten(seconds: float, least: float) -> str:
-        return f"{max(least, seconds / HASTE):.0f}s"
+    def shorten(seconds: float, minimum: float) -> str:
+        return f"{max(minimum, seconds / HASTE):.0f}s"
 
     for given, wanted in FEWER.items():
         text = text.replace(given, wanted)
@@ -250,7 +250,7 @@ def ask_without_redis(stage: Stage) -> Iterator[None]:
 
     def ask() -> None:
         while not ending.is_set():
-            client = LedgerClient(stage.system.plan.ledgers, patience=Patience(call_s=2, stream_s=2, retry_s=0.1))
+            client = LedgerClient(stage.system.plan.ledgers, timeouts=Timeouts(call_s=2, stream_s=2, retry_s=0.1))
             with suppress(FlobcError):
                 client.get_block(1)
             client.close()

@@ -12,7 +12,7 @@ import pytest
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.kafka.clients import open_client
 from flobc.chain.genesis import build_federation
-from flobc.config.settings import RunSettings
+from flobc.config.run_settings import RunSettings
 from flobc.learning.tasks import get_task
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.encoding import encode
@@ -26,7 +26,7 @@ ROOT = Path(__file__).resolve().parents[2]
 def try_servers(folder: Path, kafka: str, redis: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     settings = {"KAFKA": kafka, "REDIS": redis, "GENESIS": folder / "genesis", "DATA": folder, "VALIDATORS": ""}
     environment = os.environ | {f"FLOBC_{name}": str(value) for name, value in settings.items()}
-    command = [sys.executable, "-m", "flobc.operator.jobs", "try-servers", *arguments]
+    command = [sys.executable, "-m", "flobc.ops.k8s_jobs", "try-servers", *arguments]
     return subprocess.run(
         command, env=environment | {"PYTHONPATH": str(ROOT)}, capture_output=True, text=True, check=False, timeout=120
     )
@@ -54,9 +54,9 @@ def test_a_record_goes_there_and_back_and_nothing_stays(
     redis_address: str,  # noqa: F811
 ) -> None:
     folder, _ = chain
-    found = try_servers(folder, kafka_address, redis_address, "--write")
-    assert found.returncode == 0, found.stderr
-    assert found.stdout == f"Kafka at {kafka_address} answers\nRedis answers\n"
+    actual = try_servers(folder, kafka_address, redis_address, "--write")
+    assert actual.returncode == 0, actual.stderr
+    assert actual.stdout == f"Kafka at {kafka_address} answers\nRedis answers\n"
     assert not any(name.startswith("flobc.test.") for name in list_topics(kafka_address))
 
 

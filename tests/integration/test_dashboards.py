@@ -12,16 +12,16 @@ from typing import Any
 import httpx
 import pytest
 
-from flobc.adapters.filesystem.keys import load_key_file
+from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.chain.run_directory import load_genesis
-from flobc.node.transfer import build_records
-from flobc.numerics.codecs.transfer import chunk_bounds
+from flobc.node.payload_transfer import build_records
+from flobc.numerics.codecs.chunking import chunk_bounds
 from flobc.ports.stores import Payload
 from flobc.ports.topics import Topic
+from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
 from flobc.protocol.merkle import payload_root
 from flobc.protocol.messages import UpdateHeader, sign
-from flobc.protocol.params import Genesis, get_chain_id
 from tests.support.boards import BOARDS, load_panels
 from tests.support.chart import CHART
 from tests.support.prometheus import Prometheus, find_program, running_prometheus
@@ -63,9 +63,9 @@ def find_metrics(system: WholeSystem, name: str) -> str:
     """Where a service serves its metrics, by its log."""
     log = system.get_process(name).log
     system.wait_until(f"metrics of {name}", lambda: SERVED.search(log.read_text()) is not None)
-    found = SERVED.search(log.read_text())
-    assert found is not None
-    return found[1]
+    actual = SERVED.search(log.read_text())
+    assert actual is not None
+    return actual[1]
 
 
 def publish_garbage(updates: Topic, genesis: Genesis, who: Identity, base: int, fillings: Sequence[bytes]) -> None:
@@ -163,8 +163,8 @@ def test_every_panel_has_data(system: WholeSystem, prometheus: Prometheus) -> No
 
 def list_alerts(prometheus: Prometheus, *states: str) -> set[str]:
     """Alerts that fire, or wait for their time to be up."""
-    found = prometheus.query(f'ALERTS{{alertstate=~"{"|".join(states)}"}}')
-    return {series["metric"]["alertname"] for series in found}
+    actual = prometheus.query(f'ALERTS{{alertstate=~"{"|".join(states)}"}}')
+    return {series["metric"]["alertname"] for series in actual}
 
 
 def test_nobody_is_alarmed_by_a_healthy_system(system: WholeSystem, prometheus: Prometheus) -> None:

@@ -36,27 +36,27 @@ expect.set_options(timeout=PATIENCE_MS)
 @pytest.fixture(scope="module")
 def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
     """A system as ``flobc up`` starts it, explorer included."""
-    found = WholeSystem(tmp_path_factory.mktemp("explored") / "chain", ledgers=1)
-    arguments = ["up", "--dir", str(found.root), *OPTIONS, "--quiet"]
+    actual = WholeSystem(tmp_path_factory.mktemp("explored") / "chain", ledgers=1)
+    arguments = ["up", "--dir", str(actual.root), *OPTIONS, "--quiet"]
 
     def start() -> None:
         assert main(arguments) == 0
 
-    with running(found, start):
-        found.wait_for_height(5)
-        yield found
+    with running(actual, start):
+        actual.wait_for_height(5)
+        yield actual
 
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
-    with open_browser() as found:
-        yield found
+    with open_browser() as actual:
+        yield actual
 
 
 @pytest.fixture
 def page(system: WholeSystem, browser: Browser) -> Iterator[Page]:
-    with open_page(browser, f"http://{system.plan.explorer}") as (found, _):
-        yield found
+    with open_page(browser, f"http://{system.plan.explorer}") as (actual, _):
+        yield actual
 
 
 def read_block(system: WholeSystem, height: int) -> Block:
@@ -140,9 +140,9 @@ def flip(text: str, place: int) -> str:
 @pytest.mark.parametrize("part", ["header", "decisions", "seals", "next_parent"])
 def test_bytes_that_are_not_those_that_were_sealed_are_broken(page: Page, part: str) -> None:
     def forge(route: Route) -> None:
-        found = route.fetch().json()
-        found[part] = flip(found[part], 70) if part == "header" else forge_digest(found[part])
-        route.fulfill(json=found)
+        actual = route.fetch().json()
+        actual[part] = flip(actual[part], 70) if part == "header" else forge_digest(actual[part])
+        route.fulfill(json=actual)
 
     def forge_digest(value: str | list[str]) -> str | list[str]:
         return flip(value, 3) if isinstance(value, str) else [flip(value[0], 3), *value[1:]]
@@ -171,9 +171,9 @@ def test_a_page_that_shows_something_else_than_the_bytes_is_broken(page: Page, f
 
 def test_a_proof_that_does_not_hold_is_broken(system: WholeSystem, page: Page) -> None:
     def forge(part: str, route: Route) -> None:
-        found = route.fetch().json()
-        found[part] = [flip(found[part][0], 9), *found[part][1:]] if part == "path" else flip(found[part], 140)
-        route.fulfill(json=found)
+        actual = route.fetch().json()
+        actual[part] = [flip(actual[part][0], 9), *actual[part][1:]] if part == "path" else flip(actual[part], 140)
+        route.fulfill(json=actual)
 
     for part in ("path", "votes", "decision"):
         page.route("**/updates/*/bytes", functools.partial(forge, part))

@@ -10,11 +10,11 @@ import pytest
 from playwright.sync_api import Browser, Route, expect
 
 from flobc import RunResult, run
-from flobc.chain.following import open_source
-from flobc.chain.notes import find_notes
-from flobc.web import findings
-from flobc.web.explorer import Explorer
-from flobc.web.serving import WebServer
+from flobc.chain.annotations import find_notes
+from flobc.chain.readers.following import open_source
+from flobc.explorer import block_analysis
+from flobc.explorer.server import WebServer
+from flobc.explorer.state import Explorer
 from tests.support.browser import list_serious_findings, open_browser, open_page
 from tests.support.services import wait_until
 
@@ -41,17 +41,17 @@ def address(result: RunResult) -> Iterator[str]:
     explorer = Explorer(open_source(result.directory), True, notes=find_notes(result.directory))
     server = WebServer(explorer)
     try:
-        found = server.start("127.0.0.1:0")
+        actual = server.start("127.0.0.1:0")
         wait_until(lambda: explorer.index.height == ROUNDS, "the index")
-        yield found
+        yield actual
     finally:
         server.stop()
 
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
-    with open_browser() as found:
-        yield found
+    with open_browser() as actual:
+        yield actual
 
 
 def test_the_page_has_the_statement_of_the_range(result: RunResult, address: str) -> None:
@@ -64,7 +64,7 @@ def test_the_page_has_the_statement_of_the_range(result: RunResult, address: str
 
 
 def test_a_page_says_that_it_sums_only_the_newest_blocks(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(findings, "MOST_ACCOUNTS", 16)
+    monkeypatch.setattr(block_analysis, "MAX_ACCOUNTS", 16)
     assert "covers blocks 5 to 6. This page sums at most 2 blocks" in httpx.get(f"{address}/contribution").text
 
 

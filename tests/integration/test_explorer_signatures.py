@@ -15,9 +15,9 @@ from playwright.sync_api import Browser, Page, Route, expect
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.encoding import encode
+from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import Identity, validate_public_key, verify_signature
 from flobc.protocol.messages import Seal, sign
-from flobc.protocol.params import get_chain_id
 from tests.support.browser import open_browser, open_page
 from tests.support.dialogue import Chain, identities
 from tests.support.explored import Viewer, explored
@@ -64,23 +64,23 @@ KEYS = """async keys => {
 
 @pytest.fixture(scope="module")
 def viewer() -> Iterator[Viewer]:
-    with explored(4) as found:
-        yield found
+    with explored(4) as actual:
+        yield actual
 
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
-    with open_browser() as found:
-        yield found
+    with open_browser() as actual:
+        yield actual
 
 
 @pytest.fixture(params=["offered", "ours"])
 def page(request: pytest.FixtureRequest, viewer: Viewer, browser: Browser) -> Iterator[Page]:
     """A page with the browser's Ed25519, and one where there is only ours."""
-    with open_page(browser, viewer.address) as (found, _):
+    with open_page(browser, viewer.address) as (actual, _):
         if request.param == "ours":
-            found.add_init_script(NO_SUBTLE)
-        yield found
+            actual.add_init_script(NO_SUBTLE)
+        yield actual
 
 
 def little(number: int) -> bytes:
@@ -100,7 +100,7 @@ def craft(seed: bytes, nonce: int, torsion: bytes | None, message: bytes) -> byt
 
 def list_cases() -> Iterator[tuple[bytes, bytes, bytes]]:
     """Good signatures, and such as somebody might try."""
-    yield from ((bytes.fromhex(key), bytes.fromhex(text), bytes.fromhex(found)) for key, text, found in RFC_8032)
+    yield from ((bytes.fromhex(key), bytes.fromhex(text), bytes.fromhex(actual)) for key, text, actual in RFC_8032)
     chance = random.Random(8032)
     for length in (0, 1, 110, 111, 112, 150, 300):
         seed, message = chance.randbytes(32), chance.randbytes(length)
@@ -126,8 +126,8 @@ def test_signatures_are_those_that_the_library_takes(page: Page) -> None:
     expected = [verify_signature(*case) for case in cases]
     assert sum(expected) == len(RFC_8032) + 14
     page.goto("/blocks/3")
-    found = page.evaluate(VERIFY, [[[part.hex() for part in case] for case in cases], False])
-    assert found == expected
+    actual = page.evaluate(VERIFY, [[[part.hex() for part in case] for case in cases], False])
+    assert actual == expected
     assert page.evaluate(VERIFY, [[[part.hex() for part in case] for case in cases], True]) == expected
 
 
@@ -148,17 +148,17 @@ def test_keys_are_those_that_may_be_admitted(viewer: Viewer, browser: Browser) -
     keys = [*good, *odd, TORSION, *mixed, good[0][:31]]
     with open_page(browser, viewer.address) as (page, _):
         page.goto("/blocks/3")
-        found = page.evaluate(KEYS, [key.hex() for key in keys])
-    assert found == [is_admitted(key) for key in keys]
-    assert found[:4] == [True] * 4
-    assert not any(found[-len(mixed) - 2 :])
+        actual = page.evaluate(KEYS, [key.hex() for key in keys])
+    assert actual == [is_admitted(key) for key in keys]
+    assert actual[:4] == [True] * 4
+    assert not any(actual[-len(mixed) - 2 :])
 
 
 def test_a_block_and_an_update_are_verified_by_a_quorum_s_signatures(viewer: Viewer, page: Page) -> None:
     """CHAIN-1, CHAIN-6: the keys come from the genesis, whose digest is the chain's id."""
     page.goto("/blocks/3")
     expect(page.locator("#checks.good")).to_contain_text("3 of 4 validators signed it (3 must)")
-    block = viewer.world.blocks.get(3)
+    block = viewer.simulation.blocks.get(3)
     assert block is not None
     page.goto(f"/updates/{block.body.decisions[0].update.hex()}")
     expect(page.locator("#checks.good")).to_contain_text("3 of 4 validators signed it (3 must)")
@@ -207,20 +207,20 @@ LIES: dict[str, tuple[Callable[[Block], Block], str]] = {
 def test_a_certificate_that_no_quorum_signed_is_broken(viewer: Viewer, page: Page, lie: str) -> None:
     """CHAIN-6: whatever the explorer says of it, and whether page and bytes agree or not."""
     change, words = LIES[lie]
-    viewer.world.blocks.lies[2] = change
+    viewer.simulation.blocks.lies[2] = change
     viewer.explorer._get_block.cache_clear()
     try:
         page.goto("/blocks/2")
         expect(page.locator("#checks.bad")).to_contain_text("BROKEN")
         expect(page.locator("#checks.bad")).to_contain_text(words)
     finally:
-        viewer.world.blocks.lies.clear()
+        viewer.simulation.blocks.lies.clear()
         viewer.explorer._get_block.cache_clear()
 
 
 def test_a_genesis_with_other_validators_is_not_the_chain_s(viewer: Viewer, page: Page) -> None:
     genesis = dataclasses.replace(
-        viewer.world.chain.genesis, validators=tuple(who.public_key for who in identities("stranger", 4))
+        viewer.simulation.chain.genesis, validators=tuple(who.public_key for who in identities("stranger", 4))
     )
     page.route("**/genesis", lambda route: route.fulfill(body=encode(genesis)))
     page.goto("/blocks/3")
@@ -231,7 +231,7 @@ def test_a_foot_with_another_chain_s_id_is_broken(viewer: Viewer, page: Page) ->
     """People compare that id with what validators say."""
 
     def forge(route: Route) -> None:
-        answer, chain = route.fetch(), get_chain_id(viewer.world.chain.genesis).hex()
+        answer, chain = route.fetch(), get_chain_id(viewer.simulation.chain.genesis).hex()
         before, _, after = answer.text().rpartition(chain)
         route.fulfill(response=answer, body=before + chain[::-1] + after)
 
@@ -247,7 +247,7 @@ def test_a_hundred_validators_leave_the_page_its_turns(viewer: Viewer, page: Pag
     digest, who = compute_header_digest(header), sort_keys(chain.validators)[: chain.state.quorum]
     seals = [sign(Seal(header.chain, key.public_key, 7, digest), key) for key in who]
     page.goto("/blocks/3")
-    found, turns = page.evaluate(
+    actual, turns = page.evaluate(
         """async ([header, digest, genesis, seals]) => {
             const { checkCertificate, readMembers } = await import('/static/seals.js');
             const { hexToBytes } = await import('/static/vendor/noble-hashes/utils.js');
@@ -265,5 +265,5 @@ def test_a_hundred_validators_leave_the_page_its_turns(viewer: Viewer, page: Pag
             [encode(seal).hex() for seal in seals],
         ],
     )
-    assert found == {"signed": 67, "quorum": 67, "total": 100}
+    assert actual == {"signed": 67, "quorum": 67, "total": 100}
     assert turns > 3

@@ -17,8 +17,8 @@ import pytest
 from flobc.adapters.redis.client import RedisClient, RedisSettings
 from flobc.adapters.redis.stores import build_stores, get_prefix
 from flobc.ports.topics import get_topic_names
+from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.messages import Seal, UpdateHeader, compute_update_id
-from flobc.protocol.params import get_chain_id
 from tests.support.disks import SmallDisk
 from tests.support.faults import FaultySystem, faulty_system, is_running
 from tests.support.garbage import build_flood, build_nonsense, hurt, inject, read_real
@@ -268,11 +268,11 @@ def kill_in_upload(system: FaultySystem, name: str) -> UpdateHeader:
 
 def wait_for_header(system: FaultySystem, name: str, identity: tuple[int, int]) -> UpdateHeader:
     """A trainer's header as soon as the updates topic has it."""
-    found: list[UpdateHeader] = []
+    actual: list[UpdateHeader] = []
 
     def is_there() -> bool:
-        found[:] = [item for item in system.read_headers(name) if (item.base_height, item.k) == identity]
-        return bool(found)
+        actual[:] = [item for item in system.read_headers(name) if (item.base_height, item.k) == identity]
+        return bool(actual)
 
     system.wait_until(f"a header of {name} in the topic", is_there)
-    return found[0]
+    return actual[0]

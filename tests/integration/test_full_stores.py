@@ -15,10 +15,10 @@ from kafka.admin import KafkaAdminClient  # type: ignore[import-untyped]
 from flobc.adapters.kafka.clients import KafkaSettings, open_client
 from flobc.adapters.redis.stores import KEPT_MODELS
 from flobc.chain.run_directory import load_genesis
-from flobc.config.settings import RunSettings, get_preset
+from flobc.config.run_settings import RunSettings, get_preset
 from flobc.errors import FlobcError
-from flobc.operator.doctor import check_kafka, check_redis
-from flobc.operator.system import create_system
+from flobc.ops.doctor import check_kafka, check_redis
+from flobc.ops.local.system import create_system
 from flobc.ports.topics import get_topic_names
 from tests.support.disks import SmallDisk
 from tests.support.scraping import parse_samples
@@ -117,8 +117,8 @@ def test_a_full_kafka_is_told_before_it_stops_and_the_chain_waits_for_its_room(v
             volumes.kafka.fill(leave_bytes=VOLUME_BYTES // 50)
             system.wait_until("the metric says so", lambda: volumes.read_days_left("kafka-1") == 0)
             assert "The store kafka-1 is full: " in volumes.read_log("ledger-0", length)
-            (found,) = [item for item in check_kafka(system.plan.kafka, None, system.root) if "kafka-1" in item.check]
-            assert found.level == "problem"
+            (actual,) = [item for item in check_kafka(system.plan.kafka, None, system.root) if "kafka-1" in item.check]
+            assert actual.level == "problem"
         volumes.kafka.fill()
         system.wait_until("the broker stops", lambda: system.get_process("kafka").pid is None)
         height = system.read_height()

@@ -14,11 +14,11 @@ from kafka import KafkaProducer
 from kafka.admin import ConfigResource, KafkaAdminClient
 from kafka.errors import MessageSizeTooLargeError
 
+from flobc.adapters.detached_processes import LocalServer, is_port_open
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, check_topic, ensure_topic, get_version
-from flobc.adapters.processes import LocalServer, is_port_open
 from flobc.errors import TransientError, UsageError
-from flobc.operator.kafka import start_kafka
-from flobc.operator.ports import find_free_port
+from flobc.ops.local.free_ports import find_free_port
+from flobc.ops.local.kafka import start_kafka
 from flobc.ports.topics import Entry
 from tests.support.brokers import start_or_skip
 from tests.support.freezing import frozen
@@ -103,24 +103,24 @@ def test_an_outage_is_reported_in_time_and_then_overcome(broker: LocalServer, na
         for number in range(20):
             keep_trying(lambda number=number: append_one(writer, b"after %d" % number))  # type: ignore[misc]
         reader.seek({})
-        found: list[bytes] = []
-        while not found or found[-1] != b"after 19":
-            found += [entry.value for entry in keep_trying(lambda: reader.read(1))]
+        actual: list[bytes] = []
+        while not actual or actual[-1] != b"after 19":
+            actual += [entry.value for entry in keep_trying(lambda: reader.read(1))]
         # a record that failed may be there or not, but nothing that was tried once stands twice
-        assert [value for value in found if not value.startswith(b"lost")] == [
+        assert [value for value in actual if not value.startswith(b"lost")] == [
             b"before",
             *(b"after %d" % number for number in range(20)),
         ]
 
 
 def keep_reading_until_it_fails(reader: KafkaTopic) -> list[Entry]:
-    found: list[Entry] = []
+    actual: list[Entry] = []
     until_s = time.monotonic() + PATIENCE_S
     while time.monotonic() < until_s:
         try:
-            found += reader.read(0.5)
+            actual += reader.read(0.5)
         except TransientError:
-            return found
+            return actual
     pytest.fail("reading from a dead broker never failed")
 
 
@@ -244,11 +244,11 @@ def test_a_topic_is_made_once_with_what_it_needs(kafka_address: str, name: str) 
     for _ in range(2):
         ensure_topic(settings, name, 4, 86_400)
     admin = KafkaAdminClient(bootstrap_servers=kafka_address)
-    found = admin.describe_configs([ConfigResource("topic", name)], config_filter="all")["topic"][name]
+    actual = admin.describe_configs([ConfigResource("topic", name)], config_filter="all")["topic"][name]
     admin.close()
     expected = {"cleanup.policy": "delete", "retention.ms": "86400000", "retention.bytes": "-1"}
     expected["compression.type"] = "uncompressed"
-    assert {key: found[key]["value"] for key in expected} == expected
+    assert {key: actual[key]["value"] for key in expected} == expected
     ensure_topic(settings, name, 4, 3_600)  # kept for longer than asked: nothing is lost
 
 

@@ -13,7 +13,7 @@ from kafka.admin import ConfigResource, KafkaAdminClient
 from kafka.errors import InvalidTimestampError
 
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic
-from flobc.adapters.kafka.library import prepare_library
+from flobc.adapters.kafka.patches import prepare_library
 from flobc.errors import DataError, FlobcError, TransientError, UsageError
 from tests.support.topics import PATIENCE_S, append_all, append_one, keep_trying, read_entries
 
@@ -84,8 +84,8 @@ def test_a_topic_that_forgets_drops_whole_segments_in_time(
 ) -> None:
     """Kafka begins a segment after a week by default, and drops none that is written to."""
     ensure_topic(settings, name, 1, 600)
-    found = admin.describe_configs([ConfigResource("topic", name)], config_filter="all")["topic"][name]
-    assert (found["retention.ms"]["value"], found["segment.ms"]["value"]) == ("600000", "600000")
+    actual = admin.describe_configs([ConfigResource("topic", name)], config_filter="all")["topic"][name]
+    assert (actual["retention.ms"]["value"], actual["segment.ms"]["value"]) == ("600000", "600000")
 
 
 def test_a_reader_passes_over_what_kafka_dropped(settings: KafkaSettings, admin: KafkaAdminClient, name: str) -> None:
@@ -109,7 +109,7 @@ def test_a_topic_made_anew_under_its_name_is_told(
     complete, forgetful = KafkaTopic(settings, name), KafkaTopic(settings, name, forgets=True)
     append_all(complete, [(b"key", b"old %d" % number) for number in range(3)])
     assert len(read_entries(complete, 3)) == len(read_entries(forgetful, 3)) == 3
-    found: list[bytes] = []
+    actual: list[bytes] = []
     failures: list[FlobcError] = []
 
     def read_complete() -> None:
@@ -120,8 +120,8 @@ def test_a_topic_made_anew_under_its_name_is_told(
             failures.append(error)
 
     def read_forgetful() -> None:
-        while len(found) < 8:
-            found.extend(entry.value for entry in keep_trying(lambda: forgetful.read(0.5)))
+        while len(actual) < 8:
+            actual.extend(entry.value for entry in keep_trying(lambda: forgetful.read(0.5)))
 
     threads = [threading.Thread(target=target, daemon=True) for target in (read_complete, read_forgetful)]
     if is_reading:
@@ -132,7 +132,7 @@ def test_a_topic_made_anew_under_its_name_is_told(
         if not is_reading:
             thread.start()
         thread.join(PATIENCE_S)
-    assert found == [b"new %d" % number for number in range(8)]
+    assert actual == [b"new %d" % number for number in range(8)]
     assert isinstance(failures[0], DataError)
     assert "deleted and made again" in str(failures[0])
     complete.close(1)

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.filesystem.keys import create_key_file
+from flobc.adapters.detached_processes import DetachedProcess
+from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.grpc import LedgerClient
-from flobc.adapters.processes import DetachedProcess
 from flobc.adapters.redis.client import RedisClient, RedisSettings
 from flobc.adapters.redis.stores import LedgerStores, build_stores, get_prefix
 from flobc.chain.run_directory import load_genesis
@@ -55,9 +55,9 @@ def ask(capsys: pytest.CaptureFixture[str]) -> Callable[..., dict[str, object]]:
     def run(*arguments: str) -> dict[str, object]:
         capsys.readouterr()
         code = main([*arguments, "--json", "--quiet"])
-        found = capsys.readouterr()
-        assert code == 0, found.err
-        printed: dict[str, object] = json.loads(found.out)
+        actual = capsys.readouterr()
+        assert code == 0, actual.err
+        printed: dict[str, object] = json.loads(actual.out)
         return printed
 
     return run
@@ -184,8 +184,8 @@ def test_a_wiped_store_is_rebuilt_to_the_identical_head_from_every_source(
 def test_doctor_finds_nothing_wrong_and_then_what_is(
     system: WholeSystem, ask: Callable[..., dict[str, object]], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    found = ask("doctor", "--dir", str(system.root))
-    assert found["problems"] == 0
+    actual = ask("doctor", "--dir", str(system.root))
+    assert actual["problems"] == 0
     system.kill("validator-3")
     key = system.root / "nodes" / "validator-3" / "key"
     os.chmod(key, 0o644)

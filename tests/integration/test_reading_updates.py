@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.filesystem.keys import create_key_file, load_key_file
+from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.cli.main import main
 from tests.support.system import whole_system
 
@@ -32,12 +32,12 @@ def test_an_auditor_reads_two_blocks_until_their_updates_are_forgotten(
         grant = ["audit", "grant", "--dir", place, "--to", auditor.public_key.hex(), "--blocks", "1-2"]
         assert main([*grant, "--out", str(secrets)]) == 0
         assert main(["export", "chain", place, "--out", export, "--quiet"]) == 0
-        code, found = verify_full(export)
-        assert (code, found["verified"]) == (3, False), "strangers read nothing"
+        code, actual = verify_full(export)
+        assert (code, actual["verified"]) == (3, False), "strangers read nothing"
         reader = ["--secrets", str(secrets), "--key", str(tmp_path / "auditor")]
-        code, found = verify_full(*reader, export)
+        code, actual = verify_full(*reader, export)
         assert code == 3
-        assert "from 3 to" in str(found["message"]), "the auditor reads these blocks, and no others"
+        assert "from 3 to" in str(actual["message"]), "the auditor reads these blocks, and no others"
 
         trainer = load_key_file(system.root / "nodes" / "trainer-0" / "key").public_key.hex()
         assert main(["forget", "--dir", place, "--trainer", trainer]) == 0
@@ -49,6 +49,6 @@ def test_an_auditor_reads_two_blocks_until_their_updates_are_forgotten(
 
         while count_forgotten() < 4:
             system.wait_for_blocks(1)
-        code, found = verify_full(place)
-        assert (code, found["verified"], found["complete"]) == (0, True, True)
-        assert found["forgotten"]
+        code, actual = verify_full(place)
+        assert (code, actual["verified"], actual["complete"]) == (0, True, True)
+        assert actual["forgotten"]

@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
-from flobc.adapters.filesystem.keys import load_key_file
+from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.chain.system_directory import load_plan
 from flobc.cli.main import main
-from flobc.operator.load.measuring import MEASUREMENTS
-from flobc.operator.system import INVITATION
+from flobc.ops.load_test.measurement import MEASUREMENTS
+from flobc.ops.local.system import INVITATION
 from tests.support.system import PATIENCE_S, WholeSystem, running, whole_system
 
 pytestmark = pytest.mark.slow

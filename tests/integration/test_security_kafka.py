@@ -14,7 +14,7 @@ from kafka.errors import KafkaTimeoutError, TopicAuthorizationFailedError  # typ
 
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic, list_volumes
 from flobc.errors import TransientError, UsageError
-from flobc.operator.kafka import fetch_jars
+from flobc.ops.local.kafka import fetch_jars
 from tests.support.certificates import build_authority, build_tls
 from tests.support.secure_kafka import ADMIN, SecureKafka, record_script, run_script, start_secure_kafka
 from tests.support.topics import append_one, read_entries

@@ -16,18 +16,18 @@ import pytest
 from flobc.adapters.grpc import LedgerClient, TlsSettings
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import EXIT_STOPPED, EXIT_USAGE, EXIT_VERIFICATION, main
-from flobc.config.settings import RunSettings
+from flobc.config.run_settings import RunSettings
 from flobc.errors import TransientError
-from flobc.node.threads import prepare_worker
-from flobc.operator.ports import find_free_port
-from flobc.operator.system import create_system
-from flobc.protocol.params import get_chain_id
+from flobc.node.thread_limits import prepare_worker
+from flobc.ops.local.free_ports import find_free_port
+from flobc.ops.local.system import create_system
+from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.roles.light_client import LightClient
-from flobc.service.ledger import run_ledger
-from flobc.service.loop import Loop
-from flobc.service.settings import LedgerSettings, TrainerSettings, ValidatorSettings, load_settings
-from flobc.service.trainer import run_trainer
-from flobc.service.validator import run_validator
+from flobc.runtime.event_loop import EventLoop
+from flobc.runtime.settings import LedgerSettings, TrainerSettings, ValidatorSettings, load_settings
+from flobc_ledger.service import run_ledger
+from flobc_trainer.service import run_trainer
+from flobc_validator.service import run_validator
 from tests.support.certificates import build_authority, build_tls
 from tests.support.dialogue import build_joint_params
 from tests.support.secure_kafka import SecureKafka, start_secure_kafka
@@ -57,7 +57,7 @@ class SecureSystem:
         self.root, self.kafka, self.redis, self.ca = root, kafka, redis, ca
         self.tls = {name: build_tls(ca, name) for names in USERS.values() for name in names}
         self.addresses = {name: f"127.0.0.1:{find_free_port()}" for name in self.tls}
-        self.loops: dict[str, Loop] = {}
+        self.loops: dict[str, EventLoop] = {}
         self.threads: list[threading.Thread] = []
         self.errors: list[BaseException] = []
 
@@ -99,7 +99,7 @@ class SecureSystem:
 
     def start(self, name: str) -> None:
         kind, run = KINDS[name.partition("-")[0]]
-        settings, loop = load_settings(kind, self.write_settings(name)), Loop(prepare_worker)
+        settings, loop = load_settings(kind, self.write_settings(name)), EventLoop(prepare_worker)
         self.loops[name] = loop
 
         def be() -> None:
@@ -160,11 +160,11 @@ def list_denials(system: SecureSystem, tls: TlsSettings) -> list[bytes]:
     """What Redis refused its users, in its own words."""
     admin = system.redis.connect("admin", tls)
     try:
-        found = [dict(zip(entry[::2], entry[1::2], strict=True)) for entry in admin.call("ACL", "LOG")]
+        actual = [dict(zip(entry[::2], entry[1::2], strict=True)) for entry in admin.call("ACL", "LOG")]
     finally:
         admin.close()
     # the library tells every server its own name, and does without an answer
-    return [entry[b"object"] for entry in found if not entry[b"object"].startswith(b"client|")]
+    return [entry[b"object"] for entry in actual if not entry[b"object"].startswith(b"client|")]
 
 
 REFUSALS = [

@@ -12,17 +12,17 @@ import httpx
 import numpy as np
 import pytest
 
-from flobc.adapters.filesystem.keys import load_key_file
+from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.redis.client import RedisClient
-from flobc.chain.archives import open_archive
-from flobc.chain.node_data import build_shards
+from flobc.chain.node_shards import build_shards
+from flobc.chain.readers.directory import open_archive
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.chain.system_directory import open_secrets
 from flobc.cli.main import main
-from flobc.learning.leakage import flatten
+from flobc.learning.privacy_attacks import flatten
 from flobc.learning.tasks import get_task
-from flobc.node.encryption import PayloadReader
-from flobc.ports.peers import ChainArchive
+from flobc.node.payload_encryption import PayloadReader
+from flobc.ports.peers import ChainReader
 from flobc.ports.stores import Payload
 from tests.support.system import WholeSystem, whole_system
 from tests.support.topics import read_whole
@@ -45,7 +45,7 @@ OPTIONS = (
 BLOCKS = 4
 PIECE = 32
 """So many bytes of a secret are searched for: enough that nothing else has them, few enough to find a part."""
-MOST_PAGES = 300
+MAX_PAGES = 300
 _LINK = re.compile(r'(?:href|src)="(/[^"#]*)')
 _READ = {
     b"string": ("GET",),
@@ -85,7 +85,7 @@ def read_explorer(address: str) -> dict[str, bytes]:
     answers: dict[str, bytes] = {}
     waiting = deque(["/"])
     with httpx.Client(base_url=f"http://{address}", timeout=60) as client:
-        while waiting and len(answers) < MOST_PAGES:
+        while waiting and len(answers) < MAX_PAGES:
             path = waiting.popleft().replace("&amp;", "&")
             if path in answers or path.startswith("/events"):  # these never end
                 continue
@@ -98,13 +98,13 @@ def read_explorer(address: str) -> dict[str, bytes]:
 
 def collect(system: WholeSystem) -> dict[str, bytes]:
     """What strangers can get, by where they get it."""
-    found = {f"explorer {path}": content for path, content in read_explorer(system.plan.explorer).items()}
+    actual = {f"explorer {path}": content for path, content in read_explorer(system.plan.explorer).items()}
     with system.open_topics() as topics:
         for name, topic in zip(("log", "updates"), topics, strict=True):
             entries = read_whole(topic)
-            found[f"Kafka's topic {name}"] = b"".join(entry.value for entry in entries)
+            actual[f"Kafka's topic {name}"] = b"".join(entry.value for entry in entries)
     with system.open_redis() as redis:
-        found["Redis"] = read_redis(redis)
+        actual["Redis"] = read_redis(redis)
     export = system.root.parent / "export.zip"
     assert main(["export", "chain", str(system.root), "--out", str(export), "--force", "--quiet"]) == 0
     files = [export, *(system.root / "traces").glob("*"), *system.root.glob("nodes/*/log")]
@@ -112,11 +112,11 @@ def collect(system: WholeSystem) -> dict[str, bytes]:
     for path in files:
         with suppress(FileNotFoundError):  # Kafka writes checkpoints to temporary files, and renames them
             content = path.read_bytes().rstrip(b"\0")  # Kafka fills its files with zeros in advance
-            found[str(path.relative_to(system.root.parent))] = content
-    return found
+            actual[str(path.relative_to(system.root.parent))] = content
+    return actual
 
 
-def list_payloads(archive: ChainArchive) -> list[Payload]:
+def list_payloads(archive: ChainReader) -> list[Payload]:
     blocks = [archive.block(height) for height in range(1, archive.height + 1)]
     updates = [decision.update for block in blocks if block is not None for decision in block.body.decisions]
     return [payload for payload in map(archive.payload, updates) if payload is not None]
@@ -170,7 +170,7 @@ def test_strangers_get_no_private_byte(system: WholeSystem) -> None:
             archive.close()
     assert all(len(pieces) >= BLOCKS for pieces in secrets.values())
     assert {"Kafka's topic updates", "export.zip"} <= find(hidden, places), "the search finds what is there"
-    assert {name: found for name, pieces in secrets.items() if (found := find(pieces, places))} == {}
+    assert {name: actual for name, pieces in secrets.items() if (actual := find(pieces, places))} == {}
 
 
 def test_the_search_finds_the_secrets_that_a_validator_passes_on(system: WholeSystem) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.chain.archives import open_archive
+from flobc.chain.readers.directory import open_archive
 from flobc.chain.run_directory import load_genesis
 from flobc.protocol.blocks import Block, Closing
 from tests.support.system import WholeSystem, whole_system
@@ -17,7 +17,7 @@ from tests.support.system_logs import read_seen_blocks
 
 PERIOD_S = 20
 """At least ten median rounds of this task, else a deadline would look like a slow round."""
-LEAST_PERIODS = 10
+MIN_PERIODS = 10
 WARM_UP = 10
 BASELINE_ROUNDS = 10
 BLOCKS_AFTER = 12
@@ -66,7 +66,7 @@ def test_a_trainer_killed_in_a_round_is_waited_for_as_the_scheme_says(scheme: st
     assert delayed == list(range(delayed[0], delayed[0] + len(delayed)))
     steps = {block.header.step for block in blocks if block.height in delayed}
     assert steps == {1 if scheme == "bsp" else 2}
-    assert LEAST_PERIODS * median_s <= PERIOD_S, "the machine is too busy for this period to tell anything"
+    assert MIN_PERIODS * median_s <= PERIOD_S, "the machine is too busy for this period to tell anything"
 
 
 def kill_in_a_round(system: WholeSystem, median_s: float) -> int:
@@ -87,7 +87,7 @@ def read_rounds(system: WholeSystem) -> dict[int, float]:
 def read_blocks_from(system: WholeSystem, first: int, last: int) -> list[Block]:
     archive = open_archive(system.root)
     try:
-        found = [archive.block(height) for height in range(first, last + 1)]
+        actual = [archive.block(height) for height in range(first, last + 1)]
     finally:
         archive.close()  # type: ignore[attr-defined]
-    return [block for block in found if block is not None]
+    return [block for block in actual if block is not None]

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.delivery_check import Census, Fate, take_census
 from tests.support.system import WholeSystem, whole_system
 from tests.support.system_logs import read_acknowledged
-from tests.support.update_census import Census, Fate, take_census
 
 UPDATES = 1_000
 TRAINERS = 8
@@ -27,15 +27,15 @@ OPTIONS = (
 
 @pytest.mark.soak
 @pytest.mark.parametrize(
-    ("seed", "deaths", "most_at_once"),
+    ("seed", "deaths", "max_at_once"),
     [pytest.param(0, 20, 3, id="few kills"), pytest.param(1, 1_000, TRAINERS, id="1000 kills")],
 )
 def test_every_acknowledged_update_is_decided_exactly_once_or_too_late(
-    seed: int, deaths: int, most_at_once: int, tmp_path: Path
+    seed: int, deaths: int, max_at_once: int, tmp_path: Path
 ) -> None:
     """ROUND-2, ROUND-3, ROUND-9, ROUND-12, SYNC-11: what "vanished" means is written at ``Fate``."""
     with whole_system(tmp_path / "chain", OPTIONS, LEDGERS) as system:
-        kills = kill_until(system, UPDATES, deaths, most_at_once, random.Random(seed))
+        kills = kill_until(system, UPDATES, deaths, max_at_once, random.Random(seed))
         system.wait_for_blocks(BLOCKS_BETWEEN_KILLS)
         with system.paused(*system.list_names("trainer")):
             system.wait_for_agreement()
@@ -52,7 +52,7 @@ def test_every_acknowledged_update_is_decided_exactly_once_or_too_late(
     assert fates[Fate.OPEN] == 0
 
 
-def kill_until(system: WholeSystem, updates: int, deaths: int, most_at_once: int, rng: random.Random) -> Counter[str]:
+def kill_until(system: WholeSystem, updates: int, deaths: int, max_at_once: int, rng: random.Random) -> Counter[str]:
     """Kill again and again until so many updates are acknowledged; return how often which role died.
 
     At most so many trainers at a time, and one of the others: of four validators one may be missing.
@@ -61,7 +61,7 @@ def kill_until(system: WholeSystem, updates: int, deaths: int, most_at_once: int
     trainers, others = system.list_names("trainer"), system.list_names("validator", "ledger")
     system.wait_for_blocks(BLOCKS_BETWEEN_KILLS)
     while count_acknowledged(system) < updates or kills.total() < deaths:
-        for name in [*rng.sample(trainers, rng.randint(0, most_at_once)), rng.choice(others)]:
+        for name in [*rng.sample(trainers, rng.randint(0, max_at_once)), rng.choice(others)]:
             system.kill(name)
             kills[name.partition("-")[0]] += 1
         time.sleep(rng.uniform(0, LONGEST_DEATH_S))  # how long it stays dead is what is tried here
@@ -80,23 +80,23 @@ def judge_all(census: Census) -> Counter[Fate]:
     fates: Counter[Fate] = Counter()
     for trainer, acknowledged in census.acknowledged.items():
         for base, time_s in acknowledged.items():
-            found = census.find(trainer, base)
-            assert len(found) == 1, f"{len(found)} updates of {trainer.hex()[:12]} from base {base} in the topic"
-            fate = census.judge(found[0], time_s)
+            actual = census.find(trainer, base)
+            assert len(actual) == 1, f"{len(actual)} updates of {trainer.hex()[:12]} from base {base} in the topic"
+            fate = census.judge(actual[0], time_s)
             if fate in (Fate.VANISHED, Fate.OPEN, Fate.OVERTAKEN):
                 at = census.get_head_at(time_s)
-                print(f"{fate.name.lower()}: {found[0].hex()[:12]} from base {base}, acknowledged at head {at}")
+                print(f"{fate.name.lower()}: {actual[0].hex()[:12]} from base {base}, acknowledged at head {at}")
             fates[fate] += 1
     return fates
 
 
 def require_exactly_once(census: Census) -> None:
     """No update is decided twice, none comes from nowhere, and a trainer's used bases only ever grow."""
-    for update, found in census.decisions.items():
-        assert len(found) == 1, f"update {update.hex()[:12]} is in blocks {[height for height, _ in found]}"
+    for update, actual in census.decisions.items():
+        assert len(actual) == 1, f"update {update.hex()[:12]} is in blocks {[height for height, _ in actual]}"
         assert update in census.headers
     bases: dict[bytes, list[int]] = {}
     for _, decision in sorted(census.list_accepted(), key=lambda each: each[0]):
         bases.setdefault(decision.trainer, []).append(decision.base_height)
-    for found in bases.values():
-        assert found == sorted(set(found))
+    for actual in bases.values():
+        assert actual == sorted(set(actual))

@@ -64,14 +64,14 @@ def test_disks_and_memory_are_flat_after_their_bounds(tmp_path: Path) -> None:
 
 def look(system: WholeSystem) -> dict[str, float]:
     """Bytes in every store and in every process."""
-    found: dict[str, float] = {name: measure(system, pattern) for name, pattern in PLACES.items()}
+    actual: dict[str, float] = {name: measure(system, pattern) for name, pattern in PLACES.items()}
     with system.open_redis() as redis:
-        found["memory of Redis"] = int(redis.get_info()["used_memory"])
+        actual["memory of Redis"] = int(redis.get_info()["used_memory"])
     for name, pid in system.list_processes().items():
         if pid is not None:
             family = [psutil.Process(pid), *psutil.Process(pid).children(recursive=True)]
-            found[f"memory of {name}"] = sum(process.memory_info().rss for process in family)
-    return found
+            actual[f"memory of {name}"] = sum(process.memory_info().rss for process in family)
+    return actual
 
 
 def measure(system: WholeSystem, pattern: str) -> int:

@@ -46,9 +46,9 @@ def test_eleven_million_parameters_pass_a_broker_of_stock_limits(tmp_path: Path)
     seconds = ", ".join(f"{each:.1f}" for each in rounds_s)
     print(f"\nseconds for each of {BLOCKS} blocks after ready: {seconds} ({total_s:.1f} in all)")
     print("peak MiB: " + ", ".join(f"{name} {kib / 1024:.0f}" for name, kib in peak_kib.items()))
-    for name, found in sizes.items():
-        print(f"{name}: {len(found)} records, {sum(found) / 2**20:.1f} MiB, the largest {max(found):,} bytes")
-        assert max(found) <= MAX_RECORD_BYTES
+    for name, actual in sizes.items():
+        print(f"{name}: {len(actual)} records, {sum(actual) / 2**20:.1f} MiB, the largest {max(actual):,} bytes")
+        assert max(actual) <= MAX_RECORD_BYTES
     assert len(sizes["updates"]) >= BLOCKS * TRAINERS * MANY_RECORDS
     assert sum(sizes["updates"]) >= BLOCKS * TRAINERS * PARAMETERS * BYTES_A_COORDINATE
 

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from flobc.chain.archives import open_archive
+from flobc.chain.readers.directory import open_archive
 from flobc.cli.main import main
 from flobc.config.directories import get_data_directory
 from flobc.errors import FlobcError
 from flobc.learning.task import DataSource
 from flobc.learning.tasks import get_task
-from flobc.ports.peers import ChainArchive
+from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import compute_header_digest
 from tests.support.chain_replay import replay
 from tests.support.system import WholeSystem, whole_system
@@ -64,7 +64,7 @@ def run_rounds(place: Path, options: Sequence[str]) -> None:
             exported.close()  # type: ignore[attr-defined]
 
 
-def require_one_head(system: WholeSystem, archive: ChainArchive) -> None:
+def require_one_head(system: WholeSystem, archive: ChainReader) -> None:
     """Every node's own head is the exported one, at each height from the first to the last."""
     expected = {}
     for height in range(1, archive.height + 1):
@@ -79,7 +79,7 @@ def require_one_head(system: WholeSystem, archive: ChainArchive) -> None:
         assert {height: heads.get(height) for height in expected} == expected, name
 
 
-def require_replay(archive: ChainArchive) -> None:
+def require_replay(archive: ChainReader) -> None:
     """The code of a run in one process makes the same blocks and the same models of the same log and payloads."""
     blocks, models = replay(archive)
     for height in range(1, archive.height + 1):

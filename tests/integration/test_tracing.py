@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 from kafka import KafkaProducer
 
-from flobc.chain.archives import open_archive
+from flobc.chain.readers.directory import open_archive
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
-from flobc.operator.traces import WrittenSpan, find_update, read_spans, select_update
+from flobc.ops.local.traces import WrittenSpan, find_update, read_spans, select_update
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import Block
-from flobc.protocol.params import get_quorum
+from flobc.protocol.genesis import get_quorum
 from tests.support.spans import TRACE, find_orphans, is_connected
 from tests.support.system import LEDGERS, OPTIONS, VALIDATORS, WholeSystem, whole_system
 from tests.support.topics import read_whole
@@ -36,14 +36,14 @@ def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
 
 def read_trace_ids(system: WholeSystem, name: str) -> set[str]:
     """Every trace that a service's log speaks of."""
-    found: set[str] = set()
+    actual: set[str] = set()
     for line in system.get_process(name).log.read_text(errors="replace").splitlines():
         try:
             said = json.loads(line)
         except json.JSONDecodeError:
             continue
-        found.update((said.get("trace_id", ""), *said.get("linked_trace_ids", ())))
-    return found - {""}
+        actual.update((said.get("trace_id", ""), *said.get("linked_trace_ids", ())))
+    return actual - {""}
 
 
 def find_block(root: Path) -> Block:
@@ -89,18 +89,18 @@ def test_one_updates_spans_are_one_trace_from_its_trainer_to_the_ledgers(
     system.down()  # what was not written yet is written now
     spans = read_spans(system.root)
     update = find_update(spans, block.accepted[0].update.hex())
-    found = select_update(spans, update)
-    (trace,) = {span.trace_id for span in found if span.attributes.get("update") == update}
+    actual = select_update(spans, update)
+    (trace,) = {span.trace_id for span in actual if span.attributes.get("update") == update}
 
-    (trainer,) = list_nodes([span for span in found if span.attributes.get("update") == update], "train")
+    (trainer,) = list_nodes([span for span in actual if span.attributes.get("update") == update], "train")
     for name in ("receive", "score", "vote", "aggregate", "ready", "seal"):
-        assert len(list_nodes(found, name)) >= QUORUM, name
-    records = [span for span in found if span.name == "record"]
+        assert len(list_nodes(actual, name)) >= QUORUM, name
+    records = [span for span in actual if span.name == "record"]
     assert {span.node for span in records} == {f"ledger-{index}" for index in range(LEDGERS)}
     assert all(span.attributes["height"] == block.height and trace in span.links for span in records)
-    assert is_connected(found)
-    assert find_orphans(found) == []
-    assert {span.node.partition("-")[0] for span in found if "/" in span.name} >= {"validator"}, "gRPC is in it"
+    assert is_connected(actual)
+    assert find_orphans(actual) == []
+    assert {span.node.partition("-")[0] for span in actual if "/" in span.name} >= {"validator"}, "gRPC is in it"
 
     assert trace in read_trace_ids(system, trainer)
     told = [name for name in system.list_names("validator") if trace in read_trace_ids(system, name)]

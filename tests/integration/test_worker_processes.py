@@ -14,23 +14,23 @@ from contextlib import closing
 import numpy as np
 import pytest
 
-import flobc.world.simulate as simulation
-from flobc.config.settings import RunSettings
+import flobc.simulation.simulate as simulation
+from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, FlobcError
 from flobc.learning.task import DataSource, Examples
 from flobc.learning.tasks import get_task
-from flobc.node import processes
-from flobc.node.processes import TaskInProcesses
-from flobc.node.scoring import LocalScorer
-from flobc.world.loading import read_world
-from flobc.world.runner import run
-from flobc.world.simulate import simulate
+from flobc.node import task_workers
+from flobc.node.scorer import LocalScorer
+from flobc.node.task_workers import TaskInProcesses
+from flobc.simulation.runner import run
+from flobc.simulation.scenario_loader import read_simulation
+from flobc.simulation.simulate import simulate
 from tests.support.ports import wait_until
 
 pytestmark = pytest.mark.slow
 
 SPEC = "synthetic:examples=400,features=8,classes=3"
-WORLD = """
+SIMULATION = """
 run: {{task: "{task}", trainers: 12, validators: 3, rounds: 3, sync: {sync}, codec: {codec}, seed: 7}}
 data: {{sharding: "dirichlet:0.5"}}
 attacks: {{trainers: ["sign_flip@0.2", "nan@0.1"]}}
@@ -41,7 +41,7 @@ attacks: {{trainers: ["sign_flip@0.2", "nan@0.1"]}}
 def lent(request: pytest.FixtureRequest) -> Iterator[TaskInProcesses]:
     with pytest.MonkeyPatch.context() as patched:
         if request.param == "program":
-            patched.setattr(processes, "can_fork", lambda: False)
+            patched.setattr(task_workers, "can_fork", lambda: False)
         with closing(TaskInProcesses(get_task(SPEC), SPEC, 2)) as task:
             yield task
 
@@ -53,9 +53,9 @@ def test_results_are_the_tasks_own_to_the_last_bit(lent: TaskInProcesses) -> Non
     shards = [train[np.arange(first, first + 30 + first)] for first in (0, 10, 20)]
     arguments = ([start] * 3, shards, task.default_settings, [1, 2, 3])
     with ThreadPoolExecutor(4) as threads:
-        found = list(threads.map(lambda _: lent.train_many(*arguments), range(8)))
+        actual = list(threads.map(lambda _: lent.train_many(*arguments), range(8)))
     wanted = task.train_many(*arguments)
-    for results in found:
+    for results in actual:
         assert [item.vector.tobytes() for item in results] == [item.vector.tobytes() for item in wanted]
     vectors = [item.vector for item in wanted]
     assert lent.evaluate_many(vectors, train) == task.evaluate_many(vectors, train)
@@ -99,7 +99,7 @@ def test_no_process_outlives_its_owner() -> None:
 
 OWNER = f"""
 from flobc.learning.tasks import get_task
-from flobc.node.processes import TaskInProcesses
+from flobc.node.task_workers import TaskInProcesses
 lent = TaskInProcesses(get_task("{SPEC}"), "{SPEC}", 2)
 print(*(worker._process.pid for worker in lent._workers), flush=True)
 input()
@@ -116,14 +116,16 @@ def test_no_process_outlives_an_owner_that_was_killed() -> None:
 
 
 @pytest.mark.parametrize(("sync", "codec"), [("bap", "int16"), ("ssp", "int8")])
-def test_a_world_is_the_same_with_and_without_processes(sync: str, codec: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    text = WORLD.format(task=SPEC, sync=sync, codec=codec)
-    alone = simulate(read_world("world", text), workers=1)
-    monkeypatch.setattr(simulation, "LEAST_FOR_PROCESSES", 1)
+def test_a_simulation_is_the_same_with_and_without_processes(
+    sync: str, codec: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    text = SIMULATION.format(task=SPEC, sync=sync, codec=codec)
+    alone = simulate(read_simulation("simulation", text), workers=1)
+    monkeypatch.setattr(simulation, "MIN_FOR_PROCESSES", 1)
     used: list[int] = []
     original = TaskInProcesses.train_updates
     monkeypatch.setattr(TaskInProcesses, "train_updates", lambda self, *rest: used.append(1) or original(self, *rest))
-    together = simulate(read_world("world", text), workers=2)
+    together = simulate(read_simulation("simulation", text), workers=2)
     assert used
     assert together.results.head == alone.results.head
 

@@ -9,10 +9,11 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Reason, compute_header_digest, find_body_defect
-from flobc.protocol.consensus.assessing import MAX_PASSES
 from flobc.protocol.consensus.machine import apply_record
+from flobc.protocol.consensus.scoring_phase import MAX_PASSES
 from flobc.protocol.consensus.state import build_identity_key, build_initial_state
 from flobc.protocol.encoding import decode, encode
+from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import LossHistory, encode_loss
 from flobc.protocol.messages import (
     NO_SIGNATURE,
@@ -25,7 +26,6 @@ from flobc.protocol.messages import (
     encode_record,
     sign,
 )
-from flobc.protocol.params import SCORE_ONE
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.trust import TRUST_ONE, WEIGHT_ONE
 from tests.support.dialogue import Chain, build_header, build_params, build_result, digest, fingerprint, identity

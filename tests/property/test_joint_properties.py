@@ -6,7 +6,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.protocol.blocks import Backstop, ScoringPass
-from flobc.protocol.chain_params import ScoringParams
 from flobc.protocol.joint_scoring import (
     LOSS_UNIT_BITS,
     compute_scores,
@@ -18,6 +17,7 @@ from flobc.protocol.joint_scoring import (
     read_loss,
 )
 from flobc.protocol.messages import Losses
+from flobc.protocol.params import ScoringParams
 from flobc.protocol.trust import INITIAL_TRUST, WEIGHT_ONE, Scored, TrustEntry, TrustParams, TrustState
 from flobc.protocol.trust_policies import DISTRUSTED_BELOW, credit, effective_trust
 

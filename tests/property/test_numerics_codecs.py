@@ -5,9 +5,9 @@ from hypothesis import strategies as st
 from hypothesis.extra import numpy as arrays
 
 from flobc.errors import PayloadFault
-from flobc.numerics.codecs.block import CODEC_NAMES, get_codec
-from flobc.numerics.codecs.transfer import count_chunk_bytes, decode_update, encode_update
-from flobc.numerics.vectors import Layout, Onto, build_candidate
+from flobc.numerics.codecs.chunking import count_chunk_bytes, decode_update, encode_update
+from flobc.numerics.codecs.quantization import CODEC_NAMES, get_codec
+from flobc.numerics.vectors import BaseModel, Layout, build_candidate
 from flobc.protocol.consensus.voting import MAX_COORDINATE_BYTES
 from tests.support import aggregation_reference as reference
 
@@ -49,15 +49,15 @@ def outcome(payload, count, codec):
 def test_receivers_decode_what_the_sender_says(codec, delta, chunk_size):
     """AGG-4, AGG-8, AGG-10: sender and receivers get the same norm and the same candidate, whatever the chunks."""
     model = np.linspace(0, 1, LAYOUT.size, dtype=np.float32)
-    encoded = encode(delta, codec, chunk_size, onto=Onto(model, 2))
+    encoded = encode(delta, codec, chunk_size, base_model=BaseModel(model, 2))
     received = decode_update(encoded.chunks, LAYOUT, codec, chunk_size)
     assert received.norm == encoded.norm
     candidate = build_candidate(model, received.update, LAYOUT, 2).tobytes()
     assert encoded.candidate.tobytes() == candidate
     overwritten = delta.copy()
-    assert encode(overwritten, codec, chunk_size, onto=Onto(model, 2, overwritten)).chunks == encoded.chunks
+    assert encode(overwritten, codec, chunk_size, base_model=BaseModel(model, 2, overwritten)).chunks == encoded.chunks
     assert overwritten.tobytes() == candidate
-    assert decode_update(encoded.chunks, LAYOUT, codec, chunk_size, Onto(model, 2)).update.tobytes() == candidate
+    assert decode_update(encoded.chunks, LAYOUT, codec, chunk_size, BaseModel(model, 2)).update.tobytes() == candidate
     bits, block = BLOCK_CODECS.get(codec, (15, 256))
     learnt = received.update[: LAYOUT.trained].tolist()
     blocks = [

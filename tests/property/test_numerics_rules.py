@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from flobc.numerics.aggregation_rules import CLIPPED_MEAN, RULE_NAMES, RuleSpec, are_shares_possible, minimum_updates
 from flobc.numerics.distances import inner_products, squared_distances
-from flobc.numerics.rules import CLIPPED_MEAN, RULE_NAMES, RuleSpec, are_shares_possible, minimum_updates
 from flobc.numerics.vectors import Layout, tabulate
 from tests.support import aggregation_reference as reference
 from tests.support.updates import aggregate, get_selected, measure_norms
@@ -33,9 +33,9 @@ def shares(draw, count, equal):
 
 
 @st.composite
-def rounds(draw, least=1, most=9):
+def rounds(draw, minimum=1, maximum=9):
     """(model, updates, weights, discounts, keys, layout), all in Python's numbers but the layout."""
-    count, size = draw(st.integers(least, most)), draw(st.integers(1, 5))
+    count, size = draw(st.integers(minimum, maximum)), draw(st.integers(1, 5))
     trained = draw(st.integers(1, size))
     layout = Layout(trained, draw(st.integers(trained, size)), size)
     vector = st.lists(coordinates, min_size=size, max_size=size)
@@ -130,7 +130,7 @@ def test_weighted_mean_is_the_definition(given_round):
     assert matrix.tobytes() == result.tobytes()
 
 
-@given(rounds(least=3))
+@given(rounds(minimum=3))
 def test_median_is_the_definition(given_round):
     """AGG-21."""
     result = run(RuleSpec("median"), given_round)
@@ -138,7 +138,7 @@ def test_median_is_the_definition(given_round):
         assert result.model.tolist() == expected_model(given_round, reference.median_step)
 
 
-@given(rounds(least=3), st.integers(0, 499_999))
+@given(rounds(minimum=3), st.integers(0, 499_999))
 def test_trimmed_mean_is_the_definition(given_round, trim_ppm):
     """AGG-22."""
     result = run(RuleSpec("trimmed_mean", trim_ppm=trim_ppm), given_round)
@@ -147,7 +147,7 @@ def test_trimmed_mean_is_the_definition(given_round, trim_ppm):
         assert result.model.tolist() == expected
 
 
-@given(rounds(least=3, most=9))
+@given(rounds(minimum=3, maximum=9))
 def test_distances_are_exact(given_round):
     """AGG-23."""
     _, updates, _, discounts, _, layout = given_round
@@ -160,7 +160,7 @@ def test_distances_are_exact(given_round):
     assert squared_distances(inner_products(rows, norm)) == expected
 
 
-@given(rounds(least=3), st.integers(0, 2), st.integers(0, 4))
+@given(rounds(minimum=3), st.integers(0, 2), st.integers(0, 4))
 def test_krum_selects_by_the_definition(given_round, byzantine, selected):
     """AGG-7, AGG-24."""
     _, _, weights, _, keys, _ = given_round
@@ -183,7 +183,7 @@ def test_krum_selects_by_the_definition(given_round, byzantine, selected):
         ("centered_clipping", reference.centered_clipping_shares),
     ],
 )
-@given(given_round=rounds(least=3))
+@given(given_round=rounds(minimum=3))
 def test_centers_are_the_definition(name, shares_of, given_round):
     """AGG-27, AGG-28: from inner products as from the vectors themselves."""
     result = run(RuleSpec(name), given_round)
@@ -258,7 +258,7 @@ def test_weight_zero_takes_no_part(name, given_round, extra):
     assert run(rule, given_round).model.tobytes() == run(rule, more).model.tobytes()
 
 
-@given(rounds(most=2))
+@given(rounds(maximum=2))
 def test_fallback_clips_to_the_lower_median_norm(given_round):
     """AGG-25, AGG-26."""
     weights = given_round[2]

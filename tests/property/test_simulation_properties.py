@@ -1,13 +1,18 @@
-"""Whatever a world's network and fates are, its chain verifies, and one seed gives one chain."""
+"""Whatever a simulation's network and fates are, its chain verifies, and one seed gives one chain."""
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from flobc.errors import FlobcError
-from tests.support.worlds import simulate_text
+from tests.support.simulations import simulate_text
 
-LATENCIES = ("1ms", "80ms", "{lognormal: {median: 30ms, sigma: 1.0}}", "{pareto: {least: 5ms, alpha: 1.2, most: 3s}}")
+LATENCIES = (
+    "1ms",
+    "80ms",
+    "{lognormal: {median: 30ms, sigma: 1.0}}",
+    "{pareto: {minimum: 5ms, alpha: 1.2, maximum: 3s}}",
+)
 TRAININGS = ("500ms", "{uniform: {from: 100ms, to: 3s}}", "{lognormal: {median: 1s, sigma: 0.8}}")
 SYNCS = ("sync: bsp", "sync: ssp, quota: 2", "sync: bap, majority_ratio: 50%", "sync: bap, quota: 3, max_staleness: 2")
 SHARES = ("0%", "5%", "40%")
@@ -15,7 +20,7 @@ SHARES = ("0%", "5%", "40%")
 
 @st.composite
 def scenarios(draw: st.DrawFn) -> str:
-    """A world that always has a quorum of validators: at most one of four is cut off, down or dishonest at a time."""
+    """A simulation that always has a quorum of validators: at most one of four is cut off, down or dishonest at a time."""
     run = f"trainers: 5, validators: 4, rounds: 3, period: 3s, time_limit: 10min, seed: {draw(st.integers(0, 99))}"
     participation = draw(st.sampled_from(("", ", participation: 60%")))
     victim = draw(st.integers(0, 3))
@@ -47,21 +52,21 @@ def scenarios(draw: st.DrawFn) -> str:
 
 
 def play(text: str, workers: int) -> tuple[str, int]:
-    """Return where the world ended; a chain that stopped would be an error here."""
+    """Return where the simulation ended; a chain that stopped would be an error here."""
     try:
-        found = simulate_text(text, workers=workers)
+        actual = simulate_text(text, workers=workers)
     except FlobcError as error:
         raise AssertionError(f"{error}\n{text}") from error
-    assert found.verified.height == found.results.height == 3
-    assert found.verified.complete
-    assert not found.state.core.evidence
-    assert not any(block.body.evidence for block in [found.state.head])
-    return found.results.head, found.results.virtual_ms
+    assert actual.verified.height == actual.results.height == 3
+    assert actual.verified.complete
+    assert not actual.state.core.evidence
+    assert not any(block.body.evidence for block in [actual.state.head])
+    return actual.results.head, actual.results.virtual_ms
 
 
 @settings(max_examples=settings().max_examples // 4, suppress_health_check=[HealthCheck.too_slow])
 @given(scenarios())
-def test_every_world_makes_its_blocks_and_they_verify(text: str) -> None:
+def test_every_simulation_makes_its_blocks_and_they_verify(text: str) -> None:
     play(text, workers=1)
 
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.node.aggregation import is_genuine
-from flobc.node.transfer import MAX_FINISHED_UPDATES, MAX_OPEN_UPDATES, Assembler, build_records
+from flobc.node.payload_transfer import MAX_FINISHED_UPDATES, MAX_OPEN_UPDATES, Assembler, build_records
 from flobc.ports.stores import Payload
 from flobc.protocol.merkle import chunk_digest, leaf_hash, proofs_from_hashes
 from flobc.protocol.messages import UpdateChunk, UpdateHeader, compute_update_id, decode_record, sign
@@ -91,9 +91,9 @@ def test_every_payload_comes_out_once_and_nothing_is_left(drawn: tuple[list[Payl
     """WIRE-12: copies, garbage, wrong proofs, wrong indexes and chunks ahead of their header change nothing."""
     payloads, stream = drawn
     assembler = Assembler(want_all)
-    found = [payload for payload in map(assembler.take, stream) if payload is not None]
-    assert sorted(map(repr, found)) == sorted(map(repr, payloads))
-    assert all(map(is_genuine, found))
+    actual = [payload for payload in map(assembler.take, stream) if payload is not None]
+    assert sorted(map(repr, actual)) == sorted(map(repr, payloads))
+    assert all(map(is_genuine, actual))
     assert is_empty(assembler)
 
 
@@ -104,8 +104,8 @@ def test_in_no_order_at_all_nothing_false_comes_out(drawn: tuple[list[Payload], 
     random.shuffle(stream)
     assembler = Assembler(want_all)
     again = [piece for payload in payloads for piece in read(payload)]
-    found = [payload for payload in map(assembler.take, stream + again) if payload is not None]
-    assert sorted(map(repr, found)) == sorted(map(repr, payloads))
+    actual = [payload for payload in map(assembler.take, stream + again) if payload is not None]
+    assert sorted(map(repr, actual)) == sorted(map(repr, payloads))
     assert is_empty(assembler)
 
 
@@ -116,8 +116,8 @@ def test_a_size_that_the_header_does_not_sign_never_comes_out(chunks: tuple[byte
     size_bytes = max(0, payload.header.size_bytes + wrong)
     header = sign(dataclasses.replace(payload.header, size_bytes=size_bytes), identity("trainer", 0))
     assembler = Assembler(want_all)
-    found = [assembler.take(piece) for piece in read(Payload(header, chunks))]
-    assert any(found) == (size_bytes == payload.header.size_bytes)
+    actual = [assembler.take(piece) for piece in read(Payload(header, chunks))]
+    assert any(actual) == (size_bytes == payload.header.size_bytes)
     assembler.keep_only(lambda _: False)
     assert is_empty(assembler)
 

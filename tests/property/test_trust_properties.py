@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from flobc.protocol.trust import INITIAL_TRUST, TRUST_ONE, Scored, TrustParams, compute_shares
 from flobc.protocol.trust_policies import admit, admit_genesis, credit, effective_trust
-from tests.support.trust_world import KINDS, key_of, play
+from tests.support.trust_simulation import KINDS, key_of, play
 
 TRAINERS = tuple(bytes([i]) * 32 for i in range(8))
 

@@ -39,9 +39,9 @@ def leave_out_far(lengths: list[int], weights: list[int]) -> list[int]:
     return [0 if median and length > 1024 * median else weight for length, weight in zip(lengths, weights, strict=True)]
 
 
-def add(value: float, step: int, unit: Fraction, least: float = -(2.0**127)) -> float:
+def add(value: float, step: int, unit: Fraction, minimum: float = -(2.0**127)) -> float:
     """AGG-20: float64 addition, then one rounding to float32; subnormal results are 0."""
-    total = min(max(value + float(step * unit), least), 2.0**127)
+    total = min(max(value + float(step * unit), minimum), 2.0**127)
     rounded = unpack("<f", pack("<f", total))[0]
     return rounded if abs(total) >= 2.0**-126 else 0.0
 

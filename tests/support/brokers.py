@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.processes import DetachedProcess, LocalServer
+from flobc.adapters.detached_processes import DetachedProcess, LocalServer
 from flobc.errors import UsageError
-from flobc.operator.kafka import start_kafka
+from flobc.ops.local.kafka import start_kafka
 
 ADDRESS_VARIABLE = "FLOBC_TEST_KAFKA"
 """Names a Kafka that is there already, host:port, to run the tests on; they make topics of their own."""

@@ -60,5 +60,5 @@ def open_page(browser: Browser, address: str) -> Iterator[tuple[Page, list[str]]
 
 def list_serious_findings(page: Page) -> list[str]:
     """What axe calls serious or worse."""
-    found = Axe().run(page).response["violations"]
-    return [f"{item['id']}: {item['nodes'][0]['html'][:120]}" for item in found if item["impact"] in SERIOUS]
+    actual = Axe().run(page).response["violations"]
+    return [f"{item['id']}: {item['nodes'][0]['html'][:120]}" for item in actual if item["impact"] in SERIOUS]

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from flobc.adapters.memory import MemoryBlocks, MemoryLog, MemoryModels, MemoryPayloads
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryLog, MemoryModels, MemoryPayloads
 from flobc.learning.tasks import get_task
-from flobc.node.encryption import PayloadReader
-from flobc.node.engine import LearningEngine
-from flobc.node.followers import SharedLog
-from flobc.ports.peers import ChainArchive
+from flobc.node.chain_followers import SharedLog
+from flobc.node.learning_engine import LearningEngine
+from flobc.node.payload_encryption import PayloadReader
+from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import build_initial_state
 
 
-def replay(archive: ChainArchive) -> tuple[list[Block], dict[int, bytes]]:
+def replay(archive: ChainReader) -> tuple[list[Block], dict[int, bytes]]:
     """The blocks that the archive's log leads to, and the digest of the model that its payloads make at each height.
 
     Models are made when the log closes a round, as validators make them: from the model before and the closed round,
@@ -40,5 +40,5 @@ def replay(archive: ChainArchive) -> tuple[list[Block], dict[int, bytes]]:
             assert payload is not None, f"the payload of {decision.update.hex()[:12]} is not in {archive.name}"
             payloads.put(decision.update, payload)
         made[closed.height] = closed.build_proposal(engine.aggregate(closed, made[closed.height - 1])).header
-    found = [block for height in range(1, blocks.height + 1) if (block := blocks.get(height)) is not None]
-    return found, {height: header.model for height, header in made.items()}
+    actual = [block for height in range(1, blocks.height + 1) if (block := blocks.get(height)) is not None]
+    return actual, {height: header.model for height, header in made.items()}

@@ -20,7 +20,7 @@ EXAMPLES = {path.name.removesuffix("-values.yaml"): path for path in sorted((CHA
 """Values files that are tried: those beside the chart, and those of ``k8s/``."""
 
 Item = dict[str, Any]
-JOBS = ("genesis", "succession", "scale", "archive", "test")
+JOBS = ("genesis", "reconfiguration", "scale", "archive", "test")
 
 
 @functools.cache
@@ -30,8 +30,8 @@ def load_chart() -> Any:
 
 def render_files(values: Item, name: str = "r1", namespace: str = "prod") -> dict[str, str]:
     """Return what each template becomes. **Raises** HelmError for values that are refused."""
-    found: dict[str, str] = load_chart().render(values, name=name, namespace=namespace)
-    return {path.removeprefix("flobc/templates/"): text for path, text in found.items()}
+    actual: dict[str, str] = load_chart().render(values, name=name, namespace=namespace)
+    return {path.removeprefix("flobc/templates/"): text for path, text in actual.items()}
 
 
 def render(values: Item, name: str = "r1") -> list[Item]:
@@ -74,7 +74,7 @@ def list_pods(items: list[Item]) -> Iterator[tuple[str, Item, Item]]:
 
 
 def get_pod(items: list[Item], name: str) -> Item:
-    return next(pod for found, _, pod in list_pods(items) if found == name)
+    return next(pod for actual, _, pod in list_pods(items) if actual == name)
 
 
 def get_environment(pod: Item) -> dict[str, Any]:

@@ -38,10 +38,10 @@ class Api:
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self) -> None:
-                found = api.objects.get(self.path)
+                actual = api.objects.get(self.path)
                 if self.path.startswith(PODS):
-                    found = {"items": [{} for _ in range(api.pods.pop(0) if api.pods else 0)]}
-                self._answer(404 if found is None else 200, found or {})
+                    actual = {"items": [{} for _ in range(api.pods.pop(0) if api.pods else 0)]}
+                self._answer(404 if actual is None else 200, actual or {})
 
             def do_POST(self) -> None:
                 item = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
@@ -97,7 +97,7 @@ def run_job(api: Api, job: str, *arguments: str, **variables: str) -> subprocess
         "PYTHONPATH": str(ROOT),
         **variables,
     }
-    command = [sys.executable, "-m", "flobc.operator.jobs", job, *arguments]
+    command = [sys.executable, "-m", "flobc.ops.k8s_jobs", job, *arguments]
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 

@@ -44,13 +44,13 @@ class Mortal:
         self._switch = switch
 
     def __getattr__(self, name: str) -> Any:
-        found = getattr(self._store, name)
+        actual = getattr(self._store, name)
         if name not in _WRITES:
-            return found
+            return actual
 
         def write(*arguments: Any) -> Any:
             self._switch.take()
-            return found(*arguments)
+            return actual(*arguments)
 
         return write
 

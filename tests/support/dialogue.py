@@ -16,12 +16,12 @@ import pytest
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import FACTOR_ONE, Block, Header, compute_header_digest
-from flobc.protocol.chain_params import AdmissionParams, ChainParams, ScoringParams
 from flobc.protocol.consensus.admission import build_evidence
-from flobc.protocol.consensus.assessing import get_solo, get_timer_step
 from flobc.protocol.consensus.machine import apply_record
+from flobc.protocol.consensus.scoring_phase import get_solo, get_timer_step
 from flobc.protocol.consensus.state import ChainState, ClosedRound, build_initial_state
 from flobc.protocol.encoding import encode
+from flobc.protocol.genesis import PROTOCOL_VERSION, SCORE_ONE, Genesis, ModelSpec, TensorSpec
 from flobc.protocol.identity import Identity
 from flobc.protocol.joint_scoring import encode_loss, list_probed
 from flobc.protocol.messages import (
@@ -48,7 +48,7 @@ from flobc.protocol.messages import (
     encode_record,
     sign,
 )
-from flobc.protocol.params import PROTOCOL_VERSION, SCORE_ONE, Genesis, ModelSpec, TensorSpec
+from flobc.protocol.params import AdmissionParams, ChainParams, ScoringParams
 from flobc.protocol.sync import SyncParams
 from flobc.protocol.trust import WEIGHT_ONE
 

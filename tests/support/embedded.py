@@ -6,16 +6,16 @@ import dataclasses
 from typing import Any
 
 from examples.numpy_task import task as numpy_task
+from flobc.chain.callbacks import Observer, RoundReport
 from flobc.chain.genesis import Federation, build_federation
-from flobc.chain.node_data import build_shards
-from flobc.chain.reports import Observer, RoundReport
-from flobc.chain.run_directory import Stores, StoresArchive, build_memory_stores
+from flobc.chain.node_shards import build_shards
+from flobc.chain.run_directory import Stores, StoresReader, build_memory_stores
 from flobc.chain.verification import VerifyReport, verify_chain
-from flobc.config.settings import RunSettings
+from flobc.config.run_settings import RunSettings
 from flobc.learning.task import Task
 from flobc.protocol.blocks import Block, Decision
 from flobc.protocol.consensus.state import ChainState
-from flobc.world.world import Basis, RunningWorld
+from flobc.simulation.engine import EngineDeps, SimulationEngine
 from tests.support.dialogue import build_joint_params
 
 CHUNK_SIZE = 4
@@ -45,7 +45,7 @@ class RoundRecorder(Observer):
         self.rounds.append(report)
 
 
-class World:
+class Simulation:
     """One chain's federation, shards and stores: runs come and go on it."""
 
     def __init__(self, settings: RunSettings, task: Task = numpy_task, stores: Stores | None = None) -> None:
@@ -55,17 +55,21 @@ class World:
         self.stores = stores or build_memory_stores(self.federation.genesis)
         self.recorder = RoundRecorder()
 
-    def run(self, rounds: int | None = None, kind: type[RunningWorld] = RunningWorld, **seams: Any) -> ChainState:
+    def run(
+        self, rounds: int | None = None, kind: type[SimulationEngine] = SimulationEngine, **seams: Any
+    ) -> ChainState:
         """Go on up to ``rounds`` blocks; ``seams`` are handed to a run that has some."""
         observer: Observer = self.recorder
-        world = kind(
-            self.settings, Basis(self.federation, self.shards, self.stores, observer, self.settings.workers), **seams
+        simulation = kind(
+            self.settings,
+            EngineDeps(self.federation, self.shards, self.stores, observer, self.settings.workers),
+            **seams,
         )
         try:
-            world.run(rounds or self.settings.rounds)
+            simulation.run(rounds or self.settings.rounds)
         finally:
-            world.close()
-        return world.state
+            simulation.close()
+        return simulation.state
 
     @property
     def blocks(self) -> list[Block]:
@@ -86,7 +90,7 @@ class World:
 
     def verify(self) -> VerifyReport:
         """Recompute the whole chain, and require that nothing was skipped and nothing was rejected for a fork."""
-        report = verify_chain(StoresArchive(self.federation.genesis, self.stores), full=True)
+        report = verify_chain(StoresReader(self.federation.genesis, self.stores), full=True)
         assert report.complete
         assert report.height == len(self.blocks)
         assert report.recomputed == tuple(range(1, report.height + 1))

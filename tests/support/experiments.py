@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from flobc.world.experiments.experiment import read_experiment
-from flobc.world.experiments.figures import Found, Points
-from flobc.world.experiments.measures import Outcome
+from flobc.experiments.definition import read_experiment
+from flobc.experiments.metrics import Outcome
+from flobc.experiments.statistics import PartResults, Points
 
 TINY = """
 title: Tiny
 question: Does it run?
 seeds: 2
-world:
+simulation:
   run: {task: "examples.numpy_task:task", trainers: 4, validators: 4, rounds: 2, sync: bsp}
 parts:
   - name: one
@@ -59,6 +59,6 @@ def make_outcome(accuracies: Sequence[float], **others: Any) -> Outcome:
     return Outcome({**record, **others})
 
 
-def make_found(text: str, values: dict[tuple[Points, int], Outcome]) -> Found:
+def make_found(text: str, values: dict[tuple[Points, int], Outcome]) -> PartResults:
     """The first part of an experiment, with outcomes by points and seed."""
-    return Found(read_experiment("made.yaml", text).experiment.parts[0], values)
+    return PartResults(read_experiment("made.yaml", text).experiment.parts[0], values)

@@ -14,21 +14,21 @@ import httpx
 import numpy as np
 from numpy.typing import NDArray
 
-from flobc.adapters.grpc import LedgerServer, Patience
-from flobc.adapters.memory import MemoryBlocks, MemoryModels, MemoryStates
-from flobc.chain.following import LedgerSource
+from flobc.adapters.grpc import LedgerServer, Timeouts
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryStates
+from flobc.chain.readers.following import LedgerSource
 from flobc.errors import DataError
+from flobc.explorer.server import WebServer
+from flobc.explorer.state import Explorer
 from flobc.learning.model_digest import compute_model_digest
-from flobc.ports.observing import SILENCE, Meter
+from flobc.ports.telemetry import SILENCE, Meter
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
+from flobc.protocol.genesis import ModelSpec, TensorSpec
 from flobc.protocol.messages import Fault
-from flobc.protocol.params import ModelSpec, TensorSpec
 from flobc.protocol.roles.checkpoint import Checkpoint, CheckpointKeeper
-from flobc.web.explorer import Explorer
-from flobc.web.serving import WebServer
 from tests.support.dialogue import Chain, digest
 
 PATIENCE_S = 60.0
@@ -137,19 +137,19 @@ class ExploredChain:
             chain.expire()
         state = encode(chain.state.core)
         model = np.full(4, min(height, LAST_MODEL), dtype=np.float32)
-        found = compute_model_digest(model, MODEL.chunk_size)
-        self.models.put(found, model)
-        return chain.commit(found), state
+        actual = compute_model_digest(model, MODEL.chunk_size)
+        self.models.put(actual, model)
+        return chain.commit(actual), state
 
 
 class Viewer:
     """An explorer on a port of its own, and somebody who reads its pages."""
 
     def __init__(
-        self, world: ExploredChain, is_trusted: bool = True, meter: Meter = SILENCE, directory: Path | None = None
+        self, simulation: ExploredChain, is_trusted: bool = True, meter: Meter = SILENCE, directory: Path | None = None
     ) -> None:
-        self.world = world
-        source = LedgerSource([world.address], None, world.chain.genesis, Patience(retry_s=0.2))
+        self.simulation = simulation
+        source = LedgerSource([simulation.address], None, simulation.chain.genesis, Timeouts(retry_s=0.2))
         self.explorer = Explorer(source, is_trusted, directory, meter)
         self.server = WebServer(self.explorer)
         self.address = self.server.start("127.0.0.1:0")
@@ -177,16 +177,16 @@ class Viewer:
 @contextmanager
 def explored(blocks: int, meter: Meter = SILENCE, **changes: Any) -> Iterator[Viewer]:
     """A chain of so many blocks, all of them indexed."""
-    world = ExploredChain(**changes)
-    world.grow(blocks)
-    world.open()
-    viewer = Viewer(world, meter=meter)
+    simulation = ExploredChain(**changes)
+    simulation.grow(blocks)
+    simulation.open()
+    viewer = Viewer(simulation, meter=meter)
     try:
         viewer.wait_for_height(blocks)
         yield viewer
     finally:
         viewer.close()
-        world.shut()
+        simulation.shut()
 
 
 NOWHERE = digest("nowhere").hex()

@@ -13,21 +13,21 @@ from typing import Any
 
 import pytest
 
-from flobc.adapters.filesystem.keys import load_key_file
+from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.stores import FileSeals
 from flobc.adapters.grpc import LedgerClient
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.chain.system_directory import SystemPlan
-from flobc.config.settings import RunSettings, get_preset
+from flobc.config.run_settings import RunSettings, get_preset
 from flobc.errors import RemoteProtocolError
-from flobc.operator import system as local_system
-from flobc.operator.kafka import find_runner, start_kafka
-from flobc.operator.ports import find_free_port
-from flobc.operator.system import create_system
+from flobc.ops.local import system as local_system
+from flobc.ops.local.free_ports import find_free_port
+from flobc.ops.local.kafka import find_runner, start_kafka
+from flobc.ops.local.system import create_system
 from flobc.protocol.blocks import Block
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Seal, UpdateChunk, UpdateHeader, compute_update_id, decode_record, verify_message
-from flobc.protocol.params import Genesis
 from tests.support.gated_task import GATES, closed_gate, list_waiting, task
 from tests.support.proxy import Proxy
 from tests.support.system import LEDGERS, PERIOD_S, TRAINERS, VALIDATORS, WholeSystem, running
@@ -105,7 +105,7 @@ class FaultySystem(WholeSystem):
 
     def read_updates(self) -> list[UpdateHeader | UpdateChunk]:
         """Everything that the updates topic holds by now, in the order of each partition."""
-        found: list[UpdateHeader | UpdateChunk] = []
+        actual: list[UpdateHeader | UpdateChunk] = []
         with self.open_topics() as (_, updates):
             ends = {number: end for number, end in updates.ends().items() if end}
             updates.seek({})
@@ -116,8 +116,8 @@ class FaultySystem(WholeSystem):
                     with contextlib.suppress(RemoteProtocolError):
                         record = decode_record(entry.value)
                         if isinstance(record, UpdateHeader | UpdateChunk):
-                            found.append(record)
-        return found
+                            actual.append(record)
+        return actual
 
     def read_headers(self, trainer: str) -> list[UpdateHeader]:
         """The headers in the updates topic that a trainer has signed."""
@@ -128,8 +128,8 @@ class FaultySystem(WholeSystem):
     def count_chunks(self, header: UpdateHeader) -> int:
         """How many of an update's chunks stand in the updates topic."""
         update = compute_update_id(header)
-        found = (record for record in self.read_updates() if isinstance(record, UpdateChunk))
-        return len({chunk.index for chunk in found if chunk.update == update})
+        actual = (record for record in self.read_updates() if isinstance(record, UpdateChunk))
+        return len({chunk.index for chunk in actual if chunk.update == update})
 
 
 @contextmanager

@@ -6,19 +6,19 @@ import dataclasses
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from flobc.config.settings import RunSettings
+from flobc.config.run_settings import RunSettings
 from flobc.node.validator import ValidatorNode
 from flobc.ports.stores import Payload
 from flobc.protocol.identity import Identity
 from flobc.protocol.merkle import payload_root
 from flobc.protocol.messages import UpdateHeader, sign
-from flobc.world.world import Basis, RunningWorld
+from flobc.simulation.engine import EngineDeps, SimulationEngine
 
 Forger = Callable[[Payload, "ForgedRun"], Sequence[Payload]]
 """Returns what is published in the place of an honest payload; nothing at all is allowed too."""
 
 
-class ForgedRun(RunningWorld):
+class ForgedRun(SimulationEngine):
     """A run in which some trainers forge what they publish and some validators say nothing.
 
     ``published`` lists every payload that was sent to the validators, in order.
@@ -27,17 +27,17 @@ class ForgedRun(RunningWorld):
     def __init__(
         self,
         settings: RunSettings,
-        basis: Basis,
+        deps: EngineDeps,
         forgers: dict[int, Forger] | None = None,
         silent: frozenset[int] = frozenset(),
     ) -> None:
         self.forgers = forgers or {}
         self.silent = silent
         self.published: list[Payload] = []
-        super().__init__(settings, basis)
+        super().__init__(settings, deps)
 
     def get_identity(self, index: int) -> Identity:
-        return self._basis.federation.trainers[index]
+        return self._deps.federation.trainers[index]
 
     def _build_validator(self, index: int) -> ValidatorNode:
         return SilentValidator() if index in self.silent else super()._build_validator(index)

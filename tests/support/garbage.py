@@ -40,10 +40,10 @@ def inject(address: str, topic: str, values: Iterable[bytes | None], key: bytes 
 def read_real(topic: KafkaTopic, count: int) -> list[bytes]:
     """The first ``count`` records of a topic, or all that come at once with the first."""
     topic.seek({})
-    found: list[bytes] = []
-    while not found:
-        found = [entry.value for entry in keep_trying(lambda: topic.read(1))]
-    return found[:count]
+    actual: list[bytes] = []
+    while not actual:
+        actual = [entry.value for entry in keep_trying(lambda: topic.read(1))]
+    return actual[:count]
 
 
 def hurt(records: Sequence[bytes]) -> list[bytes]:

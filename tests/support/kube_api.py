@@ -71,12 +71,12 @@ class KubeApi:
 
     def settle(self, role: str, ready: int | None = None) -> None:
         """Bring the pods of a role to where they are to be, or some of them."""
-        found = self.sets[f"{RELEASE}-{role}"]
-        wanted = found["spec"]["replicas"]
-        generation = found["metadata"]["generation"]
-        found["status"] = {"observedGeneration": generation, "replicas": wanted, "readyReplicas": wanted}
+        actual = self.sets[f"{RELEASE}-{role}"]
+        wanted = actual["spec"]["replicas"]
+        generation = actual["metadata"]["generation"]
+        actual["status"] = {"observedGeneration": generation, "replicas": wanted, "readyReplicas": wanted}
         if ready is not None:
-            found["status"]["readyReplicas"] = ready
+            actual["status"]["readyReplicas"] = ready
 
     def write_kubeconfig(self, path: Path) -> Path:
         """A kubeconfig that leads here."""
@@ -116,16 +116,16 @@ class KubeApi:
 
     def patch_scale(self, path: str, body: Any) -> tuple[int, Any]:
         """Status and body of a PATCH of ``/scale``."""
-        found = re.fullmatch(rf"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/([^/]+)/scale", path)
-        if found is None or found[1] not in self.sets:
+        actual = re.fullmatch(rf"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/([^/]+)/scale", path)
+        if actual is None or actual[1] not in self.sets:
             return 404, {"kind": "Status", "code": 404}
         if "/scale" in self.refusals:
             return self.refusals["/scale"], {"kind": "Status"}
-        each = self.sets[found[1]]
+        each = self.sets[actual[1]]
         each["spec"]["replicas"] = body["spec"]["replicas"]
         each["metadata"]["generation"] += 1
-        self.patches.append((found[1], body["spec"]["replicas"]))
-        return 200, {"metadata": {"name": found[1]}, "spec": body["spec"]}
+        self.patches.append((actual[1], body["spec"]["replicas"]))
+        return 200, {"metadata": {"name": actual[1]}, "spec": body["spec"]}
 
 
 @contextmanager

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from flobc.protocol.blocks import Block, Header
-from flobc.protocol.params import Genesis
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.light_client import LightClient
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import numpy as np
 
-from flobc.adapters.memory import MemoryBlocks, MemoryModels, MemoryStates
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryStates
 from flobc.protocol.blocks import (
     Block,
     Body,
@@ -22,8 +22,8 @@ from flobc.protocol.blocks import (
 )
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import compute_digest, encode
+from flobc.protocol.genesis import get_quorum
 from flobc.protocol.messages import Fault, Seal, Treatment, UpdateHeader, compute_update_id, sign
-from flobc.protocol.params import get_quorum
 from tests.support.dialogue import Chain, digest
 
 TRAINERS, VALIDATORS = 10, 4
@@ -69,9 +69,9 @@ class MadeChain:
             loss=2_000_000 * 100 // (height + 100),
             accuracy=950_000 - 70_000_000 // (height + 100),
         )
-        found = compute_header_digest(header)
+        actual = compute_header_digest(header)
         signers = self._chain.validators[: get_quorum(VALIDATORS)]
-        seals = tuple(sign(Seal(header.chain, key.public_key, height, found), key) for key in signers)
+        seals = tuple(sign(Seal(header.chain, key.public_key, height, actual), key) for key in signers)
         return Block(header, seals, body)
 
     def _build_updates(self, height: int) -> Iterator[tuple[UpdateHeader, Decision, CountedVotes]]:

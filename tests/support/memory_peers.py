@@ -17,9 +17,9 @@ from flobc.ports.stores import (
     StateStore,
 )
 from flobc.protocol.blocks import EMPTY_BODY, Block
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.merkle import payload_root
 from flobc.protocol.messages import compute_update_id, verify_header
-from flobc.protocol.params import Genesis
 
 POLL_S = 0.02
 """How often a follower checks for the next block, because stores do not report new ones."""

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
 
 from flobc.errors import DataError, TransientError, UsageError
-from flobc.ports.observing import MAX_TRACES
+from flobc.ports.telemetry import MAX_TRACES
 from flobc.ports.topics import Entry, require_entry
 
 _MAX_RECORD_BYTES = 1_048_576
@@ -122,9 +122,9 @@ class MemoryTopic:
         with self._log.changed:
             while True:
                 self._require_reachable("read")
-                found = [entry for number in range(self.partitions) for entry in self._take(number)]
-                if found or not self._log.changed.wait(max(0.0, until_s - time.monotonic())):
-                    return found
+                actual = [entry for number in range(self.partitions) for entry in self._take(number)]
+                if actual or not self._log.changed.wait(max(0.0, until_s - time.monotonic())):
+                    return actual
 
     def seek(self, positions: Mapping[int, int]) -> None:
         """Continue reading at these offsets. **Raises** DataError for a partition that does not exist."""

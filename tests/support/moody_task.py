@@ -22,14 +22,14 @@ class MoodyRegression(PacedRegression):
     """Softmax regression that looks for a mood of its validator at every evaluation."""
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
-        found = super().evaluate(vector, examples)
+        actual = super().evaluate(vector, examples)
         if _has_mood("worse", os.getppid()):
-            return dataclasses.replace(found, loss=found.loss + WORSE)
+            return dataclasses.replace(actual, loss=actual.loss + WORSE)
         if _has_mood("sinking", os.getppid()):  # training makes the weights grow, and with them this loss
-            return dataclasses.replace(found, loss=found.loss + WORSE * (1 + float(np.linalg.norm(vector))))
+            return dataclasses.replace(actual, loss=actual.loss + WORSE * (1 + float(np.linalg.norm(vector))))
         if _has_mood("blind", os.getppid()):
-            return dataclasses.replace(found, loss=float("nan"))
-        return found
+            return dataclasses.replace(actual, loss=float("nan"))
+        return actual
 
 
 task = MoodyRegression("tests.support.moody_task:task", QUICK_S)

@@ -6,13 +6,13 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from flobc.chain.node_data import build_shards
-from flobc.config.settings import RunSettings
-from flobc.learning.batches import Batch, load_batch
-from flobc.learning.blueprint import find_dtype
-from flobc.learning.objectives import OBJECTIVES, Objective, count_answers
+from flobc.chain.node_shards import build_shards
+from flobc.config.run_settings import RunSettings
+from flobc.learning.pytorch.batches import Batch, load_batch
+from flobc.learning.pytorch.model_factory import find_dtype
+from flobc.learning.pytorch.objectives import OBJECTIVES, Objective, count_answers
+from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import Evaluation, Task, TrainSettings
-from flobc.learning.torch_task import TorchTask
 from flobc.node.seeds import derive_seed
 
 
@@ -51,8 +51,8 @@ def _copy(task: TorchTask, model: nn.Module) -> nn.Module:
 def _average_vectors(task: Task, settings: RunSettings) -> Evaluation:
     shards, vector = build_shards(settings, task), task.initial_vector(derive_seed(settings.seed, "model"))
     for number in range(settings.rounds):
-        found = [task.train(vector, shard, task.default_settings, number).vector for shard in shards.trainers]
-        vector = np.mean(found, axis=0, dtype=np.float32)
+        actual = [task.train(vector, shard, task.default_settings, number).vector for shard in shards.trainers]
+        vector = np.mean(actual, axis=0, dtype=np.float32)
     return task.evaluate(vector, shards.test)
 
 

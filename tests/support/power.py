@@ -23,12 +23,12 @@ class Disk:
             fsync(descriptor)
             # Held open: the system would give a removed file's number, and what is known of it, to another.
             self._held.append(os.dup(descriptor))
-            found = os.fstat(descriptor)
-            if stat.S_ISDIR(found.st_mode):
+            actual = os.fstat(descriptor)
+            if stat.S_ISDIR(actual.st_mode):
                 with os.scandir(descriptor) as entries:
-                    self._names[found.st_ino] = {entry.name: entry.inode() for entry in entries}
+                    self._names[actual.st_ino] = {entry.name: entry.inode() for entry in entries}
             else:
-                self._sizes[found.st_ino] = found.st_size
+                self._sizes[actual.st_ino] = actual.st_size
 
         monkeypatch.setattr(os, "fsync", remember)
 

@@ -17,9 +17,9 @@ from typing import Any
 import pytest
 import yaml
 
-from flobc.adapters.filesystem.files import write_atomically
-from flobc.adapters.processes import DetachedProcess, is_port_open
-from flobc.operator.ports import find_free_port
+from flobc.adapters.detached_processes import DetachedProcess, is_port_open
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.ops.local.free_ports import find_free_port
 
 HOST = "127.0.0.1"
 START_S = 60.0
@@ -28,10 +28,10 @@ SCRAPE_INTERVAL = "1s"
 
 def find_program(name: str) -> str:
     """The path of ``prometheus`` or ``promtool``; where there is none the test is skipped."""
-    found = shutil.which(name)
-    if found is None:
+    actual = shutil.which(name)
+    if actual is None:
         pytest.skip(f"There is no {name} here: install it (Debian, Ubuntu: sudo apt install prometheus) and try again.")
-    return found
+    return actual
 
 
 def run_promtool(*arguments: str) -> str:

@@ -104,10 +104,10 @@ class Proxy:
         with self._lock:
             if self._is_cut:
                 return False
-            found = None if self._pattern is None else self._pattern.search(request)
-            if found is None:
+            actual = None if self._pattern is None else self._pattern.search(request)
+            if actual is None:
                 return True
-            self.found, self._pattern, self._is_cut = found, None, True
+            self.found, self._pattern, self._is_cut = actual, None, True
             self.stopped.set()
             return self._goes_through
 

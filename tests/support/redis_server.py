@@ -13,10 +13,10 @@ from typing import Any
 
 import pytest
 
-from flobc.adapters.processes import DetachedProcess, LocalServer
+from flobc.adapters.detached_processes import DetachedProcess, LocalServer
 from flobc.adapters.redis.client import RedisClient, RedisSettings, check_server
 from flobc.errors import UsageError
-from flobc.operator.redis import start_redis
+from flobc.ops.local.redis import start_redis
 
 
 def read_or_skip(start: Callable[[], LocalServer]) -> LocalServer:

@@ -11,9 +11,9 @@ from collections.abc import Callable
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.consensus.machine import apply_record
 from flobc.protocol.consensus.state import ChainState, ClosedRound, build_initial_state
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import BaseReport, Seal, Signed, UpdateHeader, encode_record, sign
-from flobc.protocol.params import Genesis
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duties import Aggregate, BaseEvaluation, Duty, EvaluateBase, Publish, RunTimer, ScoreUpdate
 from tests.support.dialogue import build_result, digest

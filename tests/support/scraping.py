@@ -33,4 +33,4 @@ def parse_samples(text: str) -> Samples:
 def add_up(samples: Samples, name: str, **labels: str) -> float:
     """The sum of all samples of a name that have these labels."""
     wanted = set(labels.items())
-    return sum(value for (found, has), value in samples.items() if found == name and wanted <= set(has))
+    return sum(value for (actual, has), value in samples.items() if actual == name and wanted <= set(has))

@@ -11,10 +11,10 @@ from pathlib import Path
 
 from playwright.sync_api import Page
 
-from flobc.chain.following import DirectorySource
-from flobc.chain.notes import find_notes
-from flobc.web.explorer import Explorer
-from flobc.web.serving import WebServer
+from flobc.chain.annotations import find_notes
+from flobc.chain.readers.following import DirectorySource
+from flobc.explorer.server import WebServer
+from flobc.explorer.state import Explorer
 from tests.support.browser import PHONE, open_browser, open_page
 
 MAX_BYTES = 150_000

@@ -13,12 +13,12 @@ from pathlib import Path
 import pytest
 from kafka.admin import ACL, ACLOperation, ACLPermissionType, KafkaAdminClient, ResourcePattern, ResourceType
 
+from flobc.adapters.detached_processes import LocalServer
 from flobc.adapters.grpc import TlsSettings
 from flobc.adapters.kafka import KafkaSettings
-from flobc.adapters.processes import LocalServer
 from flobc.errors import UsageError
-from flobc.operator.kafka import start_kafka
-from flobc.operator.ports import find_free_port
+from flobc.ops.local.free_ports import find_free_port
+from flobc.ops.local.kafka import start_kafka
 from tests.support.certificates import build_tls
 
 SCRIPT = Path(__file__).resolve().parents[2] / "docs" / "security" / "kafka-acls.sh"
@@ -155,15 +155,15 @@ def read_rules(command: Sequence[str]) -> list[ACL]:
     """What a command ``kafka-acls.sh --add`` makes; nothing for another program's."""
     if command[0] != "kafka-acls.sh":
         return []
-    found: dict[str, list[str]] = {}
+    actual: dict[str, list[str]] = {}
     rest = iter(command[1:])
     for flag in rest:
-        found.setdefault(flag, []).append("" if flag in ("--add", "--cluster") else next(rest))
-    assert set(found) - {"--topic", "--cluster"} == {
+        actual.setdefault(flag, []).append("" if flag in ("--add", "--cluster") else next(rest))
+    assert set(actual) - {"--topic", "--cluster"} == {
         "--bootstrap-server", "--command-config", "--add", "--operation", "--allow-principal",
     }  # fmt: skip
-    resources = [ResourcePattern(ResourceType.TOPIC, topic) for topic in found.get("--topic", [])]
-    resources += [ResourcePattern(ResourceType.CLUSTER, "kafka-cluster") for _ in found.get("--cluster", [])]
+    resources = [ResourcePattern(ResourceType.TOPIC, topic) for topic in actual.get("--topic", [])]
+    resources += [ResourcePattern(ResourceType.CLUSTER, "kafka-cluster") for _ in actual.get("--cluster", [])]
     names = {operation.name.replace("_", "").lower(): operation for operation in ACLOperation}
     return [
         ACL(
@@ -174,6 +174,6 @@ def read_rules(command: Sequence[str]) -> list[ACL]:
             resource,
         )
         for resource in resources
-        for operation in found["--operation"]
-        for principal in found["--allow-principal"]
+        for operation in actual["--operation"]
+        for principal in actual["--allow-principal"]
     ]

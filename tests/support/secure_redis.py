@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from flobc.adapters.detached_processes import DetachedProcess
 from flobc.adapters.grpc import TlsSettings
-from flobc.adapters.processes import DetachedProcess
 from flobc.adapters.redis.client import RedisClient, RedisSettings
 from flobc.errors import FlobcError, UsageError
-from flobc.operator.ports import find_free_port
+from flobc.ops.local.free_ports import find_free_port
 from tests.support.certificates import build_tls
 
 RULES = Path(__file__).resolve().parents[2] / "docs" / "security" / "redis.acl"

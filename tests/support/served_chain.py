@@ -9,13 +9,13 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from flobc.adapters.memory import MemoryBlocks, MemoryModels, MemoryPayloads, MemoryStates
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryPayloads, MemoryStates
 from flobc.learning.model_digest import compute_model_digest
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
+from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec
 from flobc.protocol.messages import UpdateHeader
-from flobc.protocol.params import Genesis, ModelSpec, TensorSpec
 from tests.support.dialogue import Chain
 
 SIZE = 400_001
@@ -86,7 +86,7 @@ class ServedChain:
 
 
 class Flaky:
-    """A store whose calls raise while ``error`` is set and wait while ``gate`` is clear; outages are the world's."""
+    """A store whose calls raise while ``error`` is set and wait while ``gate`` is clear; outages are the simulation's."""
 
     def __init__(self, store: Any) -> None:
         self.store = store

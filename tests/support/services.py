@@ -13,10 +13,10 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from flobc.adapters.filesystem.log import FileLastHeader
-from flobc.adapters.filesystem.reading import FileReadingKeys, FileSecrets
+from flobc.adapters.filesystem.reading_keys import FileReadingKeys, FileSecrets
+from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.adapters.filesystem.stores import FilePayloads
-from flobc.adapters.memory import (
+from flobc.adapters.memory_stores import (
     MemoryBlocks,
     MemoryCheckpoints,
     MemoryModels,
@@ -26,32 +26,32 @@ from flobc.adapters.memory import (
 )
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.genesis import build_federation
-from flobc.chain.node_data import build_shards
-from flobc.config.settings import RunSettings, build_train_settings
+from flobc.chain.node_shards import build_shards
+from flobc.config.run_settings import RunSettings, build_train_settings
 from flobc.learning.tasks import get_task
-from flobc.node.encryption import PayloadReader, ReadingStores
-from flobc.node.engine import LearningEngine
-from flobc.node.fetching import FetchedModels
-from flobc.node.followers import LightFollower
-from flobc.node.joint_training import JointTraining
-from flobc.node.scoring import LocalScorer
-from flobc.node.threads import prepare_worker
-from flobc.node.trainer import Learning, Member
-from flobc.ports.observing import NO_TRACES, Tracer
+from flobc.node.batched_training import BatchedTraining
+from flobc.node.chain_followers import LightFollower
+from flobc.node.learning_engine import LearningEngine
+from flobc.node.payload_encryption import PayloadReader, ReadingStores
+from flobc.node.peer_fetching import FetchedModels
+from flobc.node.scorer import LocalScorer
+from flobc.node.thread_limits import prepare_worker
+from flobc.node.trainer import TrainerContext, TrainerSpec
+from flobc.ports.telemetry import NO_TRACES, Tracer
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Join
 from flobc.protocol.roles.checkpoint import Checkpoint
-from flobc.service.history import History
-from flobc.service.ledger import LedgerService
-from flobc.service.loop import UPDATE_PARTITIONS, Loop, Topics
-from flobc.service.progress import Goal
-from flobc.service.recording import Recorder
-from flobc.service.spool import TrainerKeep, recall_headers
-from flobc.service.starting import Snapshots, find_validator_start
-from flobc.service.trainer import TrainerHost, TrainerService
-from flobc.service.validator import ServiceParts, ValidatorService
+from flobc.runtime.bootstrap import Snapshots, find_validator_start
+from flobc.runtime.event_loop import UPDATE_PARTITIONS, EventLoop, Topics
+from flobc.runtime.metrics import StopHeight
+from flobc_ledger.pruning import Pruner
+from flobc_ledger.recorder import Recorder
+from flobc_ledger.service import LedgerService
+from flobc_trainer.service import TrainerHost, TrainerService
+from flobc_trainer.spool import TrainerStorage, recall_headers
+from flobc_validator.service import ServiceParts, ValidatorService
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.memory_topics import MemoryBroker
 
@@ -83,14 +83,14 @@ class SilentUpdates:
 class Service:
     """One service's thread: ``build`` makes it on its loop, and returns what stops it."""
 
-    def __init__(self, build: Callable[[Loop], Callable[[], None]], tracer: Tracer = NO_TRACES) -> None:
-        self.loop = Loop(prepare_worker)
+    def __init__(self, build: Callable[[EventLoop], Callable[[], None]], tracer: Tracer = NO_TRACES) -> None:
+        self.loop = EventLoop(prepare_worker)
         self.loop.tracer = tracer
         self.error: BaseException | None = None
         self._thread = threading.Thread(target=self._run, args=(build,), daemon=True)
         self._thread.start()
 
-    def _run(self, build: Callable[[Loop], Callable[[], None]]) -> None:
+    def _run(self, build: Callable[[EventLoop], Callable[[], None]]) -> None:
         try:
             stop = build(self.loop)
             self.loop.run()
@@ -106,7 +106,7 @@ class Service:
             raise self.error
 
 
-class ServiceWorld:
+class ServiceSimulation:
     """Validators, trainers and a ledger that know each other by topics and peers alone."""
 
     def __init__(self, settings: RunSettings, directory: Path) -> None:
@@ -138,8 +138,8 @@ class ServiceWorld:
 
     def ask(self) -> Checkpoint | None:
         """A checkpoint of the first validator that has one."""
-        found = (snapshots.get_checkpoint() for snapshots in self.snapshots.values())
-        return next((checkpoint for checkpoint in found if checkpoint is not None), None)
+        actual = (snapshots.get_checkpoint() for snapshots in self.snapshots.values())
+        return next((checkpoint for checkpoint in actual if checkpoint is not None), None)
 
     def open_topics(self) -> Topics:
         """Handles of one's own to both topics."""
@@ -152,8 +152,8 @@ class ServiceWorld:
 
     def fetch_model(self, digest: bytes) -> NDArray[np.float32] | None:
         """What a validator or ledger is answered by the first validator that holds a model."""
-        found = (models.get(digest) for models in self._validator_models)
-        return next((model for model in found if model is not None), None)
+        actual = (models.get(digest) for models in self._validator_models)
+        return next((model for model in actual if model is not None), None)
 
     def start(self) -> None:
         """Start everybody."""
@@ -167,7 +167,7 @@ class ServiceWorld:
         """Start a validator, anew or with what it kept."""
         made: list[ValidatorService] = []
 
-        def build(loop: Loop) -> Callable[[], None]:
+        def build(loop: EventLoop) -> Callable[[], None]:
             models = FetchedModels(self._validator_models[index], self.fetch_model, loop.stopping)
             payloads = self.validator_payloads[index]
             reading = self.open_reading_stores(index)
@@ -213,11 +213,11 @@ class ServiceWorld:
         self.validators.pop(index)[0].stop()
 
     def start_ledger(self) -> None:
-        def build(loop: Loop) -> Callable[[], None]:
+        def build(loop: EventLoop) -> Callable[[], None]:
             stores = LedgerStores(self.blocks, self.states, self.models, self.checkpoints)
             recorder = Recorder(self.genesis, stores, self.fetch_model, loop, lambda _: None)
             log = self.open_topics().log
-            history = History(self.genesis, stores, log, self.ask, self.keep_blocks)
+            history = Pruner(self.genesis, stores, log, self.ask, self.keep_blocks)
             recorder.make_room = history.make_room
             service = LedgerService(log, recorder, loop, history, history.find_start())
             service.start(lambda: None)
@@ -240,7 +240,7 @@ class ServiceWorld:
         """Start a process of these trainers; another ``seed`` lets them train otherwise than before."""
         ledger = MemoryLedgerPeer(self.genesis, self.blocks, self.states, self.models)
 
-        def build(loop: Loop) -> Callable[[], None]:
+        def build(loop: EventLoop) -> Callable[[], None]:
             follower = LightFollower(self.genesis, ledger, loop.scheduler)
             updates, keeps = self.open_topics().updates, [self.open_keep(index) for index in indices]
             if not recall_headers([keep.signed for keep in keeps], follower.state.chain, updates, loop):
@@ -248,13 +248,15 @@ class ServiceWorld:
             models = FetchedModels(MemoryModels(3), ledger.get_model, loop.stopping)
             engine = LearningEngine(self.task, self.genesis, models, lambda _: None)
             training = build_train_settings(self.task.default_settings, json.loads(self.genesis.training))
-            learning = Learning(engine, training, self.settings.seed + seed)
-            together = JointTraining(engine, loop.scheduler) if joint else None
+            learning = TrainerContext(engine, training, self.settings.seed + seed)
+            together = BatchedTraining(engine, loop.scheduler) if joint else None
             host = TrainerHost(updates, follower, loop, together)
             models.on_fetch = host.on_fetch
-            host.goal = Goal(loop.metrics, self.rounds)
+            host.stop_height = StopHeight(loop.metrics, self.rounds)
             for index, keep in zip(indices, keeps, strict=True):
-                member = Member(index, self.identities[index], self.trainer_shards[index], join=self.joins.get(index))
+                member = TrainerSpec(
+                    index, self.identities[index], self.trainer_shards[index], join=self.joins.get(index)
+                )
                 TrainerService(host, keep).start_node(learning, member)
             host.start(repeats=self.repeats_updates)
             self.followers[indices[0]] = follower
@@ -268,13 +270,13 @@ class ServiceWorld:
 
         self.trainers[indices[0]] = Service(build, self.tracer)
 
-    def open_keep(self, index: int) -> TrainerKeep:
+    def open_keep(self, index: int) -> TrainerStorage:
         """What a trainer keeps on disk."""
         place = self.directory / f"trainer-{index}"
         (place / "spool").mkdir(parents=True, exist_ok=True)
         identity = self.identities[index]
         signed = FileLastHeader(place / "signed", build_initial_state(self.genesis).chain, identity.public_key)
-        return TrainerKeep(FilePayloads(place / "spool"), signed)
+        return TrainerStorage(FilePayloads(place / "spool"), signed)
 
     def lose_volume(self, index: int) -> None:
         """Leave nothing of what a trainer kept."""
@@ -321,8 +323,8 @@ class ServiceWorld:
         return [entry.value for entry in topic.read(0.0)]
 
     def get_blocks(self) -> list[Block]:
-        found = [self.blocks.get(height) for height in range(1, self.blocks.height + 1)]
-        return [block for block in found if block is not None]
+        actual = [self.blocks.get(height) for height in range(1, self.blocks.height + 1)]
+        return [block for block in actual if block is not None]
 
     def stop(self) -> None:
         """Stop everybody; raises what one of them raised."""

@@ -11,7 +11,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 from flobc.adapters.opentelemetry import SdkTracer
 from flobc.adapters.opentelemetry.tracer import describe_span
-from flobc.operator.traces import WrittenSpan, _build_span
+from flobc.ops.local.traces import WrittenSpan, _build_span
 
 TRACE = f"00-{'a' * 32}-{'b' * 16}-01"
 

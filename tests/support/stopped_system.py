@@ -11,7 +11,7 @@ from kafka.record import MemoryRecordsBuilder
 from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.chain.run_directory import load_genesis
 from flobc.chain.system_directory import SystemPlan, save_plan
-from flobc.node.transfer import build_records
+from flobc.node.payload_transfer import build_records
 from flobc.ports.topics import get_topic_names
 from tests.support.small_chain import read_records
 

@@ -14,20 +14,20 @@ from pathlib import Path
 
 import pytest
 
+from flobc.adapters.detached_processes import DetachedProcess, LocalServer
 from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
-from flobc.adapters.processes import DetachedProcess, LocalServer
 from flobc.adapters.redis.client import RedisClient, RedisSettings
-from flobc.chain.archives import open_archive
+from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.remote import SystemReader
 from flobc.chain.run_directory import load_genesis
-from flobc.chain.served import SystemArchive
 from flobc.chain.system_directory import SystemPlan, get_process, get_server, list_processes, load_plan
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.cli.main import main
 from flobc.errors import TransientError, UsageError
-from flobc.operator.kafka import find_runner
-from flobc.operator.system import start_system
+from flobc.ops.local.kafka import find_runner
+from flobc.ops.local.system import start_system
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.machine import fold_log
@@ -123,8 +123,8 @@ class WholeSystem:
         with self.get_process(name).log.open("rb") as log:
             log.seek(max(0, log.seek(0, os.SEEK_END) - _LAST_BYTES))
             text = log.read().decode(errors="replace")
-        found = [int(next(filter(None, match.groups()))) for match in _HEIGHT.finditer(text)]
-        return found[-1] if found else -1
+        actual = [int(next(filter(None, match.groups()))) for match in _HEIGHT.finditer(text)]
+        return actual[-1] if actual else -1
 
     def read_heads(self) -> list[tuple[int, bytes]]:
         """Height and header digest of the newest block of each ledger. **Raises** TransientError."""
@@ -228,7 +228,7 @@ class WholeSystem:
 
     def read_state(self) -> ChainState:
         """Return the state at the end of the log. **Raises** TransientError."""
-        with closing(SystemArchive(self.root)) as archive:
+        with closing(SystemReader(self.root)) as archive:
             state = archive.begin()
             for step in fold_log(archive.begin(), archive.records()):
                 state = step.after

@@ -9,14 +9,14 @@ import re
 from pathlib import Path
 
 from flobc.protocol.trust import TrustParams
-from tests.support import sync_stories, trust_world
+from tests.support import sync_stories, trust_simulation
 
 SPEC = Path(__file__).parents[2] / "spec"
 
 TABLES = {
     "TRUST.md": {
-        "flobc_plus": lambda: trust_world.render_table(TrustParams()),
-        "flobc": lambda: trust_world.render_table(TrustParams(policy="flobc")),
+        "flobc_plus": lambda: trust_simulation.render_table(TrustParams()),
+        "flobc": lambda: trust_simulation.render_table(TrustParams(policy="flobc")),
     },
     "SYNC.md": {"stories": sync_stories.render_stories},
 }
@@ -28,9 +28,9 @@ def render(page: str) -> str:
     for name, render_table in TABLES[page].items():
         pattern = re.compile(rf"(<!-- table {name} -->\n).*?(<!-- end -->)", re.DOTALL)
         body = render_table()
-        text, found = pattern.subn(lambda match, body=body: match[1] + body + match[2], text)
-        if found != 1:
-            raise ValueError(f"expected one place for the table {name} in {page}, found {found}")
+        text, actual = pattern.subn(lambda match, body=body: match[1] + body + match[2], text)
+        if actual != 1:
+            raise ValueError(f"expected one place for the table {name} in {page}, found {actual}")
     return text
 
 

@@ -17,11 +17,11 @@ PATIENCE_S = 60.0
 
 def read_entries(topic: Topic, count: int) -> list[Entry]:
     """The next ``count`` records, or those that came before patience ended."""
-    found: list[Entry] = []
+    actual: list[Entry] = []
     until_s = time.monotonic() + PATIENCE_S
-    while len(found) < count and time.monotonic() < until_s:
-        found += topic.read(1)
-    return found
+    while len(actual) < count and time.monotonic() < until_s:
+        actual += topic.read(1)
+    return actual
 
 
 def append_all(topic: Topic, records: Iterable[tuple[bytes, bytes]]) -> None:

@@ -7,8 +7,8 @@ from typing import Any
 
 import numpy as np
 
-from flobc.numerics.codecs.transfer import encode_update
-from flobc.numerics.rules import RuleResult, RuleSpec, apply_rule
+from flobc.numerics.aggregation_rules import RuleResult, RuleSpec, apply_rule
+from flobc.numerics.codecs.chunking import encode_update
 from flobc.numerics.vectors import Layout
 
 

@@ -79,8 +79,8 @@ def test_hadolint_has_nothing_to_say(role: str) -> None:
 
 @pytest.fixture(scope="module")
 def services() -> dict[str, dict[str, Any]]:
-    found: dict[str, dict[str, Any]] = yaml.safe_load((ROOT / "compose.yaml").read_text())["services"]
-    return found
+    actual: dict[str, dict[str, Any]] = yaml.safe_load((ROOT / "compose.yaml").read_text())["services"]
+    return actual
 
 
 def test_every_container_of_the_compose_file_is_restricted(services: dict[str, dict[str, Any]]) -> None:

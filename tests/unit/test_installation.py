@@ -23,9 +23,9 @@ def resolve(requirements: str, *options: str) -> subprocess.CompletedProcess[str
 
 @pytest.fixture(scope="module", autouse=True)
 def _index() -> None:
-    found = resolve("packaging")
-    if found.returncode:
-        pytest.skip(f"no package index can be reached: {found.stderr.strip()[-300:]}")
+    actual = resolve("packaging")
+    if actual.returncode:
+        pytest.skip(f"no package index can be reached: {actual.stderr.strip()[-300:]}")
 
 
 @pytest.mark.parametrize("other", ["flwr", "flwr[simulation]", "nvflare", "transformers", "mlflow"])
@@ -36,12 +36,12 @@ def test_installs_beside(other: str) -> None:
     """
     name = other.partition("[")[0]
     (newest,) = (line for line in resolve(other).stdout.splitlines() if line.startswith(f"{name}=="))
-    found = resolve(f"flobc[explorer,huggingface,operator,s3] @ {ROOT.as_uri()}\n{newest}")
-    assert found.returncode == 0, found.stderr
+    actual = resolve(f"flobc[explorer,huggingface,operator,s3] @ {ROOT.as_uri()}\n{newest}")
+    assert actual.returncode == 0, actual.stderr
 
 
 def test_the_lowest_versions_fit_together() -> None:
     direct = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["dependencies"]
-    found = resolve("\n".join(direct), "--resolution", "lowest-direct", "--python-version", "3.11")
-    assert found.returncode == 0, found.stderr
-    assert "protobuf==5." in found.stdout
+    actual = resolve("\n".join(direct), "--resolution", "lowest-direct", "--python-version", "3.11")
+    assert actual.returncode == 0, actual.stderr
+    assert "protobuf==5." in actual.stdout

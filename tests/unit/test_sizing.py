@@ -26,14 +26,14 @@ def test_blocks_states_and_log_have_the_predicted_size(trainers: int, validators
     assert sizing.compute_block_bytes(deployment) == pytest.approx(len(encode(block)), rel=0.15)
     assert sizing.compute_state_bytes(deployment) == pytest.approx(len(encode(chain.state.core)), rel=0.15)
     records = chain.log[length:]
-    found = sum(map(len, records)) + sizing.RECORD_BYTES * len(records)
-    assert sizing.compute_log_bytes(deployment) == pytest.approx(found, rel=0.3)
+    actual = sum(map(len, records)) + sizing.RECORD_BYTES * len(records)
+    assert sizing.compute_log_bytes(deployment) == pytest.approx(actual, rel=0.3)
 
 
 def test_more_of_anything_needs_more_room() -> None:
-    least = Deployment(1_000, 2, 1, 10, 100)
+    minimum = Deployment(1_000, 2, 1, 10, 100)
     for change in ({"parameters": 10**7}, {"trainers": 20}, {"validators": 10}, {"kept_blocks": 10**6}):
-        more = replace(least, **change)
-        assert sizing.compute_kafka_disk(more) >= sizing.compute_kafka_disk(least)
-        assert sizing.compute_redis_memory(more) >= sizing.compute_redis_memory(least)
-        assert sizing.compute_validator_disk(more) >= sizing.compute_validator_disk(least)
+        more = replace(minimum, **change)
+        assert sizing.compute_kafka_disk(more) >= sizing.compute_kafka_disk(minimum)
+        assert sizing.compute_redis_memory(more) >= sizing.compute_redis_memory(minimum)
+        assert sizing.compute_validator_disk(more) >= sizing.compute_validator_disk(minimum)

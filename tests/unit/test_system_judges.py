@@ -12,9 +12,9 @@ from flobc.protocol.blocks import Decision, Reason
 from flobc.protocol.messages import Fault, UpdateHeader
 from tests.integration.test_system_exactly_once import require_exactly_once
 from tests.integration.test_system_leaks import MAX_DESCRIPTORS_A_ROUND, MAX_KIB_A_ROUND
+from tests.support.delivery_check import Census, Fate
 from tests.support.resources import Course
 from tests.support.system_logs import read_acknowledged, read_heads_by_height
-from tests.support.update_census import Census, Fate
 
 TRAINER, CHAIN, UPDATE, NEWER = b"t" * 32, b"c" * 32, b"u" * 32, b"n" * 32
 HEIGHT, STALENESS = 20, 6

@@ -18,14 +18,15 @@ HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parents[1]))
 
 from flobc.protocol.blocks import Block, Body, CountedVotes, Decision, Header  # noqa: E402
-from flobc.protocol.consensus.state import CoreState  # noqa: E402
-from flobc.protocol.consensus.succession import (  # noqa: E402
+from flobc.protocol.consensus.reconfiguration import (  # noqa: E402
     build_approve,
     build_successor,
     find_starts,
     get_plan,
 )
+from flobc.protocol.consensus.state import CoreState  # noqa: E402
 from flobc.protocol.encoding import compute_digest, encode  # noqa: E402
+from flobc.protocol.genesis import Genesis, Plan, get_chain_id  # noqa: E402
 from flobc.protocol.messages import (  # noqa: E402
     Approve,
     Assessment,
@@ -52,7 +53,6 @@ from flobc.protocol.messages import (  # noqa: E402
     sign,
     signing_bytes,
 )
-from flobc.protocol.params import Genesis, Plan, get_chain_id  # noqa: E402
 from flobc.protocol.sync import SyncParams  # noqa: E402
 from flobc.protocol.trust import TrustState  # noqa: E402
 from tests.support.dialogue import Chain, build_joint_params, build_params, digest, identity  # noqa: E402
@@ -135,7 +135,7 @@ def build_values() -> dict[str, Any]:
     values["counted votes"] = chain.state.head.body.votes[0]
     values["block"] = chain.state.head
     values["state"] = chain.state.core
-    values |= build_succession(chain) | build_joint_scoring()
+    values |= build_reconfiguration(chain) | build_joint_scoring()
     values["sync params of an adaptive chain"] = build_params("adaptive", majority_ratio_ppm=500_000).sync
     return values
 
@@ -151,7 +151,7 @@ def build_joint_scoring() -> dict[str, Any]:
     return {"assessment": assessment, "block with passes": chain.commit(), "state with losses": chain.state.core}
 
 
-def build_succession(chain: Chain) -> dict[str, Any]:
+def build_reconfiguration(chain: Chain) -> dict[str, Any]:
     """Give the plan, an approval and the genesis of a successor from the chain's first block."""
     genesis, head = chain.genesis, chain.state.head
     admitted = (identity("trainer", 2).public_key,)

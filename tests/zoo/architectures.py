@@ -14,9 +14,9 @@ from torch import Tensor, nn
 from torch.nn import functional
 from torch.nn.utils import prune
 
-from flobc.learning.objectives import Objective
+from flobc.learning.pytorch.objectives import Objective
+from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import Task, TrainSettings
-from flobc.learning.torch_task import TorchTask
 from tests.zoo import data
 
 ADAM = TrainSettings(optimizer="adam", learning_rate=0.003, batch_size=16, epochs=2)
@@ -594,8 +594,8 @@ def differential_equation() -> Task:
         from torchdiffeq import odeint  # noqa: PLC0415
 
         def forward(self: Any, x: Tensor) -> Tensor:
-            found = odeint(lambda _, y: self.slope(y), self.first(x), torch.tensor([0.0, 1.0]), method="rk4")
-            return self.head(found[-1])
+            actual = odeint(lambda _, y: self.slope(y), self.first(x), torch.tensor([0.0, 1.0]), method="rk4")
+            return self.head(actual[-1])
 
         slope = nn.Sequential(nn.Linear(16, 16), nn.Tanh())
         return Apply(forward, first=nn.Linear(8, 16), slope=slope, head=nn.Linear(16, 3))

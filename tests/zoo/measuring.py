@@ -24,16 +24,16 @@ import torch
 from safetensors.torch import load_file
 
 from flobc import run
-from flobc.chain.archives import open_archive
 from flobc.chain.model_export import export_model
-from flobc.chain.node_data import build_shards
+from flobc.chain.node_shards import build_shards
+from flobc.chain.readers.directory import open_archive
 from flobc.chain.verification import verify_chain
-from flobc.config.settings import RunSettings, get_preset
-from flobc.learning.batches import load_batch
-from flobc.learning.blueprint import find_dtype
-from flobc.learning.objectives import OBJECTIVES
+from flobc.config.run_settings import RunSettings, get_preset
+from flobc.learning.pytorch.batches import load_batch
+from flobc.learning.pytorch.model_factory import find_dtype
+from flobc.learning.pytorch.objectives import OBJECTIVES
+from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import Evaluation, Task
-from flobc.learning.torch_task import TorchTask
 from tests.support.plain_averaging import average_plainly, evaluate_plainly, feed_few
 from tests.zoo.architectures import ZOO, Architecture
 
@@ -77,7 +77,7 @@ def compare(architecture: Architecture, seeds: int) -> Comparison:
         ours.append(Evaluation(last.loss, last.accuracy, 0))
         plain.append(average_plainly(task, settings))
     measure = architecture.measure
-    return Comparison(measure, *([getattr(item, measure) for item in found] for found in (ours, plain)))
+    return Comparison(measure, *([getattr(item, measure) for item in actual] for actual in (ours, plain)))
 
 
 def require_one_chain(architecture: Architecture) -> None:
@@ -98,8 +98,8 @@ def require_export(architecture: Architecture, directory: Path) -> None:
     assert verify_chain(archive, full=True).recomputed == tuple(range(1, settings.rounds + 1))
     export_model(archive, directory / "model.safetensors", task=task)
     if isinstance(task, TorchTask):
-        found, last = _evaluate_file(task, settings, directory / "model.safetensors"), result.tests[settings.rounds]
-        assert math.isclose(found.loss, last.loss, rel_tol=0.02) or _draws(architecture)
+        actual, last = _evaluate_file(task, settings, directory / "model.safetensors"), result.tests[settings.rounds]
+        assert math.isclose(actual.loss, last.loss, rel_tol=0.02) or _draws(architecture)
 
 
 def _draws(architecture: Architecture) -> bool:
@@ -123,7 +123,7 @@ def count_parameters(task: Task) -> int:
 def measure_row(name: str, seeds: int) -> dict[str, Any]:
     """Return what the page says of one model."""
     architecture, start_s = ZOO[name], time.monotonic()
-    found = compare(architecture, seeds)
+    actual = compare(architecture, seeds)
     try:
         release = version(architecture.package)
     except PackageNotFoundError:
@@ -133,11 +133,11 @@ def measure_row(name: str, seeds: int) -> dict[str, Any]:
         "package": f"{architecture.package} {release}",
         "what": architecture.what,
         "parameters": count_parameters(architecture.build_task()),
-        "measure": found.measure,
-        "ours": statistics.mean(found.ours),
-        "plain": statistics.mean(found.plain),
-        "difference": found.difference,
-        "margin": found.margin,
+        "measure": actual.measure,
+        "ours": statistics.mean(actual.ours),
+        "plain": statistics.mean(actual.plain),
+        "difference": actual.difference,
+        "margin": actual.margin,
         "seconds": time.monotonic() - start_s,
     }
 

@@ -52,8 +52,8 @@ class ScikitTask:
         model = self._build(vector, settings, seed)
         for _ in range(settings.epochs or 1):
             model.partial_fit(examples.features, examples.labels, classes=np.arange(3))
-        found = np.concatenate([model.coef_.ravel(), model.intercept_]).astype(np.float32)
-        return TrainResult(found, len(examples), self.evaluate(found, examples).loss)
+        actual = np.concatenate([model.coef_.ravel(), model.intercept_]).astype(np.float32)
+        return TrainResult(actual, len(examples), self.evaluate(actual, examples).loss)
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
         shares = np.clip(self._build(vector, self.default_settings, 0).predict_proba(examples.features), 1e-7, 1)
@@ -97,15 +97,15 @@ class FlaxTask:
         return load_table()(source)
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
-        generator, found, losses = np.random.default_rng(seed), self._numpy.asarray(vector), []
+        generator, actual, losses = np.random.default_rng(seed), self._numpy.asarray(vector), []
         for _ in range(settings.epochs or 1):
             order = generator.permutation(len(examples))
             for start in range(0, len(order), settings.batch_size):
                 rows = order[start : start + settings.batch_size]
-                loss, gradient = self._step(found, examples.features[rows], examples.labels[rows])
-                found = found - settings.learning_rate * gradient
+                loss, gradient = self._step(actual, examples.features[rows], examples.labels[rows])
+                actual = actual - settings.learning_rate * gradient
                 losses.append(float(loss))
-        return TrainResult(np.array(found), len(examples), float(np.mean(losses)))
+        return TrainResult(np.array(actual), len(examples), float(np.mean(losses)))
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
         scores = np.array(self._model.apply(self._unravel(self._numpy.asarray(vector)), examples.features))

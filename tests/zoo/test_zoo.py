@@ -39,6 +39,6 @@ def test_all_other_models(name: str, tmp_path: Path) -> None:
 def test_learns_as_plain_averaging(name: str) -> None:
     """The mean difference lies within its interval, or is too small to matter."""
     pytest.importorskip(ZOO[name].module)
-    found = compare(ZOO[name], seeds=3)
-    size = abs(sum(found.plain) / len(found.plain))
-    assert abs(found.difference) <= max(found.margin, 0.03 * size)
+    actual = compare(ZOO[name], seeds=3)
+    size = abs(sum(actual.plain) / len(actual.plain))
+    assert abs(actual.difference) <= max(actual.margin, 0.03 * size)

@@ -32,10 +32,13 @@ from tools.dashboards.layout import Board, Limit, Panel
 
 TAG = "flobc"
 SOURCE = DataSourceRef(type_val="prometheus", uid="${datasource}")
-LINES_HEIGHT, NUMBER_HEIGHT = 8, 4
+LINES_HEIGHT = 8
+NUMBER_HEIGHT = 4
 MANY = ("instance", "trainer", "validator", "release", "topic", "method", "command", "page", "rule")
 """Labels that often have ten values or more, and so as many lines."""
-GOOD, BAD, PLAIN = "green", "red", "blue"
+GOOD = "green"
+BAD = "red"
+PLAIN = "blue"
 
 PanelBuilder = timeseries.Panel | stat.Panel
 
@@ -45,7 +48,7 @@ def draw(board: Board) -> str:
     built = (
         dashboard.Dashboard(board.title)
         .uid(board.uid)
-        .description(board.about)
+        .description(board.description)
         .tags([TAG])
         .readonly()
         .tooltip(DashboardCursorSync.CROSSHAIR)
@@ -60,12 +63,12 @@ def draw(board: Board) -> str:
             .keep_time(True)
         )
     )
-    place = 0
+    offset = 0
     for row in board.rows:
         built = built.with_row(dashboard.Row(row.title))
         for panel in row.panels:
-            place += 1
-            built = built.with_panel(_build_panel(panel).id(place))
+            offset += 1
+            built = built.with_panel(_build_panel(panel).id(offset))
     return json.dumps(built.build(), cls=JSONEncoder, indent=2, sort_keys=True) + "\n"
 
 
@@ -91,10 +94,10 @@ def _build_query(name: str, label: str, query: str) -> dashboard.QueryVariable:
 
 def _build_panel(panel: Panel) -> PanelBuilder:
     built = _build_number(panel) if panel.kind in ("number", "name") else _build_lines(panel)
-    about = panel.about
+    description = panel.description
     if panel.limit is not None:
-        about += f" Alert: {panel.limit.alert} (docs/runbooks/{panel.limit.alert}.md)."
-    built = built.title(panel.title).description(about).unit(panel.unit).datasource(SOURCE).span(panel.width)
+        description += f" Alert: {panel.limit.alert} (docs/runbooks/{panel.limit.alert}.md)."
+    built = built.title(panel.title).description(description).unit(panel.unit).datasource(SOURCE).span(panel.width)
     if panel.decimals is not None:
         built = built.decimals(panel.decimals)
     for letter, query in zip("ABCDEFGH", panel.queries, strict=False):

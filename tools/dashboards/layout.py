@@ -5,9 +5,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
-WHOLE, HALF, THIRD, QUARTER, SIXTH = 24, 12, 8, 6, 4
+WHOLE = 24
+HALF = 12
+THIRD = 8
+QUARTER = 6
+SIXTH = 4
 SELECTED = 'namespace=~"$namespace", release=~"$release"'
-LEDGERS_ONLY, VALIDATORS_ONLY = 'job="ledger"', 'job="validator"'
+LEDGERS_ONLY = 'job="ledger"'
+VALIDATORS_ONLY = 'job="validator"'
 CHAIN = "namespace, release"
 """The labels that identify a chain. All validators and ledgers report the same values, so boards take the maximum."""
 
@@ -38,13 +43,13 @@ class Limit:
 class Panel:
     """One panel.
 
-    ``about``: what the panel shows, and which values are normal. ``unit``: Grafana's name for the unit.
+    ``description``: what the panel shows, and which values are normal. ``unit``: Grafana's name for the unit.
     """
 
     def __init__(
         self,
         title: str,
-        about: str,
+        description: str,
         *queries: Query,
         unit: str = COUNT,
         limit: Limit | None = None,
@@ -52,15 +57,22 @@ class Panel:
         width: int = THIRD,
         decimals: int | None = None,
     ) -> None:
-        self.title, self.about, self.queries, self.unit = title, about, queries, unit
-        self.limit, self.kind, self.width, self.decimals = limit, kind, width, decimals
+        self.title = title
+        self.description = description
+        self.queries = queries
+        self.unit = unit
+        self.limit = limit
+        self.kind = kind
+        self.width = width
+        self.decimals = decimals
 
 
 class Row:
     """Panels with a common heading."""
 
     def __init__(self, title: str, *panels: Panel) -> None:
-        self.title, self.panels = title, panels
+        self.title = title
+        self.panels = panels
 
 
 @dataclass(frozen=True)
@@ -72,7 +84,7 @@ class Board:
 
     uid: str
     title: str
-    about: str
+    description: str
     rows: tuple[Row, ...]
     many: bool = False
 
@@ -104,9 +116,9 @@ def quantile(share: float, histogram: str, *labels: str, matchers: tuple[str, ..
 
 
 def number(
-    title: str, about: str, expr: str, unit: str = COUNT, limit: Limit | None = None, decimals: int | None = None
+    title: str, description: str, expr: str, unit: str = COUNT, limit: Limit | None = None, decimals: int | None = None
 ) -> Panel:
     """Return a panel that shows a single large number."""
     return Panel(
-        title, about, Query(expr, title), unit=unit, limit=limit, kind="number", width=SIXTH, decimals=decimals
+        title, description, Query(expr, title), unit=unit, limit=limit, kind="number", width=SIXTH, decimals=decimals
     )

@@ -17,7 +17,9 @@ from tools.dashboards.layout import (
     rate,
 )
 
-SHARED, OWN_DISK, DISK = 'store!="disk"', 'store="disk"', "disk of {{job}} {{instance}}"
+SHARED = 'store!="disk"'
+OWN_DISK = 'store="disk"'
+DISK = "disk of {{job}} {{instance}}"
 """All ledgers measure the same Redis and Kafka, but each service has a disk of its own."""
 
 

@@ -46,7 +46,7 @@ if [ "$role" = validator ]; then
     if ls "$chain"/*.model >/dev/null 2>&1; then
         cp "$chain"/*.model "$data/initial/"
     else # too large for a ConfigMap
-        python -m flobc.operator.jobs build-first-model "$chain/genesis" "$data/initial" "$SEED"
+        python -m flobc.ops.k8s_jobs build-first-model "$chain/genesis" "$data/initial" "$SEED"
     fi
 fi
 place "$chain/genesis" "$data/genesis"

@@ -251,10 +251,10 @@
 {{- end -}}
 
 {{/* The settings of an existing chain cannot change. They are compared with the annotation that the genesis Job wrote.
-     Only the number of validators can change, by a succession. */}}
+     Only the number of validators can change, by a reconfiguration. */}}
 {{- define "flobc.checkChain" -}}
 {{- if .Values.genesis.create -}}
-{{- include "flobc.checkSuccession" . -}}
+{{- include "flobc.checkReconfiguration" . -}}
 {{- $name := printf "%s-chain" (include "flobc.name" .) -}}
 {{- $live := lookup "v1" "ConfigMap" .Release.Namespace $name -}}
 {{- $options := dig "metadata" "annotations" "flobc/options" "" (default dict $live) -}}
@@ -266,24 +266,24 @@
 {{- end -}}
 {{- end -}}
 
-{{- define "flobc.checkSuccession" -}}
+{{- define "flobc.checkReconfiguration" -}}
 {{- $live := include "flobc.live" . | fromYaml -}}
 {{- $wanted := include "flobc.validators" . | int -}}
-{{- $given := .Values.succession.live -}}
+{{- $given := .Values.reconfiguration.live -}}
 {{- if ne (kindIs "invalid" $given.generation) (kindIs "invalid" $given.validators) -}}
-{{- fail "succession.live.generation and succession.live.validators belong together; set both or neither." -}}
+{{- fail "reconfiguration.live.generation and reconfiguration.live.validators belong together; set both or neither." -}}
 {{- end -}}
 {{- $begun := lookup "v1" "ConfigMap" .Release.Namespace (include "flobc.plan" (dict "root" . "generation" (add1 (int $live.generation)))) -}}
 {{- $planned := dig "metadata" "annotations" "flobc/validators" "" (default dict $begun) -}}
 {{- if and $planned (ne $planned (toString $wanted)) -}}
-{{- fail (printf "validators.replicas is %d, but a succession to %s validators was started and cannot be undone; set it to %s and upgrade, then change it again." $wanted $planned $planned) -}}
+{{- fail (printf "validators.replicas is %d, but a reconfiguration to %s validators was started and cannot be undone; set it to %s and upgrade, then change it again." $wanted $planned $planned) -}}
 {{- end -}}
 {{- if include "flobc.succeeds" . -}}
-{{- if not .Values.succession.autoApprove -}}
-{{- fail (printf "validators.replicas is %d, but the chain has %d validators, and changing the number needs a successor that a quorum approves; set succession.autoApprove to true if you operate all validators, or restore the number (docs/kubernetes.md explains it for several parties)." $wanted (int $live.validators)) -}}
+{{- if not .Values.reconfiguration.autoApprove -}}
+{{- fail (printf "validators.replicas is %d, but the chain has %d validators, and changing the number needs a successor that a quorum approves; set reconfiguration.autoApprove to true if you operate all validators, or restore the number (docs/kubernetes.md explains it for several parties)." $wanted (int $live.validators)) -}}
 {{- end -}}
 {{- if not (include "flobc.hasLedgers" .) -}}
-{{- fail "ledgers.replicas is 0, but a succession needs ledgers in this release; increase it until the succession is complete." -}}
+{{- fail "ledgers.replicas is 0, but a reconfiguration needs ledgers in this release; increase it until the reconfiguration is complete." -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -77,7 +77,7 @@ spec:
         - name: genesis
           image: {{ include "flobc.image" (dict "root" . "role" "validator") | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [python, -m, flobc.operator.jobs, publish-genesis]
+          command: [python, -m, flobc.ops.k8s_jobs, publish-genesis]
           args: {{- include "flobc.genesisOptions" . | nindent 12 }}
           env:
             - {name: CHAIN, value: {{ $chain | quote }}}

@@ -2,7 +2,7 @@
 {{- $flows := include "flobc.flows" . | fromYamlArray }}
 {{- $policy := .Values.networkPolicy }}
 {{- $roles := include "flobc.roles" . | fromYamlArray }}
-{{- if .Values.genesis.create }}{{ $roles = concat $roles (list "genesis" "succession") }}{{ end }}
+{{- if .Values.genesis.create }}{{ $roles = concat $roles (list "genesis" "reconfiguration") }}{{ end }}
 {{- if eq .Values.scaling "external" }}{{ $roles = append $roles "scale" }}{{ end }}
 {{- range $role := $roles }}
 {{- $ids := dict "root" $ "role" $role }}

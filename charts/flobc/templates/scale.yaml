@@ -56,7 +56,7 @@ spec:
         - name: scale
           image: {{ include "flobc.image" (dict "root" . "role" "ledger") | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [python, -m, flobc.operator.jobs, set-scale]
+          command: [python, -m, flobc.ops.k8s_jobs, set-scale]
           args:
             - statefulsets/{{ include "flobc.name" . }}-trainer={{ include "flobc.initialReplicas" (dict "root" . "role" "trainer") }}
             {{- if and (include "flobc.hasLedgers" .) (not .Values.ledgers.autoscaling.enabled) }}

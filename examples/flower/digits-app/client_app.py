@@ -36,8 +36,8 @@ def evaluate(message: Message, context: Context) -> Message:
     """Return the loss and the accuracy on the client's data."""
     model, pixels, labels = prepare(message, context)
     with torch.no_grad():
-        found = model(pixels)
-    loss = nn.functional.cross_entropy(found, labels).item()
-    accuracy = (found.argmax(1) == labels).float().mean().item()
+        outputs = model(pixels)
+    loss = nn.functional.cross_entropy(outputs, labels).item()
+    accuracy = (outputs.argmax(1) == labels).float().mean().item()
     metrics = MetricRecord({"eval_loss": loss, "eval_acc": accuracy, "num-examples": len(labels)})
     return Message(RecordDict({"metrics": metrics}), reply_to=message)

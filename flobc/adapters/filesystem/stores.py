@@ -12,7 +12,7 @@ from typing import IO
 
 import numpy as np
 
-from flobc.adapters.filesystem.files import RecycledFiles, measure_open, read_regular, write_atomically
+from flobc.adapters.filesystem.atomic_files import RecycledFiles, measure_open, read_regular, write_atomically
 from flobc.errors import DataError, RemoteProtocolError
 from flobc.learning.task import Vector
 from flobc.ports.stores import LazyChunks, Payload, require_approving, require_sealing
@@ -271,7 +271,8 @@ class FileBlocks:
         if block.header.parent != self._head or block.height != self._height + 1:
             return False
         write_atomically(get_block_path(self._directory, block.height), [encode(block)])
-        self._height, self._head = block.height, compute_header_digest(block.header)
+        self._height = block.height
+        self._head = compute_header_digest(block.header)
         return True
 
     def get(self, height: int) -> Block | None:

@@ -1,7 +1,7 @@
 """gRPC servers that give access to the stores of ledgers and validators, and clients for these servers."""
 
 from flobc.adapters.grpc.clients import BlobClient, LedgerClient
-from flobc.adapters.grpc.connections import Patience, TlsSettings, is_serving
+from flobc.adapters.grpc.connections import Timeouts, TlsSettings, is_serving
 from flobc.adapters.grpc.servers import BlobServer, LedgerServer
 
-__all__ = ["BlobClient", "BlobServer", "LedgerClient", "LedgerServer", "Patience", "TlsSettings", "is_serving"]
+__all__ = ["BlobClient", "BlobServer", "LedgerClient", "LedgerServer", "Timeouts", "TlsSettings", "is_serving"]

@@ -12,27 +12,30 @@ from typing import Any
 
 import grpc
 
-from flobc.adapters.grpc.connections import Connections, Failures, Patience, TlsSettings
+from flobc.adapters.grpc.connections import Connections, Failures, Timeouts, TlsSettings
 from flobc.adapters.grpc.downloads import ModelDownload, PayloadDownload, decode_answer, read_pieces
 from flobc.adapters.grpc.generated import blobs_pb2, ledger_pb2
-from flobc.adapters.grpc.services import BlobsStub, LedgerStub
-from flobc.adapters.grpc.wire import DIGEST_BYTES, MAX_BLOCK_BYTES, MAX_HEIGHT
+from flobc.adapters.grpc.streaming import DIGEST_BYTES, MAX_BLOCK_BYTES, MAX_HEIGHT
+from flobc.adapters.grpc.stubs import BlobsStub, LedgerStub
 from flobc.errors import DataError, UsageError
 from flobc.learning.task import Vector
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import EMPTY_BODY, Block, UpdateProof
-from flobc.protocol.consensus.assessing import MAX_PASSES
+from flobc.protocol.consensus.scoring_phase import MAX_PASSES
 from flobc.protocol.consensus.state import compute_state_digest
 from flobc.protocol.encoding import encode
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.merkle import verify_inclusion
-from flobc.protocol.params import Genesis
 from flobc.protocol.roles.checkpoint import Checkpoint
 
 NUM_DECISIONS_AT = 112
 HEADER_BYTES = 249
 """Size of a block's header up to the loss, which is the first field that varies in size."""
-SEAL_BYTES, DECISION_BYTES, VOTE_BYTES = 168, 134, 41
-CODEC_AT, AFTER_CODEC_BYTES = 82, 120
+SEAL_BYTES = 168
+DECISION_BYTES = 134
+VOTE_BYTES = 41
+CODEC_AT = 82
+AFTER_CODEC_BYTES = 120
 """Offset of the codec's name in an update header, and size of the fields after it. Only the name varies in size."""
 EVIDENCE_BYTES = 2 * 32
 """Lower bound for the size of evidence. It consists of two records, and each contains a key."""
@@ -42,7 +45,8 @@ class _Walk:
     """Steps through the bytes of an encoded block without decoding it."""
 
     def __init__(self, data: bytes) -> None:
-        self._data, self._at = data, 0
+        self._data = data
+        self._at = 0
 
     def skip(self, size_bytes: int) -> None:
         self._at += size_bytes
@@ -117,7 +121,7 @@ def _require_passes(walk: _Walk, decisions: int) -> None:
                 skip_list(item_bytes)
 
 
-DEFAULT_PATIENCE = Patience()
+DEFAULT_PATIENCE = Timeouts()
 
 
 class LedgerClient:
@@ -129,11 +133,11 @@ class LedgerClient:
     """
 
     def __init__(
-        self, addresses: Sequence[str], tls: TlsSettings | None = None, patience: Patience = DEFAULT_PATIENCE
+        self, addresses: Sequence[str], tls: TlsSettings | None = None, timeouts: Timeouts = DEFAULT_PATIENCE
     ) -> None:
-        self._servers: Connections[LedgerStub] = Connections(addresses, LedgerStub, tls, patience)
-        self._call_s = patience.call_s
-        self._stream_s = patience.stream_s
+        self._servers: Connections[LedgerStub] = Connections(addresses, LedgerStub, tls, timeouts)
+        self._call_s = timeouts.call_s
+        self._stream_s = timeouts.stream_s
 
     def get_head(self) -> Block | None:
         """Return the newest certified block with an empty body, or None if the chain has only its genesis."""
@@ -166,7 +170,7 @@ class LedgerClient:
 
         def attempt(stub: LedgerStub) -> list[Block]:
             page = stub.ListBlocks(request, timeout=self._call_s).blocks
-            return [_require_height(_decode_certified(data), height + place) for place, data in enumerate(page)]
+            return [_require_height(_decode_certified(data), height + index) for index, data in enumerate(page)]
 
         return self._servers.ask(f"blocks from {height} on", attempt) or []
 
@@ -274,8 +278,8 @@ class LedgerClient:
     def _follow_one(self, stub: LedgerStub, height: int) -> Iterator[Block]:
         call = stub.Follow(ledger_pb2.FollowRequest(from_height=height), timeout=self._stream_s)
         try:
-            for place, response in enumerate(call):
-                yield _require_height(_decode_certified(response.block), height + place)
+            for index, response in enumerate(call):
+                yield _require_height(_decode_certified(response.block), height + index)
         finally:
             call.cancel()
 
@@ -287,10 +291,10 @@ class BlobClient:
     """
 
     def __init__(
-        self, addresses: Sequence[str], tls: TlsSettings | None = None, patience: Patience = DEFAULT_PATIENCE
+        self, addresses: Sequence[str], tls: TlsSettings | None = None, timeouts: Timeouts = DEFAULT_PATIENCE
     ) -> None:
-        self._servers: Connections[BlobsStub] = Connections(addresses, BlobsStub, tls, patience)
-        self._stream_s = patience.stream_s
+        self._servers: Connections[BlobsStub] = Connections(addresses, BlobsStub, tls, timeouts)
+        self._stream_s = timeouts.stream_s
 
     def get_model(self, digest: bytes) -> Vector | None:
         """Return the model with this digest, already checked, or None. **Shapes**: (D,)."""
@@ -367,5 +371,6 @@ def _require_height(block: Block, height: int) -> Block:
 
 
 def _is_included(proof: UpdateProof) -> bool:
-    header, way = proof.header, proof.inclusion
+    header = proof.header
+    way = proof.inclusion
     return verify_inclusion(encode(proof.decision), way.index, header.num_decisions, way.path, header.decisions_root)

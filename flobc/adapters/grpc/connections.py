@@ -19,8 +19,8 @@ from typing import Any, Generic, TypeVar
 import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from flobc.adapters.grpc.interceptors import TellingInterceptor
-from flobc.adapters.grpc.wire import CLIENT_OPTIONS
+from flobc.adapters.grpc.interceptors import TracePropagator
+from flobc.adapters.grpc.streaming import CLIENT_OPTIONS
 from flobc.errors import DataError, FlobcError, TransientError, UsageError
 
 logger = logging.getLogger(__name__)
@@ -61,7 +61,8 @@ class TlsFiles:
                     logger.warning("The renewed certificate %s is not usable yet: %s", self._tls.certificate, error)
                 self._refusal = str(error)
                 return False
-            self._contents, self._refusal = contents, ""
+            self._contents = contents
+            self._refusal = ""
             logger.info("the certificate %s was renewed", self._tls.certificate)
             return True
 
@@ -104,7 +105,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True)
-class Patience:
+class Timeouts:
     """How long a client waits, in seconds.
 
     - ``call_s``: for one answer.
@@ -160,7 +161,8 @@ class Failures:
 
 def _describe_absence(error: grpc.RpcError) -> str:
     """Return why a server did not answer: the status code, and hints if TLS seems to be the reason."""
-    code, details = str(error.code().name), str(error.details())
+    code = str(error.code().name)
+    details = str(error.details())
     if "handshake failed" in details:
         reason = details.partition("OPENSSL_internal:")[2].removesuffix(": OK") or "handshake failed"
         return f"{code}, no TLS connection: {reason}; check CA and address, and whether the server uses TLS"
@@ -205,11 +207,11 @@ class Connections(Generic[S]):
         addresses: Sequence[str],
         build_stub: Callable[[grpc.Channel], S],
         tls: TlsSettings | None,
-        patience: Patience,
+        timeouts: Timeouts,
     ) -> None:
         if not addresses:
             raise UsageError("There is no address to connect to; name at least one host:port.")
-        self.patience = patience
+        self.timeouts = timeouts
         self._addresses = tuple(addresses)
         self._build_stub = build_stub
         self._files = None if tls is None else TlsFiles(tls)
@@ -254,12 +256,12 @@ class Connections(Generic[S]):
         for index in range(len(self._stubs)):
             if self.closed:
                 return
-            place = (first + index) % len(self._stubs)
-            yield self._stubs[place]
+            position = (first + index) % len(self._stubs)
+            yield self._stubs[position]
 
     def prefer(self, address: str) -> None:
         """Ask this server first from now on."""
-        self._first = next(place for place, (name, _) in enumerate(self._stubs) if name == address)
+        self._first = next(index for index, (name, _) in enumerate(self._stubs) if name == address)
 
     def distrust(self) -> None:
         """Ask the current first server last from now on."""
@@ -267,7 +269,7 @@ class Connections(Generic[S]):
 
     def start_retry(self) -> Retry:
         """Return a new backoff."""
-        return Retry(self.patience.retry_s, self._closed)
+        return Retry(self.timeouts.retry_s, self._closed)
 
     def ask(self, what: str, attempt: Callable[[S], T], progress: Callable[[], int] = lambda: 0) -> T | None:
         """Ask one server after the other, and return the first valid answer.
@@ -280,7 +282,8 @@ class Connections(Generic[S]):
         """
         retry = self.start_retry()
         while not self.closed:
-            failures, before = Failures(what), progress()
+            failures = Failures(what)
+            before = progress()
             for address, stub in self.in_turn():
                 try:
                     answer = attempt(stub)
@@ -305,7 +308,7 @@ def _open_channel(address: str, files: TlsFiles | None) -> Any:
         channel = grpc.insecure_channel(address, options=CLIENT_OPTIONS)
     else:
         channel = grpc.secure_channel(address, files.build_client_credentials(), options=CLIENT_OPTIONS)
-    return grpc.intercept_channel(channel, TellingInterceptor())
+    return grpc.intercept_channel(channel, TracePropagator())
 
 
 ANSWER_S = 2.0

@@ -8,15 +8,15 @@ from typing import Any, TypeVar
 import numpy as np
 
 from flobc.adapters.grpc.generated import pieces_pb2
-from flobc.adapters.grpc.wire import MAX_MODEL_BYTES, MAX_OBJECT_BYTES, PIECE_BYTES, count_pieces
+from flobc.adapters.grpc.streaming import MAX_MODEL_BYTES, MAX_OBJECT_BYTES, PIECE_BYTES, count_pieces
 from flobc.errors import DataError, RemoteProtocolError
 from flobc.learning.model_digest import compute_model_digest
 from flobc.learning.task import Vector
 from flobc.ports.stores import Payload
 from flobc.protocol.encoding import decode
+from flobc.protocol.genesis import MAX_CHUNKS
 from flobc.protocol.merkle import payload_root
 from flobc.protocol.messages import UpdateHeader, compute_update_id, verify_header
-from flobc.protocol.params import MAX_CHUNKS
 
 T = TypeVar("T")
 
@@ -112,7 +112,8 @@ class PayloadDownload:
         try:
             return self._run(call)
         except DataError:
-            self._chunks, self._size_bytes = [], 0
+            self._chunks = []
+            self._size_bytes = 0
             if not resumed:
                 raise
             return self._run(call)
@@ -124,7 +125,8 @@ class PayloadDownload:
                     self._header = self._check_header(response.header)
                 else:
                     self._take(response.chunk)
-        header, chunks = self._header, tuple(self._chunks)
+        header = self._header
+        chunks = tuple(self._chunks)
         if header is None or (len(chunks), self._size_bytes) != (header.num_chunks, header.size_bytes):
             raise DataError(f"the stream ends after {len(chunks)} chunks")
         if payload_root(chunks) != header.payload_root:
@@ -149,7 +151,8 @@ class PayloadDownload:
 
 def read_pieces(responses: Iterable[Any], max_bytes: int = MAX_OBJECT_BYTES) -> bytes:
     """Return the joined pieces of a stream. **Raises** DataError if their size is too large, or not as announced."""
-    size_bytes, data = -1, bytearray()
+    size_bytes = -1
+    data = bytearray()
     for response in responses:
         if response.WhichOneof("part") == "contents":
             size_bytes = response.contents.size_bytes

@@ -9,20 +9,22 @@ from typing import Any
 
 import grpc
 
-from flobc.ports.observing import NO_SPAN, Meter, Tracer, get_current_trace, read_traceparent, spanning
+from flobc.ports.telemetry import NO_SPAN, Meter, Tracer, get_current_trace, read_traceparent, spanning
 
 Answer = Callable[[Any, Any], Awaitable[Any]]
 """A gRPC handler: takes a request and its context, and returns the answer."""
 
 
-class ObservingInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  # the library has no types
+class TelemetryInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  # the library has no types
     """Measures every call of one service. A call that comes with a trace also gets a span.
 
     Health checks and reflection are separate services. They are not measured, because no node waits for them.
     """
 
     def __init__(self, service: str, meter: Meter, tracer: Tracer) -> None:
-        self._service, self._meter, self._tracer = service, meter, tracer
+        self._service = service
+        self._meter = meter
+        self._tracer = tracer
 
     async def intercept_service(
         self, continuation: Callable[[Any], Awaitable[Any]], handler_call_details: grpc.HandlerCallDetails
@@ -32,7 +34,8 @@ class ObservingInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  #
         service, _, method = handler_call_details.method.strip("/").partition("/")
         if handler is None or service != self._service:
             return handler
-        name, trace = f"{service.rpartition('.')[2]}/{method}", _read(handler_call_details.invocation_metadata)
+        name = f"{service.rpartition('.')[2]}/{method}"
+        trace = _read(handler_call_details.invocation_metadata)
         kind = "unary_stream" if handler.response_streaming else "unary_unary"
         return handler._replace(**{kind: self._observe(name, trace, getattr(handler, kind))})
 
@@ -43,9 +46,9 @@ class ObservingInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  #
             code = "CANCELLED"  # the default, because a call whose client disconnected ends without a status
             try:
                 with spanning(self._tracer.start(name, trace) if trace else NO_SPAN):
-                    found = await answer(request, context)
+                    response = await answer(request, context)
                 code = "OK"
-                return found
+                return response
             except grpc.aio.AbortError:
                 code = _read_code(context)
                 raise
@@ -62,8 +65,8 @@ class ObservingInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  #
 
 def _read_code(context: grpc.aio.ServicerContext) -> str:
     """Return the name of the status with which a call ended; the library stores only its number."""
-    found = context.code()
-    return next((code.name for code in grpc.StatusCode if found in (code, code.value[0])), "UNKNOWN")
+    status = context.code()
+    return next((code.name for code in grpc.StatusCode if status in (code, code.value[0])), "UNKNOWN")
 
 
 KEY = "traceparent"
@@ -76,7 +79,7 @@ class _Details(
     """The details of a call, such as its metadata. The library's own class cannot be created with changed details."""
 
 
-class TellingInterceptor(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientInterceptor):  # type: ignore[misc]
+class TracePropagator(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientInterceptor):  # type: ignore[misc]
     """Sends the current trace to the server. Calls without a trace are unchanged."""
 
     def intercept_unary_unary(self, continuation: Callable[..., Any], details: Any, request: Any) -> Any:

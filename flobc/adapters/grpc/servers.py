@@ -12,14 +12,14 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
 from flobc.adapters.grpc.connections import TlsFiles, TlsSettings
-from flobc.adapters.grpc.interceptors import ObservingInterceptor
-from flobc.adapters.grpc.servicers import BlobService, GetCheckpoint, ServedLedger
-from flobc.adapters.grpc.services import BLOBS, LEDGER, add_service
-from flobc.adapters.grpc.wire import SERVER_OPTIONS, CertifiedBlocks
+from flobc.adapters.grpc.interceptors import TelemetryInterceptor
+from flobc.adapters.grpc.servicers import BlobServicer, GetCheckpoint, LedgerServicer
+from flobc.adapters.grpc.streaming import SERVER_OPTIONS, CertifiedBlocks
+from flobc.adapters.grpc.stubs import BLOBS, LEDGER, add_service
 from flobc.errors import UsageError
-from flobc.ports.observing import NO_TRACES, SILENCE, Meter, Tracer
 from flobc.ports.stores import BlockStore, ModelStore, PayloadStore, StateStore
-from flobc.protocol.params import Genesis
+from flobc.ports.telemetry import NO_TRACES, SILENCE, Meter, Tracer
+from flobc.protocol.genesis import Genesis
 
 MAX_CALLS = 4_096
 """Limit for simultaneous calls, including streams to followers. Further calls fail with RESOURCE_EXHAUSTED."""
@@ -55,9 +55,9 @@ class ServiceServer:
         bound: Future[str] = Future()
         thread = threading.Thread(target=self._run, args=(address, bound), name=f"grpc-{self._service}", daemon=True)
         thread.start()
-        found = bound.result()
+        bound_port = bound.result()
         self._thread = thread
-        return found
+        return bound_port
 
     def stop(self, grace_s: float) -> None:
         """Report NOT_SERVING, and wait up to ``grace_s`` for running calls before ending them. No-op if stopped."""
@@ -98,7 +98,7 @@ class ServiceServer:
         loop.set_default_executor(ThreadPoolExecutor(STORE_THREADS, f"grpc-{self._service}-store"))
         self._stopped = asyncio.Event()
         self._health = health.aio.HealthServicer()
-        observing = ObservingInterceptor(self._service, self._meter, self._tracer)
+        observing = TelemetryInterceptor(self._service, self._meter, self._tracer)
         self._server = grpc.aio.server(
             interceptors=(observing,), options=SERVER_OPTIONS, maximum_concurrent_rpcs=MAX_CALLS
         )
@@ -181,7 +181,7 @@ class LedgerServer(ServiceServer):
 
     def _add_to(self, server: grpc.aio.Server) -> None:
         self._certified = CertifiedBlocks(self._parts[1])
-        add_service(LEDGER, ServedLedger(*self._parts, self._certified, self._get_checkpoint), server)
+        add_service(LEDGER, LedgerServicer(*self._parts, self._certified, self._get_checkpoint), server)
 
     def _before_stop(self) -> None:
         self._certified.stop()
@@ -207,4 +207,4 @@ class BlobServer(ServiceServer):
         self._parts = (genesis, payloads, models, get_checkpoint)
 
     def _add_to(self, server: grpc.aio.Server) -> None:
-        add_service(BLOBS, BlobService(*self._parts), server)
+        add_service(BLOBS, BlobServicer(*self._parts), server)

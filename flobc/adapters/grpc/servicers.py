@@ -9,7 +9,7 @@ from typing import Any, NoReturn
 import grpc
 
 from flobc.adapters.grpc.generated import blobs_pb2, ledger_pb2, pieces_pb2
-from flobc.adapters.grpc.wire import (
+from flobc.adapters.grpc.streaming import (
     MAX_CHUNK_BYTES,
     CertifiedBlocks,
     SharedReads,
@@ -28,7 +28,7 @@ from flobc.ports.stores import BlockStore, ModelStore, PayloadStore, StateStore
 from flobc.protocol.blocks import Block, Header, find_update_proof
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import decode, encode
-from flobc.protocol.params import Genesis
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.checkpoint import Checkpoint
 
 DEFAULT_PAGE = 100
@@ -38,7 +38,7 @@ MAX_PAGE_BYTES = 2 * 1024 * 1024
 GetCheckpoint = Callable[[], Checkpoint | None]
 
 
-class ServedLedger:
+class LedgerServicer:
     """The gRPC service Ledger. Its .proto file defines the names of the methods.
 
     The decorator ``answering`` turns errors into gRPC statuses.
@@ -86,7 +86,8 @@ class ServedLedger:
             raise UsageError(f"A page has at most {MAX_PAGE} blocks, not {request.limit}; ask for several pages.")
         head = await self._certified.read_head()
         stop = min(head + 1, height + (request.limit or DEFAULT_PAGE))
-        page, size_bytes = [], 0
+        page = []
+        size_bytes = 0
         while height < stop and size_bytes < MAX_PAGE_BYTES:
             block = await self._certified.get(height)
             if block is None:
@@ -180,7 +181,7 @@ async def _send_checkpoint(
     await send_object(context, response, await asyncio.to_thread(encode, checkpoint), "the checkpoint")
 
 
-class BlobService:
+class BlobServicer:
     """The gRPC service Blobs. Its .proto file defines the names of the methods.
 
     The decorator ``answering`` turns errors into gRPC statuses.

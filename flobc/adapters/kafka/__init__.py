@@ -2,8 +2,8 @@
 
 from flobc.adapters.kafka.admin import check_topic, delete_topic, ensure_topic, get_version, list_volumes
 from flobc.adapters.kafka.clients import KafkaSettings
-from flobc.adapters.kafka.library import TASK_LOGGER
-from flobc.adapters.kafka.stored import StoredTopic
+from flobc.adapters.kafka.patches import TASK_LOGGER
+from flobc.adapters.kafka.segment_reader import StoredTopic
 from flobc.adapters.kafka.topic import KafkaTopic
 
 __all__ = [

@@ -41,12 +41,12 @@ class _Requirement:
     wanted: str
     is_minimum: bool = False
 
-    def is_met_by(self, found: str) -> bool:
-        if found == self.wanted or not self.is_minimum:
-            return found == self.wanted
-        if found == "-1":
+    def is_met_by(self, actual: str) -> bool:
+        if actual == self.wanted or not self.is_minimum:
+            return actual == self.wanted
+        if actual == "-1":
             return True  # -1 means "no limit"
-        return self.wanted != "-1" and int(found) >= int(self.wanted)
+        return self.wanted != "-1" and int(actual) >= int(self.wanted)
 
 
 _BROKERS_CLOCK = _Requirement("message.timestamp.type", "LogAppendTime")
@@ -123,15 +123,16 @@ def list_volumes(settings: KafkaSettings) -> list[Usage]:
     Kafka tells only users that may describe the cluster. **Raises** TransientError.
     """
     with _asking(settings, "ask for free space") as admin:
-        found = []
+        volumes = []
         for broker in admin.describe_log_dirs([]):  # no topics, because only the volumes are of interest
             for directory in broker["log_dirs"]:
                 several = len(broker["log_dirs"]) > 1
                 name = f"kafka-{broker['broker']}" + (f":{directory['log_dir']}" if several else "")
-                total_bytes, free_bytes = directory["total_bytes"], directory["usable_bytes"]
+                total_bytes = directory["total_bytes"]
+                free_bytes = directory["usable_bytes"]
                 if total_bytes > 0:  # -1 for a failed directory, and from brokers before version 3.3
-                    found.append(Usage(name, total_bytes - free_bytes, total_bytes))
-        return found
+                    volumes.append(Usage(name, total_bytes - free_bytes, total_bytes))
+        return volumes
 
 
 @contextlib.contextmanager
@@ -156,10 +157,10 @@ def _build_requirements(retention_s: float | None) -> list[_Requirement]:
 def _check(
     admin: KafkaAdminClient, settings: KafkaSettings, name: str, partitions: int, requirements: list[_Requirement]
 ) -> None:
-    found = _count_partitions(admin, name)
-    if found != partitions:
+    actual = _count_partitions(admin, name)
+    if actual != partitions:
         raise UsageError(
-            f"The topic {name} has {found} partitions, expected {partitions}. This number decides which partition a "
+            f"The topic {name} has {actual} partitions, expected {partitions}. This number decides which partition a "
             "record belongs to. Use the existing number, or create the topic again."
         )
     _check_requirements(admin, settings, name, requirements)
@@ -180,23 +181,23 @@ def _waiting_for_the_maker(settings: KafkaSettings, name: str) -> Iterator[None]
 
 def _count_partitions(admin: KafkaAdminClient, name: str) -> int:
     """Return the topic's number of partitions, 0 if it does not exist. **Raises** an error if access is denied."""
-    found = admin.describe_topics([name])[0]
-    if found["error_code"] == TopicAuthorizationFailedError.errno:
+    description = admin.describe_topics([name])[0]
+    if description["error_code"] == TopicAuthorizationFailedError.errno:
         raise TopicAuthorizationFailedError(name)
-    return len(found["partitions"]) if found["error_code"] == 0 else 0
+    return len(description["partitions"]) if description["error_code"] == 0 else 0
 
 
 def _check_requirements(
     admin: KafkaAdminClient, settings: KafkaSettings, name: str, requirements: list[_Requirement]
 ) -> None:
     described = admin.describe_configs([ConfigResource("topic", name)], config_filter="all")
-    found = described["topic"][name]
+    configs = described["topic"][name]
     for requirement in requirements:
-        value = str(found[requirement.name]["value"])
+        value = str(configs[requirement.name]["value"])
         if not requirement.is_met_by(value):
-            least = "at least " if requirement.is_minimum and requirement.wanted != "-1" else ""
+            minimum = "at least " if requirement.is_minimum and requirement.wanted != "-1" else ""
             raise UsageError(
-                f"The topic {name} has {requirement.name}={value}, expected {least}{requirement.wanted}; fix it with "
+                f"The topic {name} has {requirement.name}={value}, expected {minimum}{requirement.wanted}; fix it with "
                 f"kafka-configs.sh --bootstrap-server {settings.address} --alter --entity-type topics "
                 f"--entity-name {name} --add-config {requirement.name}={requirement.wanted}"
             )

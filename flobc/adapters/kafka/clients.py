@@ -13,9 +13,9 @@ from typing import Any, TypeVar
 from kafka import errors  # type: ignore[import-untyped]
 from kafka.net.compat import KafkaNetClient  # type: ignore[import-untyped]
 
-from flobc.adapters.kafka.library import LOGIN_REFUSED, prepare_library, raise_refusals
+from flobc.adapters.kafka.patches import LOGIN_REFUSED, prepare_library, raise_refusals
 from flobc.errors import DataError, FlobcError, TransientError, UsageError
-from flobc.ports.tls import ask_for_refusal
+from flobc.ports.tls_diagnosis import ask_for_refusal
 
 RECORD_OVERHEAD_BYTES = 256
 """Space for the metadata that Kafka adds: 61 bytes per batch, at most 26 per record, and a margin."""
@@ -188,24 +188,26 @@ def explain_error(error: BaseException, settings: KafkaSettings, what: str) -> F
     Missing or broken records become DataError, permanent refusals UsageError, and everything else TransientError.
     """
     reason = _describe(error)
-    place = f"Kafka at {settings.address}"
+    server = f"Kafka at {settings.address}"
     if isinstance(error, _GONE):
         return DataError(
-            f"Cannot {what}: {place} no longer has the next record ({reason}); start from a newer "
+            f"Cannot {what}: {server} no longer has the next record ({reason}); start from a newer "
             "certified block, or restore the topic."
         )
     if isinstance(error, _BROKEN):
-        return DataError(f"Cannot {what}: a record at {place} is broken ({reason}); restore the topic.")
+        return DataError(f"Cannot {what}: a record at {server} is broken ({reason}); restore the topic.")
     if isinstance(error, _REFUSED) or "AuthorizationFailedError" in reason:
         # if a producer has no right to write, the library raises a general error, and only its text says why
-        return UsageError(f"Cannot {what}: {place} refuses it ({reason}); correct the user, password or access rights.")
+        return UsageError(
+            f"Cannot {what}: {server} refuses it ({reason}); correct the user, password or access rights."
+        )
     if isinstance(error, _UNSUITABLE):
-        return UsageError(f"Cannot {what}: {place} rejects it ({reason}); correct the topic's name or settings.")
-    return TransientError(f"Cannot {what} now: {place} failed ({reason}); trying again.", _RETRY_DELAY_S)
+        return UsageError(f"Cannot {what}: {server} rejects it ({reason}); correct the topic's name or settings.")
+    return TransientError(f"Cannot {what} now: {server} failed ({reason}); trying again.", _RETRY_DELAY_S)
 
 
 def _describe(error: BaseException) -> str:
     if isinstance(error, errors.OffsetOutOfRangeError) and error.args and isinstance(error.args[0], dict):
-        places = (f"partition {place.partition}, offset {offset}" for place, offset in error.args[0].items())
+        places = (f"partition {partition.partition}, offset {offset}" for partition, offset in error.args[0].items())
         return "; ".join(places)
     return str(error).strip().rstrip(".") or type(error).__name__

@@ -15,10 +15,10 @@ from kafka.partitioner import murmur2  # type: ignore[import-untyped]
 
 from flobc.adapters.kafka.admin import delete_records
 from flobc.adapters.kafka.clients import MAX_RECORD_BYTES, KafkaSettings, in_our_words, open_client, to_ms
-from flobc.adapters.kafka.library import get_topic_id, read_traces, write_traces
+from flobc.adapters.kafka.patches import get_topic_id, read_traces, write_traces
 from flobc.adapters.kafka.writer import RecordWriter
 from flobc.errors import DataError, FlobcError, TransientError
-from flobc.ports.observing import SILENCE, Meter
+from flobc.ports.telemetry import SILENCE, Meter
 from flobc.ports.topics import Entry, require_entry, require_same_topic
 
 _PARTITION_FETCH_BYTES = 4 * MAX_RECORD_BYTES
@@ -51,7 +51,8 @@ class KafkaTopic:
     def __init__(
         self, settings: KafkaSettings, name: str, meter: Meter = SILENCE, label: str = "", *, forgets: bool = False
     ) -> None:
-        self._meter, self._label = meter, label
+        self._meter = meter
+        self._label = label
         for what in ("publish", "read"):  # start at 0, because Prometheus's increase() misses the first sample
             meter.add(f"flobc_kafka_{what}_errors_total", 0, topic=label)
         self._settings = settings
@@ -123,19 +124,23 @@ class KafkaTopic:
 
     def _read(self, timeout_s: float) -> list[Entry]:
         with in_our_words(self._settings, f"read {self._topic}"):
-            found = self._poll(timeout_s)
+            entries = self._poll(timeout_s)
         if not self._is_same_topic():
             return []
-        if found:
-            self._heard_s, self._waiting_since_s, self._exchanges = time.monotonic(), None, 0
-            self._next |= {place.partition: records[-1].offset + 1 for place, records in found.items()}
-            self._newest_ms = max(records[-1].timestamp for records in found.values())
+        if entries:
+            self._heard_s = time.monotonic()
+            self._waiting_since_s = None
+            self._exchanges = 0
+            self._next |= {
+                topic_partition.partition: records[-1].offset + 1 for topic_partition, records in entries.items()
+            }
+            self._newest_ms = max(records[-1].timestamp for records in entries.values())
         elif time.monotonic() - self._heard_s > _SILENCE_S:
             self._watch()  # the library does not distinguish an empty topic from an unreachable Kafka
         # a record without a value is not ours; the caller rejects it as empty
         return [
             Entry(partition.partition, record.offset, record.value or b"", read_traces(record.headers))
-            for partition, records in found.items()
+            for partition, records in entries.items()
             for record in records
         ]
 
@@ -143,7 +148,7 @@ class KafkaTopic:
         if time.monotonic() - self._polled_s > _PAUSE_S:
             self._consumer.topics()  # updates the topic's id, because the topic may have been created again
         try:
-            found: dict[TopicPartition, list[Any]] = self._consumer.poll(to_ms(timeout_s))
+            polled: dict[TopicPartition, list[Any]] = self._consumer.poll(to_ms(timeout_s))
         except (OffsetOutOfRangeError, LogTruncationError) as error:
             if self._is_same_topic():
                 if not self._forgets:
@@ -156,7 +161,7 @@ class KafkaTopic:
             return {}
         finally:
             self._polled_s = time.monotonic()
-        return found
+        return polled
 
     def _is_same_topic(self) -> bool:
         """Return whether the opened topic still exists.
@@ -165,13 +170,13 @@ class KafkaTopic:
 
         **Raises** DataError if the topic was replaced although it must be complete.
         """
-        found = get_topic_id(self._consumer, self._topic)
-        if not found or found == self.topic_id:
+        topic_id = get_topic_id(self._consumer, self._topic)
+        if not topic_id or topic_id == self.topic_id:
             return True
         if self.topic_id:
-            require_same_topic(self._topic, self.topic_id, found, forgets=self._forgets)
+            require_same_topic(self._topic, self.topic_id, topic_id, forgets=self._forgets)
             self.seek({})
-        self.topic_id = found
+        self.topic_id = topic_id
         return False
 
     def _watch(self) -> None:
@@ -186,7 +191,8 @@ class KafkaTopic:
         behind = {number: end for number, end in self.ends().items() if end > self._next.get(number, 0)}
         starts = self.starts() if behind else {}
         if all(end <= starts[number] for number, end in behind.items()):
-            self._waiting_since_s, self._exchanges = None, 0
+            self._waiting_since_s = None
+            self._exchanges = 0
             return
         if self._waiting_since_s is None:
             self._waiting_since_s = time.monotonic()
@@ -198,8 +204,10 @@ class KafkaTopic:
                 "consumers in a row received none of the waiting records; restart the process."
             )
         logger.warning("The waiting records of %s do not arrive; opening another consumer.", self._topic)
-        self._exchanges, self._waiting_since_s = 1, None
-        deaf, self._consumer = self._consumer, _open_consumer(self._settings)
+        self._exchanges = 1
+        self._waiting_since_s = None
+        deaf = self._consumer
+        self._consumer = _open_consumer(self._settings)
         self._consumer.assign(self._partitions)
         self.seek(self._next)
         with contextlib.suppress(Exception):  # it is broken and no longer needed
@@ -238,15 +246,15 @@ class KafkaTopic:
     def ends(self) -> dict[int, int]:
         """Return the offset after the last record, by partition. **Raises** TransientError, UsageError."""
         with in_our_words(self._settings, f"read the end of {self._topic}"):
-            found = self._consumer.end_offsets(self._partitions, to_ms(self._settings.request_timeout_s))
+            offsets = self._consumer.end_offsets(self._partitions, to_ms(self._settings.request_timeout_s))
         self._heard_s = time.monotonic()
-        return {partition.partition: offset for partition, offset in found.items()}
+        return {partition.partition: offset for partition, offset in offsets.items()}
 
     def starts(self) -> dict[int, int]:
         """Return the offset of the oldest available record, by partition. **Raises** TransientError, UsageError."""
         with in_our_words(self._settings, f"read the beginning of {self._topic}"):
-            found = self._consumer.beginning_offsets(self._partitions, to_ms(self._settings.request_timeout_s))
-        return {partition.partition: offset for partition, offset in found.items()}
+            offsets = self._consumer.beginning_offsets(self._partitions, to_ms(self._settings.request_timeout_s))
+        return {partition.partition: offset for partition, offset in offsets.items()}
 
     def forget(self, positions: Mapping[int, int]) -> None:
         """Delete all records before these offsets. Kafka frees the space when a whole segment is deleted."""
@@ -259,14 +267,14 @@ class KafkaTopic:
 
     def _count_partitions(self) -> int:
         with in_our_words(self._settings, f"find {self._topic}"):
-            found: set[int] | None = self._consumer.partitions_for_topic(self._topic)
-        if not found:
+            partitions: set[int] | None = self._consumer.partitions_for_topic(self._topic)
+        if not partitions:
             raise TransientError(
                 f"Kafka at {self._settings.address} has no topic {self._topic} yet. The first validator creates it "
                 "when it starts; trying again.",
                 _MISSING_TOPIC_DELAY_S,
             )
-        return len(found)
+        return len(partitions)
 
 
 def _open_consumer(settings: KafkaSettings) -> KafkaConsumer:

@@ -197,8 +197,12 @@ class RecordWriter:
             _close_at_once(self._producer, self._settings.request_timeout_s)
             self._producer = None
         with self._changed:
-            failure, self._failure, self._too_large_bytes = self._failure, None, None
-            lost, self._waiting, self._waiting_bytes = self._waiting, {}, 0
+            failure = self._failure
+            self._failure = None
+            self._too_large_bytes = None
+            lost = self._waiting
+            self._waiting = {}
+            self._waiting_bytes = 0
             self._changed.notify_all()
         for future in lost:
             _finish(future, failure)

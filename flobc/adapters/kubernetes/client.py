@@ -21,7 +21,8 @@ from flobc.errors import FlobcError, TransientError, UsageError
 
 TIMEOUT_S = 15.0
 RETRY_S = 2.0
-INSTANCE, COMPONENT = "app.kubernetes.io/instance", "app.kubernetes.io/component"
+INSTANCE = "app.kubernetes.io/instance"
+COMPONENT = "app.kubernetes.io/component"
 """The labels on all objects of the chart: the release and the role."""
 _PASSING = (409, 429, 500, 502, 503, 504)
 
@@ -100,8 +101,11 @@ class PodForward:
     """
 
     def __init__(self, cluster: Cluster, namespace: str, release: str, role: str, port: int) -> None:
-        self._cluster, self._namespace, self._release = cluster, namespace, release
-        self._role, self._port = role, port
+        self._cluster = cluster
+        self._namespace = namespace
+        self._release = release
+        self._role = role
+        self._port = port
         self._listener = socket.create_server((_HOST, 0))
         self._listener.settimeout(_POLL_S)
         self._stopped = threading.Event()

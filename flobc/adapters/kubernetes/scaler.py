@@ -15,7 +15,7 @@ from typing import Any
 from flobc.adapters.kubernetes.client import COMPONENT, INSTANCE, TIMEOUT_S, Cluster, in_our_words
 from flobc.errors import TransientError, UsageError
 from flobc.ports.scaler import ScaledRole, Usage
-from flobc.protocol.params import get_quorum
+from flobc.protocol.genesis import get_quorum
 
 
 class KubernetesScaler:
@@ -25,7 +25,9 @@ class KubernetesScaler:
     """
 
     def __init__(self, cluster: Cluster, namespace: str, release: str) -> None:
-        self._cluster, self._namespace, self._release = cluster, namespace, release
+        self._cluster = cluster
+        self._namespace = namespace
+        self._release = release
 
     def get_replicas(self, role: ScaledRole) -> int:
         """Return the desired number of pods. **Raises** UsageError when the release does not exist."""
@@ -38,10 +40,10 @@ class KubernetesScaler:
         """
         if replicas < 0:
             raise UsageError(f"The number of {role}s cannot be {replicas}; give 0 or more.")
-        found = self._find(role)
-        if replicas == found.spec.replicas:
+        workload = self._find(role)
+        if replicas == workload.spec.replicas:
             return
-        name = found.metadata.name
+        name = workload.metadata.name
         autoscaler = self._find_autoscaler(name)
         if autoscaler is not None:
             raise UsageError(
@@ -49,11 +51,12 @@ class KubernetesScaler:
                 f"(kubectl -n {self._namespace} delete hpa {autoscaler}), or change its minReplicas and maxReplicas."
             )
         if role == "validator":
-            self._validate_validators(found, replicas)
+            self._validate_validators(workload, replicas)
 
-    def _validate_validators(self, found: Any, replicas: int) -> None:
-        members, own = _count_members(found)
-        quorum, left = get_quorum(members), members - own + replicas
+    def _validate_validators(self, workload: Any, replicas: int) -> None:
+        members, own = _count_members(workload)
+        quorum = get_quorum(members)
+        left = members - own + replicas
         if replicas > own:
             raise UsageError(
                 f"Release {self._release} cannot run more than its {own} validators, because a chain's validators are "
@@ -69,37 +72,38 @@ class KubernetesScaler:
     def set_replicas(self, role: ScaledRole, replicas: int) -> None:
         """Patch the StatefulSet's scale. **Raises** UsageError, TransientError."""
         self.validate_replicas(role, replicas)
-        found = self._find(role)
-        if replicas == found.spec.replicas:
+        workload = self._find(role)
+        if replicas == workload.spec.replicas:
             return
-        with in_our_words(f"scale {found.metadata.name}"):
+        with in_our_words(f"scale {workload.metadata.name}"):
             self._cluster.apps.patch_namespaced_stateful_set_scale(
-                found.metadata.name, self._namespace, {"spec": {"replicas": replicas}}, _request_timeout=TIMEOUT_S
+                workload.metadata.name, self._namespace, {"spec": {"replicas": replicas}}, _request_timeout=TIMEOUT_S
             )
 
     def is_ready(self, role: ScaledRole) -> bool:
         """Return whether exactly the desired pods exist and all are ready. **Raises** TransientError."""
-        found = self._find(role)
-        status, wanted = found.status, found.spec.replicas
-        seen = (status.observed_generation or 0) >= (found.metadata.generation or 0)
+        workload = self._find(role)
+        status = workload.status
+        wanted = workload.spec.replicas
+        seen = (status.observed_generation or 0) >= (workload.metadata.generation or 0)
         return bool(seen and (status.replicas or 0) == wanted and (status.ready_replicas or 0) == wanted)
 
     def _find(self, role: ScaledRole) -> Any:
         with in_our_words(f"list the StatefulSets of {self._namespace}"):
-            found = self._cluster.apps.list_namespaced_stateful_set(
+            listed = self._cluster.apps.list_namespaced_stateful_set(
                 self._namespace,
                 label_selector=f"{INSTANCE}={self._release},{COMPONENT}={role}",
                 _request_timeout=TIMEOUT_S,
             ).items
-        if len(found) != 1:
+        if len(listed) != 1:
             raise UsageError(
                 f"There is no release {self._release} with {role}s in namespace {self._namespace}; see: helm list "
                 f"--namespace {self._namespace}"
-                if not found
-                else f"Release {self._release} has {len(found)} StatefulSets of {role}s in namespace "
+                if not listed
+                else f"Release {self._release} has {len(listed)} StatefulSets of {role}s in namespace "
                 f"{self._namespace}, but needs exactly one; do two installations have the same name?"
             )
-        return found[0]
+        return listed[0]
 
     def _find_autoscaler(self, name: str) -> str | None:
         with in_our_words(f"list the autoscalers of {self._namespace}"):
@@ -113,7 +117,7 @@ class KubernetesScaler:
         return None
 
 
-def _count_members(found: Any) -> tuple[int, int]:
+def _count_members(workload: Any) -> tuple[int, int]:
     """Return the number of validators in the chain, and how many of them belong to this release.
 
     Both numbers come from environment variables that the chart sets. On Kubernetes, a chain has as many validators as
@@ -121,12 +125,13 @@ def _count_members(found: Any) -> tuple[int, int]:
     """
     told = {
         variable.name: variable.value or ""
-        for container in found.spec.template.spec.containers
+        for container in workload.spec.template.spec.containers
         for variable in container.env or ()
     }
-    shards, addresses = told.get("FLOBC_SHARDS", ""), told.get("FLOBC_VALIDATORS", "").split(",")
-    members = int(shards) if shards.isdigit() else int(found.spec.replicas)
-    own = sum(address.startswith(f"{found.metadata.name}-") for address in addresses)
+    shards = told.get("FLOBC_SHARDS", "")
+    addresses = told.get("FLOBC_VALIDATORS", "").split(",")
+    members = int(shards) if shards.isdigit() else int(workload.spec.replicas)
+    own = sum(address.startswith(f"{workload.metadata.name}-") for address in addresses)
     return members, own or members
 
 
@@ -142,7 +147,9 @@ class PodMeter:
     """
 
     def __init__(self, cluster: Cluster, namespace: str, release: str) -> None:
-        self._cluster, self._namespace, self._release = cluster, namespace, release
+        self._cluster = cluster
+        self._namespace = namespace
+        self._release = release
 
     def read(self) -> Usage:
         """Return the CPU seconds that pods and nodes have used so far. **Raises** TransientError."""
@@ -184,15 +191,15 @@ class PodMeter:
                 node, "stats/summary", _preload_content=False, _request_timeout=TIMEOUT_S
             )
         try:
-            found = json.loads(answer.data)
+            summary = json.loads(answer.data)
         except ValueError as error:
             raise TransientError(f"The kubelet of {node} returned an invalid usage summary.", 1.0) from error
-        return dict(found)
+        return dict(summary)
 
     def _read_cores(self, node: str) -> int:
         with in_our_words(f"look at node {node}"):
-            found = self._cluster.core.read_node(node, _request_timeout=TIMEOUT_S)
-        return int(found.status.capacity["cpu"])
+            described = self._cluster.core.read_node(node, _request_timeout=TIMEOUT_S)
+        return int(described.status.capacity["cpu"])
 
 
 def _get_seconds(part: dict[str, Any]) -> float:

@@ -22,7 +22,7 @@ from opentelemetry.trace import Link, NonRecordingSpan, SpanContext, Status, Sta
 from opentelemetry.trace import Span as Noted
 
 from flobc.errors import UsageError
-from flobc.ports.observing import MAX_TRACES, Span, Tracer, get_span_id, get_trace_id
+from flobc.ports.telemetry import MAX_TRACES, Span, Tracer, get_span_id, get_trace_id
 
 CLOSE_S = 2.0
 """How long writing or sending the last spans may delay the end of a service."""
@@ -134,7 +134,8 @@ class SpanFile(SpanExporter):
 
 def describe_span(span: ReadableSpan) -> dict[str, Any]:
     """Return a span as it is written to the file. Times are in nanoseconds since 1970."""
-    context, parent = span.get_span_context(), span.parent
+    context = span.get_span_context()
+    parent = span.parent
     return {
         "name": span.name,
         "trace_id": f"{context.trace_id:032x}" if context else "",

@@ -19,9 +19,9 @@ from prometheus_client import (
     start_http_server,
 )
 
-from flobc.adapters.prometheus.catalogue import CATALOGUE
+from flobc.adapters.prometheus.definitions import CATALOGUE
 from flobc.errors import UsageError
-from flobc.ports.observing import Meter
+from flobc.ports.telemetry import Meter
 
 _KINDS = {"counter": Counter, "gauge": Gauge, "histogram": Histogram}
 

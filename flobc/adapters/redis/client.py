@@ -16,8 +16,8 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from flobc.errors import FlobcError, StoreFullError, TransientError, UsageError
-from flobc.ports.observing import SILENCE, Meter
-from flobc.ports.tls import ask_for_refusal
+from flobc.ports.telemetry import SILENCE, Meter
+from flobc.ports.tls_diagnosis import ask_for_refusal
 
 DEFAULT_PORT = 6379
 _SCHEMES = ("redis", "rediss")
@@ -66,7 +66,8 @@ class RedisSettings:
         """
         try:
             parts = urlsplit(url if "://" in url else f"redis://{url}")
-            port, database = parts.port, parts.path.strip("/") or "0"
+            port = parts.port
+            database = parts.path.strip("/") or "0"
             usable = parts.scheme in _SCHEMES and bool(parts.hostname) and database.isdecimal() and not parts.query
         except ValueError:
             usable = False
@@ -175,7 +176,8 @@ class RedisClient:
 
     def forget_all(self) -> int:
         """Delete all keys with the chain's prefix and return their number."""
-        count, cursor = 0, "0"
+        count = 0
+        cursor = "0"
         while True:
             cursor, keys = self.call("SCAN", cursor, "MATCH", self.key("*"), "COUNT", _SCANNED_KEYS)
             if keys:
@@ -235,7 +237,7 @@ def check_server(client: RedisClient) -> None:
     if _parse_version(version) < _OLDEST_VERSION:
         raise UsageError(f"Redis at {client.address} has version {version}, but 6.2 or newer is required; upgrade it.")
     aof = "yes" if str(info.get("aof_enabled")) == "1" else "no"
-    for setting, expected, found, why in (
+    for setting, expected, actual, why in (
         ("appendonly", "yes", aof, "a crash would lose certified blocks"),
         (
             "maxmemory-policy",
@@ -244,10 +246,10 @@ def check_server(client: RedisClient) -> None:
             "the server would drop parts of blocks and models when memory runs short",
         ),
     ):
-        if found != expected:
+        if actual != expected:
             host, _, port = client.address.rpartition(":")
             raise UsageError(
-                f"Redis at {client.address} has {setting} {found} instead of {expected}, so {why}; fix it "
+                f"Redis at {client.address} has {setting} {actual} instead of {expected}, so {why}; fix it "
                 f"with: redis-cli -h {host.strip('[]')} -p {port} CONFIG SET {setting} {expected}"
             )
 

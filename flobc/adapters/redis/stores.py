@@ -18,7 +18,7 @@ from hashlib import sha256
 import numpy as np
 
 from flobc.adapters.redis.client import RETRY_DELAY_S, RedisClient
-from flobc.adapters.redis.paged import PagedValues
+from flobc.adapters.redis.large_values import PagedValues
 from flobc.errors import DataError, RemoteProtocolError, TransientError
 from flobc.learning.model_digest import compute_model_digest
 from flobc.learning.task import Vector
@@ -26,7 +26,7 @@ from flobc.ports.stores import CheckpointStore, ModelStore, PrunedBlocks, StateS
 from flobc.protocol.blocks import EMPTY_BODY, Block, Body, Header, compute_header_digest
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import Digest, decode, encode
-from flobc.protocol.params import Genesis, get_chain_id
+from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.roles.checkpoint import Checkpoint
 
 KEPT_MODELS = 16
@@ -34,7 +34,9 @@ KEPT_MODELS = 16
 
 
 PAGE_BYTES = 512 * 1024
-_APPENDED, _BEHIND, _BODY_LOST = 1, 0, -1
+_APPENDED = 1
+_BEHIND = 0
+_BODY_LOST = -1
 
 _APPEND = f"""
 local head = redis.call('GET', KEYS[1]) or ARGV[1]
@@ -83,7 +85,8 @@ class RedisBlocks:
         self._genesis = _name_head(0, genesis_header_digest)
         self._bodies = PagedValues(client, "body", PAGE_BYTES)
         self._append = client.prepare(_APPEND)
-        self._drop, self._begin = client.prepare(_DROP), client.prepare(_BEGIN)
+        self._drop = client.prepare(_DROP)
+        self._begin = client.prepare(_BEGIN)
 
     def append(self, block: Block) -> bool:
         """Append the block if the newest block is its parent.
@@ -98,7 +101,7 @@ class RedisBlocks:
         name = _name_body(block.height, entry.body)
         self._bodies.put(name, body)
         data = encode(entry)
-        found = self._append(
+        outcome = self._append(
             [self._client.key("head"), self._get_key(block.height), self._bodies.held],
             [
                 self._genesis,
@@ -108,15 +111,15 @@ class RedisBlocks:
                 name,
             ],
         )
-        if found == _BODY_LOST:
+        if outcome == _BODY_LOST:
             raise TransientError(
                 f"Redis at {self._client.address} lost the body of block {block.height} before its head was written; "
                 "append the block again.",
                 RETRY_DELAY_S,
             )
-        if found == _BEHIND:
+        if outcome == _BEHIND:
             self._forget_unused_body(block.height, entry.body)
-        return bool(found == _APPENDED)
+        return bool(outcome == _APPENDED)
 
     def get(self, height: int) -> Block | None:
         """Return the block at this height, or None. **Raises** DataError if it is damaged."""

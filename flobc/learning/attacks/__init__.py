@@ -4,18 +4,18 @@ An attack is written ``NAME:key=value,key=value@FRACTION``. For instance, with `
 trainers add noise.
 """
 
-from flobc.learning.attacks.catalogue import ATTACKS, AttackSpec, choose_attackers, parse_attack, parse_spec
-from flobc.learning.attacks.updates import Attack, Backdoor, KnowingAttack, Knowledge, LabelFlip, NoiseStep
+from flobc.learning.attacks.poisoning import Attack, AttackerKnowledge, Backdoor, LabelFlip, NoiseStep, OmniscientAttack
+from flobc.learning.attacks.registry import ATTACKS, AttackSpec, choose_attackers, parse_attack, parse_spec
 
 __all__ = [
     "ATTACKS",
     "Attack",
     "AttackSpec",
+    "AttackerKnowledge",
     "Backdoor",
-    "KnowingAttack",
-    "Knowledge",
     "LabelFlip",
     "NoiseStep",
+    "OmniscientAttack",
     "choose_attackers",
     "parse_attack",
     "parse_spec",

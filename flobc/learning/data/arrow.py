@@ -19,7 +19,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
-from flobc.learning.data.listing import PARTS, Picture
+from flobc.learning.data.image_folder import PARTS, ImageFile
 from flobc.learning.data.tables import Table, join_tables, read_table
 
 _STATE = "state.json"
@@ -78,7 +78,8 @@ def _read_folder(arrow: Any, folder: Path) -> Any:
 
 def _convert(arrow: Any, part: str, table: Any) -> ArrowTable:
     features = json.loads((table.schema.metadata or {}).get(b"huggingface", b"{}")).get("info", {}).get("features", {})
-    columns, images = {}, set()
+    columns = {}
+    images = set()
     for name in table.column_names:
         column = table.column(name)
         kind = features.get(name, {}).get("_type") if isinstance(features.get(name), dict) else None
@@ -100,14 +101,15 @@ def _flatten(arrow: Any, name: str, column: Any) -> Iterator[tuple[str, Any]]:
 
     Only lists of numbers are divided, such as embeddings.
     """
-    kind, types = column.type, arrow.types
+    kind = column.type
+    types = arrow.types
     if types.is_struct(kind):
         for field, values in zip(kind, column.flatten(), strict=True):
             yield from _flatten(arrow, f"{name}.{field.name}", values)
         return
     length = _find_length(arrow, column)
-    for place in range(length):
-        yield from _flatten(arrow, f"{name}.{place}", arrow.compute.list_element(column, place))
+    for index in range(length):
+        yield from _flatten(arrow, f"{name}.{index}", arrow.compute.list_element(column, index))
     if length:
         return
     # Python's dates and times have microseconds. Without pandas, pyarrow cannot convert nanoseconds.
@@ -122,7 +124,8 @@ def _flatten(arrow: Any, name: str, column: Any) -> Iterator[tuple[str, Any]]:
 
 def _find_length(arrow: Any, column: Any) -> int:
     """Return the length of all lists of numbers in a column, or 0 if it holds something else."""
-    kind, types = column.type, arrow.types
+    kind = column.type
+    types = arrow.types
     while types.is_list(kind) or types.is_large_list(kind) or types.is_fixed_size_list(kind):
         kind = kind.value_type
     if kind == column.type or not (types.is_integer(kind) or types.is_floating(kind) or types.is_boolean(kind)):
@@ -142,9 +145,9 @@ def build_table(name: str, parts: Sequence[ArrowTable]) -> tuple[Table, npt.NDAr
     return join_tables(name, tables), given
 
 
-def list_arrow_pictures(parts: Sequence[ArrowTable], label: str) -> list[Picture]:
+def list_arrow_pictures(parts: Sequence[ArrowTable], label: str) -> list[ImageFile]:
     """Return the images of all parts. ``label`` is the column of classes; it may be empty if there is only one."""
-    found = []
+    images = []
     for part in parts:
         others = sorted(set(part.columns) - part.images)
         column = label or (others[0] if len(others) == 1 else "label")
@@ -154,10 +157,10 @@ def list_arrow_pictures(parts: Sequence[ArrowTable], label: str) -> list[Picture
             )
         for row, source in enumerate(part.columns[min(part.images)]):
             if source is not None and part.columns[column][row] is not None:
-                found.append(
-                    Picture(source, f"in row {row + 1} of {part.part}", str(part.columns[column][row]), part.part)
+                images.append(
+                    ImageFile(source, f"in row {row + 1} of {part.part}", str(part.columns[column][row]), part.part)
                 )
-    return found
+    return images
 
 
 def _show(value: Any) -> str:

@@ -14,8 +14,8 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from flobc.did_you_mean import suggest
 from flobc.errors import DataError
-from flobc.learning.suggest import suggest
 from flobc.learning.task import Examples
 
 _DELIMITERS = ",;\t|"
@@ -81,7 +81,7 @@ def read_table(path: Path) -> Table:
     **Raises** DataError if the file is unreadable or empty, two columns have one name, or a line has missing cells.
     """
     header, delimiter = read_header(path)
-    header = [name or f"Unnamed: {place}" for place, name in enumerate(header)]
+    header = [name or f"Unnamed: {index}" for index, name in enumerate(header)]
     require_names(path, header)
     lines: list[int] = []
     columns: dict[str, list[str]] = {name: [] for name in header}
@@ -141,16 +141,16 @@ def _build_unreadable(path: Path, error: Exception) -> DataError:
 
 def require_names(path: Path, header: Sequence[str]) -> None:
     """Check that each column has a unique name. **Raises** DataError with the columns, counted from 1."""
-    for place, name in enumerate(header, 1):
+    for index, name in enumerate(header, 1):
         if not name:
             raise DataError(
-                f"Column {place} of {path} has no name. If it holds row numbers, as pandas and R write them, remove "
+                f"Column {index} of {path} has no name. If it holds row numbers, as pandas and R write them, remove "
                 "it; otherwise name it."
             )
         first = header.index(name) + 1
-        if first < place:
+        if first < index:
             raise DataError(
-                f"Columns {first} and {place} of {path} are both called {name!r}; rename or remove one of them."
+                f"Columns {first} and {index} of {path} are both called {name!r}; rename or remove one of them."
             )
 
 
@@ -195,10 +195,10 @@ def read_csv(path: Path, label: str = "label") -> Examples:
     require_names(path, header)
     table = _read_numbers(path, header, delimiter)
     require_no_row_numbers(path, header, table, label)
-    place = header.index(label)
+    index = header.index(label)
     return Examples(
-        np.delete(table, place, axis=1).astype(np.float32),
-        normalise_labels(np.ascontiguousarray(table[:, place])),
+        np.delete(table, index, axis=1).astype(np.float32),
+        normalise_labels(np.ascontiguousarray(table[:, index])),
     )
 
 

@@ -19,7 +19,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import UsageError
-from flobc.learning.determinism import own_randomness
+from flobc.learning.pytorch.determinism import own_randomness
 from flobc.learning.task import (
     DataSource,
     Evaluation,
@@ -32,18 +32,21 @@ from flobc.learning.task import (
     Vector,
     compute_tensor_digest,
 )
-from flobc.protocol.params import TensorKind
+from flobc.protocol.genesis import TensorKind
 
 if TYPE_CHECKING:
-    from flobc.learning.flower.app import FlowerApp
-    from flobc.learning.flower.plans import Arrays, ServerPlan
+    from flobc.learning.integrations.flower.app import FlowerApp
+    from flobc.learning.integrations.flower.strategy_adapter import Arrays, ServerPlan
 
 _TEXT = re.compile(r"(?P<path>.*?)(?P<overrides>(\s+[\w.-]+=.*)?)", re.DOTALL)
 _PARTITIONS = re.compile(r"(?<!\S)num-partitions=(\d+)(?!\S)")
-_AT_CLIENT, _AT_SERVER = 0, 1
+_AT_CLIENT = 0
+_AT_SERVER = 1
 """Labels of the examples: whether the ClientApp evaluates the partition, or the ServerApp if it can."""
 _STATISTICS: dict[str, TensorKind] = {"running_mean": "buffer", "running_var": "variance"}
-_LOSS, _ACCURACY, _COUNT = r"\w*loss", "acc|accuracy", "examples"
+_LOSS = r"\w*loss"
+_ACCURACY = "acc|accuracy"
+_COUNT = "examples"
 """Patterns for a word in the name of a metric, such as ``test_logloss``, ``eval_acc`` or ``num-examples``."""
 
 
@@ -55,8 +58,8 @@ def build_flower_task(text: str) -> FlowerTask:
 
     **Raises** UsageError if there is no usable app.
     """
-    found = _TEXT.fullmatch(text)
-    path, overrides = (found["path"].rstrip(), found["overrides"].strip()) if found else (text, "")
+    match = _TEXT.fullmatch(text)
+    path, overrides = (match["path"].rstrip(), match["overrides"].strip()) if match else (text, "")
     folder = Path(path).expanduser()
     if not path or not (folder / "pyproject.toml").is_file():
         raise UsageError(
@@ -64,7 +67,7 @@ def build_flower_task(text: str) -> FlowerTask:
             "folder that flwr new created, as flower:PATH."
         )
     try:
-        from flobc.learning.flower.app import FlowerApp  # noqa: PLC0415 - flwr is optional
+        from flobc.learning.integrations.flower.app import FlowerApp  # noqa: PLC0415 - flwr is optional
     except ModuleNotFoundError as error:
         if error.name != "flwr":
             raise
@@ -179,27 +182,30 @@ class FlowerTask:
         Clients evaluate for validators, and the server measures the test accuracy. If one of them does not evaluate,
         the other does it. **Raises** UsageError if none of them returns a loss.
         """
-        arrays, nodes = self._unpack(vector), _list_nodes(examples)
+        arrays = self._unpack(vector)
+        nodes = _list_nodes(examples)
         with _calling(0):
             if examples.labels[0] == _AT_CLIENT:
-                found = self._evaluate_at_clients(arrays, nodes) or self._evaluate_at_server(arrays, _LOSS)
+                evaluation = self._evaluate_at_clients(arrays, nodes) or self._evaluate_at_server(arrays, _LOSS)
             else:
-                found = self._evaluate_at_server(arrays, _LOSS, _ACCURACY) or self._evaluate_at_clients(arrays, nodes)
-        if found is None:
+                evaluation = self._evaluate_at_server(arrays, _LOSS, _ACCURACY) or self._evaluate_at_clients(
+                    arrays, nodes
+                )
+        if evaluation is None:
             raise UsageError(
                 f"Validators score updates by their loss, but {self.name} returns none when it evaluates its model; "
                 "return a metric named loss from a function with @app.evaluate() in the ClientApp, or from evaluate_fn."
             )
-        return found
+        return evaluation
 
     def _evaluate_at_clients(self, arrays: Arrays, nodes: Iterable[dict[str, Any]]) -> Evaluation | None:
         """Return the mean over all partitions, weighted by their examples. Return None if clients return no loss."""
         parts = []
         for node in nodes:
-            found = self._app.evaluate(arrays, self._plan.evaluation, node)
-            if found is None or _find(found, _LOSS) is None:
+            evaluation = self._app.evaluate(arrays, self._plan.evaluation, node)
+            if evaluation is None or _find(evaluation, _LOSS) is None:
                 return None
-            parts.append(_build_evaluation(found))
+            parts.append(_build_evaluation(evaluation))
         weights = [part.examples for part in parts]
         loss, accuracy = (
             float(np.average([getattr(part, name) for part in parts], weights=weights)) for name in ("loss", "accuracy")
@@ -208,15 +214,15 @@ class FlowerTask:
 
     def _evaluate_at_server(self, arrays: Arrays, *useful: str) -> Evaluation | None:
         """Return the ServerApp's evaluation, or None if it returns no ``useful`` metric."""
-        found = self._plan.evaluate_centrally(arrays) or {}
-        return None if all(_find(found, word) is None for word in useful) else _build_evaluation(found)
+        metrics = self._plan.evaluate_centrally(arrays) or {}
+        return None if all(_find(metrics, word) is None for word in useful) else _build_evaluation(metrics)
 
     def pack(self, arrays: Mapping[str, npt.NDArray[Any]]) -> Vector:
         """Return the vector of a model. **Raises** UsageError if its arrays are not those of the first model."""
         shapes = {tensor.name: tensor.shape for tensor in self._info.tensors}
-        found = {name: array.shape for name, array in arrays.items()}
-        if found != shapes:
-            odd = next(iter({**shapes, **found}.items() - shapes.items()), None) or next(iter(shapes.items()))
+        actual_shapes = {name: array.shape for name, array in arrays.items()}
+        if actual_shapes != shapes:
+            odd = next(iter({**shapes, **actual_shapes}.items() - shapes.items()), None) or next(iter(shapes.items()))
             raise UsageError(
                 f"{self.name} returned another model than the ServerApp's first one (see the array {odd[0]!r}). A "
                 "chain averages models, so all of them need the same arrays with the same shapes."

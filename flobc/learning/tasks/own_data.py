@@ -17,18 +17,19 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
+from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
-from flobc.learning.data.encoding import read_encoding
-from flobc.learning.data.own import UNBALANCED, OwnData, Wishes, find_most_frequent, load_own, read_schema
-from flobc.learning.data_name import ENCODING, DataName, resolve
+from flobc.learning.data.loader import UNBALANCED, DataOptions, LoadedData, find_most_frequent, load_own, read_schema
+from flobc.learning.data.table_encoding import read_encoding
 from flobc.learning.models import build_image_cnn, build_mlp, build_resnet18, build_softmax
-from flobc.learning.objectives import OBJECTIVES, Objective, find_scores
-from flobc.learning.suggest import suggest
+from flobc.learning.pytorch.objectives import OBJECTIVES, Objective, find_scores
+from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import DataSource, Splits, TrainSettings
-from flobc.learning.torch_task import TorchTask
+from flobc.learning.task_uri import ENCODING, TaskUri, resolve
 
 HIDDEN = (64, 32)
-_IMAGE_MODELS, _TABLE_MODELS = ("cnn", "mlp", "linear", "resnet18"), ("mlp", "linear")
+_IMAGE_MODELS = ("cnn", "mlp", "linear", "resnet18")
+_TABLE_MODELS = ("mlp", "linear")
 # A fixed number of steps, so that a round on a large table is quick, and small shards are not learnt by heart.
 SETTINGS = TrainSettings(optimizer="adam", learning_rate=0.002, batch_size=32, epochs=None, steps=10)
 
@@ -44,10 +45,10 @@ REGRESSION = Objective(OBJECTIVES["mse"].loss, _explain_variance)
 class DataTask(TorchTask):
     """A task whose model, loss and encoding follow from the data that it loads."""
 
-    def __init__(self, options: DataName) -> None:
+    def __init__(self, options: TaskUri) -> None:
         super().__init__(str(options), self._build_module, self._load_splits, SETTINGS)
         self._options = options
-        self._data: OwnData | None = None
+        self._data: LoadedData | None = None
 
     @property
     def notes(self) -> Sequence[str]:
@@ -61,22 +62,23 @@ class DataTask(TorchTask):
         """
         with self._lock:
             if self._data is None and self._options.schema:
-                found = read_schema(resolve(self._options.schema, self._source.directory)).to_json()
+                encoding = read_schema(resolve(self._options.schema, self._source.directory)).to_json()
             else:
                 if self._data is None:
                     self.load(self._source)
                 assert self._data is not None
-                found = self._data.encoding
-            return {**found, "model": self._choose_model(found)}
+                encoding = self._data.encoding
+            return {**encoding, "model": self._choose_model(encoding)}
 
     def _load_splits(self, source: DataSource) -> Splits:
         options = self._options
         schema = resolve(options.schema, source.directory) if options.schema else None
-        wishes = Wishes(options.label, options.partition_by, schema, int(options.size or 0))
-        data = load_own(resolve(options.path, source.directory), wishes)
+        data_options = DataOptions(options.label, options.partition_by, schema, int(options.size or 0))
+        data = load_own(resolve(options.path, source.directory), data_options)
         with self._lock:
             self._data = data
-            classes, labels = count_classes(data.encoding), data.splits.train.labels
+            classes = count_classes(data.encoding)
+            labels = data.splits.train.labels
             self._objective = OBJECTIVES["cross_entropy"] if classes else REGRESSION
             if classes and len(labels) and labels.ndim == 1 and find_most_frequent(labels)[0] > UNBALANCED:
                 self.metrics = ("accuracy", "balanced_accuracy")
@@ -101,7 +103,8 @@ def count_classes(encoding: Mapping[str, Any]) -> int:
 def build_module(encoding: Mapping[str, Any]) -> nn.Module:
     """Return the untrained model for data with this encoding, which it holds as the tensor ``encoding``."""
     shape = encoding["shape"] if "shape" in encoding else [read_encoding(encoding, "The task").width]
-    outputs, size = count_classes(encoding) or 1, int(np.prod(shape))
+    outputs = count_classes(encoding) or 1
+    size = int(np.prod(shape))
     if encoding["model"] == "cnn":
         module = build_image_cnn(outputs, *shape)
     elif encoding["model"] == "resnet18":

@@ -12,17 +12,17 @@ from functools import partial
 from pathlib import Path
 from types import ModuleType
 
+from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
-from flobc.learning.data_name import PREFIX, parse_data_name
-from flobc.learning.suggest import suggest
 from flobc.learning.task import Task, TrainSettings
+from flobc.learning.task_uri import PREFIX, parse_data_name
 from flobc.learning.tasks.synthetic import SyntheticOptions, build_synthetic_task
 
 _METHODS = ("model_info", "initial_vector", "load", "train", "evaluate")
 
 
 def _build_images(name: str, model: str) -> Task:
-    from flobc.learning.tasks.images import build_image_task  # noqa: PLC0415 - loads torch, which takes seconds
+    from flobc.learning.tasks.image_classification import build_image_task  # noqa: PLC0415 - loads torch, which takes seconds
 
     return build_image_task(name, model)
 
@@ -107,25 +107,25 @@ def _import_file(path: Path, attribute: str) -> Task:
     folder = path.absolute().parent
     if attribute:
         return _import_task(path.stem, attribute, folder)
-    found = vars(_import_module(path.stem, folder))
-    names = [name for name, item in found.items() if not inspect.isclass(item) and isinstance(item, Task)]
-    if len({id(found[name]) for name in names}) == 1:
-        return _check_task(found[names[0]], f"{path}:{names[0]}")
+    namespace = vars(_import_module(path.stem, folder))
+    names = [name for name, item in namespace.items() if not inspect.isclass(item) and isinstance(item, Task)]
+    if len({id(namespace[name]) for name in names}) == 1:
+        return _check_task(namespace[names[0]], f"{path}:{names[0]}")
     which = f"several tasks; choose one, such as {path}:{names[0]}" if names else "no task; see docs/tasks.md"
     raise UsageError(f"The file {path} defines {which}.")
 
 
 def _import_task(module_name: str, attribute: str, folder: Path | None = None) -> Task:
-    found: object = _import_module(module_name, folder or Path.cwd())
+    candidate: object = _import_module(module_name, folder or Path.cwd())
     for part in attribute.split("."):
-        if not hasattr(found, part):
-            names = tuple(name for name in vars(found) if not name.startswith("_"))
+        if not hasattr(candidate, part):
+            names = tuple(name for name in vars(candidate) if not name.startswith("_"))
             raise UsageError(
                 f"The module {module_name!r} has no object {attribute!r}{suggest(part, names)} "
                 "Give package.module:object."
             )
-        found = getattr(found, part)
-    return _check_task(found, f"{module_name}:{attribute}")
+        candidate = getattr(candidate, part)
+    return _check_task(candidate, f"{module_name}:{attribute}")
 
 
 def _import_module(module_name: str, folder: Path) -> ModuleType:
@@ -162,15 +162,15 @@ def _looking_first(folder: Path) -> Iterator[None]:
         sys.path.append(str(folder))
 
 
-def _check_task(found: object, path: str) -> Task:
-    """Return ``found`` if it is a task. **Raises** UsageError that lists what is missing."""
-    if inspect.isclass(found):
-        raise UsageError(f"{path} is a class; give an object made from it, such as task = {found.__name__}(...).")
-    missing = [name for name in _METHODS if not callable(getattr(found, name, None))]
-    if not isinstance(getattr(found, "name", None), str):
+def _check_task(candidate: object, path: str) -> Task:
+    """Return ``candidate`` if it is a task. **Raises** UsageError that lists what is missing."""
+    if inspect.isclass(candidate):
+        raise UsageError(f"{path} is a class; give an object made from it, such as task = {candidate.__name__}(...).")
+    missing = [name for name in _METHODS if not callable(getattr(candidate, name, None))]
+    if not isinstance(getattr(candidate, "name", None), str):
         missing.append("name")
-    if not isinstance(getattr(found, "default_settings", None), TrainSettings):
+    if not isinstance(getattr(candidate, "default_settings", None), TrainSettings):
         missing.append("default_settings")
-    if missing or not isinstance(found, Task):
+    if missing or not isinstance(candidate, Task):
         raise UsageError(f"{path} is not a task: it lacks {', '.join(missing)}; see docs/tasks.md.")
-    return found
+    return candidate

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from flobc.errors import UsageError
-from flobc.learning.secret_seed import get_public_seed
-from flobc.learning.shards import split_three_ways
+from flobc.learning.data.partitioning import split_three_ways
+from flobc.learning.privacy.secret_seed import get_public_seed
 from flobc.learning.task import (
     DataSource,
     Evaluation,
@@ -26,7 +26,7 @@ from flobc.learning.task import (
 if TYPE_CHECKING:
     from torch import nn
 
-    from flobc.learning.torch_task import TorchTask
+    from flobc.learning.pytorch.task import TorchTask
 
 
 @dataclass(frozen=True)
@@ -77,7 +77,7 @@ def build_synthetic_task(options: SyntheticOptions, name: str) -> TorchTask | Tr
         return TrivialTask(name, options)
     # the trivial task does not need torch, which takes seconds to import
     from flobc.learning.models import build_mlp  # noqa: PLC0415
-    from flobc.learning.torch_task import TorchTask  # noqa: PLC0415
+    from flobc.learning.pytorch.task import TorchTask  # noqa: PLC0415
 
     def build_model() -> nn.Module:
         return build_mlp(options.features, (32,), options.classes)

@@ -33,7 +33,8 @@ from flobc.protocol.trust_policies import admit
 
 
 def _validate_invitation(state: ChainState, join: Join) -> Invitation:
-    admission, invitation = state.params.admission, join.invitation
+    admission = state.params.admission
+    invitation = join.invitation
     if invitation is None:
         raise RemoteProtocolError("CHAIN-9", "an invitation", "none")
     if invitation.operator != admission.operator or invitation.chain != state.chain or not verify_message(invitation):
@@ -54,7 +55,8 @@ def apply_join(state: ChainState, join: Join) -> ChainState:
 
     **Raises** RemoteProtocolError if the chain's admission mode or its limits do not allow it.
     """
-    core, admission = state.core, state.params.admission
+    core = state.core
+    admission = state.params.admission
     validate_public_key(join.trainer)
     if join.trainer in core.trainers or join.trainer in state.genesis.validators:
         raise RemoteProtocolError("CHAIN-9", "a key that is not a member yet", join.trainer.hex()[:12])
@@ -113,7 +115,8 @@ def apply_evidence(state: ChainState, evidence: Evidence) -> ChainState:
     **Raises** RemoteProtocolError if the two records do not conflict, if a signature is invalid, or if the node was
     already punished.
     """
-    first, second = decode_record(evidence.first), decode_record(evidence.second)
+    first = decode_record(evidence.first)
+    second = decode_record(evidence.second)
     if evidence.first >= evidence.second:
         raise RemoteProtocolError("CHAIN-12", "the two records in ascending order", "another order")
     if not (isinstance(first, UpdateHeader | Seal) and isinstance(second, UpdateHeader | Seal)):

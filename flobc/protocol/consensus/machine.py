@@ -32,12 +32,12 @@ from typing import Any
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Block, compute_header_digest
+from flobc.protocol.consensus.access_grants import apply_grant
 from flobc.protocol.consensus.admission import apply_evidence, apply_join
-from flobc.protocol.consensus.assessing import apply_assessment, apply_scoring_timeout
-from flobc.protocol.consensus.closing import close_if_due
-from flobc.protocol.consensus.forgetting import apply_forget, apply_forgotten
-from flobc.protocol.consensus.granting import apply_grant
-from flobc.protocol.consensus.reading import apply_reading_key
+from flobc.protocol.consensus.erasure import apply_forget, apply_forgotten
+from flobc.protocol.consensus.key_rotation import apply_reading_key
+from flobc.protocol.consensus.round_closing import close_if_due
+from flobc.protocol.consensus.scoring_phase import apply_assessment, apply_scoring_timeout
 from flobc.protocol.consensus.state import ChainState, ClosedRound
 from flobc.protocol.consensus.voting import apply_vote_batch
 from flobc.protocol.copying import replace
@@ -173,7 +173,8 @@ class Step:
 
         The seal that certifies a block also closes the next round if all votes of the next round have already arrived.
         """
-        closed, before = self.after.closed, self.before.closed
+        closed = self.after.closed
+        before = self.before.closed
         return None if closed is None or (before is not None and before.height == closed.height) else closed
 
 

@@ -32,10 +32,9 @@ from flobc.protocol.blocks import (
     compute_evidence_root,
     compute_header_digest,
 )
-from flobc.protocol.bounds import compute_lower_median
-from flobc.protocol.chain_params import ChainParams, PrivacyParams
 from flobc.protocol.copying import replace
 from flobc.protocol.encoding import I32, I64, U16, U32, U64, Digest, Key, compute_digest, decode, tagged
+from flobc.protocol.genesis import Genesis, Parent, get_chain_id, get_quorum, validate_genesis
 from flobc.protocol.joint_scoring import LossHistory
 from flobc.protocol.messages import (
     BaseReport,
@@ -47,7 +46,8 @@ from flobc.protocol.messages import (
     Treatment,
     UpdateHeader,
 )
-from flobc.protocol.params import Genesis, Parent, get_chain_id, get_quorum, validate_genesis
+from flobc.protocol.parameter_fields import compute_lower_median
+from flobc.protocol.params import ChainParams, PrivacyParams
 from flobc.protocol.sync import RoundView
 from flobc.protocol.trust import TrustState
 from flobc.protocol.trust_policies import admit_genesis, carry
@@ -246,12 +246,12 @@ class ClosedRound:
             if proposal.result == result:
                 return proposal  # this saves hashing all decisions again
         decisions = list(self.body.decisions)
-        places = [place for place, item in enumerate(decisions) if item.is_aggregated]
-        if not len(places) == len(result.shares) == len(result.treatments):
-            found = f"{len(result.shares)} shares and {len(result.treatments)} treatments"
-            raise RemoteProtocolError("ROUND-13", f"a share and a treatment for each of {len(places)} updates", found)
-        for place, share, treatment in zip(places, result.shares, result.treatments, strict=True):
-            decisions[place] = replace(decisions[place], share=share, treatment=treatment)
+        indices = [index for index, item in enumerate(decisions) if item.is_aggregated]
+        if not len(indices) == len(result.shares) == len(result.treatments):
+            actual = f"{len(result.shares)} shares and {len(result.treatments)} treatments"
+            raise RemoteProtocolError("ROUND-13", f"a share and a treatment for each of {len(indices)} updates", actual)
+        for index, share, treatment in zip(indices, result.shares, result.treatments, strict=True):
+            decisions[index] = replace(decisions[index], share=share, treatment=treatment)
         body = replace(self.body, decisions=tuple(decisions))
         root = compute_decisions_root(body.decisions)
         header = replace(
@@ -430,7 +430,8 @@ def carry_core(genesis: Genesis, core: CoreState, parent: Parent) -> CoreState:
         ) from error
     if genesis.initial_model != parent.header.model:
         raise UsageError("The model in the genesis is not the parent's last model; assemble the genesis again.")
-    params, mode = genesis.params, parent.params.admission.mode
+    params = genesis.params
+    mode = parent.params.admission.mode
     bounds = core.norm_bounds
     if params.aggregation == parent.params.aggregation:
         # Approvals are checked elsewhere, so this state may be forged. If it has no bound for its height, the default
@@ -480,7 +481,7 @@ def decode_state(data: bytes, digest: bytes) -> CoreState:
 
     **Raises** RemoteProtocolError if ``data`` does not have this digest.
     """
-    found = compute_state_digest(data)
-    if found != digest:
-        raise RemoteProtocolError("CHAIN-8", f"the state {digest.hex()[:12]}", found.hex()[:12])
+    actual = compute_state_digest(data)
+    if actual != digest:
+        raise RemoteProtocolError("CHAIN-8", f"the state {digest.hex()[:12]}", actual.hex()[:12])
     return decode(CoreState, data)

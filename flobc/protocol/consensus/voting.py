@@ -13,7 +13,6 @@ payloads.
 from __future__ import annotations
 
 from flobc.errors import RemoteProtocolError
-from flobc.protocol.bounds import count_keys_bytes
 from flobc.protocol.consensus.state import (
     MAX_UPDATES,
     ChainState,
@@ -24,8 +23,9 @@ from flobc.protocol.consensus.state import (
     build_identity_key,
 )
 from flobc.protocol.copying import replace
+from flobc.protocol.genesis import SCORE_ONE, Genesis
 from flobc.protocol.messages import BaseReport, Fault, UpdateHeader, Vote, VoteBatch, compute_update_id, verify_header
-from flobc.protocol.params import SCORE_ONE, Genesis
+from flobc.protocol.parameter_fields import count_keys_bytes
 from flobc.protocol.sync import is_base_allowed, is_k_allowed
 
 MAX_COORDINATE_BYTES = 4
@@ -70,14 +70,16 @@ def _add_headers(state: ChainState, headers: tuple[UpdateHeader, ...]) -> ChainS
     if not headers:
         return state
     core = state.core
-    pending, known, trainers = dict(core.pending), dict(core.known), dict(core.trainers)
-    for place, header in enumerate(headers):
+    pending = dict(core.pending)
+    known = dict(core.known)
+    trainers = dict(core.trainers)
+    for index, header in enumerate(headers):
         identity = build_identity_key(header)
         is_open = identity not in known and is_base_open(state, header.trainer, header.base_height)
         if not is_open or not is_well_formed(state, header):
             continue  # skip only this header: it came too late, and its sender may be honest (ROUND-4)
         update = compute_update_id(header)
-        pending[update] = PendingUpdate(header, core.position, place, {})
+        pending[update] = PendingUpdate(header, core.position, index, {})
         known[identity] = KnownHeader(update, header.trainer, header.base_height, header.payload_root, core.position)
         entry = trainers[header.trainer]
         # The log lacks updates that came too late. So the trainer's own count is used, unless it is too low (PRIV-16).

@@ -19,8 +19,8 @@ from flobc.protocol.blocks import EMPTY_BODY, Block, Header, find_body_defect
 from flobc.protocol.consensus.machine import Step
 from flobc.protocol.consensus.state import ChainState, CoreState, build_closed_round, build_initial_state
 from flobc.protocol.encoding import U64, compute_digest
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Seal
-from flobc.protocol.params import Genesis
 from flobc.protocol.roles.light_client import LightClient
 
 
@@ -53,8 +53,10 @@ def resume(genesis: Genesis, checkpoint: Checkpoint) -> ChainState:
 
     **Raises** VerificationError if the checkpoint is not proved by a quorum of the genesis validators.
     """
-    block, header = checkpoint.block, checkpoint.block.header
-    initial, client = build_initial_state(genesis), LightClient(genesis)
+    block = checkpoint.block
+    header = checkpoint.block.header
+    initial = build_initial_state(genesis)
+    client = LightClient(genesis)
     if checkpoint.parent.height:
         client.jump(checkpoint.parent, checkpoint.certificate)
     client.accept(header, block.certificate)

@@ -8,8 +8,8 @@ from __future__ import annotations
 from flobc.errors import VerificationError
 from flobc.protocol.blocks import Header, compute_header_digest
 from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.genesis import Genesis, get_quorum
 from flobc.protocol.messages import Seal, verify_message
-from flobc.protocol.params import Genesis, get_quorum
 
 Certificate = tuple[Seal, ...]
 
@@ -36,7 +36,8 @@ class LightClient:
 
     def follow(self, header: Header) -> None:
         """Accept a header that the caller has verified itself."""
-        self.head, self.head_digest = header, compute_header_digest(header)
+        self.head = header
+        self.head_digest = compute_header_digest(header)
 
     def require_link(self, header: Header, certificate: Certificate, parent: bytes, height: int) -> None:
         """Check that ``header`` is certified, has this height, and follows the header with the digest ``parent``.

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from flobc.protocol.chain_params import ChainParams
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.voting import is_base_open
 from flobc.protocol.copying import replace
 from flobc.protocol.messages import Join, UpdateHeader
+from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.duties import Duty, Publish, Train
 from flobc.protocol.sync import is_k_allowed
 

@@ -19,8 +19,8 @@ from itertools import islice, zip_longest
 from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.admission import apply_evidence, build_evidence, is_equivocation
-from flobc.protocol.consensus.assessing import GRACE_PARTS, get_solo, get_timer_step
-from flobc.protocol.consensus.reading import get_recipients
+from flobc.protocol.consensus.key_rotation import get_recipients
+from flobc.protocol.consensus.scoring_phase import GRACE_PARTS, get_solo, get_timer_step
 from flobc.protocol.consensus.state import (
     ChainState,
     ClosedRound,
@@ -31,6 +31,7 @@ from flobc.protocol.consensus.state import (
 )
 from flobc.protocol.consensus.voting import is_base_open, is_well_formed
 from flobc.protocol.copying import replace
+from flobc.protocol.genesis import SCORE_ONE, Genesis, get_chain_id
 from flobc.protocol.messages import (
     Assessment,
     Evidence,
@@ -48,7 +49,6 @@ from flobc.protocol.messages import (
     read_record,
     verify_message,
 )
-from flobc.protocol.params import SCORE_ONE, Genesis, get_chain_id
 from flobc.protocol.roles.duties import (
     Aggregate,
     Assess,
@@ -59,7 +59,7 @@ from flobc.protocol.roles.duties import (
     RunTimer,
     ScoreUpdate,
 )
-from flobc.protocol.roles.reading import get_reading_duties
+from flobc.protocol.roles.key_rotation import get_reading_duties
 from flobc.protocol.sync import decide, get_target, get_timer_ms, is_base_allowed
 
 MAX_BASES = 8
@@ -129,15 +129,19 @@ def on_payloads_complete(role: ValidatorRole, state: ChainState, headers: Iterab
     sound = [item for item in headers if item.trainer in state.core.trainers and is_well_formed(state, item)]
     if not sound:
         return role
-    held, identities, evidence = dict(role.headers), dict(role.identities), dict(role.evidence)
+    held = dict(role.headers)
+    identities = dict(role.identities)
+    evidence = dict(role.evidence)
     for header in sound:
-        identity, update = build_identity_key(header), compute_update_id(header)
+        identity = build_identity_key(header)
+        update = compute_update_id(header)
         if identity in identities:
             other = held[identities[identity]]
             if identity not in evidence and is_equivocation(other, header):
                 evidence[identity] = build_evidence(encode_record(other), encode_record(header))
         elif _is_open(state, update, header):
-            held[update], identities[identity] = header, update
+            held[update] = header
+            identities[identity] = update
     if len(held) == len(role.headers) and len(evidence) == len(role.evidence):
         return role
     return replace(role, headers=held, identities=identities, evidence=evidence)
@@ -169,13 +173,14 @@ def on_evaluated(role: ValidatorRole, base: BaseEvaluation) -> ValidatorRole:
 
 def on_scored(role: ValidatorRole, votes: Iterable[Vote]) -> ValidatorRole:
     """Return the role after the validator scored updates or found faults in them."""
-    found = {vote.update: vote for vote in votes}
-    return replace(role, votes={**role.votes, **found}, unlogged={**role.unlogged, **found})
+    by_update = {vote.update: vote for vote in votes}
+    return replace(role, votes={**role.votes, **by_update}, unlogged={**role.unlogged, **by_update})
 
 
 def forget_logged(role: ValidatorRole, state: ChainState) -> ValidatorRole:
     """Return the role without the ``unlogged`` votes that the log contains by now. This saves time later."""
-    pending, key = state.core.pending, role.key
+    pending = state.core.pending
+    key = role.key
     left = {
         update: vote
         for update, vote in role.unlogged.items()
@@ -309,7 +314,9 @@ def are_votes_due(role: ValidatorRole, state: ChainState) -> bool:
     - the votes of enough other validators are in the log, so that this validator's vote decides an update, or
     - the round would close if all validators had judged the same updates as this one.
     """
-    core, sync, view = state.core, state.params.sync, state.round_view
+    core = state.core
+    sync = state.params.sync
+    view = state.round_view
     if core.step > 0 or (core.height + 1, core.step) in role.expired:
         return True
     if any(len(core.pending[update].votes) + 1 == state.quorum for update in role.unlogged if update in core.pending):
@@ -426,7 +433,9 @@ def _get_sealing_duties(role: ValidatorRole, state: ChainState, closed: ClosedRo
 
 
 def _get_timer_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
-    height, scoring, sync = state.core.height + 1, state.scoring, state.params.sync
+    height = state.core.height + 1
+    scoring = state.scoring
+    sync = state.params.sync
     step = state.core.step if scoring is None else get_timer_step(state, scoring)
     if step is None:
         return []

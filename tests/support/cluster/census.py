@@ -17,7 +17,7 @@ from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
 from flobc.chain.run_directory import load_genesis_file
 from flobc.errors import FlobcError, TransientError, VerificationError
-from flobc.operator.load.census import BlockBook, UpdateCensus
+from flobc.ops.load_test.delivery_check import DecisionLog, DeliveryCheck
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import Block, compute_header_digest
 
@@ -29,7 +29,7 @@ RETRY_S = 1.0
 class Follower:
     """Takes in every block as ledgers tell it, and asks again while none answers."""
 
-    def __init__(self, ledger: str, book: BlockBook) -> None:
+    def __init__(self, ledger: str, book: DecisionLog) -> None:
         self._client = LedgerClient((ledger,), None)
         self._book = book
         self._head = b""
@@ -58,10 +58,10 @@ class Follower:
 def main(genesis: str, ledger: str, kafka: str) -> None:
     """Count until the process is ended."""
     chain = load_genesis_file(Path(genesis))
-    book = BlockBook(chain)
+    book = DecisionLog(chain)
     follower = Follower(ledger, book)
     topic = KafkaTopic(KafkaSettings(kafka, "census"), get_topic_names(chain)[1])
-    with UpdateCensus(topic, lambda: book.height, from_start=True) as census:
+    with DeliveryCheck(topic, lambda: book.height, from_start=True) as census:
         while True:
             time.sleep(REPORT_S)
             if follower.failure is not None:
@@ -70,7 +70,7 @@ def main(genesis: str, ledger: str, kafka: str) -> None:
                 census.catch_up(CATCH_UP_S)
             except TransientError:
                 continue  # Kafka may be away for a while
-            height, fates = book.height, census.count_fates(book)
+            height, fates = book.height, census.count_statuses(book)
             counts = {fate.value: number for fate, number in fates.items()}
             print(json.dumps({"height": height, "updates": sum(fates.values()), **counts}), flush=True)
 

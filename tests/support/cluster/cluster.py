@@ -38,8 +38,8 @@ class Cluster:
 
     def read(self, *arguments: str) -> dict[str, Any]:
         """What ``kubectl get`` finds."""
-        found: dict[str, Any] = json.loads(self.kubectl("get", *arguments, "--output", "json"))
-        return found
+        actual: dict[str, Any] = json.loads(self.kubectl("get", *arguments, "--output", "json"))
+        return actual
 
     def helm(self, *arguments: str, program: str = "", timeout_s: float = 600, check: bool = True) -> str:
         """Run Helm, the newest unless another is named, and return what it prints. **Raises** RuntimeError."""

@@ -28,7 +28,7 @@ class Counting:
         mounts = [{"name": name, "mountPath": f"/{name}"} for name in ("program", "chain")]
         container = {"name": NAME, "image": f"flobc-ledger:{__version__}", "command": command, "volumeMounts": mounts}
         maps = {"program": NAME, "chain": f"{release.name}-chain"}
-        volumes = [{"name": name, "configMap": {"name": found}} for name, found in maps.items()]
+        volumes = [{"name": name, "configMap": {"name": actual}} for name, actual in maps.items()]
         pod = {
             "apiVersion": "v1",
             "kind": "Pod",
@@ -43,11 +43,11 @@ class Counting:
         """Nothing is lost or decided twice up to a block that is made from now on; printed and returned."""
         height = max(self._release.read_height(), 0) + 1
         self._release.wait_until(f"a census at block {height}", lambda: self._read().get("height", 0) >= height)
-        found = self._read()
-        print(f"\n  {what}: {json.dumps(found)}", end="", flush=True)
-        assert found["updates"] > 0
-        assert found.get("lost", 0) == 0, found
-        return found
+        actual = self._read()
+        print(f"\n  {what}: {json.dumps(actual)}", end="", flush=True)
+        assert actual["updates"] > 0
+        assert actual.get("lost", 0) == 0, actual
+        return actual
 
     def _read(self) -> dict[str, Any]:
         """The newest count; a pod that ended found something, and says what."""
@@ -55,5 +55,5 @@ class Counting:
         phase = self._release.kubectl("get", "pod", NAME, "--output", "jsonpath={.status.phase}")
         assert phase in ("Pending", "Running"), said
         lines = [line for line in said.splitlines() if line.startswith("{")]
-        found: dict[str, Any] = json.loads(lines[-1]) if lines else {}
-        return found
+        actual: dict[str, Any] = json.loads(lines[-1]) if lines else {}
+        return actual

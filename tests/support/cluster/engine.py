@@ -15,8 +15,8 @@ import tarfile
 from dataclasses import dataclass
 from pathlib import Path
 
-from flobc.adapters.processes import DetachedProcess
-from flobc.operator.kafka import KAFKA_VERSION, fetch_jars
+from flobc.adapters.detached_processes import DetachedProcess
+from flobc.ops.local.kafka import KAFKA_VERSION, fetch_jars
 from flobc.version import __version__
 from tests.support.cluster.binaries import get_cache
 from tools.setup import find_cpu_wheel
@@ -98,16 +98,16 @@ def build_images(engine: Engine) -> list[str]:
 def _find_client() -> str | None:
     """The first client on the path that can build with BuildKit, else the first one."""
     folders = os.environ.get("PATH", "").split(os.pathsep)
-    clients = [found for folder in folders if (found := shutil.which("docker", path=folder))]
+    clients = [actual for folder in folders if (actual := shutil.which("docker", path=folder))]
     return next((client for client in clients if _can_build(client)), clients[0] if clients else None)
 
 
 def _can_build(client: str) -> bool:
     """Whether BuildKit is in the client, as before 23, or beside it."""
     said = subprocess.run([client, "--version"], capture_output=True, text=True, check=False).stdout
-    found = re.search(r"version (\d+)\.", said)
+    actual = re.search(r"version (\d+)\.", said)
     beside = subprocess.run([client, "buildx", "version"], capture_output=True, check=False).returncode == 0
-    return beside or (found is not None and int(found[1]) < 23)
+    return beside or (actual is not None and int(actual[1]) < 23)
 
 
 def _answers(client: str, environment: dict[str, str]) -> bool:

@@ -22,7 +22,7 @@ from typing import IO
 
 import grpc
 
-from flobc.adapters.processes import DetachedProcess
+from flobc.adapters.detached_processes import DetachedProcess
 from tests.support.cluster.binaries import KUBERNETES_PROGRAMS, Binaries, find_binaries
 from tests.support.cluster.node_files import ADDRESS, NAME, PAUSE_IMAGE, PODS, SERVICES, write_files
 

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from flobc.adapters.grpc import LedgerClient, Patience
+from flobc.adapters.grpc import LedgerClient, Timeouts
 from flobc.errors import TransientError
 from flobc.protocol.blocks import Block
 from tests.support.cluster.cluster import VALUES_VARIABLE, Cluster
@@ -30,7 +30,7 @@ POLL_S = 0.2
 MOVING_BLOCKS = 3
 """So many more blocks show that the chain has not merely finished what was under way."""
 _FORWARD = re.compile(r"Forwarding from 127\.0\.0\.1:(\d+)")
-_PATIENCE = Patience(retry_s=2)
+_PATIENCE = Timeouts(retry_s=2)
 
 
 class Release:
@@ -67,8 +67,8 @@ class Release:
     def list_objects(self, *kinds: str) -> list[dict[str, Any]]:
         """The release's objects of these kinds, by its label."""
         asked = (",".join(kinds), *self._in, "--selector", f"app.kubernetes.io/instance={self.release}")
-        found: list[dict[str, Any]] = self.cluster.read(*asked)["items"]
-        return found
+        actual: list[dict[str, Any]] = self.cluster.read(*asked)["items"]
+        return actual
 
     def list_ready(self, role: str) -> dict[str, str]:
         """The role's pods that are ready and not about to end, by name, with their numbers."""
@@ -81,8 +81,8 @@ class Release:
         }
 
     def get_replicas(self, role: str) -> int:
-        found: int = self.cluster.read(f"statefulset/{self.name}-{role}", *self._in)["spec"]["replicas"]
-        return found
+        actual: int = self.cluster.read(f"statefulset/{self.name}-{role}", *self._in)["spec"]["replicas"]
+        return actual
 
     def scale_trainers(self, count: int) -> None:
         """Change the number through the API alone, as an operator or an autoscaler does."""
@@ -138,17 +138,17 @@ class Release:
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
             try:
                 assert process.stdout is not None
-                found = _FORWARD.search(process.stdout.readline())
-                if found is None:
+                actual = _FORWARD.search(process.stdout.readline())
+                if actual is None:
                     raise RuntimeError(f"no ledger of {self.release} can be asked")
-                yield f"127.0.0.1:{found[1]}"
+                yield f"127.0.0.1:{actual[1]}"
             finally:
                 process.kill()
 
     def read_entry(self, config_map: str, entry: str) -> bytes:
         """What a ConfigMap holds under a name."""
-        found = self.cluster.read(f"configmap/{config_map}", *self._in)
-        return base64.b64decode(found["binaryData"][entry])
+        actual = self.cluster.read(f"configmap/{config_map}", *self._in)
+        return base64.b64decode(actual["binaryData"][entry])
 
     def verify(self, *options: str) -> dict[str, Any]:
         """What ``flobc verify`` says of the chain; a chain that does not hold is a failed test."""

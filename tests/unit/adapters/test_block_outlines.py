@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from flobc.adapters.grpc import LedgerClient, Patience, clients
+from flobc.adapters.grpc import LedgerClient, Timeouts, clients
 from flobc.adapters.grpc.clients import require_outline
 from flobc.errors import DataError
 from flobc.protocol.blocks import EMPTY_BODY, Backstop, Block, Body, CountedVotes, ScoringPass
@@ -19,16 +19,16 @@ from tests.support.explored import ExploredChain
 from tests.support.made_chain import MadeChain
 
 MANY = 200_000
-HASTE = Patience(call_s=5.0, stream_s=5.0, retry_s=0.2)
+HASTE = Timeouts(call_s=5.0, stream_s=5.0, retry_s=0.2)
 
 
 @pytest.fixture(scope="module")
-def world() -> Iterator[ExploredChain]:
-    world = ExploredChain()
-    world.grow(3)
-    world.open()
-    yield world
-    world.shut()
+def simulation() -> Iterator[ExploredChain]:
+    simulation = ExploredChain()
+    simulation.grow(3)
+    simulation.open()
+    yield simulation
+    simulation.shut()
 
 
 def with_body(**changes: object) -> Callable[[Block], Block]:
@@ -48,9 +48,9 @@ LIES = {
 
 
 @pytest.mark.parametrize("lie", list(LIES))
-def test_a_block_of_many_empty_items_is_refused_before_it_is_decoded(world: ExploredChain, lie: str) -> None:
+def test_a_block_of_many_empty_items_is_refused_before_it_is_decoded(simulation: ExploredChain, lie: str) -> None:
     """CHAIN-7: decisions, headers and votes are as many as the header counts."""
-    block = world.blocks.get(2)
+    block = simulation.blocks.get(2)
     assert block is not None
     data = encode(LIES[lie](block))
     tracemalloc.start()
@@ -61,10 +61,10 @@ def test_a_block_of_many_empty_items_is_refused_before_it_is_decoded(world: Expl
     assert peak < 1 << 20
 
 
-def test_a_client_refuses_it(world: ExploredChain, monkeypatch: pytest.MonkeyPatch) -> None:
-    ledger = LedgerClient([world.address], patience=HASTE)
+def test_a_client_refuses_it(simulation: ExploredChain, monkeypatch: pytest.MonkeyPatch) -> None:
+    ledger = LedgerClient([simulation.address], patience=HASTE)
     try:
-        world.blocks.lies[3] = LIES["votes"]
+        simulation.blocks.lies[3] = LIES["votes"]
         with pytest.raises(DataError, match="differ in number"):
             ledger.get_block(3)
         monkeypatch.setattr(clients, "MAX_BLOCK_BYTES", 1000)
@@ -81,7 +81,7 @@ def test_honest_blocks_pass_whatever_they_hold_and_cut_ones_never() -> None:
     assert block is not None
     bare = replace(block, header=replace(block.header, loss=None, accuracy=None), certificate=())
     told = replace(block, body=replace(block.body, evidence=(Evidence(bytes(200), bytes(300)),)))
-    for honest in (block, bare, told, replace(block, body=EMPTY_BODY), *list_world_blocks()):
+    for honest in (block, bare, told, replace(block, body=EMPTY_BODY), *list_simulation_blocks()):
         require_outline(encode(honest))
     data = encode(told)
     for end in range(0, len(data) - 500, 97):
@@ -106,7 +106,7 @@ def test_a_block_with_passes_and_evidence_passes_and_a_cut_one_never() -> None:
             require_outline(data[:end])
 
 
-def list_world_blocks() -> list[Block]:
-    world = ExploredChain()
-    world.grow(3)
-    return world.chain.blocks
+def list_simulation_blocks() -> list[Block]:
+    simulation = ExploredChain()
+    simulation.grow(3)
+    return simulation.chain.blocks

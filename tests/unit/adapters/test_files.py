@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.filesystem.files import write_atomically
+from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.errors import DataError
 

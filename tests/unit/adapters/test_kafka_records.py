@@ -15,8 +15,8 @@ from kafka.record import MemoryRecords  # type: ignore[import-untyped]
 from kafka.record.default_records import DefaultRecordBatchBuilder  # type: ignore[import-untyped]
 from kafka.record.util import calc_crc32c  # type: ignore[import-untyped]
 
-from flobc.adapters.kafka.library import HEADER, read_records_sparingly
-from flobc.ports.observing import MAX_TRACES
+from flobc.adapters.kafka.patches import HEADER, read_records_sparingly
+from flobc.ports.telemetry import MAX_TRACES
 
 CRC_AT, COVERED_FROM = 17, 21
 
@@ -65,7 +65,7 @@ def test_records_keep_their_values_whatever_their_headers_are() -> None:
 
 def test_headers_that_name_a_trace_are_kept_in_their_order() -> None:
     headers = [(HEADER, b"a"), ("other", b"b"), (HEADER, b""), (HEADER, None), (HEADER, bytes(300)), ("", b"")]
-    kept = [found for _, _, found in read(build_batch(headers))]
+    kept = [actual for _, _, actual in read(build_batch(headers))]
     assert kept == [[], [(HEADER, b"a"), (HEADER, b""), (HEADER, b""), (HEADER, b"")], []]
 
 
@@ -75,13 +75,13 @@ def test_of_many_headers_few_are_looked_at(headers: list[tuple[str, bytes]]) -> 
     raw = build_batch(headers)
     tracemalloc.start()
     try:
-        found = read(raw)
-        _, most_bytes = tracemalloc.get_traced_memory()
+        actual = read(raw)
+        _, max_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert [value for _, value, _ in found] == [b"value 0", b"value 1", b"value 2"]
-    assert len(found[1][2]) <= MAX_TRACES
-    assert most_bytes < 100_000, "the batch is not copied either"
+    assert [value for _, value, _ in actual] == [b"value 0", b"value 1", b"value 2"]
+    assert len(actual[1][2]) <= MAX_TRACES
+    assert max_bytes < 100_000, "the batch is not copied either"
 
 
 @given(st.integers(0, 60), st.integers(0, 255))

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.processes import DetachedProcess
+from flobc.adapters.detached_processes import DetachedProcess
 
 PATIENCE_S = 60.0
 _FIRST_THREAD_ENDS = """

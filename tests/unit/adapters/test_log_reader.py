@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flobc.adapters.filesystem.log import FileLog, LogReader, frame_record
+from flobc.adapters.filesystem.record_log import FileLog, LogReader, frame_record
 from flobc.errors import DataError
 
 RECORDS = st.lists(st.binary(min_size=1, max_size=40), min_size=1, max_size=6)
@@ -31,9 +31,9 @@ def test_round_trip(records: list[bytes]) -> None:
 def test_any_prefix_is_whole_records_and_a_torn_tail(records: list[bytes], data: st.DataObject) -> None:
     whole = frame(records)
     cut = data.draw(st.integers(0, len(whole)))
-    found, torn = read(whole[:cut])
-    assert found == records[: len(found)]
-    assert len(frame(found)) + torn == cut
+    actual, torn = read(whole[:cut])
+    assert actual == records[: len(actual)]
+    assert len(frame(actual)) + torn == cut
 
 
 @given(RECORDS, st.data())
@@ -41,12 +41,12 @@ def test_a_flipped_byte_is_never_read_as_a_record(records: list[bytes], data: st
     content = bytearray(frame(records))
     content[data.draw(st.integers(0, len(content) - 1))] ^= data.draw(st.integers(1, 255))
     try:
-        found, torn = read(bytes(content))
+        actual, torn = read(bytes(content))
     except DataError:
         return
     assert torn
-    assert found == records[: len(found)]
-    assert len(found) == len(records) - 1, "damage before the last record must not pass for a torn tail"
+    assert actual == records[: len(actual)]
+    assert len(actual) == len(records) - 1, "damage before the last record must not pass for a torn tail"
 
 
 @given(RECORDS, st.integers(1, 64))

@@ -21,9 +21,9 @@ def test_jobs_are_timed_and_their_failures_counted() -> None:
         pass
     with pytest.raises(ZeroDivisionError), metrics.time_job("score"):
         _ = 1 // 0
-    found = scrape(metrics)
-    assert found["flobc_job_seconds_count", (("work", "score"),)] == 1
-    assert found["flobc_job_failures_total", (("work", "score"),)] == 1
+    actual = scrape(metrics)
+    assert actual["flobc_job_seconds_count", (("work", "score"),)] == 1
+    assert actual["flobc_job_failures_total", (("work", "score"),)] == 1
 
 
 def test_a_gauge_is_shown_from_its_first_value_on() -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.filesystem.files import SLOTS, RecycledFiles
+from flobc.adapters.filesystem.atomic_files import SLOTS, RecycledFiles
 
 SIZE = 300_000
 

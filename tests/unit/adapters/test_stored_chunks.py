@@ -22,14 +22,14 @@ def test_chunks_can_be_read_after_the_payload_was_deleted(tmp_path: Path) -> Non
     first, second = build_payload(0, chunks=(b"one", b"two")), build_payload(1, chunks=(b"other",))
     update = compute_update_id(first.header)
     payloads.put(update, first)
-    found = payloads.get(update)
+    actual = payloads.get(update)
     payloads.drop([update])
     payloads.put(compute_update_id(second.header), second)  # it would use the deleted file again
-    assert found is not None
-    assert found.header == first.header
-    assert list(found.chunks) == [b"one", b"two"]
-    assert found.chunks[1:] == [b"two"]
-    assert found.chunks[-1] == b"two"
+    assert actual is not None
+    assert actual.header == first.header
+    assert list(actual.chunks) == [b"one", b"two"]
+    assert actual.chunks[1:] == [b"two"]
+    assert actual.chunks[-1] == b"two"
 
 
 def test_a_truncated_file_is_rejected_before_any_chunk_is_read(tmp_path: Path) -> None:
@@ -46,6 +46,6 @@ def test_a_payload_of_medium_size_is_read_completely(tmp_path: Path, monkeypatch
     monkeypatch.undo()
     payloads, payload = FilePayloads(tmp_path), build_payload(chunks=(b"a" * 400_000, b"b" * 300_000))
     payloads.put(payload.header.update_id, payload)
-    found = payloads.get(payload.header.update_id)
-    assert found is not None
-    assert found.chunks == payload.chunks
+    actual = payloads.get(payload.header.update_id)
+    assert actual is not None
+    assert actual.chunks == payload.chunks

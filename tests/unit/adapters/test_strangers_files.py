@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.filesystem import stores
-from flobc.adapters.filesystem.files import open_regular, read_regular
-from flobc.adapters.filesystem.log import FileLog
+from flobc.adapters.filesystem.atomic_files import open_regular, read_regular
+from flobc.adapters.filesystem.record_log import FileLog
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, decode_payload, get_payload_name, read_block
 from flobc.errors import DataError
 from tests.support.payloads import build_payload

@@ -15,7 +15,7 @@ import pytest
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.kafka.clients import build_context
 from flobc.errors import UsageError
-from flobc.ports.tls import ask_for_refusal
+from flobc.ports.tls_diagnosis import ask_for_refusal
 
 BAD_CERTIFICATE, INTERNAL_ERROR = 42, 80
 """Alerts of RFC 8446, 6."""

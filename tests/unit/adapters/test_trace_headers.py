@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flobc.adapters.kafka.library import HEADER, read_traces, write_traces
-from flobc.ports.observing import MAX_TRACES, get_current_trace, get_span_id, get_trace_id, read_traceparent, within
+from flobc.adapters.kafka.patches import HEADER, read_traces, write_traces
+from flobc.ports.telemetry import MAX_TRACES, get_current_trace, get_span_id, get_trace_id, read_traceparent, within
 from tests.support.spans import TRACE
 
 GOOD = TRACE.encode()

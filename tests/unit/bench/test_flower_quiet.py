@@ -15,13 +15,13 @@ SETTERS = ("bench.flower_quiet", "bench.flower_rounds")
 
 
 def list_imports(path: Path) -> list[str]:
-    found: list[str] = []
+    actual: list[str] = []
     for node in ast.parse(path.read_text(encoding="utf-8")).body:
         if isinstance(node, ast.Import):
-            found += [name.name for name in node.names]
+            actual += [name.name for name in node.names]
         elif isinstance(node, ast.ImportFrom):
-            found += [f"{node.module}.{name.name}" for name in node.names]
-    return found
+            actual += [f"{node.module}.{name.name}" for name in node.names]
+    return actual
 
 
 @pytest.mark.parametrize("path", [path for path in PROGRAMS if path.stem != "flower_quiet"], ids=lambda path: path.stem)

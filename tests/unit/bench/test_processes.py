@@ -49,9 +49,9 @@ def start_marked(mark: str) -> tuple[subprocess.Popen[str], int]:
 
 def test_a_detached_child_is_found_with_its_parent(mark: str) -> None:
     with start_marked(mark)[0] as parent:
-        found = processes.list_marked(mark)
-        assert len(found) == 2
-        assert processes.select_family(found, parent.pid) == sorted(found, key=lambda one: one.pid != parent.pid)
+        actual = processes.list_marked(mark)
+        assert len(actual) == 2
+        assert processes.select_family(actual, parent.pid) == sorted(actual, key=lambda one: one.pid != parent.pid)
         # They may still be starting, so two looks agree only once they have what they need.
         wait_until(
             lambda: (

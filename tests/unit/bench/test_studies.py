@@ -15,8 +15,8 @@ from bench import studies, study_decentralised, study_noise
 from bench.study_cells import CellFile, Estimate, estimate_mean, format_columns, judge_bar
 from bench.study_runs import compute_settings_digest
 from flobc.errors import UsageError
-from flobc.learning.batches import iterate_batches
-from flobc.learning.determinism import build_generator
+from flobc.learning.pytorch.batches import iterate_batches
+from flobc.learning.pytorch.determinism import build_generator
 from flobc.learning.task import DataSource, TrainSettings
 
 CELL = {"study": "noise", "seed": 1}
@@ -45,8 +45,8 @@ def test_a_half_written_line_is_run_again_and_spoils_nothing(tmp_path):
     with path.open("a", encoding="utf-8") as file:
         file.write('{"cell": {"study": "no')
     CellFile.open(path, "here", resume=True).append({**CELL, "seed": 2}, RESULT)
-    found = CellFile.open(path, "here", resume=True)
-    assert [record["cell"]["seed"] for record in found.records] == [1, 2]
+    actual = CellFile.open(path, "here", resume=True)
+    assert [record["cell"]["seed"] for record in actual.records] == [1, 2]
 
 
 def test_finished_runs_are_not_overwritten_unasked(tmp_path):
@@ -58,9 +58,9 @@ def test_finished_runs_are_not_overwritten_unasked(tmp_path):
 
 def test_the_interval_is_students():
     # Five values of standard deviation sqrt(2.5): 2.776 is Student's quantile for four degrees of freedom.
-    found = estimate_mean([1, 2, 3, 4, 5])
-    assert found.mean == 3
-    assert found.half == pytest.approx(2.776445 * math.sqrt(2.5 / 5), rel=1e-6)
+    actual = estimate_mean([1, 2, 3, 4, 5])
+    assert actual.mean == 3
+    assert actual.half == pytest.approx(2.776445 * math.sqrt(2.5 / 5), rel=1e-6)
 
 
 def test_one_value_has_no_interval_and_meets_no_bar_wholly():

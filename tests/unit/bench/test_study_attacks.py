@@ -8,7 +8,7 @@ import pytest
 
 from bench import studies, study_attacks
 from bench.study_attacks import ALL, FEWER, RULES, AttackCell, build_params, compute_costs, list_cells
-from flobc.protocol.bounds import validate_parameters
+from flobc.protocol.parameter_fields import validate_parameters
 
 
 def test_plain_rules_are_federated_averaging() -> None:
@@ -34,12 +34,12 @@ def test_cells_of_other_rules_are_told_apart() -> None:
 
 
 def test_a_cost_is_held_against_the_better_quiet_run_of_its_seed() -> None:
-    found = {
+    actual = {
         ("default", ALL, 1): {"accuracy": 0.98},
         ("default", FEWER, 1): {"accuracy": 0.99},
         ("plain", "alie", 1): {"accuracy": 0.79},
     }
-    assert compute_costs("plain", "alie", found, [1]) == pytest.approx([20.0])
+    assert compute_costs("plain", "alie", actual, [1]) == pytest.approx([20.0])
 
 
 def test_a_tiny_study_says_who_got_in_and_resumes(tmp_path, capsys) -> None:

@@ -23,10 +23,10 @@ from bench.study_runs import measure_federated
 
 @pytest.mark.parametrize(("trainers", "size", "groups"), [(10, 1, 10), (10, 3, 3), (10, 5, 2), (4, 5, 1)])
 def test_each_trainer_is_in_one_group_that_is_large_enough(trainers: int, size: int, groups: int) -> None:
-    found = draw_groups(trainers, size, 1)
-    assert sorted(chain(*found)) == list(range(trainers))
-    assert (len(found), min(map(len, found)) >= min(size, trainers)) == (groups, True)
-    assert found != draw_groups(trainers, size, 2)
+    actual = draw_groups(trainers, size, 1)
+    assert sorted(chain(*actual)) == list(range(trainers))
+    assert (len(actual), min(map(len, actual)) >= min(size, trainers)) == (groups, True)
+    assert actual != draw_groups(trainers, size, 2)
 
 
 def test_groups_of_one_are_scoring_alone(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -47,8 +47,8 @@ def test_a_silent_member_costs_its_whole_group() -> None:
 
 
 def test_sums_give_away_fewer_digits() -> None:
-    found = study_hiding.measure_leakage(1)
-    assert found["1"][0] > 80 > 40 > found["5"][0]
+    actual = study_hiding.measure_leakage(1)
+    assert actual["1"][0] > 80 > 40 > actual["5"][0]
 
 
 def test_the_report_has_a_column_for_each_size() -> None:

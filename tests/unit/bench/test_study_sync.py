@@ -1,4 +1,4 @@
-"""The study of schemes takes its worlds from files, and its times from blocks."""
+"""The study of schemes takes its simulations from files, and its times from blocks."""
 
 from __future__ import annotations
 
@@ -8,13 +8,15 @@ from bench import study_sync
 from bench.study_sync import PROFILES, PROFILES_DIRECTORY, SCHEMES, SyncCell, find_time_s, list_cells
 
 
-def test_every_profile_is_a_world_in_which_every_scheme_runs() -> None:
+def test_every_profile_is_a_simulation_in_which_every_scheme_runs() -> None:
     assert {path.stem for path in PROFILES_DIRECTORY.glob("*.yaml")} == set(PROFILES)
     for cell in list_cells(5, (1,)):
-        sync = cell.build_world().settings.params.sync
+        sync = cell.build_simulation().settings.params.sync
         assert sync.scheme == cell.scheme.split()[0]
-        assert cell.build_world().settings.rounds == 5
-    ratios = [SyncCell("churn", name, 5, 1).build_world().settings.params.sync.majority_ratio_ppm for name in SCHEMES]
+        assert cell.build_simulation().settings.rounds == 5
+    ratios = [
+        SyncCell("churn", name, 5, 1).build_simulation().settings.params.sync.majority_ratio_ppm for name in SCHEMES
+    ]
     assert ratios[2:4] == [1_000_000, 600_000]
 
 

@@ -10,18 +10,18 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.filesystem.folder import FolderPlace
-from flobc.chain import archiving
-from flobc.chain.archives import open_archive
-from flobc.chain.archiving import ArchiveReport, archive_chain, list_parts
+from flobc.adapters.filesystem.object_store import FolderStore
+from flobc.chain import archive as archiving
+from flobc.chain.archive import ArchiveReport, archive_chain, list_parts
 from flobc.chain.export import read_blocks
-from flobc.chain.joints import Piece, verify_pieces
-from flobc.chain.replay import ModelReplay
+from flobc.chain.model_replay import ModelReplay
+from flobc.chain.readers.directory import open_archive
 from flobc.chain.verification import VerifyReport, verify_chain
+from flobc.chain.verify_segments import Segment, verify_pieces
 from flobc.cli.main import main
 from flobc.errors import UsageError, VerificationError
 from flobc.learning.task import Vector
-from flobc.ports.peers import ChainArchive
+from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import Block
 from tests.support.s3_server import bucket, s3_address
 from tests.support.small_chain import build_chain, get_validators
@@ -53,23 +53,23 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def archive(root: Path, out: Path, first: int, height: int, *, payloads: bool = False) -> ArchiveReport:
-    return archive_chain(LiveArchive(root, first, height), FolderPlace(out), payloads=payloads)
+    return archive_chain(LiveArchive(root, first, height), FolderStore(out), payloads=payloads)
 
 
-def verify(out: Path, *live: Piece, full: bool = False) -> VerifyReport:
-    pieces = [replace(piece, open=partial(unlock, piece)) for piece in [*list_parts(FolderPlace(out)), *live]]
+def verify(out: Path, *live: Segment, full: bool = False) -> VerifyReport:
+    pieces = [replace(piece, open=partial(unlock, piece)) for piece in [*list_parts(FolderStore(out)), *live]]
     return verify_pieces(pieces, full=full)
 
 
-def unlock(piece: Piece) -> ChainArchive:
+def unlock(piece: Segment) -> ChainReader:
     """Open a piece whose updates can be read with a validator's key."""
     archive = piece.open()
     archive.keys = get_validators()
     return archive
 
 
-def build_live(root: Path, first: int) -> Piece:
-    return Piece(first, ROUNDS, lambda: LiveArchive(root, first, ROUNDS))
+def build_live(root: Path, first: int) -> Segment:
+    return Segment(first, ROUNDS, lambda: LiveArchive(root, first, ROUNDS))
 
 
 def test_parts_and_the_live_rest_are_one_chain(root: Path, tmp_path: Path) -> None:
@@ -88,7 +88,7 @@ def test_parts_and_the_live_rest_are_one_chain(root: Path, tmp_path: Path) -> No
 
 def test_an_export_whose_log_goes_beyond_its_blocks_ends_with_its_blocks(root: Path) -> None:
     """The log of a running system is read last."""
-    early = Piece(1, 4, lambda: LiveArchive(root, 1, 4))
+    early = Segment(1, 4, lambda: LiveArchive(root, 1, 4))
     report = verify_pieces([early, build_live(root, 3)], full=False)
     assert (report.height, report.blocks_checked) == (ROUNDS, ROUNDS)
 
@@ -110,7 +110,7 @@ def test_only_blocks_that_no_log_covers_are_reported(root: Path, tmp_path: Path)
         archive(root, tmp_path, 1, height)
     live = LiveArchive(root, 1, ROUNDS)
     live.records = lambda: iter(())  # type: ignore[method-assign]
-    report = verify(tmp_path, Piece(1, ROUNDS, lambda: live))
+    report = verify(tmp_path, Segment(1, ROUNDS, lambda: live))
     assert report.unlogged == tuple(range(6, ROUNDS + 1))
     assert [warning.partition(".")[0] for warning in report.warnings] == ["The log is too short to cover blocks 6 to 9"]
 
@@ -120,7 +120,7 @@ def test_each_part_can_be_verified_alone(root: Path, tmp_path: Path, monkeypatch
     monkeypatch.setattr(LiveArchive, "model", lambda self, digest: models.get(digest))
     archive(root, tmp_path, 1, 4, payloads=True)
     archive(root, tmp_path, 3, 8, payloads=True)
-    for piece in list_parts(FolderPlace(tmp_path)):
+    for piece in list_parts(FolderStore(tmp_path)):
         report = verify_chain(unlock(piece), full=True)
         assert (report.first, report.height) == (piece.first, piece.height)
         assert report.complete
@@ -133,7 +133,7 @@ def test_models_are_recomputed_across_parts(root: Path, tmp_path: Path, monkeypa
     kept = {source.genesis.initial_model, source.block(ROUNDS).header.model}  # type: ignore[union-attr]
     read = source.model
     monkeypatch.setattr(source, "model", lambda digest: read(digest) if digest in kept else None)
-    report = archive_chain(source, FolderPlace(tmp_path), payloads=True)
+    report = archive_chain(source, FolderStore(tmp_path), payloads=True)
     assert len(report.parts) == 5
     assert verify(tmp_path, full=True).recomputed == tuple(range(1, ROUNDS + 1))
 
@@ -174,9 +174,9 @@ def test_deleted_blocks_are_named(root: Path, tmp_path: Path) -> None:
     archive(root, tmp_path, 1, 3)
     report = archive(root, tmp_path, 6, 8)
     assert (report.lost, report.is_late, report.parts) == (range(4, 6), True, ("00000006-00000008.flobc.zip",))
-    found = verify(tmp_path)
-    assert found.blocks_checked == 6
-    assert found.warnings == (
+    actual = verify(tmp_path)
+    assert actual.blocks_checked == 6
+    assert actual.warnings == (
         "Blocks 4 to 5 cannot be checked, because ledgers deleted them before they were archived.",
     )
 
@@ -207,7 +207,7 @@ def test_invalid_an_archive_of_another_chain_is_refused(root: Path, tmp_path: Pa
     with pytest.raises(UsageError, match="belongs to chain"):
         archive(other, tmp_path / "archive", 1, 3)
     with pytest.raises(VerificationError, match="CHAIN-1"):
-        verify(tmp_path / "archive", Piece(1, 3, lambda: open_archive(other)))
+        verify(tmp_path / "archive", Segment(1, 3, lambda: open_archive(other)))
 
 
 def test_invalid_a_block_that_differs_from_the_log_is_not_archived(root: Path, tmp_path: Path) -> None:
@@ -217,7 +217,7 @@ def test_invalid_a_block_that_differs_from_the_log_is_not_archived(root: Path, t
     forged = Block(good.header, good.certificate[:-1], good.body)
     source.block = lambda height: forged if height == 4 else LiveArchive.block(source, height)  # type: ignore[method-assign]
     with pytest.raises(VerificationError, match="height 4 breaks CHAIN-10"):
-        archive_chain(source, FolderPlace(tmp_path))
+        archive_chain(source, FolderStore(tmp_path))
     assert list(tmp_path.iterdir()) == []
 
 
@@ -230,8 +230,8 @@ def test_the_command_archives_and_verifies(
     written = json.loads(capsys.readouterr().out)
     assert written["parts"] == ["00000001-00000009.flobc.zip"]
     assert main(["verify", "--full", "--json", place, str(root)]) == 0
-    found = json.loads(capsys.readouterr().out)
-    assert (found["height"], found["blocks_checked"], len(found["recomputed"])) == (ROUNDS, ROUNDS, ROUNDS)
+    actual = json.loads(capsys.readouterr().out)
+    assert (actual["height"], actual["blocks_checked"], len(actual["recomputed"])) == (ROUNDS, ROUNDS, ROUNDS)
 
 
 def test_the_command_fails_if_blocks_were_lost(

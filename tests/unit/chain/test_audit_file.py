@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flobc.chain.granting import encode_grant, load_grant
+from flobc.chain.audit_keys import encode_grant, load_grant
 from flobc.errors import DataError, FlobcError, UsageError
 from tests.support.dialogue import identity
 

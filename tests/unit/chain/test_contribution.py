@@ -15,12 +15,12 @@ import pytest
 from examples.numpy_task import task
 from flobc import RunResult, run
 from flobc.adapters.grpc import LedgerServer
-from flobc.adapters.memory import MemoryBlocks, MemoryModels, MemoryStates
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryStates
 from flobc.chain import contribution
-from flobc.chain.contribution import Tally, compute_factors, describe_range, estimate_block, read_statement
+from flobc.chain.contribution import ContributionTotals, compute_factors, describe_range, estimate_block, read_statement
 from flobc.cli.main import main
 from flobc.errors import UsageError, VerificationError
-from flobc.ports.peers import ChainArchive
+from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import Losses
@@ -37,7 +37,7 @@ def result(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
     return run(directory=directory, rounds=ROUNDS, sharding="dirichlet:0.5", attack="free_rider@0.17", **OPTIONS)
 
 
-class ChangedArchive(ChainArchive):
+class ChangedArchive(ChainReader):
     """The blocks of a run, each passed through ``change``."""
 
     def __init__(self, result: RunResult, change: Callable[[Block], Block | None]) -> None:
@@ -51,14 +51,14 @@ class ChangedArchive(ChainArchive):
 def change_losses(block: Block, validator: bytes, change: Callable[[Losses], Losses | None]) -> Block:
     passes = []
     for item in block.body.passes:
-        found = {key: change(losses) if key == validator else losses for key, losses in item.losses.items()}
-        passes.append(dataclasses.replace(item, losses={key: losses for key, losses in found.items() if losses}))
+        actual = {key: change(losses) if key == validator else losses for key, losses in item.losses.items()}
+        passes.append(dataclasses.replace(item, losses={key: losses for key, losses in actual.items() if losses}))
     return dataclasses.replace(block, body=dataclasses.replace(block.body, passes=tuple(passes)))
 
 
 def sum_blocks(result: RunResult, change: Callable[[Losses], Losses | None]) -> dict[bytes, float]:
     genesis = result.state.genesis
-    tally = Tally(genesis)
+    tally = ContributionTotals(genesis)
     for block in result.blocks:
         tally.add(estimate_block(genesis, change_losses(block, genesis.validators[0], change)))
     return {item.trainer: item.value for item in tally.rank()}
@@ -76,8 +76,10 @@ def test_the_factors_give_the_shapley_values_of_a_quadratic_loss(players: int) -
         for size, player in enumerate(order):
             exact[player] += (gain(order[: size + 1]) - gain(order[:size])) / math.factorial(players)
     solo, without = compute_factors(players)
-    found = np.array([solo * gain((one,)) - without * gain(tuple({*range(players)} - {one})) for one in range(players)])
-    assert found - found.mean() == pytest.approx(exact - exact.mean())
+    actual = np.array(
+        [solo * gain((one,)) - without * gain(tuple({*range(players)} - {one})) for one in range(players)]
+    )
+    assert actual - actual.mean() == pytest.approx(exact - exact.mean())
 
 
 def test_the_updates_in_the_mean_share_its_gain(result: RunResult) -> None:
@@ -85,8 +87,8 @@ def test_the_updates_in_the_mean_share_its_gain(result: RunResult) -> None:
     for block in result.blocks:
         weights = tuple(item.weight for item in block.body.decisions)
         last = next(item for item in block.body.passes if item.weights == weights)
-        found = zip(estimate_block(genesis, block), last.weights, strict=True)
-        total = sum(account.values for (_, account), weight in found if weight)
+        actual = zip(estimate_block(genesis, block), last.weights, strict=True)
+        total = sum(account.values for (_, account), weight in actual if weight)
         losses = [
             contribution.read_losses((last.losses[key].parent, last.losses[key].mean)) for key in genesis.validators
         ]
@@ -119,8 +121,10 @@ def test_a_pass_whose_rejection_was_undone_does_not_count(result: RunResult) -> 
     losses = {key: dataclasses.replace(own, mean=0, probed=own.probed[1:]) for key, own in first.losses.items()}
     tried = dataclasses.replace(first, weights=(0, *first.weights[1:]), probes=(0, *first.probes[1:]), losses=losses)
     undone = dataclasses.replace(block, body=dataclasses.replace(block.body, passes=(first, tried)))
-    found = [[item.values.tolist() for _, item in estimate_block(result.state.genesis, one)] for one in (block, undone)]
-    assert found[0] == found[1]
+    actual = [
+        [item.values.tolist() for _, item in estimate_block(result.state.genesis, one)] for one in (block, undone)
+    ]
+    assert actual[0] == actual[1]
 
 
 def test_an_absent_validator_leaves_finite_values(result: RunResult) -> None:
@@ -159,9 +163,9 @@ def test_the_command_recomputes_it_from_an_export_without_updates(
     assert main(["export", "chain", str(result.directory), "--no-payloads", "--out", export]) == 0
     capsys.readouterr()
     assert main(["contribution", export, "--from", "3", "--to", "6", "--json"]) == 0
-    found = json.loads(capsys.readouterr().out)
-    assert (found["first"], found["last"], found["missing"]) == (3, 6, [])
-    for line, row in zip(found["contributions"], result.compute_contribution(3, 6), strict=True):
+    actual = json.loads(capsys.readouterr().out)
+    assert (actual["first"], actual["last"], actual["missing"]) == (3, 6, [])
+    for line, row in zip(actual["contributions"], result.compute_contribution(3, 6), strict=True):
         assert line.items() <= row.items()
     assert main(["contribution", str(result.directory)]) == 0
     assert "trainer 5" in capsys.readouterr().out.splitlines()[-1]

@@ -12,11 +12,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from flobc.adapters.filesystem.keys import create_key_file
-from flobc.adapters.memory import MemoryBlocks, MemoryModels, MemoryStates
-from flobc.chain import requests
-from flobc.chain.certified import read_certified_state
-from flobc.chain.joining import (
+from flobc.adapters.filesystem.key_files import create_key_file
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryStates
+from flobc.chain import submit_requests
+from flobc.chain.block_checks import read_certified_state
+from flobc.chain.invitations import (
     Invited,
     build_join,
     create_invitation,
@@ -24,19 +24,19 @@ from flobc.chain.joining import (
     load_invitation,
     wait_for_admission,
 )
-from flobc.chain.requests import send_requests
+from flobc.chain.submit_requests import send_requests
 from flobc.cli.main import main
-from flobc.config.settings import RunSettings
+from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, TransientError, UsageError, VerificationError
 from flobc.protocol.consensus.machine import apply_record
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Join, encode_record, verify_message
-from flobc.protocol.params import Genesis
 from tests.support.dialogue import OPERATOR, Chain, build_genesis, build_params, identity
 from tests.support.memory_peers import MemoryLedgerPeer
-from tests.support.services import TASK, ServiceWorld, SilentUpdates, wait_until
+from tests.support.services import TASK, ServiceSimulation, SilentUpdates, wait_until
 
 NEWCOMER = identity("newcomer")
 INVITE = build_genesis(params=build_params(mode="invite"))
@@ -178,85 +178,87 @@ class Waiting:
     def ask(self, join: Join, timeout_s: float = 60) -> int:
         self.join = join
         with pytest.MonkeyPatch.context() as patched:
-            patched.setattr(requests, "time", SimpleNamespace(monotonic=lambda: self.now_s, sleep=self.wait))
+            patched.setattr(submit_requests, "time", SimpleNamespace(monotonic=lambda: self.now_s, sleep=self.wait))
             return wait_for_admission(self.chain.genesis, self.ledger, self, join, timeout_s)  # type: ignore[arg-type]
 
 
 def test_a_request_is_made_again_until_a_certified_state_has_the_trainer(tmp_path: Path) -> None:
-    world = Waiting(Chain(params=build_params(mode="invite")))
-    height = world.ask(invite(tmp_path / "invitation", world.chain.genesis))
-    assert world.sent == [number * requests.RESEND_S for number in range(12)]
+    simulation = Waiting(Chain(params=build_params(mode="invite")))
+    height = simulation.ask(invite(tmp_path / "invitation", simulation.chain.genesis))
+    assert simulation.sent == [number * submit_requests.RESEND_S for number in range(12)]
     assert height == 12, "the round that was open when it was let in makes the first block that says so"
-    assert NEWCOMER.public_key in read_certified_state(world.chain.genesis, world.ledger).core.trainers
-    assert world.ask(world.join) == height
-    assert len(world.sent) == 12, "who is in does not ask"
+    assert NEWCOMER.public_key in read_certified_state(simulation.chain.genesis, simulation.ledger).core.trainers
+    assert simulation.ask(simulation.join) == height
+    assert len(simulation.sent) == 12, "who is in does not ask"
 
 
 def test_invalid_an_invitation_that_can_help_nobody_is_told(tmp_path: Path) -> None:
     """CHAIN-9: expired, used up, or no room."""
-    world = Waiting(Chain(params=build_params(mode="invite")), admits_after_s=1e9)
+    simulation = Waiting(Chain(params=build_params(mode="invite")), admits_after_s=1e9)
     with pytest.raises(UsageError, match="expired at height 3"):
-        world.ask(invite(tmp_path / "expiring", world.chain.genesis, until=3))
-    used = load_invitation_for(world, tmp_path / "used")
-    world.chain.send(build_join(world.chain.genesis, identity("somebody"), used))
-    world.make_block()
+        simulation.ask(invite(tmp_path / "expiring", simulation.chain.genesis, until=3))
+    used = load_invitation_for(simulation, tmp_path / "used")
+    simulation.chain.send(build_join(simulation.chain.genesis, identity("somebody"), used))
+    simulation.make_block()
     with pytest.raises(UsageError, match="1 joins are used up"):
-        world.ask(build_join(world.chain.genesis, NEWCOMER, used))
+        simulation.ask(build_join(simulation.chain.genesis, NEWCOMER, used))
     with pytest.raises(TransientError, match="did not accept 1 of 1 requests within"):
-        world.ask(invite(tmp_path / "good", world.chain.genesis), timeout_s=3)
+        simulation.ask(invite(tmp_path / "good", simulation.chain.genesis), timeout_s=3)
     full = Waiting(Chain(params=build_params(mode="invite", max_trainers=3)))
     with pytest.raises(UsageError, match="the chain has 3 trainers"):
         full.ask(invite(tmp_path / "full", full.chain.genesis))
 
 
 def test_a_request_that_kafka_does_not_acknowledge_ends_in_one_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(requests, "ACKNOWLEDGED_S", 0.01)
-    world = Waiting(Chain(params=build_params(mode="open")))
-    join = build_join(world.chain.genesis, NEWCOMER, None)
+    monkeypatch.setattr(submit_requests, "ACKNOWLEDGED_S", 0.01)
+    simulation = Waiting(Chain(params=build_params(mode="open")))
+    join = build_join(simulation.chain.genesis, NEWCOMER, None)
     with pytest.raises(TransientError, match="Kafka did not acknowledge the request in time"):
-        send_requests(world.chain.genesis, world.ledger, SilentUpdates(), [join], lambda *_: False, 60)  # type: ignore[arg-type]
+        send_requests(simulation.chain.genesis, simulation.ledger, SilentUpdates(), [join], lambda *_: False, 60)  # type: ignore[arg-type]
 
 
-def load_invitation_for(world: Waiting, path: Path) -> Invited:
-    create_invitation(path, world.chain.genesis, OPERATOR, 1, 100)
-    return load_invitation(path, world.chain.genesis)
+def load_invitation_for(simulation: Waiting, path: Path) -> Invited:
+    create_invitation(path, simulation.chain.genesis, OPERATOR, 1, 100)
+    return load_invitation(path, simulation.chain.genesis)
 
 
 def test_invalid_a_ledger_that_lies_is_not_believed() -> None:
     """CHAIN-6: a head without its certificate says nothing about who is in."""
-    world = Waiting(Chain(params=build_params(mode="open")))
-    world.make_block()
-    block = world.blocks._blocks[1]
-    world.blocks._blocks[1] = replace(block, certificate=block.certificate[:2])
+    simulation = Waiting(Chain(params=build_params(mode="open")))
+    simulation.make_block()
+    block = simulation.blocks._blocks[1]
+    simulation.blocks._blocks[1] = replace(block, certificate=block.certificate[:2])
     with pytest.raises(VerificationError, match="CHAIN-6"):
-        read_certified_state(world.chain.genesis, world.ledger)
+        read_certified_state(simulation.chain.genesis, simulation.ledger)
     other = build_genesis(params=build_params(mode="open"), salt="other")
-    world.blocks._blocks[1] = block
+    simulation.blocks._blocks[1] = block
     with pytest.raises(VerificationError, match="CHAIN-1"):
-        read_certified_state(other, world.ledger)
+        read_certified_state(other, simulation.ledger)
 
 
 @pytest.fixture
-def world(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ServiceWorld]:
+def simulation(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ServiceSimulation]:
     params = build_params("bsp", period_ms=1_000, mode=request.param)
     params = replace(params, admission=replace(params.admission, operator=OPERATOR.public_key))
-    made = ServiceWorld(RunSettings(task=TASK, trainers=2, validators=4, params=params, chunk_size=4, seed=3), tmp_path)
+    made = ServiceSimulation(
+        RunSettings(task=TASK, trainers=2, validators=4, params=params, chunk_size=4, seed=3), tmp_path
+    )
     yield made
     made.stop()
 
 
-@pytest.mark.parametrize("world", ["invite", "open"], indirect=True)
-def test_a_trainer_service_joins_by_itself_and_its_work_counts(world: ServiceWorld, tmp_path: Path) -> None:
+@pytest.mark.parametrize("simulation", ["invite", "open"], indirect=True)
+def test_a_trainer_service_joins_by_itself_and_its_work_counts(simulation: ServiceSimulation, tmp_path: Path) -> None:
     """CHAIN-9: nobody but the trainer itself does anything."""
     path = tmp_path / "invitation"
-    if world.genesis.params.admission.mode == "invite":
-        create_invitation(path, world.genesis, OPERATOR, 1, 100)
-    world.start()
-    world.start_newcomer(NEWCOMER, find_join(world.genesis, NEWCOMER, path), shard=1)
+    if simulation.genesis.params.admission.mode == "invite":
+        create_invitation(path, simulation.genesis, OPERATOR, 1, 100)
+    simulation.start()
+    simulation.start_newcomer(NEWCOMER, find_join(simulation.genesis, NEWCOMER, path), shard=1)
 
     def counts() -> bool:
-        world.require_no_error()
-        accepted = (decision for block in world.get_blocks() for decision in block.accepted)
+        simulation.require_no_error()
+        accepted = (decision for block in simulation.get_blocks() for decision in block.accepted)
         return any(decision.trainer == NEWCOMER.public_key and decision.weight for decision in accepted)
 
     wait_until(counts, "an accepted update of the newcomer")

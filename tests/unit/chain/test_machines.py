@@ -15,6 +15,6 @@ def test_each_machine_is_recorded_once(tmp_path: Path) -> None:
 
 
 def test_a_description_names_what_computes() -> None:
-    found = describe_machine()
-    assert "\n" not in found
-    assert all(f", {name} " in found for name in ("numpy", "numba", "torch", "FLoBC"))
+    actual = describe_machine()
+    assert "\n" not in actual
+    assert all(f", {name} " in actual for name in ("numpy", "numba", "torch", "FLoBC"))

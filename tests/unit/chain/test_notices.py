@@ -13,17 +13,17 @@ from typing import Any
 import pytest
 
 from flobc import RunResult, run
-from flobc.chain.archives import open_archive
 from flobc.chain.notices import WINDOW, Notice, NoticeWatch, decode_signs, encode_signs, list_sentences, read_signs
+from flobc.chain.readers.directory import open_archive
 from flobc.cli.main import main
-from flobc.operator.doctor import check_notices, check_run
-from flobc.ports.observing import Meter
+from flobc.ops.doctor import check_notices, check_run
+from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Reason
 from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.messages import Fault, Mark, Treatment
-from flobc.service.participation import ShareReview
-from flobc.service.progress import Progress
-from tests.support.worlds import simulate_text
+from flobc.runtime.health import ShareReview
+from flobc.runtime.metrics import ChainMetrics
+from tests.support.simulations import simulate_text
 
 OPTIONS = {"task": "examples.numpy_task:task", "trainers": 6, "validators": 4, "workers": 1}
 ROUNDS = 6
@@ -165,7 +165,7 @@ def test_the_doctor_says_that_there_is_no_notice(honest: RunResult) -> None:
 
 def test_metrics_count_notices_stages_and_contributions(attacked: RunResult) -> None:
     archive, meter = attacked.open_archive(), NotingMeter()
-    progress = Progress(meter, archive.begin())
+    progress = ChainMetrics(meter, archive.begin())
     progress.live = True
     for step in fold_log(archive.begin(), archive.records()):
         (progress.on_record if step.broken is None else progress.on_refused)(step)

@@ -8,24 +8,24 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.memory import MemoryBlocks, MemoryCheckpoints, MemoryModels, MemoryStates
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryCheckpoints, MemoryModels, MemoryStates
 from flobc.adapters.redis.stores import LedgerStores
-from flobc.chain.archives import DirectoryArchive, open_archive
 from flobc.chain.export import export_chain
-from flobc.chain.rebuilding import rebuild
+from flobc.chain.readers.directory import DirectoryReader, open_archive
+from flobc.chain.rebuild_ledger import rebuild
 from flobc.chain.verification import verify_chain
 from flobc.errors import VerificationError
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.roles.checkpoint import CheckpointKeeper
-from flobc.report.chain_page import read_story
+from flobc.report.chain_report import read_story
 from tests.unit.chain.test_rebuild import build_chain
 
 ROUNDS = 6
 
 
-class PrunedArchive(DirectoryArchive):
+class PrunedArchive(DirectoryReader):
     """A run of which only the newest blocks and records are left."""
 
     def __init__(self, root: Path, height: int) -> None:

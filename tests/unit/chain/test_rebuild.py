@@ -9,20 +9,20 @@ from typing import Any
 
 import pytest
 
-from flobc.adapters.memory import MemoryBlocks, MemoryCheckpoints, MemoryModels, MemoryStates
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryCheckpoints, MemoryModels, MemoryStates
 from flobc.adapters.redis.stores import LedgerStores
-from flobc.chain.archives import open_archive
 from flobc.chain.export import export_chain
-from flobc.chain.rebuilding import RebuildReport, open_rebuild_source, rebuild
+from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.kafka_records import read_topic
+from flobc.chain.readers.remote import KafkaLogReader, LedgerReader
+from flobc.chain.rebuild_ledger import RebuildReport, open_rebuild_source, rebuild
 from flobc.chain.run_directory import load_genesis
-from flobc.chain.served import LedgerArchive, LogArchive
-from flobc.chain.topic_records import read_topic
 from flobc.errors import DataError, FlobcError, TransientError, UsageError, VerificationError
-from flobc.ports.peers import ChainArchive
+from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
-from flobc.protocol.params import Genesis
+from flobc.protocol.genesis import Genesis
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.memory_topics import MemoryBroker
 from tests.support.small_chain import (
@@ -48,24 +48,24 @@ class Stop(Exception):
 class Counting:
     """One of a ledger's stores that is interrupted right before or after its nth write."""
 
-    def __init__(self, store: Any, world: World) -> None:
-        self._store, self._world = store, world
+    def __init__(self, store: Any, simulation: Simulation) -> None:
+        self._store, self._simulation = store, simulation
 
     def __getattr__(self, name: str) -> Any:
-        found = getattr(self._store, name)
+        actual = getattr(self._store, name)
         if name not in ("put", "append"):
-            return found
+            return actual
 
         def write(*arguments: Any) -> Any:
-            self._world.interrupt()
-            result = found(*arguments)
-            self._world.interrupt()
+            self._simulation.interrupt()
+            result = actual(*arguments)
+            self._simulation.interrupt()
             return result
 
         return write
 
 
-class World:
+class Simulation:
     """Empty stores of a ledger."""
 
     def __init__(self, genesis: Genesis) -> None:
@@ -85,7 +85,7 @@ class World:
             if self.left < 0:
                 raise Stop
 
-    def rebuild(self, source: ChainArchive) -> RebuildReport:
+    def rebuild(self, source: ChainReader) -> RebuildReport:
         return rebuild(source, self.stores)
 
     def get_blocks(self) -> list[Block]:
@@ -107,11 +107,11 @@ class World:
 
 
 @pytest.fixture
-def world(root: Path) -> World:
-    return World(load_genesis(root))
+def simulation(root: Path) -> Simulation:
+    return Simulation(load_genesis(root))
 
 
-def open_source(root: Path, kind: str, place: Path) -> ChainArchive:
+def open_source(root: Path, kind: str, place: Path) -> ChainReader:
     genesis = load_genesis(root)
     if kind == "directory":
         return open_rebuild_source(root)
@@ -124,78 +124,82 @@ def open_source(root: Path, kind: str, place: Path) -> ChainArchive:
             topic.append(b"", record)
         end = topic.ends()[0]
         topic.append(b"", read_records(root)[0])
-        return LogArchive("log", genesis, lambda: read_topic(topic, 0, end), get_stores(root)[1].get)
-    other = World(genesis)
+        return KafkaLogReader("log", genesis, lambda: read_topic(topic, 0, end), get_stores(root)[1].get)
+    other = Simulation(genesis)
     other.rebuild(open_rebuild_source(root))
     peer = MemoryLedgerPeer(genesis, other.blocks, other.states, other.models)
-    return LedgerArchive(["peer"], None, genesis, peer)
+    return LedgerReader(["peer"], None, genesis, peer)
 
 
 KINDS = ("directory", "export", "log", "peer")
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_every_source_leads_to_the_identical_head(root: Path, tmp_path: Path, world: World, kind: str) -> None:
+def test_every_source_leads_to_the_identical_head(
+    root: Path, tmp_path: Path, simulation: Simulation, kind: str
+) -> None:
     """CHAIN-10: what is stored follows from the log alone."""
     source = open_source(root, kind, tmp_path)
     seen: list[tuple[int, int]] = []
-    report = rebuild(source, world.stores, lambda done, total: seen.append((done, total)))
-    world.require_same(root)
+    report = rebuild(source, simulation.stores, lambda done, total: seen.append((done, total)))
+    simulation.require_same(root)
     head = open_archive(root).block(ROUNDS)
     assert head is not None
     assert (report.height, report.written, report.found) == (ROUNDS, ROUNDS, 0)
     assert report.head == compute_header_digest(head.header)
     assert seen == sorted(seen)
     assert all(done <= total for done, total in seen)
-    again = world.rebuild(open_rebuild_source(root))
+    again = simulation.rebuild(open_rebuild_source(root))
     assert (again.head, again.written, again.found) == (report.head, 0, ROUNDS)
 
 
 def test_an_interrupted_rebuild_goes_on_where_it_was(root: Path) -> None:
     interrupted = 0
     for writes in range(100):
-        world = World(load_genesis(root))
-        world.left = writes
+        simulation = Simulation(load_genesis(root))
+        simulation.left = writes
         try:
-            world.rebuild(open_rebuild_source(root))
+            simulation.rebuild(open_rebuild_source(root))
         except Stop:
             interrupted += 1
         else:
             break
-        world.require_sound()
-        before, world.left = world.blocks.height, None
-        report = world.rebuild(open_rebuild_source(root))
+        simulation.require_sound()
+        before, simulation.left = simulation.blocks.height, None
+        report = simulation.rebuild(open_rebuild_source(root))
         assert report.found == before
-        world.require_same(root)
+        simulation.require_same(root)
     assert interrupted > 2 * (2 * ROUNDS)
 
 
-def test_a_store_that_lost_states_and_models_gets_them_back(root: Path, world: World) -> None:
-    world.rebuild(open_rebuild_source(root))
-    world.states._states.clear()  # type: ignore[attr-defined]
-    world.models.keep_only(frozenset())
-    world.rebuild(open_rebuild_source(root))
-    world.require_same(root)
+def test_a_store_that_lost_states_and_models_gets_them_back(root: Path, simulation: Simulation) -> None:
+    simulation.rebuild(open_rebuild_source(root))
+    simulation.states._states.clear()  # type: ignore[attr-defined]
+    simulation.models.keep_only(frozenset())
+    simulation.rebuild(open_rebuild_source(root))
+    simulation.require_same(root)
 
 
-def test_invalid_another_chain_and_another_block_are_refused(root: Path, tmp_path: Path, world: World) -> None:
-    world.rebuild(open_rebuild_source(root))
-    before = world.get_blocks()
+def test_invalid_another_chain_and_another_block_are_refused(
+    root: Path, tmp_path: Path, simulation: Simulation
+) -> None:
+    simulation.rebuild(open_rebuild_source(root))
+    before = simulation.get_blocks()
     other = build_chain(tmp_path / "other", seed=6, rounds=1)
     with pytest.raises(UsageError, match="The store holds chain"):
-        world.rebuild(open_rebuild_source(other))
-    world.blocks._blocks[2] = change_score(before[1])
+        simulation.rebuild(open_rebuild_source(other))
+    simulation.blocks._blocks[2] = change_score(before[1])
     with pytest.raises(UsageError, match="Block 2 in the store differs from block 2 in the source"):
-        world.rebuild(open_rebuild_source(root))
-    assert world.blocks.height == ROUNDS
+        simulation.rebuild(open_rebuild_source(root))
+    assert simulation.blocks.height == ROUNDS
 
 
 class Liar(MemoryLedgerPeer):
     """A ledger that changes one thing of what it serves."""
 
-    def __init__(self, world: World, height: int, **changes: Any) -> None:
-        super().__init__(world.genesis, world.blocks, world.states, world.models)
-        self._height, self._changes, self._world = height, changes, world
+    def __init__(self, simulation: Simulation, height: int, **changes: Any) -> None:
+        super().__init__(simulation.genesis, simulation.blocks, simulation.states, simulation.models)
+        self._height, self._changes, self._simulation = height, changes, simulation
 
     def get_block(self, height: int) -> Block | None:
         block = super().get_block(height)
@@ -204,7 +208,7 @@ class Liar(MemoryLedgerPeer):
         return self._changes["block"](block)  # type: ignore[no-any-return]
 
     def get_state(self, digest: bytes) -> bytes | None:
-        block = self._world.blocks.get(self._height)
+        block = self._simulation.blocks.get(self._height)
         if "state" in self._changes and block is not None and block.header.state == digest:
             return self._changes["state"]  # type: ignore[no-any-return]
         return super().get_state(digest)
@@ -229,47 +233,53 @@ LIES: dict[str, tuple[dict[str, Any], type[FlobcError], str]] = {
 
 
 @pytest.mark.parametrize("lie", LIES)
-def test_invalid_what_a_ledger_says_is_checked_before_it_is_written(root: Path, world: World, lie: str) -> None:
+def test_invalid_what_a_ledger_says_is_checked_before_it_is_written(
+    root: Path, simulation: Simulation, lie: str
+) -> None:
     """CHAIN-6, CHAIN-8: nothing from the lie on is written."""
     changes, kind, sentence = LIES[lie]
-    honest = World(world.genesis)
+    honest = Simulation(simulation.genesis)
     honest.rebuild(open_rebuild_source(root))
     with pytest.raises(kind, match=sentence):
-        world.rebuild(LedgerArchive(["liar"], None, world.genesis, Liar(honest, 2, **changes)))
-    assert world.blocks.height < 2
+        simulation.rebuild(LedgerReader(["liar"], None, simulation.genesis, Liar(honest, 2, **changes)))
+    assert simulation.blocks.height < 2
 
 
-def test_invalid_the_newest_model_must_be_had_and_can_be_brought_later(root: Path, world: World) -> None:
+def test_invalid_the_newest_model_must_be_had_and_can_be_brought_later(root: Path, simulation: Simulation) -> None:
     records = read_records(root)
     with pytest.raises(DataError, match=f"The source does not have the model .* of the newest block {ROUNDS}"):
-        world.rebuild(LogArchive("log", world.genesis, lambda: iter(records), lambda _: None))
-    assert world.blocks.height == ROUNDS - 1
-    world.rebuild(LogArchive("log", world.genesis, lambda: iter(records), get_stores(root)[1].get))
-    world.require_same(root)
+        simulation.rebuild(KafkaLogReader("log", simulation.genesis, lambda: iter(records), lambda _: None))
+    assert simulation.blocks.height == ROUNDS - 1
+    simulation.rebuild(KafkaLogReader("log", simulation.genesis, lambda: iter(records), get_stores(root)[1].get))
+    simulation.require_same(root)
 
 
-def test_invalid_another_model_is_not_written(root: Path, world: World) -> None:
-    other = get_stores(root)[1].get(world.genesis.initial_model)
+def test_invalid_another_model_is_not_written(root: Path, simulation: Simulation) -> None:
+    other = get_stores(root)[1].get(simulation.genesis.initial_model)
     assert other is not None
     with pytest.raises(DataError, match="has another digest"):
-        world.rebuild(LogArchive("log", world.genesis, lambda: iter(read_records(root)), lambda _: 2 * other))
-    assert world.blocks.height == 0
+        simulation.rebuild(
+            KafkaLogReader("log", simulation.genesis, lambda: iter(read_records(root)), lambda _: 2 * other)
+        )
+    assert simulation.blocks.height == 0
 
 
-def test_invalid_a_log_that_ends_before_the_blocks_is_no_whole_chain(root: Path, tmp_path: Path, world: World) -> None:
+def test_invalid_a_log_that_ends_before_the_blocks_is_no_whole_chain(
+    root: Path, tmp_path: Path, simulation: Simulation
+) -> None:
     damaged = copy_chain(root, tmp_path / "copy")
     (damaged / "log").write_bytes((damaged / "log").read_bytes()[:-200])
     with pytest.raises(DataError, match=f"The log is incomplete: it ends at block {ROUNDS - 1}"):
-        world.rebuild(open_rebuild_source(damaged))
-    world.require_sound()
+        simulation.rebuild(open_rebuild_source(damaged))
+    simulation.require_sound()
 
 
-def test_invalid_a_block_that_is_not_what_the_log_leads_to(root: Path, tmp_path: Path, world: World) -> None:
+def test_invalid_a_block_that_is_not_what_the_log_leads_to(root: Path, tmp_path: Path, simulation: Simulation) -> None:
     """CHAIN-10"""
     damaged = copy_chain(root, tmp_path / "copy")
     change_block(damaged, 2, change_score)
     with pytest.raises(VerificationError, match="CHAIN-10"):
-        world.rebuild(open_rebuild_source(damaged))
+        simulation.rebuild(open_rebuild_source(damaged))
 
 
 class Silent:

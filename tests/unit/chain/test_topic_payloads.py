@@ -4,9 +4,9 @@ import random
 
 import pytest
 
-from flobc.chain.topic_records import TopicPayloads
+from flobc.chain.readers.kafka_records import TopicPayloads
 from flobc.errors import TransientError
-from flobc.node.transfer import build_records
+from flobc.node.payload_transfer import build_records
 from flobc.ports.stores import Payload
 from flobc.ports.topics import Topic
 from flobc.protocol.messages import compute_update_id
@@ -34,9 +34,9 @@ def test_each_payload_is_found_in_any_order_and_again() -> None:
     broker = MemoryBroker()
     sent = [build_payload(trainer, k=k, chunks=(b"a" * 9, bytes([trainer]))) for trainer in range(5) for k in range(3)]
     send(open_topic(broker), *sent)
-    found = TopicPayloads(lambda: open_topic(broker))
+    actual = TopicPayloads(lambda: open_topic(broker))
     for payload in [*reversed(sent), *sent]:
-        assert found.get(compute_update_id(payload.header)) == payload
+        assert actual.get(compute_update_id(payload.header)) == payload
 
 
 def test_what_is_half_there_or_was_never_sent_is_not_found() -> None:
@@ -46,10 +46,10 @@ def test_what_is_half_there_or_was_never_sent_is_not_found() -> None:
     send(topic, whole)
     for record in list(build_records(half))[:-1]:
         topic.append(half.header.trainer, record)
-    found = TopicPayloads(lambda: open_topic(broker))
-    assert found.get(compute_update_id(half.header)) is None
-    assert found.get(compute_update_id(unsent.header)) is None
-    assert found.get(compute_update_id(whole.header)) == whole
+    actual = TopicPayloads(lambda: open_topic(broker))
+    assert actual.get(compute_update_id(half.header)) is None
+    assert actual.get(compute_update_id(unsent.header)) is None
+    assert actual.get(compute_update_id(whole.header)) == whole
 
 
 def test_garbage_and_repeated_parts_are_passed_over() -> None:
@@ -79,11 +79,11 @@ def test_what_comes_later_is_not_waited_for() -> None:
     topic = open_topic(broker)
     first, later = build_payload(0), build_payload(1)
     send(topic, first)
-    found = TopicPayloads(lambda: open_topic(broker))
-    assert found.get(compute_update_id(first.header)) == first
+    actual = TopicPayloads(lambda: open_topic(broker))
+    assert actual.get(compute_update_id(first.header)) == first
     send(topic, later)
-    assert found.get(compute_update_id(later.header)) is None
-    assert found.get(compute_update_id(first.header)) == first
+    assert actual.get(compute_update_id(later.header)) is None
+    assert actual.get(compute_update_id(first.header)) == first
 
 
 def test_an_empty_topic_holds_nothing() -> None:

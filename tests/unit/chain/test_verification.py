@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from flobc.chain.archives import open_archive
-from flobc.chain.replay import build_update_proof, verify_update
+from flobc.chain.model_replay import build_update_proof, verify_update
+from flobc.chain.readers.directory import open_archive
 from flobc.errors import VerificationError
 from flobc.protocol.blocks import Block, InclusionProof, Reason, UpdateProof
 from flobc.protocol.encoding import decode, encode
-from flobc.protocol.params import Genesis
+from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.light_client import LightClient
 from tests.support import small_chain as chain
 from tests.support.light import verify_headers

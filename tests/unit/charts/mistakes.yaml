@@ -79,7 +79,7 @@
 - names: kafka.external.saslMechanism
   values: {kafka: {mode: external, external: {address: "kafka:9092", security: ssl, saslMechanism: PLAIN}}}
 - {names: validators.replicas, values: {validators: {replicas: 0}}}
-- {names: succession.live.validators, values: {succession: {live: {validators: 4}}}}
+- {names: reconfiguration.live.validators, values: {reconfiguration: {live: {validators: 4}}}}
 - names: redis.external.user
   values: {redis: {mode: external, external: {address: "r:6379", user: flobc, password: false, existingSecret: s}}}
 - {names: chain.options, use: genesis.founders, values: {chain: {options: [--trainers, "7"]}}}
@@ -226,7 +226,7 @@
 - {names: monitoring.bundled.prometheus.retention, use: "24h", values: {monitoring: {bundled: {prometheus: {retention: 24}}}}}
 - {names: monitoring.podMonitor.labels, use: '{"example.org/name":"value"}', values: {monitoring: {podMonitor: {labels: [release]}}}}
 - {names: fullnameOverride, use: fed, values: {fullnameOverride: 7fed}}
-- {names: succession.live.generation, use: "2", values: {succession: {live: {generation: two}}}}
+- {names: reconfiguration.live.generation, use: "2", values: {reconfiguration: {live: {generation: two}}}}
 - {names: grpc.tls, use: grpc.tls.explorer, values: {grpc: {tls: true}}}
 - {names: grpc.tls.ledger, values: {grpc: {tls: {trainer: a, validator: b}}}}
 - {names: trainers.runtimeClassName, use: nvidia, values: {trainers: {runtimeClassName: NVIDIA}}}
@@ -334,7 +334,7 @@
         validator: {existingSecret: b}
         ledger: {existingSecret: c}
 - {names: redis.external.existingSecret, values: {redis: {mode: external, external: {address: "r:6379", password: true, user: a}}}}
-- {names: succession.autoApprove, use: "true", values: {succession: {autoApprove: 1}}}
+- {names: reconfiguration.autoApprove, use: "true", values: {reconfiguration: {autoApprove: 1}}}
 - {names: trainers.nodeSelector, use: '{"example.org/name":"value"}', values: {trainers: {nodeSelector: [gpu]}}}
 - {names: trainers.tolerations, use: "trainers.tolerations[0].effect", values: {trainers: {tolerations: ["gpu"]}}}
 - {names: trainers.tolerations, use: "5", values: {trainers: {tolerations: [{key: gpu, tolerationSeconds: 5m}]}}}

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from flobc.service.settings import ExplorerSettings, LedgerSettings, TrainerSettings, ValidatorSettings
+from flobc.runtime.settings import ExplorerSettings, LedgerSettings, TrainerSettings, ValidatorSettings
 from tests.support.chart import (
     CHART,
     EXAMPLES,
@@ -31,7 +31,7 @@ for name in ("schema_contents", "all_versions"):
 VERSIONS = ("1.28", "1.33", "1.37")
 MONITORING = "monitoring.coreos.com/v1"
 KEEP = {"helm.sh/resource-policy": "keep"}
-USE_KUBERNETES = {"genesis", "succession", "scale", "prometheus"}
+USE_KUBERNETES = {"genesis", "reconfiguration", "scale", "prometheus"}
 
 every_example = pytest.mark.parametrize("example", EXAMPLES)
 
@@ -42,16 +42,16 @@ def list_containers(pod: Item) -> list[Item]:
 
 @every_example
 def test_lint_finds_nothing(example: str) -> None:
-    found = helm.lint(str(CHART), load_values(example), strict=True, kube_version="v1.33.0")
-    assert found["errors"] == []
+    actual = helm.lint(str(CHART), load_values(example), strict=True, kube_version="v1.33.0")
+    assert actual["errors"] == []
 
 
 @functools.cache
 def list_different_objects() -> list[Item]:
     """Every object once; those of operators' own kinds have schemas elsewhere."""
     items = itertools.chain.from_iterable(map(render_example, EXAMPLES))
-    found = {json.dumps(item, sort_keys=True): item for item in items if item["apiVersion"] != MONITORING}
-    return list(found.values())
+    actual = {json.dumps(item, sort_keys=True): item for item in items if item["apiVersion"] != MONITORING}
+    return list(actual.values())
 
 
 @pytest.mark.parametrize("version", VERSIONS)
@@ -148,8 +148,8 @@ def test_every_service_is_probed_and_has_time_to_end(example: str) -> None:
         (container,) = pod["containers"]
         assert {"livenessProbe", "readinessProbe"} <= container.keys(), name
         assert role == "redis" or "startupProbe" in container, name
-        least_s = 15 if role == "explorer" else 30  # the services end within 10 seconds, and 3 before
-        assert pod["terminationGracePeriodSeconds"] >= least_s, name
+        min_s = 15 if role == "explorer" else 30  # the services end within 10 seconds, and 3 before
+        assert pod["terminationGracePeriodSeconds"] >= min_s, name
 
 
 def test_what_serves_grpc_is_probed_by_grpc_unless_it_asks_for_certificates() -> None:
@@ -208,8 +208,8 @@ def test_every_config_map_that_is_mounted_is_there_or_was_asked_for(example: str
     items = render_example(example)
     genesis = load_values(example).get("genesis", {})
     there = list_names(items, "ConfigMap") | {genesis.get("existingConfigMap"), "r1-flobc-chain", "lab-chain"}
-    if example == "succession":
-        there |= {"r1-flobc-chain-2", "r1-flobc-succession-2"}
+    if example == "reconfiguration":
+        there |= {"r1-flobc-chain-2", "r1-flobc-reconfiguration-2"}
     for name, _, pod in list_pods(items):
         for volume in pod.get("volumes", []):
             assert "configMap" not in volume or volume["configMap"]["name"] in there, f"{name}: {volume}"
@@ -228,8 +228,8 @@ def test_every_selector_finds_the_pods_of_one_role(example: str) -> None:
         selector = spec.get("selector") if item["kind"] == "Service" else spec.get("selector", {}).get("matchLabels")
         if item["kind"] in ("Service", "PodDisruptionBudget", "Deployment", "StatefulSet"):
             assert item["metadata"]["labels"]["app.kubernetes.io/instance"] == "r1"
-            found = {labels["app.kubernetes.io/component"] for _, labels, _ in pods if matches(selector, labels)}
-            assert found == {item["metadata"]["labels"]["app.kubernetes.io/component"]}
+            actual = {labels["app.kubernetes.io/component"] for _, labels, _ in pods if matches(selector, labels)}
+            assert actual == {item["metadata"]["labels"]["app.kubernetes.io/component"]}
     for name, labels, _ in pods:
         is_test = labels["app.kubernetes.io/component"] == "test"
         assert is_test or "helm.sh/chart" not in labels, f"{name} would restart with every version of the chart"
@@ -270,7 +270,9 @@ def test_each_service_is_told_exactly_what_its_settings_ask_for(example: str) ->
         if kind is not None:
             entries = [entry["name"] for entry in pod["containers"][0]["env"]]
             given = {entry for entry in entries if entry.startswith("FLOBC_")}
-            known = {f"FLOBC_{field.upper()}": about.is_required() for field, about in kind.model_fields.items()}
+            known = {
+                f"FLOBC_{field.upper()}": description.is_required() for field, description in kind.model_fields.items()
+            }
             assert given <= known.keys(), name
             assert {field for field, required in known.items() if required} <= given, name
 
@@ -281,7 +283,7 @@ def test_a_budget_leaves_a_quorum(example: str) -> None:
     items = render_example(example)
     values = load_values(example)
     budgets = {item["metadata"]["name"]: item["spec"] for item in items if item["kind"] == "PodDisruptionBudget"}
-    total = values.get("validators", {}).get("total") or {"ratio": 3, "succession": 7}.get(example, 4)
+    total = values.get("validators", {}).get("total") or {"ratio": 3, "reconfiguration": 7}.get(example, 4)
     release = values.get("fullnameOverride", "r1-flobc")
     if total < 4 or f"{release}-validator" not in list_names(items, "StatefulSet"):
         assert f"{release}-validator" not in budgets

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.processes import is_port_open
+from flobc.adapters.detached_processes import is_port_open
 from flobc.adapters.redis.client import RedisClient, RedisSettings
-from flobc.operator.ports import find_free_port
-from flobc.service.capacity import measure_redis
+from flobc.ops.local.free_ports import find_free_port
+from flobc.runtime.disk_usage import measure_redis
 from tests.support.chart import Item, find, get_pod, list_names, render, render_example, render_files, yaml
 from tests.support.ports import wait_until
 from tests.support.prometheus import run_promtool
@@ -24,25 +24,25 @@ STATEFUL = ("trainer", "validator", "kafka", "redis")
 def build_target(name: str, template: Item, port: Item, *, phase: str = "Running") -> Item:
     """Return what Prometheus finds for a port of a pod in the list of the Kubernetes API; all are not ready."""
     labels = template["metadata"]["labels"].items()
-    about = {f"label_{re.sub('[^a-z]', '_', key)}": value for key, value in labels}
-    about |= {"name": name, "phase": phase, "ready": "false", "container_port_name": port["name"]}
+    description = {f"label_{re.sub('[^a-z]', '_', key)}": value for key, value in labels}
+    description |= {"name": name, "phase": phase, "ready": "false", "container_port_name": port["name"]}
     return {
         "targets": [f"10.0.0.1:{port['containerPort']}"],
-        "labels": {f"__meta_kubernetes_pod_{key}": value for key, value in about.items()},
+        "labels": {f"__meta_kubernetes_pod_{key}": value for key, value in description.items()},
     }
 
 
 def discover(items: list[Item]) -> list[Item]:
     """Return what is found of one pod of every role, and of a trainer that has ended."""
-    found = []
+    actual = []
     for role in ("trainer", "validator", "ledger", "explorer", "kafka", "redis", "prometheus", "grafana"):
         kind, suffix = ("StatefulSet", "0") if role in STATEFUL else ("Deployment", "6d5f-x2x")
         template = find(items, kind, f"r1-flobc-{role}")["spec"]["template"]
         ports = [port for container in template["spec"]["containers"] for port in container["ports"]]
-        found += [build_target(f"r1-flobc-{role}-{suffix}", template, port) for port in ports]
+        actual += [build_target(f"r1-flobc-{role}-{suffix}", template, port) for port in ports]
         if role == "trainer":
-            found += [build_target("r1-flobc-trainer-1", template, port, phase="Failed") for port in ports]
-    return found
+            actual += [build_target("r1-flobc-trainer-1", template, port, phase="Failed") for port in ports]
+    return actual
 
 
 def test_the_bundled_prometheus_names_every_service_by_its_pod(tmp_path: Path) -> None:

@@ -20,8 +20,8 @@ NEEDED = {
     ("prometheus", "ledger", 9100),
     ("prometheus", "explorer", 9100),
     ("grafana", "prometheus", 9090),
-    ("succession", "kafka", 9092),
-    ("succession", "ledger", 7000),
+    ("reconfiguration", "kafka", 9092),
+    ("reconfiguration", "ledger", 7000),
     ("test", "kafka", 9092),
     ("test", "redis", 6379),
     ("test", "ledger", 7000),
@@ -41,7 +41,7 @@ def get_role(selector: Item) -> str:
 
 def list_flows(items: list[Item], direction: str) -> set[tuple[str, str, int]]:
     """Return (from, to, port) of pods of the release, as ``ingress`` or ``egress`` rules say."""
-    found = set()
+    actual = set()
     for policy in list_policies(items):
         own = get_role(policy["podSelector"])
         for rule in policy[direction] or []:
@@ -49,8 +49,8 @@ def list_flows(items: list[Item], direction: str) -> set[tuple[str, str, int]]:
                 if "app.kubernetes.io/component" in peer.get("podSelector", {}).get("matchLabels", {}):
                     other = get_role(peer["podSelector"])
                     pair = (other, own) if direction == "ingress" else (own, other)
-                    found |= {(*pair, port["port"]) for port in rule["ports"]}
-    return found
+                    actual |= {(*pair, port["port"]) for port in rule["ports"]}
+    return actual
 
 
 def list_outside(items: list[Item], role: str) -> set[int]:
@@ -73,7 +73,7 @@ def test_both_ends_allow_exactly_what_is_needed(example: str) -> None:
     items = render_example(example)
     there = {labels["app.kubernetes.io/component"] for _, labels, _ in list_pods(items)}
     if "genesis" in there:
-        there.add("succession")  # the policies are there before its Jobs, which an upgrade alone has
+        there.add("reconfiguration")  # the policies are there before its Jobs, which an upgrade alone has
     wanted = {flow for flow in NEEDED if {flow[0], flow[1]} <= there}
     assert list_flows(items, "ingress") == wanted
     assert list_flows(items, "egress") == wanted
@@ -136,12 +136,12 @@ def test_other_parties_come_in_where_they_are_named() -> None:
     for key, roles in (*named.items(), ("monitoring", {"trainer", "validator", "ledger", "explorer"})):
         items = render({"networkPolicy": {key: peers}})
         policies = list_policies(items)
-        found = {
+        actual = {
             get_role(policy["podSelector"])
             for policy in policies
             if any(rule.get("from") == peers for rule in policy["ingress"] or [])
         }
-        assert found == roles
+        assert actual == roles
 
 
 def test_there_are_no_policies_where_they_are_not_wanted() -> None:

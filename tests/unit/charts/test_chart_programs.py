@@ -5,7 +5,7 @@ import json
 import pytest
 
 from flobc.config.parameters import PARAMETERS
-from flobc.config.settings import build_default
+from flobc.config.run_settings import build_default
 from tests.support.chart import CHART, get_environment, get_pod, refuse, render
 
 SET_BY_THE_CHART = {

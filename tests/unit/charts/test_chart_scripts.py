@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.filesystem.keys import create_key_file, load_key_file
+from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileModels
-from flobc.chain.joining import find_join
+from flobc.chain.invitations import find_join
 from flobc.chain.run_directory import load_genesis_file
 from flobc.errors import UsageError
-from flobc.operator.jobs import succession
+from flobc.ops.k8s_jobs import reconfiguration
 from flobc.protocol.encoding import encode
-from flobc.protocol.params import Genesis
+from flobc.protocol.genesis import Genesis
 from tests.support.chart_scripts import Api, enrol, mount, run_job, serve_api, store
 
 pytestmark = pytest.mark.slow
@@ -182,12 +182,17 @@ def test_a_chain_whose_models_fit_into_no_config_map_keeps_its_validators(
     """Their number can only change by hand, so nothing is stopped."""
     store(api, "configmaps", NAMES["CHAIN"], {"genesis": b"a chain"})
     address = f"http://127.0.0.1:{api.server.server_port}"
-    names = {"CHAIN": NAMES["CHAIN"], "NEXT": "r1-flobc-chain-2", "PLAN": "r1-flobc-succession-2", "VALIDATORS": "7"}
+    names = {
+        "CHAIN": NAMES["CHAIN"],
+        "NEXT": "r1-flobc-chain-2",
+        "PLAN": "r1-flobc-reconfiguration-2",
+        "VALIDATORS": "7",
+    }
     for name, value in {"KUBERNETES_API": address, "NAMESPACE": "prod", "INSTANCE": "r1", **names}.items():
         monkeypatch.setenv(name, value)
-    monkeypatch.setattr(succession, "_require_blocks", lambda: None)
+    monkeypatch.setattr(reconfiguration, "_require_blocks", lambda: None)
     with pytest.raises(UsageError, match="the chart cannot replace it; create the successor by hand"):
-        succession.begin_succession(())
+        reconfiguration.begin_reconfiguration(())
     assert not api.deleted
 
 

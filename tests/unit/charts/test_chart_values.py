@@ -279,7 +279,7 @@ def list_defaults(values: Any, path: str = "") -> Iterator[str]:
 
 def test_an_unknown_key_is_refused_wherever_it_is() -> None:
     schema = load_schema()
-    groups = [path for path, about in list_schemas(schema) if "properties" in about]
+    groups = [path for path, description in list_schemas(schema) if "properties" in description]
     for path in ["", *groups]:
         values: Item = {"colour": "red"}
         for key in reversed(path.split("/")[1:]):
@@ -291,9 +291,9 @@ def test_an_unknown_key_is_refused_wherever_it_is() -> None:
 def test_the_schema_describes_every_key() -> None:
     schema = load_schema()
     described = dict(list_schemas(schema))
-    for path, about in described.items():
-        assert about["description"].endswith("."), path
-        assert about.get("type") != "object" or "properties" in about or path.split("/")[-1] in OPEN, path
+    for path, description in described.items():
+        assert description["description"].endswith("."), path
+        assert description.get("type") != "object" or "properties" in description or path.split("/")[-1] in OPEN, path
     defaults = set(list_defaults(yaml.safe_load((CHART / "values.yaml").read_text())))
     assert described.keys() - {"/global"} <= defaults
 
@@ -302,9 +302,9 @@ def test_every_key_is_used() -> None:
     """A key's last two names occur in some template, or what holds it is handed on as a whole."""
     templates = "".join(path.read_text() for path in (CHART / "templates").rglob("*.*"))
     schema = load_schema()
-    for path, about in list_schemas(schema):
+    for path, description in list_schemas(schema):
         key = path.rpartition("/")[2]
-        if "properties" not in about and key != "global":
+        if "properties" not in description and key != "global":
             assert f".{key}" in templates or f'"{key}"' in templates, path
 
 
@@ -325,8 +325,8 @@ def test_the_files_are_good_yaml() -> None:
     files = [CHART / "values.yaml", CHART / "Chart.yaml", *FILES, *EXAMPLES.values()]
     files += [*(ROOT / "k8s").glob("*.yaml"), *(ROOT / "k8s" / "examples").glob("*.yaml")]
     for path in files:
-        found = list(linter.run(path.read_text(), YamlLintConfig(rules)))
-        assert not found, f"{path.name}: {found[0]}"
+        actual = list(linter.run(path.read_text(), YamlLintConfig(rules)))
+        assert not actual, f"{path.name}: {actual[0]}"
 
 
 def test_spans_go_to_the_collector_that_is_named_and_nowhere_else() -> None:
@@ -361,7 +361,7 @@ def test_the_chart_knows_the_tasks_of_the_images() -> None:
 
 
 def test_the_chart_knows_how_far_the_digits_can_be_divided() -> None:
-    from flobc.learning.shards import parse_scheme, split_examples  # noqa: PLC0415 - only where the chart is rendered
+    from flobc.learning.data.partitioning import parse_scheme, split_examples  # noqa: PLC0415 - only where the chart is rendered
     from flobc.learning.task import DataSource  # noqa: PLC0415
     from flobc.learning.tasks.registry import get_task  # noqa: PLC0415
 

@@ -121,15 +121,15 @@
 - {names: explorer.enabled needs ledgers, values: {trainers: {replicas: 0}, ledgers: {replicas: 0}}}
 - {names: explorer.ingress.enabled, values: {explorer: {enabled: false, ingress: {enabled: true}}}}
 - {names: networkPolicy.viewers, values: {explorer: {ingress: {enabled: true}}}}
-- {names: succession.autoApprove, values: {succession: {autoApprove: "yes"}}}
-- {names: succession.live.generation, values: {succession: {live: {generation: 0, validators: 4}}}}
-- {names: succession.live.generation, values: {succession: {live: {generation: 2}}}}
-- {names: succession.autoApprove, values: {validators: {replicas: 7}, succession: {live: {generation: 1, validators: 4}}}}
+- {names: reconfiguration.autoApprove, values: {reconfiguration: {autoApprove: "yes"}}}
+- {names: reconfiguration.live.generation, values: {reconfiguration: {live: {generation: 0, validators: 4}}}}
+- {names: reconfiguration.live.generation, values: {reconfiguration: {live: {generation: 2}}}}
+- {names: reconfiguration.autoApprove, values: {validators: {replicas: 7}, reconfiguration: {live: {generation: 1, validators: 4}}}}
 - names: ledgers.replicas
   values:
     validators: {replicas: 7}
     ledgers: {replicas: 0, external: ["l:7000"]}
-    succession: {autoApprove: true, live: {generation: 1, validators: 4}}
+    reconfiguration: {autoApprove: true, live: {generation: 1, validators: 4}}
 # What would be installed and fail later:
 - {names: chain.task, use: digits, values: {chain: {task: mnist}}}
 - {names: trainers.dataStorage, values: {chain: {task: "fashion-mnist:mlp"}, validators: {dataStorage: 1Gi}}}

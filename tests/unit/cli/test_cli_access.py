@@ -12,7 +12,7 @@ import pytest
 from flobc.adapters.grpc import LedgerServer, TlsSettings
 from flobc.cli.main import EXIT_USAGE, main
 from flobc.errors import UsageError
-from flobc.service.settings import find_kafka, find_redis, find_tls
+from flobc.runtime.settings import find_kafka, find_redis, find_tls
 from tests.support.certificates import build_authority, build_tls
 from tests.support.served_chain import ServedChain
 
@@ -44,12 +44,12 @@ def test_the_doctor_and_readers_reach_a_ledger_behind_mutual_tls(
 ) -> None:
     def examine() -> dict[str, str]:
         main(["doctor", "--ledgers", ledger, "--json"])
-        return {found["check"]: found["level"] for found in json.loads(capsys.readouterr().out)["findings"]}
+        return {actual["check"]: actual["level"] for actual in json.loads(capsys.readouterr().out)["findings"]}
 
     assert examine()[f"ledger {ledger}"] == "problem"
     give(monkeypatch, files)
-    found = examine()
-    assert (found["ledgers"], found["heads"]) == ("ok", "ok")
+    actual = examine()
+    assert (actual["ledgers"], actual["heads"]) == ("ok", "ok")
     assert main(["status", ledger, "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["height"] == 2
 

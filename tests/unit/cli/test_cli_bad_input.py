@@ -9,7 +9,7 @@ import pytest
 
 from flobc.chain.run_directory import lock_directory
 from flobc.cli.main import main
-from flobc.world.runner import run
+from flobc.simulation.runner import run
 
 
 @pytest.fixture(scope="module")
@@ -36,7 +36,7 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     (tmp_path / "damaged" / "settings.json").write_text("{")
     (tmp_path / "damaged" / "genesis").write_bytes(b"\x00\x01")
     (tmp_path / "system" / "nodes").mkdir(parents=True)
-    (tmp_path / "world.yaml").write_text("run:\n  task: synthetic:examples=200\n")
+    (tmp_path / "simulation.yaml").write_text("run:\n  task: synthetic:examples=200\n")
     (tmp_path / "notatask.py").write_text("thing = 3\n")
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
     monkeypatch.delenv("FLOBC_DATA_DIR", raising=False)
@@ -69,7 +69,7 @@ BAD = [
     ("run --dir ~nobody-at-all/run", "--dir must be a path, not '~nobody-at-all/run'"),
     ("run --data-dir ~nobody-at-all", "--data-dir must be a path, not '~nobody-at-all'"),
     ("up --dir=", "--dir must be a path"),
-    ("simulate world.yaml --dir=", "--dir must be a path"),
+    ("simulate simulation.yaml --dir=", "--dir must be a path"),
     ("status ~nobody-at-all", "Cannot find the home directory"),
     ("data split ~nobody-at-all.csv --out parts --parties 2", "Cannot find the home directory"),
     ("run --trainers three", "--trainers must be a whole number"),
@@ -107,8 +107,8 @@ BAD = [
     ("run --dir damaged", "is damaged"),
     ("run --dir system", "flobc up --dir"),
     ("run --dir system --new", "flobc up --dir"),
-    ("simulate world.yaml --out file", "is a file, not a directory; choose another --out"),
-    ("simulate world.yaml --out file/below", "is a file, so the directory"),
+    ("simulate simulation.yaml --out file", "is a file, not a directory; choose another --out"),
+    ("simulate simulation.yaml --out file/below", "is a file, so the directory"),
     ("run --dir=", "--dir must be a path"),
     ("status", "There is no run in"),
     ("status nowhere", "There is no"),

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.filesystem.keys import create_key_file
+from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.chain.genesis import read_training
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
 from flobc.learning.tasks import get_task
-from flobc.protocol.params import get_chain_id
+from flobc.protocol.genesis import get_chain_id
 from tests.support.dialogue import identity
 
 TASK = ["--task", "synthetic:examples=50", "--quiet"]

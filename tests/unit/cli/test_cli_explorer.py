@@ -14,7 +14,7 @@ import pytest
 
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import EXIT_USAGE, main
-from flobc.protocol.params import get_chain_id
+from flobc.protocol.genesis import get_chain_id
 from tests.support.small_chain import build_chain
 
 
@@ -47,8 +47,8 @@ def test_a_mistake_is_one_sentence(
 
 
 def test_missing_libraries_are_named(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    found = importlib.util.find_spec
-    monkeypatch.setattr(importlib.util, "find_spec", lambda name: None if name == "starlette" else found(name))
+    actual = importlib.util.find_spec
+    monkeypatch.setattr(importlib.util, "find_spec", lambda name: None if name == "starlette" else actual(name))
     assert main(["explorer", "--ledger", "a:1"]) == EXIT_USAGE
     assert "pip install 'flobc[explorer]'" in capsys.readouterr().err
 
@@ -76,8 +76,8 @@ def test_a_mistake_about_a_run_s_pages_leaves_nothing_behind(
 
 
 def test_a_run_s_pages_need_the_libraries(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    found = importlib.util.find_spec
-    monkeypatch.setattr(importlib.util, "find_spec", lambda name: None if name == "starlette" else found(name))
+    actual = importlib.util.find_spec
+    monkeypatch.setattr(importlib.util, "find_spec", lambda name: None if name == "starlette" else actual(name))
     assert main(["run", "--task", "synthetic", "--web"]) == EXIT_USAGE
     assert "pip install 'flobc[explorer]'" in capsys.readouterr().err
 

@@ -8,7 +8,7 @@ import pytest
 
 from flobc.cli.main import main
 from flobc.cli.status import describe_state
-from flobc.ports.peers import ChainArchive
+from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import encode
 from flobc.protocol.sync import UNBOUNDED_STALENESS
@@ -41,7 +41,7 @@ def test_invalid_requests_that_no_validator_could_fulfil(
     assert why in capsys.readouterr().err
 
 
-class StateArchive(ChainArchive):
+class StateArchive(ChainReader):
     """The newest block and its state."""
 
     def __init__(self, chain: SecretiveChain) -> None:

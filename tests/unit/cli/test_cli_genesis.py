@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.filesystem.keys import create_key_file, load_key_file
+from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
-from flobc.protocol.params import get_chain_id
+from flobc.protocol.genesis import get_chain_id
 
 SMALL = ["--task", "synthetic", "--trainers", "3", "--validators", "4", "--seed", "7", "--quiet"]
 

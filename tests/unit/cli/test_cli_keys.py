@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.filesystem.keys import load_key_file
+from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.cli.main import main
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from flobc.cli.main import main
-from flobc.operator.ports import find_free_port
+from flobc.ops.local.free_ports import find_free_port
 from flobc.protocol.encoding import encode
 from tests.support.dialogue import build_genesis
 from tests.support.small_chain import build_chain

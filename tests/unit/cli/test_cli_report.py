@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from flobc.cli.main import main
-from flobc.world.runner import run
+from flobc.simulation.runner import run
 
 
 def test_a_run_without_tests_has_a_dash_for_its_accuracy(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -11,13 +11,13 @@ from flobc.chain.run_directory import save_beginning
 from flobc.cli.output import Talk
 from flobc.cli.places import claim_run
 from flobc.cli.run import find_unfinished
-from flobc.config.settings import RunSettings
+from flobc.config.run_settings import RunSettings
 from flobc.learning.tasks import get_task
 
 SETTINGS = RunSettings(task="synthetic:parameters=10", trainers=1, validators=1, rounds=2)
 
 
-def test_a_run_that_this_release_cannot_read_is_no_hindrance(
+def test_a_run_that_this_release_cannot_read_is_no_health_issue(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))

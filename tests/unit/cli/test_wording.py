@@ -6,7 +6,7 @@ import pytest
 
 from flobc.cli.progress import describe_opening
 from flobc.cli.scaling import show_running
-from flobc.config.settings import RunSettings
+from flobc.config.run_settings import RunSettings
 from flobc.report.tables import show_count
 
 

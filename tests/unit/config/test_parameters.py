@@ -17,13 +17,13 @@ from flobc.config.parameters import (
     list_parameters,
     read_values,
 )
-from flobc.config.settings import PRESETS, RunSettings, end_schedule, get_preset, validate_settings
+from flobc.config.run_settings import PRESETS, RunSettings, end_schedule, get_preset, validate_settings
+from flobc.config.yaml_fields import read_record
+from flobc.config.yaml_loader import parse_document
 from flobc.errors import UsageError
-from flobc.learning.settings import TrainSettings
-from flobc.protocol.bounds import declare, validate_parameters
-from flobc.world.document import parse_document
-from flobc.world.reading import read_record
-from flobc.world.scenario import Scenario
+from flobc.learning.train_settings import TrainSettings
+from flobc.protocol.parameter_fields import declare, validate_parameters
+from flobc.simulation.scenario import Scenario
 from tools.docs import PAGE, build_page
 
 SAMPLES = {
@@ -124,23 +124,23 @@ def test_an_option_is_a_key_of_scenarios_too(parameter: Parameter) -> None:
 def test_a_new_declaration_is_an_option_a_key_and_a_row_of_the_docs() -> None:
     @dataclasses.dataclass(frozen=True)
     class Params:
-        patience_ms: int = declare(2_000, "how long to be patient", least=1_000)
+        patience_ms: int = declare(2_000, "how long to be patient", minimum=1_000)
 
-    (found,) = list_parameters(Params, "params.", "chain")
-    assert (found.name, found.flag, found.path, found.is_of_chain) == (
+    (actual,) = list_parameters(Params, "params.", "chain")
+    assert (actual.name, actual.flag, actual.path, actual.is_of_chain) == (
         "patience",
         "--patience",
         "params.patience_ms",
         True,
     )
-    assert found.kind.read(found.flag, "5s") == 5_000
+    assert actual.kind.read(actual.flag, "5s") == 5_000
     with pytest.raises(
         UsageError, match=r"--patience must be a time of at least 1s with its unit .* did you mean 3s\?"
     ):
-        found.kind.read(found.flag, "3")
+        actual.kind.read(actual.flag, "3")
     with pytest.raises(UsageError, match="patience_ms must be a whole number from 1000 to 1000000000, not 7"):
         validate_parameters(Params(patience_ms=7))
-    assert "`--patience TIME`" in build_page([found], {})
+    assert "`--patience TIME`" in build_page([actual], {})
 
 
 def test_the_page_of_parameters_is_up_to_date() -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from flobc.learning.accountant import compute_delta, compute_epsilon, compute_noise, count_updates
+from flobc.learning.privacy.accountant import compute_delta, compute_epsilon, compute_noise, count_updates
 
 VECTORS = json.loads((Path(__file__).parents[2] / "vectors" / "privacy.json").read_text())
 """Computed by Google's dp-accounting; see make_privacy.py there."""
@@ -17,8 +17,8 @@ VECTORS = json.loads((Path(__file__).parents[2] / "vectors" / "privacy.json").re
 
 @pytest.mark.parametrize("row", VECTORS, ids=lambda row: f"{row['updates']}x{row['noise']:g}")
 def test_epsilon_is_that_of_another_library(row):
-    found = compute_epsilon(row["updates"], row["noise"], row["delta"])
-    assert found == pytest.approx(row["epsilon"], rel=1e-4, abs=1e-4)
+    actual = compute_epsilon(row["updates"], row["noise"], row["delta"])
+    assert actual == pytest.approx(row["epsilon"], rel=1e-4, abs=1e-4)
 
 
 def test_noise_is_that_of_an_independent_accountant():

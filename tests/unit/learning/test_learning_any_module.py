@@ -15,11 +15,11 @@ from torch.nn.utils import parametrizations, prune
 from torch.utils.checkpoint import checkpoint
 
 from flobc.errors import DataError, UsageError
-from flobc.learning.blueprint import find_dtype
-from flobc.learning.determinism import own_randomness, single_threaded
-from flobc.learning.layout import build_layout, build_model_spec
+from flobc.learning.model_spec import build_layout, build_model_spec
+from flobc.learning.pytorch.determinism import own_randomness, single_threaded
+from flobc.learning.pytorch.model_factory import find_dtype
+from flobc.learning.pytorch.task import _EVALUATION_SEED, TorchTask
 from flobc.learning.task import DataSource, Examples, Splits, TrainSettings
-from flobc.learning.torch_task import _EVALUATION_SEED, TorchTask
 
 SETTINGS = TrainSettings(learning_rate=0.1, batch_size=8, epochs=1)
 
@@ -316,8 +316,10 @@ def test_a_certified_model_loads_into_the_plain_module(name):
     task = TorchTask(name, MODELS[name], load)
     trained = task.train(task.initial_vector(1), examples, SETTINGS, 0).vector
     plain = MODELS[name]()
-    found = plain.load_state_dict(read_safetensors(task.encode_model(trained, build_model_spec(task.model_info(), 64))))
-    assert found == ([], [])
+    actual = plain.load_state_dict(
+        read_safetensors(task.encode_model(trained, build_model_spec(task.model_info(), 64)))
+    )
+    assert actual == ([], [])
     with own_randomness(_EVALUATION_SEED), torch.no_grad():
         outputs = plain.eval()(torch.from_numpy(examples.features).to(find_dtype(plain)))
     loss = functional.cross_entropy(outputs, torch.from_numpy(examples.labels))
@@ -334,11 +336,11 @@ def test_recomputed_blocks_get_the_same_masks():
 
     examples = build_examples()
     tasks = [TorchTask("recomputes", build, load) for build in (Recomputes, Plain)]
-    found = [task.train(task.initial_vector(0), examples, SETTINGS, 1) for task in tasks]
+    actual = [task.train(task.initial_vector(0), examples, SETTINGS, 1) for task in tasks]
     tasks.append(TorchTask("function", RecomputesAFunction, load))
     tasks.append(TorchTask("quiet", RecomputesWithoutDrawing, load))
     assert [task._find_traits(examples).recomputes for task in tasks] == [True, False, True, True]
-    assert np.allclose(found[0].vector, found[1].vector, atol=1e-6)
+    assert np.allclose(actual[0].vector, actual[1].vector, atol=1e-6)
 
 
 @pytest.mark.parametrize("dtype", [torch.float64, torch.bfloat16])
@@ -351,9 +353,9 @@ def test_running_statistics_of_any_dtype_follow_the_data(dtype):
     task = TorchTask("own", build, load)
     reference = TorchTask("reference", lambda: build().float(), load)
     vector, examples = task.initial_vector(0), build_examples()
-    found, expected = (each.train(vector, examples, SETTINGS, 1).vector[-12:] for each in (task, reference))
+    actual, expected = (each.train(vector, examples, SETTINGS, 1).vector[-12:] for each in (task, reference))
     assert np.abs(expected[:6]).min() > 0
-    assert np.allclose(found, expected, rtol=0.05, atol=0.01)
+    assert np.allclose(actual, expected, rtol=0.05, atol=0.01)
 
 
 def test_a_copy_that_follows_the_weights_travels():
@@ -431,10 +433,10 @@ def test_invalid_a_buffer_that_gets_its_size_from_the_first_batch():
             self.register_buffer("largest", torch.empty(0))
 
         def forward(self, x):
-            found = x.detach().amax(0)
+            actual = x.detach().amax(0)
             if self.largest.numel():
-                found = torch.max(found, self.largest)
-            self.largest.resize_(found.shape).copy_(found)
+                actual = torch.max(actual, self.largest)
+            self.largest.resize_(actual.shape).copy_(actual)
             return super().forward(x)
 
     with pytest.raises(UsageError, match=r"sets largest when it sees its first batch.*Run the model on a batch"):

@@ -10,7 +10,7 @@ import numpy.typing as npt
 import pytest
 
 from flobc.errors import UsageError
-from flobc.learning.shards import find_classes, parse_scheme, split_examples, split_three_ways
+from flobc.learning.data.partitioning import find_classes, parse_scheme, split_examples, split_three_ways
 from flobc.learning.task import Examples
 
 COUNT = 300

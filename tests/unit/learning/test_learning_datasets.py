@@ -7,9 +7,9 @@ from torch import nn
 from torch.utils.data import DataLoader, Dataset, IterableDataset, TensorDataset, random_split
 
 from flobc.errors import DataError
-from flobc.learning.data.datasets import collect_examples
+from flobc.learning.data.dataset_adapters import collect_examples
+from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import DataSource, Examples, Splits
-from flobc.learning.torch_task import TorchTask
 
 PAIRS = [(torch.full((2, 3), float(number)), number % 2) for number in range(10)]
 
@@ -42,15 +42,15 @@ class Stream(IterableDataset):
     ids=["list", "map-style", "stream", "tensors", "dictionaries", "web dataset"],
 )
 def test_any_dataset_becomes_examples(dataset):
-    found = collect_examples(dataset)
-    np.testing.assert_array_equal(found.features, [features.numpy() for features, _ in PAIRS])
-    np.testing.assert_array_equal(found.labels, np.arange(10) % 2)
+    actual = collect_examples(dataset)
+    np.testing.assert_array_equal(actual.features, [features.numpy() for features, _ in PAIRS])
+    np.testing.assert_array_equal(actual.labels, np.arange(10) % 2)
 
 
 def test_several_inputs_keep_their_names():
-    found = collect_examples([{"tokens": [1, 2], "mask": [1, 0], "stars": 4}] * 3, label="stars")
-    assert {name: array.shape for name, array in found.features.items()} == {"tokens": (3, 2), "mask": (3, 2)}
-    assert found.labels.tolist() == [4, 4, 4]
+    actual = collect_examples([{"tokens": [1, 2], "mask": [1, 0], "stars": 4}] * 3, label="stars")
+    assert {name: array.shape for name, array in actual.features.items()} == {"tokens": (3, 2), "mask": (3, 2)}
+    assert actual.labels.tolist() == [4, 4, 4]
 
 
 @pytest.mark.parametrize(

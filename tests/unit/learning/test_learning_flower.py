@@ -18,15 +18,15 @@ from flwr.server import strategy as classic_strategies
 from flwr.serverapp.strategy import FedAvg
 
 from flobc import run
-from flobc.chain.node_data import ShardPlace, build_shards, load_training_shards, load_validation_shard
+from flobc.chain.node_shards import ShardAssignment, build_shards, load_training_shards, load_validation_shard
 from flobc.cli.main import main
 from flobc.config.parameters import build_settings, read_values
-from flobc.config.settings import RunSettings
+from flobc.config.run_settings import RunSettings
 from flobc.errors import UsageError
 from flobc.learning.task import DataSource, Task
 from flobc.learning.tasks import get_task
 from flobc.node.aggregation import build_optimizer
-from flobc.numerics.optimizers import Moments, apply_optimizer
+from flobc.numerics.server_optimizers import Moments, apply_optimizer
 from flobc.numerics.vectors import Layout
 
 APPS = Path(__file__).resolve().parents[2] / "support" / "flower_apps"
@@ -48,9 +48,9 @@ def test_a_run_trains_verifies_and_repeats(tmp_path: Path, capsys: pytest.Captur
     for name, workers in (("one", "1"), ("two", "2")):  # with two workers, the app runs in two processes
         command = ["run", "--task", MESSAGES, "--trainers=3", "--validators=1", "--rounds=2", "--json", "--quiet"]
         assert main([*command, "--task-noise=seeded", "--workers", workers, "--dir", str(tmp_path / name)]) == 0
-        found = json.loads(capsys.readouterr().out)  # although the app prints
-        heads.append(found["head"])
-        assert found["test_accuracy"] > 0.9 > found["accuracy_by_height"]["0"]
+        actual = json.loads(capsys.readouterr().out)  # although the app prints
+        heads.append(actual["head"])
+        assert actual["test_accuracy"] > 0.9 > actual["accuracy_by_height"]["0"]
     assert heads[0] == heads[1]
     assert main(["verify", "--full", str(tmp_path / "one")]) == 0
 
@@ -66,10 +66,10 @@ def test_a_stranger_who_repeats_a_run_cannot_subtract_a_clients_noise(workers: i
 def test_an_app_without_accuracy_reports_none(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     command = ["run", "--task", CLASSIC, "--trainers=3", "--validators=1", "--rounds=1", "--dir", str(tmp_path / "run")]
     assert main([*command, "--json"]) == 0
-    found = json.loads(capsys.readouterr().out)
-    assert "test_accuracy" not in found
+    actual = json.loads(capsys.readouterr().out)
+    assert "test_accuracy" not in actual
     assert main(command) == 0
-    assert re.search(rf"test loss +{found['test_loss']:.4f}\n", capsys.readouterr().out)
+    assert re.search(rf"test loss +{actual['test_loss']:.4f}\n", capsys.readouterr().out)
 
 
 def test_first_model_and_its_kinds_of_arrays(messages: Task) -> None:
@@ -82,7 +82,7 @@ def test_first_model_and_its_kinds_of_arrays(messages: Task) -> None:
 
 def test_the_strategys_configuration_of_each_round_reaches_the_client(classic: Task) -> None:
     """In round n, the client of partition 1 goes the part 0.5 / n from 9 to 1."""
-    second = load_training_shards(classic, ShardPlace(1, 4, "iid", 0, None), 1)[0]
+    second = load_training_shards(classic, ShardAssignment(1, 4, "iid", 0, None), 1)[0]
     start = classic.initial_vector(0)
     assert start.tolist() == [9.0] * 3
     for height, expected in ((1, 7.0), (0, 5.0), (3, 8.0)):
@@ -101,7 +101,7 @@ def test_a_training_does_not_depend_on_what_the_strategy_draws(monkeypatch: pyte
 
     monkeypatch.setattr(FedAvg, "configure_train", draw_and_configure)
     task = get_task(f"{MESSAGES} learning-rate=0.4")
-    shard = load_training_shards(task, ShardPlace(0, 2, "iid", 0, None), 1)[0]
+    shard = load_training_shards(task, ShardAssignment(0, 2, "iid", 0, None), 1)[0]
     start = task.initial_vector(0)
     first, second = (task.train(start, shard, task.default_settings, 5).vector for _ in range(2))
     assert np.array_equal(first, second)
@@ -112,7 +112,7 @@ def test_services_get_the_partitions_of_a_run_in_one_process(messages: Task) -> 
     assert [int(shard.features["partition-id"][0]) for shard in shards.trainers] == [0, 1, 2]
     assert [int(shard.features["partition-id"][0]) for shard in shards.validators] == [0, 1, 2, 0]
     for index, shard in enumerate(shards.validators):
-        place = ShardPlace(index, 4, "iid", 0, None)
+        place = ShardAssignment(index, 4, "iid", 0, None)
         assert load_validation_shard(messages, place, trainers=3).digest() == shard.digest()
 
 
@@ -121,7 +121,7 @@ def test_the_number_of_partitions_can_be_fixed() -> None:
     task = get_task(f"{MESSAGES} num-partitions=2 local-epochs=3")
     shards = build_shards(RunSettings(trainers=3, validators=1), task)
     assert [int(shard.features["partition-id"][0]) for shard in shards.trainers] == [0, 1, 0]
-    shard = load_validation_shard(task, ShardPlace(1, 4, "iid", 0, None), trainers=0)
+    shard = load_validation_shard(task, ShardAssignment(1, 4, "iid", 0, None), trainers=0)
     assert {name: value.tolist() for name, value in shard.features.items()} == {
         "partition-id": [1],
         "num-partitions": [2],
@@ -203,10 +203,13 @@ def test_the_server_may_measure_the_accuracy_without_a_loss(messages: Task, monk
     shards = build_shards(RunSettings(trainers=3, validators=1), messages)
     model = messages.initial_vector(0)
     for metrics, examples in (({"accuracy": 0.25}, 1), ({}, 120)):  # without metrics, the clients evaluate
-        monkeypatch.setattr("flobc.learning.flower.plans.ServerPlan.evaluate_centrally", lambda *_, _m=metrics: _m)
-        found = messages.evaluate(model, shards.test)
-        assert found.examples == examples
-        assert np.isnan(found.loss) == bool(metrics)
+        monkeypatch.setattr(
+            "flobc.learning.integrations.flower.strategy_adapter.ServerPlan.evaluate_centrally",
+            lambda *_, _m=metrics: _m,
+        )
+        actual = messages.evaluate(model, shards.test)
+        assert actual.examples == examples
+        assert np.isnan(actual.loss) == bool(metrics)
 
 
 def test_a_run_says_which_strategy_is_replaced(
@@ -221,7 +224,7 @@ def test_a_run_says_which_strategy_is_replaced(
 
 
 def test_the_run_config_can_be_changed(messages: Task) -> None:
-    shard = load_training_shards(messages, ShardPlace(0, 2, "iid", 0, None), 1)[0]
+    shard = load_training_shards(messages, ShardAssignment(0, 2, "iid", 0, None), 1)[0]
     longer = get_task(f"{MESSAGES} local-epochs=3 learning-rate=0.1")
     start = messages.initial_vector(0)
     assert not np.array_equal(
@@ -308,8 +311,8 @@ def test_options_and_presets_override_the_apps_server_optimiser(tmp_path: Path) 
     task = write_app(tmp_path, "FedAdam(eta=0.05)")
 
     def choose(**values: Any) -> tuple[str, float, str]:
-        found = build_optimizer(build_settings(read_values({"task": task, **values})).params.optimizer)
-        return found.name, found.learning_rate, found.formula
+        actual = build_optimizer(build_settings(read_values({"task": task, **values})).params.optimizer)
+        return actual.name, actual.learning_rate, actual.formula
 
     assert choose() == ("adam", 0.05, "flower")
     assert choose(server_learning_rate=0.2) == ("adam", 0.2, "flower")

@@ -5,10 +5,10 @@ import pytest
 import torch
 
 from flobc.errors import UsageError
-from flobc.learning.determinism import own_randomness, single_threaded
-from flobc.learning.hugging_face import build_hugging_face_task, import_library, tokenize
-from flobc.learning.layout import build_model_spec
-from flobc.learning.shards import split_three_ways
+from flobc.learning.data.partitioning import split_three_ways
+from flobc.learning.integrations.huggingface import build_hugging_face_task, import_library, tokenize
+from flobc.learning.model_spec import build_model_spec
+from flobc.learning.pytorch.determinism import own_randomness, single_threaded
 from flobc.learning.task import DataSource, TrainSettings
 
 pytestmark = pytest.mark.slow
@@ -29,9 +29,9 @@ def folder(tmp_path_factory):
     transformers = pytest.importorskip("transformers")  # not above: a run that leaves this out would wait for it
     path = tmp_path_factory.mktemp("model")
     words = {word: place for place, word in enumerate(("[UNK]", "[EOS]", *WORDS))}
-    found = tokenizers.Tokenizer(tokenizers.models.WordLevel(words, unk_token="[UNK]"))
-    found.pre_tokenizer = tokenizers.pre_tokenizers.Whitespace()
-    transformers.PreTrainedTokenizerFast(tokenizer_object=found, eos_token="[EOS]").save_pretrained(path)
+    actual = tokenizers.Tokenizer(tokenizers.models.WordLevel(words, unk_token="[UNK]"))
+    actual.pre_tokenizer = tokenizers.pre_tokenizers.Whitespace()
+    transformers.PreTrainedTokenizerFast(tokenizer_object=actual, eos_token="[EOS]").save_pretrained(path)
     config = transformers.GPT2Config(
         vocab_size=len(words), n_positions=8, n_embd=16, n_layer=1, n_head=2, bos_token_id=1, eos_token_id=1
     )

@@ -15,9 +15,9 @@ from torch.nn import functional
 
 from flobc.errors import UsageError
 from flobc.learning.metrics import Metrics
-from flobc.learning.objectives import Answers, Objective
+from flobc.learning.pytorch.objectives import Answers, Objective
+from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import Examples, measure
-from flobc.learning.torch_task import TorchTask
 
 ROWS = np.random.default_rng(4).standard_normal((300, 5)).astype(np.float32)
 WEIGHTS = torch.from_numpy(np.random.default_rng(5).standard_normal((4, 5)).astype(np.float32))
@@ -40,32 +40,32 @@ def measure_fixed(outputs: int, labels: Any, loss: str | Objective, wanted: Metr
 
 def test_classes() -> None:
     labels = np.arange(300) % 4
-    found = measure_fixed(4, labels, "cross_entropy", ["f1_macro", "roc_auc_ovr", "accuracy", "perplexity"])
+    actual = measure_fixed(4, labels, "cross_entropy", ["f1_macro", "roc_auc_ovr", "accuracy", "perplexity"])
     shares = torch.softmax(torch.from_numpy(SCORES), 1).numpy()
     predicted = SCORES.argmax(1)
-    assert list(found) == ["loss", "f1_macro", "roc_auc_ovr", "accuracy", "perplexity"]
-    assert found["f1_macro"] == pytest.approx(metrics.f1_score(labels, predicted, average="macro"))
-    assert found["roc_auc_ovr"] == pytest.approx(metrics.roc_auc_score(labels, shares, multi_class="ovr"), rel=1e-5)
-    assert found["accuracy"] == pytest.approx(metrics.accuracy_score(labels, predicted))
-    assert found["perplexity"] == pytest.approx(math.exp(metrics.log_loss(labels, shares)), rel=1e-4)
+    assert list(actual) == ["loss", "f1_macro", "roc_auc_ovr", "accuracy", "perplexity"]
+    assert actual["f1_macro"] == pytest.approx(metrics.f1_score(labels, predicted, average="macro"))
+    assert actual["roc_auc_ovr"] == pytest.approx(metrics.roc_auc_score(labels, shares, multi_class="ovr"), rel=1e-5)
+    assert actual["accuracy"] == pytest.approx(metrics.accuracy_score(labels, predicted))
+    assert actual["perplexity"] == pytest.approx(math.exp(metrics.log_loss(labels, shares)), rel=1e-4)
 
 
 def test_two_classes_and_a_scorer_of_ones_own() -> None:
     labels = np.arange(300) % 2
-    found = measure_fixed(
+    actual = measure_fixed(
         2, labels, "cross_entropy", {"auc": "roc_auc", "kappa": metrics.make_scorer(metrics.cohen_kappa_score)}
     )
-    assert found["auc"] == pytest.approx(metrics.roc_auc_score(labels, SCORES[:, 1] - SCORES[:, 0]), rel=1e-5)
-    assert found["kappa"] == pytest.approx(metrics.cohen_kappa_score(labels, SCORES[:, :2].argmax(1)))
+    assert actual["auc"] == pytest.approx(metrics.roc_auc_score(labels, SCORES[:, 1] - SCORES[:, 0]), rel=1e-5)
+    assert actual["kappa"] == pytest.approx(metrics.cohen_kappa_score(labels, SCORES[:, :2].argmax(1)))
 
 
 @pytest.mark.parametrize("count", [1, 2, 4])
 def test_flags(count: int) -> None:
     labels = (np.random.default_rng(6).random((300, count)) < 0.5).astype(np.float32)
-    found = measure_fixed(count, labels, "binary_cross_entropy", ["f1_macro", "roc_auc"])
+    actual = measure_fixed(count, labels, "binary_cross_entropy", ["f1_macro", "roc_auc"])
     right, scores = (labels[:, 0], SCORES[:, 0]) if count == 1 else (labels, SCORES[:, :count])
-    assert found["f1_macro"] == pytest.approx(metrics.f1_score(right, scores > 0, average="macro"))
-    assert found["roc_auc"] == pytest.approx(metrics.roc_auc_score(right, scores), rel=1e-5)
+    assert actual["f1_macro"] == pytest.approx(metrics.f1_score(right, scores > 0, average="macro"))
+    assert actual["roc_auc"] == pytest.approx(metrics.roc_auc_score(right, scores), rel=1e-5)
 
 
 class SeveralOutputs(nn.Module):
@@ -74,8 +74,8 @@ class SeveralOutputs(nn.Module):
         self.body = build_fixed(4)()
 
     def forward(self, x: torch.Tensor) -> dict[str, torch.Tensor]:
-        found = self.body(x)
-        return {"kind": found[:, :3], "price": found[:, 3]}
+        actual = self.body(x)
+        return {"kind": actual[:, :3], "price": actual[:, 3]}
 
 
 def test_a_model_with_several_outputs_selects_what_metrics_compare() -> None:
@@ -86,9 +86,9 @@ def test_a_model_with_several_outputs_selects_what_metrics_compare() -> None:
         select=lambda outputs, labels: (outputs["kind"], labels[:, 0].long()),
     )
     task = TorchTask("several", SeveralOutputs, lambda source: None, loss=objective, metrics="f1_macro")  # type: ignore[arg-type,return-value]
-    found = measure(task, task.initial_vector(0), Examples(ROWS, labels))
+    actual = measure(task, task.initial_vector(0), Examples(ROWS, labels))
     expected = metrics.f1_score(labels[:, 0], SCORES[:, :3].argmax(1), average="macro")
-    assert found == pytest.approx({"loss": 0, "f1_macro": expected}, abs=1e-6)
+    assert actual == pytest.approx({"loss": 0, "f1_macro": expected}, abs=1e-6)
 
 
 @pytest.mark.parametrize("answers", ["classes", "numbers"])
@@ -103,8 +103,8 @@ def test_invalid_metric_of_several_targets(answers: Answers) -> None:
 
 def test_numbers_have_no_accuracy() -> None:
     labels = SCORES[:, 0] + np.random.default_rng(7).standard_normal(300).astype(np.float32)
-    found = measure_fixed(1, labels, "mse")
-    assert found == {
+    actual = measure_fixed(1, labels, "mse")
+    assert actual == {
         "loss": pytest.approx(1, abs=0.2),
         "r2": pytest.approx(metrics.r2_score(labels, SCORES[:, 0]), rel=1e-4),
     }

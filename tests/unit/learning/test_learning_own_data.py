@@ -8,16 +8,16 @@ import pytest
 from PIL import Image
 from sklearn import datasets
 
-from flobc.chain.node_data import build_shards
-from flobc.config.settings import RunSettings
+from flobc.chain.node_shards import build_shards
+from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.arrow import read_any_table
-from flobc.learning.data.columns import parse_dates, parse_hours, parse_numbers, recognise
-from flobc.learning.data.files import MANIFEST_NAME
-from flobc.learning.data.own import Wishes, count_groups, load_own, split_table
+from flobc.learning.data.column_types import parse_dates, parse_hours, parse_numbers, recognise
+from flobc.learning.data.loader import DataOptions, count_groups, load_own, split_table
+from flobc.learning.data.partitioning import parse_scheme
+from flobc.learning.data.party_files import MANIFEST_NAME
 from flobc.learning.data.tables import Table, read_table
-from flobc.learning.determinism import single_threaded
-from flobc.learning.shards import parse_scheme
+from flobc.learning.pytorch.determinism import single_threaded
 from flobc.learning.task import DataSource
 from flobc.learning.tasks import get_task
 
@@ -103,14 +103,14 @@ def test_invalid_cells_are_named(cells, message):
 def test_invalid_tables(tmp_path, rows, label, message):
     write(tmp_path / "own.csv", ["x", "y"], rows)
     with pytest.raises(DataError, match=message):
-        load_own(tmp_path / "own.csv", Wishes(label))
+        load_own(tmp_path / "own.csv", DataOptions(label))
 
 
 def write_known(path, name):
     """Write a data set of scikit-learn as a person might have it: with names, categories, dates and missing cells."""
-    found = getattr(datasets, f"load_{name}")(**({"scaled": False} if name == "diabetes" else {}))
+    actual = getattr(datasets, f"load_{name}")(**({"scaled": False} if name == "diabetes" else {}))
     rng = np.random.default_rng(0)
-    high = np.median(found.data[:, 0])
+    high = np.median(actual.data[:, 0])
     rows = [
         [
             number,
@@ -118,17 +118,17 @@ def write_known(path, name):
             "high" if features[0] > high else "low",
             f"20{number % 20 + 10}-05-{number % 28 + 1:02d}",
             *("" if rng.random() < 0.02 else value for value in features[1:]),
-            target if name == "diabetes" else found.target_names[target],
+            target if name == "diabetes" else actual.target_names[target],
         ]
-        for number, (features, target) in enumerate(zip(found.data, found.target, strict=True))
+        for number, (features, target) in enumerate(zip(actual.data, actual.target, strict=True))
     ]
-    return write(path, ["id", "name", "first", "since", *found.feature_names[1:], "target"], rows)
+    return write(path, ["id", "name", "first", "since", *actual.feature_names[1:], "target"], rows)
 
 
 @pytest.mark.parametrize(
-    ("name", "least"), [("wine", 0.9), ("breast_cancer", 0.93), ("iris", 0.85), ("diabetes", 0.25)]
+    ("name", "minimum"), [("wine", 0.9), ("breast_cancer", 0.93), ("iris", 0.85), ("diabetes", 0.25)]
 )
-def test_common_tables_are_learnt_with_the_defaults(tmp_path, name, least):
+def test_common_tables_are_learnt_with_the_defaults(tmp_path, name, minimum):
     """Central training with the default settings; the accuracy of numbers is R2."""
     write_known(tmp_path / "own.csv", name)
     task = get_task("data:own.csv?label=target")
@@ -136,13 +136,13 @@ def test_common_tables_are_learnt_with_the_defaults(tmp_path, name, least):
     vector = task.initial_vector(0)
     for seed in range(15):
         vector = task.train(vector, splits.train, task.default_settings, seed).vector
-    assert task.evaluate(vector, splits.test).accuracy >= least
+    assert task.evaluate(vector, splits.test).accuracy >= minimum
     assert "not learnt from: id (numbers the rows), name (different" in " ".join(task.notes)
 
 
 def test_the_encoding_sees_only_training_data(tmp_path):
     rows = [[number * 1.5, f"c{number % 3}", number % 2] for number in range(100)]
-    before = load_own(write(tmp_path / "own.csv", ["x", "c", "y"], rows), Wishes("y"))
+    before = load_own(write(tmp_path / "own.csv", ["x", "c", "y"], rows), DataOptions("y"))
     seen = {round(float(value), 3) for value in before.splits.train.features[:, 0]}
     scale = before.encoding["columns"][0]
     changed = 0
@@ -150,7 +150,7 @@ def test_the_encoding_sees_only_training_data(tmp_path):
         if round((row[0] - scale["mean"]) / scale["scale"], 3) not in seen:
             row[0], row[1], changed = 1e6, "new", changed + 1
     assert changed == 40
-    after = load_own(write(tmp_path / "own.csv", ["x", "c", "y"], rows), Wishes("y"))
+    after = load_own(write(tmp_path / "own.csv", ["x", "c", "y"], rows), DataOptions("y"))
     assert after.encoding == before.encoding
 
 
@@ -174,7 +174,7 @@ def test_parties_with_one_schema_have_the_same_model_and_others_do_not(tmp_path)
         ["c", "more", "x", "y"],
         [["ba"[number % 2], 1, number / 7, number % 2] for number in range(60)],
     )
-    schema = load_own(tmp_path / "south.csv", Wishes("y")).encoding
+    schema = load_own(tmp_path / "south.csv", DataOptions("y")).encoding
     (tmp_path / "schema.json").write_text(json.dumps(schema))
     source = DataSource(tmp_path)
     infos = {}
@@ -211,7 +211,7 @@ def test_a_split_table_is_one_file_per_party(tmp_path):
         ["x", "c", "y"],
         [[n, "a,b" if n % 3 else 'say "c"', ["no", "yes"][n % 2]] for n in range(90)],
     )
-    manifest = split_table(table, Wishes("y"), tmp_path / "parties", 3, parse_scheme("quantity:1"), 0)
+    manifest = split_table(table, DataOptions("y"), tmp_path / "parties", 3, parse_scheme("quantity:1"), 0)
     assert json.loads((tmp_path / "parties" / MANIFEST_NAME).read_text())["parties"][0]["file"] == "party-1.csv"
     parts = [read_table(tmp_path / "parties" / party.file).columns for party in manifest.parties]
     rows = [row for part in parts for row in zip(*part.values(), strict=True)]
@@ -269,7 +269,7 @@ def test_invalid_schemas_of_data_that_is_no_table(tmp_path):
         Image.new("L", (8, 8)).save(tmp_path / "pictures" / label / "one.png")
     for name in ("arrays.npz", "pictures"):
         with pytest.raises(DataError, match=f"{name} is no table"):
-            load_own(tmp_path / name, Wishes(schema=tmp_path / "any.json"))
+            load_own(tmp_path / name, DataOptions(schema=tmp_path / "any.json"))
 
 
 def test_parquet_and_saved_data_sets_are_tables(tmp_path):
@@ -287,9 +287,9 @@ def test_parquet_and_saved_data_sets_are_tables(tmp_path):
         (tmp_path / "saved" / part / "state.json").write_text(json.dumps(state))
     (tmp_path / "saved" / "dataset_dict.json").write_text(json.dumps({"splits": ["train", "test"]}))
     for name, sizes in (("own.parquet", [36, 12, 12]), ("saved", [48, 12, 60])):
-        found = load_own(tmp_path / name, Wishes("y"))
-        assert found.encoding["label"]["classes"] == ["no", "yes"]
-        assert [len(part) for part in (found.splits.train, found.splits.validation, found.splits.test)] == sizes
+        actual = load_own(tmp_path / name, DataOptions("y"))
+        assert actual.encoding["label"]["classes"] == ["no", "yes"]
+        assert [len(part) for part in (actual.splits.train, actual.splits.validation, actual.splits.test)] == sizes
 
 
 def test_values_without_a_text_become_columns_of_numbers(tmp_path):
@@ -323,10 +323,10 @@ def test_tables_of_every_kind_can_be_split_and_named_by_party(tmp_path, ending):
     (tmp_path / "wards").mkdir()
     for ward in ("north", "south"):
         _write_table(tmp_path / "wards" / f"{ward}.{ending}", ["x", "y"], rows)
-    found = load_own(tmp_path / "wards", Wishes("y"))
-    assert sorted(set(found.splits.groups)) == [f"north.{ending}", f"south.{ending}"]
+    actual = load_own(tmp_path / "wards", DataOptions("y"))
+    assert sorted(set(actual.splits.groups)) == [f"north.{ending}", f"south.{ending}"]
     manifest = split_table(
-        tmp_path / "wards" / f"north.{ending}", Wishes("y"), tmp_path / "out", 2, parse_scheme("iid"), 0
+        tmp_path / "wards" / f"north.{ending}", DataOptions("y"), tmp_path / "out", 2, parse_scheme("iid"), 0
     )
     assert [party.examples for party in manifest.parties] == [30, 30]
 
@@ -336,9 +336,9 @@ def test_files_named_by_parts_are_no_parties(tmp_path):
     names = {"train-00000-of-00002": 40, "train-00001-of-00002": 40, "test-00000-of-00001": 30}
     for name, count in names.items():
         write(tmp_path / f"{name}.csv", ["x", "y"], [[number * 1.5, number % 2] for number in range(count)])
-    found = load_own(tmp_path, Wishes("y")).splits
-    assert found.groups is None
-    assert [len(part) for part in (found.train, found.validation, found.test)] == [64, 16, 30]
+    actual = load_own(tmp_path, DataOptions("y")).splits
+    assert actual.groups is None
+    assert [len(part) for part in (actual.train, actual.validation, actual.test)] == [64, 16, 30]
 
 
 def _write_table(path, header, rows):
@@ -375,22 +375,22 @@ def test_invalid_options(options):
 def test_classes_keep_their_names(tmp_path, labels, classes):
     rows = [f"{number % 7},{labels[number % len(labels)]}" for number in range(120)]
     (tmp_path / "t.csv").write_text("\n".join(["x,y", *rows]))
-    found = load_own(tmp_path / "t.csv", Wishes("y"))
-    assert tuple(found.encoding["label"]["classes"]) == classes
+    actual = load_own(tmp_path / "t.csv", DataOptions("y"))
+    assert tuple(actual.encoding["label"]["classes"]) == classes
 
 
 def test_a_dash_among_numbers_is_a_missing_target(tmp_path):
     rows = [f"{number % 7},{number * 0.5}" for number in range(120)]
     (tmp_path / "t.csv").write_text("\n".join(["x,y", "3,-", *rows]))
-    found = load_own(tmp_path / "t.csv", Wishes("y"))
-    assert "classes" not in found.encoding["label"]
-    assert "left out: 1 rows without y" in found.notes
+    actual = load_own(tmp_path / "t.csv", DataOptions("y"))
+    assert "classes" not in actual.encoding["label"]
+    assert "left out: 1 rows without y" in actual.notes
 
 
 def test_targets_in_arrays_are_standardised(tmp_path):
     features = np.random.default_rng(1).normal(size=(200, 3))
     np.savez(tmp_path / "prices.npz", features=features, labels=200_000 + 50_000 * features[:, 0])
-    train = load_own(tmp_path / "prices.npz", Wishes()).splits.train
+    train = load_own(tmp_path / "prices.npz", DataOptions()).splits.train
     assert abs(float(train.labels.mean())) < 0.01
     assert abs(float(train.labels.std()) - 1) < 0.01
 
@@ -406,4 +406,4 @@ def test_rare_classes_are_measured_by_the_balanced_accuracy(tmp_path):
 def test_only_groups_with_training_data_count(tmp_path):
     rows = [f"{number % 7},{number % 2},{'abc'[number % 3]}" for number in range(120)]
     (tmp_path / "t.csv").write_text("\n".join(["x,y,hospital", *rows, "3,,lost"]))
-    assert count_groups(tmp_path / "t.csv", Wishes("y", "hospital")) == 3
+    assert count_groups(tmp_path / "t.csv", DataOptions("y", "hospital")) == 3

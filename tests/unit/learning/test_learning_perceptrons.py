@@ -10,13 +10,13 @@ import pytest
 import torch
 from torch import Tensor, nn
 
-from flobc.learning import perceptrons
-from flobc.learning.blueprint import describe_module
-from flobc.learning.determinism import single_threaded
 from flobc.learning.models import build_mlp, build_softmax
-from flobc.learning.objectives import OBJECTIVES
-from flobc.learning.perceptrons import recognise
-from flobc.learning.vectorised import Ensemble
+from flobc.learning.pytorch import perceptrons
+from flobc.learning.pytorch.determinism import single_threaded
+from flobc.learning.pytorch.model_factory import describe_module
+from flobc.learning.pytorch.objectives import OBJECTIVES
+from flobc.learning.pytorch.perceptrons import recognise
+from flobc.learning.pytorch.vmap_training import BatchedModel
 
 ENTROPY = OBJECTIVES["cross_entropy"]
 CPU = torch.device("cpu")
@@ -48,24 +48,24 @@ BUILDERS: dict[str, Callable[[], nn.Module]] = {
 }
 
 
-def build_pair(module: nn.Module) -> tuple[Ensemble, Ensemble, int]:
+def build_pair(module: nn.Module) -> tuple[BatchedModel, BatchedModel, int]:
     """Return one that computes by hand, one that never does, and the length of a vector."""
     info = describe_module(module)
-    by_hand, generally = Ensemble(module, info, CPU), Ensemble(module, info, CPU)
+    by_hand, generally = BatchedModel(module, info, CPU), BatchedModel(module, info, CPU)
     assert by_hand._perceptrons is not None
     generally._perceptrons = None
     return by_hand, generally, info.size
 
 
-def differentiate(ensemble: Ensemble, stack: Tensor, features: Tensor, labels: Tensor) -> list[bytes]:
+def differentiate(ensemble: BatchedModel, stack: Tensor, features: Tensor, labels: Tensor) -> list[bytes]:
     gradients = torch.full_like(stack, 9.0)
     whole = ensemble.split(gradients)
     apart = {name: tensor.contiguous() for name, tensor in whole.items()}
     losses = [
-        ensemble.compute_gradients(ensemble.split(stack), features, labels, ENTROPY.loss, found)
-        for found in (whole, apart)
+        ensemble.compute_gradients(ensemble.split(stack), features, labels, ENTROPY.loss, actual)
+        for actual in (whole, apart)
     ]
-    return [found.numpy().tobytes() for found in (*losses, gradients, *apart.values())]
+    return [actual.numpy().tobytes() for actual in (*losses, gradients, *apart.values())]
 
 
 def read_inputs(module: nn.Module) -> int:

@@ -14,10 +14,10 @@ import torch
 
 from examples.numpy_task import SoftmaxRegression
 from flobc.errors import UsageError
-from flobc.learning.shards import split_stratified
+from flobc.learning.data.partitioning import split_stratified
 from flobc.learning.task import DataSource, Examples, Task
 from flobc.learning.tasks import get_task, shipped_names
-from flobc.learning.tasks.images import load_digits
+from flobc.learning.tasks.image_classification import load_digits
 from flobc.learning.tasks.synthetic import TrivialTask
 
 DIGITS = "922f8bcf7625699058bfcdca9f67ada239072ee6998c6c7618869bf9ed8adc35"

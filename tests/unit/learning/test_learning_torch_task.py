@@ -16,15 +16,15 @@ from torch.nn import functional
 
 from examples import torch_task as rings
 from flobc.errors import DataError, UsageError
-from flobc.learning.batches import Batch, split_for_evaluation
-from flobc.learning.blueprint import describe_module
-from flobc.learning.determinism import GeneratorStates, build_generator, own_randomness, single_threaded
-from flobc.learning.device import get_device, set_device
-from flobc.learning.local_training import build_optimizer
 from flobc.learning.models import ChannelsLastConv2d, ChannelsLastFlatten, build_mlp, build_paper_cnn, build_resnet18
+from flobc.learning.pytorch.batches import Batch, split_for_evaluation
+from flobc.learning.pytorch.determinism import GeneratorStates, build_generator, own_randomness, single_threaded
+from flobc.learning.pytorch.device import get_device, set_device
+from flobc.learning.pytorch.model_factory import describe_module
+from flobc.learning.pytorch.task import Objective, TorchTask
+from flobc.learning.pytorch.training import build_optimizer
 from flobc.learning.task import DataSource, Examples, Splits, Task, TrainSettings
 from flobc.learning.tasks import get_task
-from flobc.learning.torch_task import Objective, TorchTask
 
 SETTINGS = TrainSettings(optimizer="adam", learning_rate=0.01, batch_size=16, epochs=2)
 
@@ -131,7 +131,7 @@ def test_thread_settings_of_the_process_do_not_matter():
     part = task.load(DataSource()).train[:64]
     here = hashlib.sha256(task.train(task.initial_vector(0), part, task.default_settings, 1).vector).hexdigest()
     script = (
-        "import hashlib; from flobc.learning.determinism import single_threaded;"
+        "import hashlib; from flobc.learning.pytorch.determinism import single_threaded;"
         "from flobc.learning.task import DataSource; from flobc.learning.tasks import get_task;"
         "single_threaded(); task = get_task('digits');"
         "part = task.load(DataSource()).train[:64];"
@@ -213,8 +213,8 @@ def test_whatever_draws_is_seeded(draw):
 def test_model_info_keeps_names_shapes_and_dtypes():
     """BatchNorm's statistics travel with the weights; its counter is frozen and not in the vector."""
     info = build_task("batch_norm").model_info()
-    found = [(tensor.name, tensor.shape, tensor.dtype, tensor.kind) for tensor in info.tensors]
-    assert found == [
+    actual = [(tensor.name, tensor.shape, tensor.dtype, tensor.kind) for tensor in info.tensors]
+    assert actual == [
         ("0.weight", (16, 6), "float32", "train"),
         ("0.bias", (16,), "float32", "train"),
         ("1.weight", (16,), "float32", "train"),
@@ -373,10 +373,10 @@ def test_evaluation_is_exact_over_several_batches():
     with torch.no_grad():
         outputs = replica.module(torch.from_numpy(examples.features))
     labels = torch.from_numpy(examples.labels)
-    found = task.evaluate(vector, examples)
-    assert found.loss == pytest.approx(float(functional.cross_entropy(outputs, labels)), rel=1e-5)
-    assert found.accuracy == pytest.approx(float((outputs.argmax(1) == labels).float().mean()))
-    assert task.evaluate(vector, examples) == found
+    actual = task.evaluate(vector, examples)
+    assert actual.loss == pytest.approx(float(functional.cross_entropy(outputs, labels)), rel=1e-5)
+    assert actual.accuracy == pytest.approx(float((outputs.argmax(1) == labels).float().mean()))
+    assert task.evaluate(vector, examples) == actual
 
 
 def test_a_poisoned_vector_is_scored_as_not_a_number():
@@ -556,7 +556,7 @@ def test_large_models_and_examples_are_evaluated_in_the_batches_of_training(para
 
 @pytest.mark.parametrize("count", [64, 257, 512, 514])
 def test_batch_norm_judges_a_shard_that_is_sorted_by_class_like_any_other(monkeypatch, count):
-    monkeypatch.setattr("flobc.learning.batches.LARGE_MODEL", 10)
+    monkeypatch.setattr("flobc.learning.pytorch.batches.LARGE_MODEL", 10)
     labels = np.sort(np.arange(count) % 2)
     examples = Examples((np.random.default_rng(0).normal(size=(count, 6)) + 6 * labels[:, None]).astype("f"), labels)
     task = TorchTask("sorted", lambda: nn.Sequential(nn.BatchNorm1d(6), nn.Linear(6, 2)), unavailable, SETTINGS)
@@ -574,7 +574,7 @@ def test_smaller_batches_of_evaluation_give_the_same_loss(monkeypatch):
 
     task, examples = TorchTask("wide", build, load_examples, SETTINGS), build_examples()
     whole = task.evaluate(task.initial_vector(0), examples)
-    monkeypatch.setattr("flobc.learning.batches.LARGE_MODEL", 10)
+    monkeypatch.setattr("flobc.learning.pytorch.batches.LARGE_MODEL", 10)
     parts = task.evaluate(task.initial_vector(0), examples)
     assert sizes[-4:] == [16, 16, 16, 12]
     assert (parts.loss, parts.accuracy) == pytest.approx((whole.loss, whole.accuracy))

@@ -9,11 +9,11 @@ from torch import nn
 
 from flobc.config.parameters import build_settings
 from flobc.errors import UsageError
-from flobc.learning.privacy import STEPS, Mechanism, add_clipped, draw_noise, require_gradients, train_privately
-from flobc.learning.shards import split_three_ways
+from flobc.learning.data.partitioning import split_three_ways
+from flobc.learning.privacy.dp_sgd import STEPS, Mechanism, add_clipped, draw_noise, require_gradients, train_privately
+from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import Examples, TrainSettings
 from flobc.learning.tasks import get_task
-from flobc.learning.torch_task import TorchTask
 
 KEY = bytes(range(32))
 
@@ -43,8 +43,8 @@ def test_no_example_changes_the_sum_by_more_than_the_bound(seed):
     rng = np.random.default_rng(seed)
     size = int(rng.integers(1, 3000))
     gradient = (rng.standard_t(1.5, size) * 10.0 ** rng.integers(-6, 12)).astype(np.float32)
-    found = clip_one(gradient, clip=10.0 ** rng.integers(-3, 4))
-    assert sum(int(number) ** 2 for number in found) <= STEPS**2
+    actual = clip_one(gradient, clip=10.0 ** rng.integers(-3, 4))
+    assert sum(int(number) ** 2 for number in actual) <= STEPS**2
 
 
 def test_rounding_cannot_lengthen_a_gradient():
@@ -88,8 +88,8 @@ def test_equal_secrets_repeat_an_update_but_never_the_noise_of_another():
         for shard, key in ((examples, KEY), (examples, KEY), (other, KEY), (examples, KEY[::-1]))
     )
     assert np.array_equal(first, again)
-    for found in (changed, secret):  # with the same noise, they would differ by at most 2 / 24
-        assert np.linalg.norm(found - first) > 2.5 / 24
+    for actual in (changed, secret):  # with the same noise, they would differ by at most 2 / 24
+        assert np.linalg.norm(actual - first) > 2.5 / 24
 
 
 def test_without_clipping_and_noise_the_step_is_that_of_gradient_descent():
@@ -98,8 +98,8 @@ def test_without_clipping_and_noise_the_step_is_that_of_gradient_descent():
     settings = TrainSettings(optimizer="sgd", learning_rate=0.5, steps=1, epochs=None, batch_size=len(examples))
     expected = task.train(vector, examples, settings, seed=0).vector
     clip = 100.0
-    found = train_privately(task, vector, examples, 0.5 * clip, Mechanism(clip, 1e-9), KEY)
-    assert np.allclose(found, expected, atol=1e-4)
+    actual = train_privately(task, vector, examples, 0.5 * clip, Mechanism(clip, 1e-9), KEY)
+    assert np.allclose(actual, expected, atol=1e-4)
 
 
 def test_strong_noise_shortens_the_step():

@@ -12,13 +12,13 @@ import pytest
 from scipy.stats import beta
 from torch import nn
 
-from flobc.learning.accountant import compute_noise
-from flobc.learning.privacy import Mechanism, train_privately
+from flobc.learning.privacy.accountant import compute_noise
+from flobc.learning.privacy.dp_sgd import Mechanism, train_privately
+from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import Examples, Splits
-from flobc.learning.torch_task import TorchTask
 
 CANARIES, UPDATES, EPSILON, DELTA = 1_000, 10, 4.0, 1e-6
-MOST_WRONG = 0.01
+MAX_WRONG = 0.01
 """Probability with which the audit may claim too much."""
 
 
@@ -45,13 +45,13 @@ def audit(noise: float) -> float:
             task, vector, build_examples(included), 1.0, Mechanism(1.0, noise), update.to_bytes(32, "big")
         )
     order = np.argsort(vector - start)
-    found = []
+    actual = []
     for guesses in (CANARIES // 10, CANARIES * 9 // 10):  # the attacker guesses only where it is most certain
         half = guesses // 2
         correct = int(included[order[-half:]].sum() + (~included[order[:half]]).sum())
-        share = beta.ppf(MOST_WRONG / 2, correct, guesses - correct + 1)  # the least share that explains this
-        found.append(log(share / (1 - share)))
-    return max(found)
+        share = beta.ppf(MAX_WRONG / 2, correct, guesses - correct + 1)  # the least share that explains this
+        actual.append(log(share / (1 - share)))
+    return max(actual)
 
 
 def test_canaries_prove_no_more_than_epsilon():

@@ -17,11 +17,11 @@ from torch import nn
 
 from examples.numpy_task import task as numpy_task
 from flobc import run
-from flobc.learning.determinism import own_randomness, seed_generator
-from flobc.learning.secret_seed import SecretSeed, get_public_seed
+from flobc.learning.privacy.secret_seed import SecretSeed, get_public_seed
+from flobc.learning.pytorch.determinism import own_randomness, seed_generator
+from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import DataSource, Examples, Task, TrainResult, TrainSettings
-from flobc.learning.torch_task import TorchTask
-from flobc.node.processes import TaskInProcesses, can_fork
+from flobc.node.task_workers import TaskInProcesses, can_fork
 
 OPTIONS: dict[str, Any] = {"trainers": 2, "validators": 1, "workers": 1}
 SETTINGS = TrainSettings(optimizer="sgd", learning_rate=0.1, batch_size=32, epochs=1)

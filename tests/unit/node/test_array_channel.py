@@ -10,8 +10,8 @@ from multiprocessing import Pipe
 import numpy as np
 import pytest
 
-from flobc.node import processes as array_channel
-from flobc.node.processes import ArrayChannel, open_memory
+from flobc.node import task_workers as array_channel
+from flobc.node.task_workers import ArrayChannel, open_memory
 
 Ends = tuple[ArrayChannel, ArrayChannel]
 
@@ -34,12 +34,12 @@ def test_messages_grow_and_shrink(ends: Ends) -> None:
     for size in (0, 3, 70_000, 5, 200_000, 1):
         sent = {"a": np.arange(size, dtype=np.float32), "b": [np.full((2, size), 7, np.int64).T, b"x" * size]}
         first.send((size, sent))
-        found_size, found = second.receive()
+        found_size, actual = second.receive()
         assert found_size == size
-        assert found["a"].tobytes() == sent["a"].tobytes()
-        assert np.array_equal(found["b"][0], sent["b"][0])
-        assert found["b"][1] == sent["b"][1]
-        second.send(found["a"] + 1)
+        assert actual["a"].tobytes() == sent["a"].tobytes()
+        assert np.array_equal(actual["b"][0], sent["b"][0])
+        assert actual["b"][1] == sent["b"][1]
+        second.send(actual["a"] + 1)
         assert np.array_equal(first.receive(), sent["a"] + 1)
 
 
@@ -47,8 +47,8 @@ def test_one_array_that_is_sent_twice_is_one_array(ends: Ends) -> None:
     first, second = ends
     row = np.arange(9.0)
     first.send([row, row])
-    found = second.receive()
-    assert found[0] is found[1]
+    actual = second.receive()
+    assert actual[0] is actual[1]
 
 
 def test_an_array_that_is_kept_keeps_no_other(ends: Ends) -> None:

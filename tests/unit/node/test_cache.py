@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flobc.node.engine import ByteBoundedMemo
+from flobc.node.learning_engine import ByteBoundedMemo
 
 
 def never() -> bytes:
@@ -58,15 +58,15 @@ def test_a_failure_is_raised_and_not_remembered() -> None:
 
 
 @given(st.lists(st.integers(0, 9), max_size=60), st.integers(0, 60), st.integers(1, 4))
-def test_holds_no_more_than_its_bytes_or_its_least(keys: list[int], limit: int, least: int) -> None:
+def test_holds_no_more_than_its_bytes_or_its_least(keys: list[int], limit: int, minimum: int) -> None:
     """What is asked for last stays longest."""
-    memo: ByteBoundedMemo[bytes] = ByteBoundedMemo(limit, len, least)
+    memo: ByteBoundedMemo[bytes] = ByteBoundedMemo(limit, len, minimum)
     computed: list[int] = []
     held: list[int] = []
     for key in keys:
         memo.get(bytes([key]), lambda key=key: computed.append(key) or bytes(10 + key))  # type: ignore[misc]
         held = [item for item in held if item != key] + [key]
-        while sum(10 + item for item in held) > limit and len(held) > least:
+        while sum(10 + item for item in held) > limit and len(held) > minimum:
             held.pop(0)
     count = len(computed)
     for key in held:

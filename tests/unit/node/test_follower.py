@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flobc.adapters.memory import MemoryLog
-from flobc.node.followers import SharedLog
+from flobc.adapters.memory_stores import MemoryLog
+from flobc.node.chain_followers import SharedLog
 from flobc.protocol.consensus.state import ChainState, build_initial_state
 from tests.support.dialogue import Chain, digest, fingerprint
 

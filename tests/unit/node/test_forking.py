@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from flobc.learning.device import can_fork
+from flobc.learning.pytorch.device import can_fork
 from flobc.node.forking import ForkedProcess
 
 

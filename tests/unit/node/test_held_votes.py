@@ -4,16 +4,16 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import cast
 
-from flobc.adapters.memory import MemorySeals
-from flobc.node.followers import Environment, Follower
-from flobc.node.scheduling import VirtualScheduler
-from flobc.node.scoring import Scorer
+from flobc.adapters.memory_stores import MemorySeals
+from flobc.node.chain_followers import Environment, Follower
+from flobc.node.schedulers import VirtualScheduler
+from flobc.node.scorer import Scorer
 from flobc.node.seeds import Durations
 from flobc.node.validator import ValidatorNode
 from flobc.protocol.messages import BaseReport, Vote, VoteBatch, decode_record
 from flobc.protocol.roles.duties import BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.roles.validator import build_score_vote
-from flobc.service.validator import compute_vote_delay_ms
+from flobc_validator.service import compute_vote_delay_ms
 from tests.support.dialogue import Chain, build_params
 
 

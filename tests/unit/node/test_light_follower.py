@@ -11,10 +11,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from numpy.typing import NDArray
 
-from flobc.adapters.memory import MemoryBlocks, MemoryModels, MemoryStates
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryStates
 from flobc.errors import DataError, FlobcError, RemoteProtocolError, TransientError, VerificationError
-from flobc.node import followers as light_follower
-from flobc.node.followers import LightFollower
+from flobc.node import chain_followers as light_follower
+from flobc.node.chain_followers import LightFollower
 from flobc.protocol.blocks import EMPTY_BODY, Block, Header, compute_header_digest
 from flobc.protocol.consensus.state import ChainState, build_initial_state, decode_state
 from flobc.protocol.encoding import encode
@@ -241,7 +241,7 @@ def test_outlives_every_error_of_its_ledger(error: FlobcError) -> None:
 )
 def test_any_story_ends_with_the_true_chain(stories: list, states: list) -> None:
     ledger = Ledger(
-        [story or (lambda block: block) for story in stories], [lie or (lambda data: data) for lie in states]
+        [summary or (lambda block: block) for summary in stories], [lie or (lambda data: data) for lie in states]
     )
     trainer = Trainer(ledger)
     trainer.live()
@@ -370,7 +370,7 @@ class Replicas(Ledger):
 
 
 def test_a_ledger_that_names_a_height_it_cannot_show_is_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flobc.node.followers.RETRY_S", 0.01)
+    monkeypatch.setattr("flobc.node.chain_followers.RETRY_S", 0.01)
     replicas = Replicas()
     trainer = Trainer(replicas)
     trainer.live(blocks=1)

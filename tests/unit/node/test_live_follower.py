@@ -7,10 +7,10 @@ from concurrent.futures import Future
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flobc.adapters.memory import MemoryLog
+from flobc.adapters.memory_stores import MemoryLog
 from flobc.errors import FlobcError, RemoteProtocolError, TransientError, UsageError
-from flobc.node.followers import RESEND_MS, LiveFollower, SharedLog
-from flobc.node.topics import Outbox
+from flobc.node.chain_followers import RESEND_MS, LiveFollower, SharedLog
+from flobc.node.topic_threads import Outbox
 from flobc.ports.topics import Entry, Topic
 from flobc.protocol.consensus.machine import apply_record
 from flobc.protocol.consensus.state import ChainState, build_initial_state, compute_state_digest

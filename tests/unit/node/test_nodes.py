@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flobc.adapters.memory import MemorySeals
+from flobc.adapters.memory_stores import MemorySeals
 from flobc.learning.task import Evaluation
-from flobc.node.engine import to_micros
+from flobc.node.learning_engine import to_micros
+from flobc.protocol.individual_scoring import LOSS_LIMIT
 from flobc.protocol.messages import Ready, Seal, VoteBatch, decode_record
-from flobc.protocol.scoring import LOSS_LIMIT
 from tests.support.crashes import Killed
-from tests.support.embedded import World, build_settings
+from tests.support.embedded import Simulation, build_settings
 
 
 class BrokenSeals(MemorySeals):
@@ -28,53 +28,53 @@ class BrokenSeals(MemorySeals):
 class WatchedSeals(MemorySeals):
     """Notes how long the log was whenever a seal was saved."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, simulation: Simulation) -> None:
         super().__init__()
-        self.world = world
+        self.simulation = simulation
         self.saved: list[tuple[Seal, int]] = []
 
     def save(self, seal: Seal) -> None:
         super().save(seal)
-        self.saved.append((seal, len(self.world.stores.log)))
+        self.saved.append((seal, len(self.simulation.stores.log)))
 
 
-def read_log(world: World) -> list[object]:
-    return [decode_record(data) for data in world.stores.log.read()]
+def read_log(simulation: Simulation) -> list[object]:
+    return [decode_record(data) for data in simulation.stores.log.read()]
 
 
 def test_a_seal_that_cannot_be_saved_is_not_published() -> None:
     """ROUND-15: persist, then publish."""
-    world = World(build_settings("bsp", rounds=1))
-    world.stores = dataclasses.replace(world.stores, seals=BrokenSeals())
+    simulation = Simulation(build_settings("bsp", rounds=1))
+    simulation.stores = dataclasses.replace(simulation.stores, seals=BrokenSeals())
     with pytest.raises(Killed):
-        world.run()
-    records = read_log(world)
+        simulation.run()
+    records = read_log(simulation)
     assert any(isinstance(record, Ready) for record in records)
     assert not any(isinstance(record, Seal) for record in records)
 
 
 def test_each_seal_is_saved_once_and_before_it_is_in_the_log() -> None:
     """ROUND-15: one seal per validator and height, ever."""
-    world = World(build_settings("bsp"))
-    watched = WatchedSeals(world)
-    world.stores = dataclasses.replace(world.stores, seals=watched)
-    world.run()
+    simulation = Simulation(build_settings("bsp"))
+    watched = WatchedSeals(simulation)
+    simulation.stores = dataclasses.replace(simulation.stores, seals=watched)
+    simulation.run()
     identities = [(seal.validator, seal.height) for seal, _ in watched.saved]
     assert len(identities) == len(set(identities))
-    positions = {record: index for index, record in enumerate(read_log(world)) if isinstance(record, Seal)}
+    positions = {record: index for index, record in enumerate(read_log(simulation)) if isinstance(record, Seal)}
     assert positions
     for seal, length in watched.saved:
         assert positions.get(seal, length) >= length
 
 
-@pytest.mark.parametrize(("limit", "most"), [(64, 64), (2, 2), (1, 1)])
-def test_votes_travel_together_up_to_the_batch_limit(limit: int, most: int) -> None:
+@pytest.mark.parametrize(("limit", "maximum"), [(64, 64), (2, 2), (1, 1)])
+def test_votes_travel_together_up_to_the_batch_limit(limit: int, maximum: int) -> None:
     """ROUND-5: one signature for many votes."""
-    world = World(build_settings("bsp", params={"max_votes_per_batch": limit}, trainers=8))
-    world.run()
-    sizes = [len(record.votes) for record in read_log(world) if isinstance(record, VoteBatch)]
-    assert max(sizes) <= most
-    assert world.verify().height == 3
+    simulation = Simulation(build_settings("bsp", params={"max_votes_per_batch": limit}, trainers=8))
+    simulation.run()
+    sizes = [len(record.votes) for record in read_log(simulation) if isinstance(record, VoteBatch)]
+    assert max(sizes) <= maximum
+    assert simulation.verify().height == 3
 
 
 LOSSES = st.floats(allow_nan=True, allow_infinity=True)

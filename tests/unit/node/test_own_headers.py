@@ -7,10 +7,10 @@ import threading
 
 import pytest
 
-from flobc.adapters.filesystem.log import FileLastHeader
+from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.errors import DataError, TransientError
-from flobc.node.topics import QUIET_READS, find_last_headers
-from flobc.node.transfer import build_records
+from flobc.node.payload_transfer import build_records
+from flobc.node.topic_threads import QUIET_READS, find_last_headers
 from flobc.ports.topics import Entry
 from flobc.protocol.messages import UpdateHeader, encode_record, sign
 from tests.support.dialogue import identity
@@ -22,8 +22,8 @@ KEYS = [identity("trainer", index).public_key for index in range(3)]
 
 
 def find(broker: MemoryBroker, keys: list[bytes]) -> dict[bytes, tuple[int, int]]:
-    found = find_last_headers(broker.open("updates", 2), CHAIN, keys, threading.Event())
-    return {key: (header.base_height, header.k) for key, header in found.items()}
+    actual = find_last_headers(broker.open("updates", 2), CHAIN, keys, threading.Event())
+    return {key: (header.base_height, header.k) for key, header in actual.items()}
 
 
 def fill(broker: MemoryBroker, *identities: tuple[int, int, int]) -> None:
@@ -105,10 +105,10 @@ def test_only_a_higher_header_takes_the_files_place(kept: FileLastHeader) -> Non
     assert kept.load() is None
     for header, held in (((2, 1), (2, 1)), ((2, 0), (2, 1)), ((1, 7), (2, 1)), ((3, 0), (3, 0))):
         kept.save(build_header(*header))
-        found = kept.load()
-        assert found is not None
-        assert (found.base_height, found.k) == held
-    assert found == build_header(3, 0)
+        actual = kept.load()
+        assert actual is not None
+        assert (actual.base_height, actual.k) == held
+    assert actual == build_header(3, 0)
 
 
 def test_a_damaged_or_strange_file_is_not_taken(kept: FileLastHeader) -> None:

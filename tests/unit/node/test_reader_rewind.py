@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 
-from flobc.node.scheduling import WallScheduler
-from flobc.node.topics import TopicReader
+from flobc.node.schedulers import WallScheduler
+from flobc.node.topic_threads import TopicReader
 from flobc.ports.topics import Entry
 from tests.support.memory_topics import MemoryBroker
 

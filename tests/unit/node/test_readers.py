@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from flobc.errors import DataError, FlobcError, TransientError
-from flobc.node.scheduling import WallScheduler
-from flobc.node.topics import MAX_WAITING_BATCHES, TopicReader
+from flobc.node.schedulers import WallScheduler
+from flobc.node.topic_threads import MAX_WAITING_BATCHES, TopicReader
 from flobc.ports.topics import Entry
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.memory_topics import MemoryBroker, MemoryTopic
@@ -110,11 +110,11 @@ def test_a_loop_that_is_busy_is_not_buried() -> None:
     scheduler, topic = HandScheduler(), CountedTopic()
     reading = Reading(topic, scheduler)
     reading.reader.start({0: 0})
-    most = MAX_WAITING_BATCHES + 1
+    maximum = MAX_WAITING_BATCHES + 1
     with topic.is_read:
-        assert topic.is_read.wait_for(lambda: topic.reads == most, 10)
-        assert not topic.is_read.wait_for(lambda: topic.reads > most, 0.2)
-    assert scheduler.run_until(lambda: len(reading.entries) >= 3 * most)
+        assert topic.is_read.wait_for(lambda: topic.reads == maximum, 10)
+        assert not topic.is_read.wait_for(lambda: topic.reads > maximum, 0.2)
+    assert scheduler.run_until(lambda: len(reading.entries) >= 3 * maximum)
     reading.reader.stop(10)
     assert not reading.reader._thread.is_alive()
     scheduler.run()

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.filesystem import reading
-from flobc.adapters.filesystem.keys import load_key_file
-from flobc.adapters.filesystem.reading import FileReadingKeys, FileSecrets, StoredSecrets
-from flobc.errors import DataError, NotHeld, PayloadFault
-from flobc.node.encryption import PayloadReader, ReadingStores, build_context, encrypt_chunks
+from flobc.adapters.filesystem import reading_keys
+from flobc.adapters.filesystem.key_files import load_key_file
+from flobc.adapters.filesystem.reading_keys import FileReadingKeys, FileSecrets, StoredSecrets
+from flobc.errors import DataError, NotFoundError, PayloadFault
+from flobc.node.payload_encryption import PayloadReader, ReadingStores, build_context, encrypt_chunks
 from flobc.ports.stores import Payload
 from flobc.protocol.identity import Identity
 from tests.support.dialogue import build_genesis, build_params, identities, identity
@@ -77,7 +77,7 @@ def test_invalid_recipients_are_found_by_every_validator(wrong: tuple[int, ...])
 
 def test_a_validator_without_its_reading_key_blames_nobody() -> None:
     """PRIV-7: it lost the key, so it cannot judge; a vote for a fault would cost an honest trainer its trust."""
-    with pytest.raises(NotHeld, match="there is no key for it"):
+    with pytest.raises(NotFoundError, match="there is no key for it"):
         build_reader(1, identity("another")).read(encrypt(), RECIPIENTS)
 
 
@@ -85,7 +85,7 @@ def test_two_validators_with_the_same_reading_key() -> None:
     """PRIV-6: whoever announces another one's key can read nothing, and takes nothing away from the other one."""
     copied = (RECIPIENTS[1], *RECIPIENTS[1:])
     assert list(build_reader(1, READING[1]).read(encrypt(copied), copied)) == list(CHUNKS)
-    with pytest.raises(NotHeld):
+    with pytest.raises(NotFoundError):
         build_reader(0, READING[0]).read(encrypt(copied), copied)
 
 
@@ -105,7 +105,7 @@ def test_stored_secrets_open_what_no_key_opens(tmp_path: Path) -> None:
     assert list(auditor.read(payload)) == list(auditor.read(later)) == list(CHUNKS)
     wrong = dict.fromkeys(stored, bytes(32))
     for secrets in (wrong, StoredSecrets([tmp_path], b"\1" * 32)):
-        with pytest.raises(NotHeld):
+        with pytest.raises(NotFoundError):
             PayloadReader(GENESIS, secrets=secrets).read(payload)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
@@ -120,7 +120,7 @@ def test_a_key_that_is_deleted_while_others_are_read(tmp_path: Path, monkeypatch
         keys.drop(2)
         return load_key_file(path)
 
-    monkeypatch.setattr(reading, "load_key_file", load)
+    monkeypatch.setattr(reading_keys, "load_key_file", load)
     assert [key.public_key for key in keys.load()] == [second]
     next(tmp_path.iterdir()).write_text("damaged")
     with pytest.raises(DataError, match="is not a key file"):

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from flobc.adapters.memory import MemoryPayloads
-from flobc.node.transfer import MAX_VARIANTS, Receiver, build_records
+from flobc.adapters.memory_stores import MemoryPayloads
+from flobc.node.payload_transfer import MAX_VARIANTS, Receiver, build_records
 from flobc.ports.stores import Payload
 from flobc.ports.topics import Entry
 from flobc.protocol.messages import compute_update_id

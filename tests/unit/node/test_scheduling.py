@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flobc.node.scheduling import HANDOVER_S, VirtualScheduler, WallScheduler
+from flobc.node.schedulers import HANDOVER_S, VirtualScheduler, WallScheduler
 from flobc.ports.scheduler import Scheduler
 
 
@@ -23,8 +23,8 @@ def executor(request: pytest.FixtureRequest) -> Iterator[ThreadPoolExecutor]:
 
 @pytest.fixture(params=[VirtualScheduler, WallScheduler])
 def scheduler(request: pytest.FixtureRequest, executor: ThreadPoolExecutor) -> Scheduler:
-    found: Scheduler = request.param(executor)
-    return found
+    actual: Scheduler = request.param(executor)
+    return actual
 
 
 def work_and_name_the_thread() -> int:

@@ -3,21 +3,21 @@
 import pytest
 
 from flobc import run
-from flobc.adapters.memory import MemoryModels
+from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.genesis import build_federation
-from flobc.chain.node_data import build_shards
-from flobc.config.settings import RunSettings
+from flobc.chain.node_shards import build_shards
+from flobc.config.run_settings import RunSettings
 from flobc.learning.tasks import get_task
-from flobc.node import scoring
-from flobc.node.engine import LearningEngine
-from flobc.node.scoring import LocalScorer
-from flobc.world import large_models
+from flobc.node import scorer as scoring
+from flobc.node.learning_engine import LearningEngine
+from flobc.node.scorer import LocalScorer
+from flobc.simulation import memory_budget
 from tests.support.dialogue import digest
 
 
 def test_evaluations_of_updates_that_never_arrive_do_not_fill_the_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     """Under ``ssp``, trainers abandon an update in every round."""
-    monkeypatch.setattr(scoring, "MOST_AHEAD", 2)
+    monkeypatch.setattr(scoring, "MAX_AHEAD", 2)
     settings = RunSettings(task="examples.numpy_task:task", trainers=2, validators=2)
     task = get_task(settings.task)
     federation = build_federation(settings, task)
@@ -40,6 +40,6 @@ def test_a_run_has_the_same_blocks_if_candidates_are_evaluated_at_once(
     late = run(**options)
     assert len(set(decoded)) > 10
     decoded.clear()
-    monkeypatch.setattr(large_models, "AHEAD_BYTES", 0)
+    monkeypatch.setattr(memory_budget, "AHEAD_BYTES", 0)
     assert run(**options).blocks == late.blocks
     assert len(set(decoded)) <= (3 if attack else 0)

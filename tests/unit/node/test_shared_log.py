@@ -1,7 +1,7 @@
 """The log is folded once, and every follower is given the very same states."""
 
-from flobc.adapters.memory import MemoryLog
-from flobc.node.followers import SharedLog
+from flobc.adapters.memory_stores import MemoryLog
+from flobc.node.chain_followers import SharedLog
 from flobc.protocol.consensus.machine import apply_record, take_record
 from flobc.protocol.consensus.state import ChainState, build_initial_state
 from tests.support.dialogue import Chain, build_params
@@ -24,9 +24,9 @@ def test_followers_share_states_that_are_those_of_the_fold() -> None:
     one = other = alone = start
     for _, record, expected in seen:
         step = take_record(alone, record)
-        found = [shared.recall(state, record) for state in (one, other)]
-        assert [str(item.broken) for item in found] == [str(step.broken)] * 2
-        alone, (one, other) = step.after, (item.after for item in found)
+        actual = [shared.recall(state, record) for state in (one, other)]
+        assert [str(item.broken) for item in actual] == [str(step.broken)] * 2
+        alone, (one, other) = step.after, (item.after for item in actual)
         assert one is other is expected
         assert one == alone
     assert one.height == 2

@@ -7,11 +7,11 @@ import numpy as np
 import pytest
 
 from flobc.chain.genesis import build_federation
-from flobc.config.settings import RunSettings
+from flobc.config.run_settings import RunSettings
 from flobc.errors import UsageError
 from flobc.learning.task import DataSource, Examples, TrainResult, TrainSettings, Vector
 from flobc.learning.tasks import get_task
-from flobc.node.training import TrainedUpdate, Training, UpdateCoding, train_updates
+from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
 
 SETTINGS = RunSettings(task="synthetic:parameters=1000", chunk_size=300)
 TRIVIAL = get_task(SETTINGS.task)
@@ -38,11 +38,11 @@ def train(task: object, *, continues: bool = False) -> TrainedUpdate:
 
 def test_the_candidate_overwrites_a_vector_that_is_not_needed_any_more() -> None:
     task = Halving()
-    expected, found = train(task, continues=True), train(task).update
-    assert found.candidate.ctypes.data == task.address
-    assert (found.chunks, found.candidate.tobytes()) == (expected.update.chunks, expected.update.candidate.tobytes())
+    expected, actual = train(task, continues=True), train(task).update
+    assert actual.candidate.ctypes.data == task.address
+    assert (actual.chunks, actual.candidate.tobytes()) == (expected.update.chunks, expected.update.candidate.tobytes())
     assert np.array_equal(expected.vector, BASE / 2)
-    assert not np.array_equal(found.candidate, BASE / 2)
+    assert not np.array_equal(actual.candidate, BASE / 2)
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from concurrent.futures import Future
 import pytest
 
 from flobc.errors import FlobcError, UsageError
-from flobc.node.topics import UpdateSender
+from flobc.node.topic_threads import UpdateSender
 from flobc.ports.topics import Entry
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.memory_topics import MemoryBroker, MemoryTopic

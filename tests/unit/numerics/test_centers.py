@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from numpy.typing import NDArray
 
-from flobc.numerics.rules import RuleSpec
+from flobc.numerics.aggregation_rules import RuleSpec
 from tests.support.updates import aggregate
 
 Vectors = NDArray[np.float64]
@@ -60,6 +60,6 @@ def test_three_in_ten_far_away_move_it_little(name: str) -> None:
     generator = np.random.default_rng(3)
     honest = generator.normal(50_000, 5_000, (7, SIZE)).astype(np.float32)
     liars = np.full((3, SIZE), -2_000_000, np.float32)
-    found = apply(name, np.concatenate([honest, liars]), [2**20 // 10] * 10)
-    assert np.abs(found - 50_000).max() < 50_000
+    actual = apply(name, np.concatenate([honest, liars]), [2**20 // 10] * 10)
+    assert np.abs(actual - 50_000).max() < 50_000
     assert apply("weighted_mean", np.concatenate([honest, liars]), [2**20 // 10] * 10).max() < -500_000

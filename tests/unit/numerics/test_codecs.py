@@ -4,9 +4,9 @@ import numpy as np
 import pytest
 
 from flobc.errors import LocalProtocolError, PayloadFault, UsageError
-from flobc.numerics.codecs import transfer
-from flobc.numerics.codecs.block import get_codec, make_squares
-from flobc.numerics.codecs.transfer import decode_update, encode_update
+from flobc.numerics.codecs import chunking
+from flobc.numerics.codecs.chunking import decode_update, encode_update
+from flobc.numerics.codecs.quantization import get_codec, make_squares
 from flobc.numerics.vectors import NO_MODEL, Layout, Sum
 
 
@@ -153,7 +153,7 @@ def test_unknown_codec():
 @pytest.mark.parametrize("first", range(4))
 def test_the_first_invalid_chunk_names_the_fault_in_batches_of_any_size(monkeypatch, batch, first):
     """AGG-10, ROUND-8: validators with other numbers of cores decode other batches, and must vote alike."""
-    monkeypatch.setattr(transfer, "BATCH_COORDINATES", batch)
+    monkeypatch.setattr(chunking, "BATCH_COORDINATES", batch)
     layout = Layout(4, 8, 8)
     sound = encode_update(np.ones(8, np.float32), layout, "int16", 2).chunks
     broken = [int16_chunk([1, 1], [127]), b"", np.full(2, np.nan, "<f4").tobytes(), b""]
@@ -165,8 +165,8 @@ def test_the_first_invalid_chunk_names_the_fault_in_batches_of_any_size(monkeypa
 @pytest.mark.parametrize("mantissa", [32767, -32767, -32513])
 def test_the_norm_of_a_block_of_the_largest_mantissas_is_exact(mantissa):
     """AGG-8: the squares are summed in 32 bits."""
-    found = decode_update([int16_chunk([mantissa] * 256, [142])], Layout.uniform(256), "int16", 256)
-    assert found.norm == 16 * abs(mantissa) << 24
+    actual = decode_update([int16_chunk([mantissa] * 256, [142])], Layout.uniform(256), "int16", 256)
+    assert actual.norm == 16 * abs(mantissa) << 24
 
 
 @pytest.mark.parametrize(("size_bytes", "size"), [(8, 4), (9, 3)])

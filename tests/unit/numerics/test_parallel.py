@@ -9,18 +9,18 @@ from contextlib import suppress
 import numpy as np
 import pytest
 
-from flobc.numerics import parallel
-from flobc.numerics.parallel import for_each
+from flobc.numerics import thread_pool
+from flobc.numerics.thread_pool import for_each
 
 WAIT_S = 30
 
 
 @pytest.fixture(autouse=True)
 def two_threads(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    pool = parallel._Pool()
+    pool = thread_pool._Pool()
     pool.threads = 2
-    monkeypatch.setattr(parallel, "_pool", pool)
-    with parallel.spread():
+    monkeypatch.setattr(thread_pool, "_pool", pool)
+    with thread_pool.spread():
         yield
     pool.executor().shutdown()
 
@@ -55,7 +55,7 @@ def test_loops_within_loops_end() -> None:
 
 def test_a_busy_pool_does_not_make_the_caller_wait() -> None:
     ended = threading.Event()
-    others = [parallel._pool.executor().submit(ended.wait, WAIT_S) for _ in range(2)]
+    others = [thread_pool._pool.executor().submit(ended.wait, WAIT_S) for _ in range(2)]
     assert for_each(range(4), str) == ["0", "1", "2", "3"]
     assert not any(each.done() for each in others)
     ended.set()
@@ -66,7 +66,7 @@ def test_arrays_are_freed_at_once_although_the_pool_is_busy(places: list[int]) -
     """Commands run the garbage collector rarely, so a cycle would keep a model in memory for long."""
     ended = threading.Event()
     for _ in range(2):
-        parallel._pool.executor().submit(ended.wait, WAIT_S)
+        thread_pool._pool.executor().submit(ended.wait, WAIT_S)
     model = np.zeros((3, 3))
     reference = weakref.ref(model)
     gc.disable()

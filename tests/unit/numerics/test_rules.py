@@ -2,9 +2,9 @@ import numpy as np
 import pytest
 
 from flobc.errors import LocalProtocolError
-from flobc.numerics import order_statistics, parallel
-from flobc.numerics.codecs.transfer import EncodedSource, decode_update, encode_update
-from flobc.numerics.rules import CLIPPED_MEAN, RULE_NAMES, RuleSpec, apply_rule, minimum_updates
+from flobc.numerics import order_statistics, thread_pool
+from flobc.numerics.aggregation_rules import CLIPPED_MEAN, RULE_NAMES, RuleSpec, apply_rule, minimum_updates
+from flobc.numerics.codecs.chunking import EncodedSource, decode_update, encode_update
 from flobc.numerics.vectors import Layout, tabulate
 from tests.support.updates import aggregate as apply
 from tests.support.updates import get_selected
@@ -24,11 +24,11 @@ def draw(count, size, scale=0.003, seed=0):
 @pytest.fixture
 def set_threads():
     def set_threads(threads):
-        parallel._pool.threads = threads
-        parallel._pool.reset()
+        thread_pool._pool.threads = threads
+        thread_pool._pool.reset()
 
     yield set_threads
-    set_threads(parallel.available_cores())
+    set_threads(thread_pool.available_cores())
 
 
 @pytest.mark.parametrize("name", RULE_NAMES)
@@ -126,7 +126,7 @@ def test_median_bears_attackers():
 
 
 @pytest.mark.parametrize(
-    ("rule", "least"),
+    ("rule", "minimum"),
     [
         (RuleSpec("weighted_mean"), 0),
         (RuleSpec("median"), 3),
@@ -140,12 +140,12 @@ def test_median_bears_attackers():
         (RuleSpec("norm_clip"), 1),
     ],
 )
-def test_minimum_updates(rule, least):
+def test_minimum_updates(rule, minimum):
     """AGG-26: exactly from there on the rule itself is used."""
-    assert minimum_updates(rule) == least
-    for count in (least - 1, least):
+    assert minimum_updates(rule) == minimum
+    for count in (minimum - 1, minimum):
         if count > 0:
-            expected = rule.name if count >= least else CLIPPED_MEAN
+            expected = rule.name if count >= minimum else CLIPPED_MEAN
             assert apply(rule, vectors(*range(count))).shares.rule_used == expected
 
 
@@ -217,12 +217,12 @@ def test_one_enormous_variance_does_not_silence_a_neuron():
 def test_one_enormous_number_does_not_make_all_others_alike(name):
     """AGG-31: an accomplice beside it would win by its key."""
     honest = draw(6, 500)
-    accomplice, giant = honest[0] + np.float32(1), np.zeros(500, np.float32)
+    attacker, giant = honest[0] + np.float32(1), np.zeros(500, np.float32)
     giant[7] = 2.0**38
     model = apply(
-        RuleSpec(name, byzantine=2), [*honest, accomplice, giant], keys=[bytes([9 - i]) for i in range(8)]
+        RuleSpec(name, byzantine=2), [*honest, attacker, giant], keys=[bytes([9 - i]) for i in range(8)]
     ).model
-    assert np.linalg.norm(model) < np.linalg.norm(accomplice) / 4
+    assert np.linalg.norm(model) < np.linalg.norm(attacker) / 4
 
 
 @pytest.mark.parametrize("count", [7, 130])

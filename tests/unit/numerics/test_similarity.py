@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from flobc.numerics.similarity import SKETCH_SIZE, find_copies, find_replays, take_sketch
+from flobc.numerics.replay_detection import SKETCH_SIZE, find_copies, find_replays, take_sketch
 
 SIZE = 2_000
 

@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 
 from flobc.errors import PayloadFault
-from flobc.numerics.codecs.transfer import decode_update, encode_update
-from flobc.numerics.rules import RuleSpec, Shares, apply_rule
+from flobc.numerics.aggregation_rules import RuleSpec, Shares, apply_rule
+from flobc.numerics.codecs.chunking import decode_update, encode_update
 from flobc.numerics.vectors import Layout
 
 FOLDER = Path(__file__).parents[2] / "vectors"

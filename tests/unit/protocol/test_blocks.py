@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from flobc.adapters.memory import MemoryBlocks
+from flobc.adapters.memory_stores import MemoryBlocks
 from flobc.errors import VerificationError
 from flobc.protocol.blocks import Body, compute_header_digest, find_body_defect
 from flobc.protocol.encoding import encode

@@ -28,14 +28,14 @@ def play(scheme: str) -> Chain:
 
 def read(chain: Chain, start: ChainState, records: list[bytes]) -> tuple[ChainState, list[Checkpoint]]:
     """The last state, and every checkpoint that was handed out, in order."""
-    keeper, found = CheckpointKeeper(b"log"), []
+    keeper, actual = CheckpointKeeper(b"log"), []
     state = start
     for offset, step in enumerate(fold_log(start, records), 1):
         state = step.after
         keeper.take(step, offset)
-        if keeper.newest is not None and (not found or found[-1] is not keeper.newest):
-            found.append(keeper.newest)
-    return state, found
+        if keeper.newest is not None and (not actual or actual[-1] is not keeper.newest):
+            actual.append(keeper.newest)
+    return state, actual
 
 
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap", "adaptive"])

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from flobc.errors import LocalProtocolError, RemoteProtocolError
-from flobc.protocol.chain_params import ScoringParams
 from flobc.protocol.encoding import MAX_LENGTH, compute_digest, decode, encode
+from flobc.protocol.genesis import TensorSpec
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import (
     Evidence,
@@ -22,7 +22,7 @@ from flobc.protocol.messages import (
     encode_record,
     verify_message,
 )
-from flobc.protocol.params import TensorSpec
+from flobc.protocol.params import ScoringParams
 from tests.vectors.make_encoding import CLASSES, describe
 
 FOLDER = Path(__file__).parents[2] / "vectors"

@@ -26,8 +26,8 @@ def judge(chain: Chain, *trainers: int) -> rules.ValidatorRole:
 @pytest.mark.parametrize(("scheme", "enough"), [("bsp", 5), ("ssp", 5), ("bap", 3), ("adaptive", 5)])
 def test_votes_are_due_when_the_validator_has_judged_what_the_round_waits_for(scheme: str, enough: int) -> None:
     chain = Chain(trainers=5, params=build_params(scheme))
-    found = [rules.are_votes_due(judge(chain, *range(judged)), chain.state) for judged in range(1, 6)]
-    assert found == [judged >= enough for judged in range(1, 6)]
+    actual = [rules.are_votes_due(judge(chain, *range(judged)), chain.state) for judged in range(1, 6)]
+    assert actual == [judged >= enough for judged in range(1, 6)]
 
 
 def test_votes_are_due_when_the_timer_has_expired() -> None:
@@ -97,6 +97,6 @@ def test_rounds_close_as_if_no_vote_had_waited(
 
     *expected, batches = play()
     monkeypatch.setattr(support, "get_duties", hold)
-    *found, fewer = play()
-    assert found == expected
+    *actual, fewer = play()
+    assert actual == expected
     assert fewer < batches

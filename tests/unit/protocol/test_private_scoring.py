@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from flobc.protocol.chain_params import PrivacyParams, ScoringParams
-from flobc.protocol.scoring import compute_tolerance, find_probe_shift
+from flobc.protocol.individual_scoring import compute_tolerance, find_probe_shift
+from flobc.protocol.params import PrivacyParams, ScoringParams
 from tests.support.dialogue import Chain, build_params
 
 ONE = 1 << 24
@@ -34,12 +34,12 @@ def test_a_private_update_is_halved_until_it_is_small(norm):
     assert shift == 2 or (norm / ONE / 2 ** (shift - 1)) ** 2 > small
 
 
-@pytest.mark.parametrize(("noise", "examples", "most"), [(3.3, 1_000, 500), (3.3, 12, 1_114), (20, 12, 1_311)])
-def test_the_tolerance_grows_with_the_noise(noise, examples, most):
+@pytest.mark.parametrize(("noise", "examples", "maximum"), [(3.3, 1_000, 500), (3.3, 12, 1_114), (20, 12, 1_311)])
+def test_the_tolerance_grows_with_the_noise(noise, examples, maximum):
     chain = build_chain(noise)
     longest = int((chain.genesis.model.count("train") ** 0.5) * 2**15)  # is halved twice and then has the full size
     header = chain.update(0, norm=4 * longest, num_examples=examples)
-    assert compute_tolerance(chain.genesis, header) == pytest.approx(most, abs=2)
+    assert compute_tolerance(chain.genesis, header) == pytest.approx(maximum, abs=2)
     assert compute_tolerance(chain.genesis, chain.update(0, norm=0, num_examples=examples)) == 0
 
 

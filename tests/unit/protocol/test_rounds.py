@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.protocol.blocks import Closing, compute_header_digest
-from flobc.protocol.bounds import compute_lower_median
-from flobc.protocol.chain_params import MAX_TRAINERS, ScoringParams
 from flobc.protocol.consensus.machine import MAX_RECORD_BYTES
+from flobc.protocol.genesis import SCORE_ONE
+from flobc.protocol.individual_scoring import LOSS_LIMIT, compute_score
 from flobc.protocol.messages import (
     NO_SIGNATURE,
     Fault,
@@ -26,8 +26,8 @@ from flobc.protocol.messages import (
     encode_record,
     sign,
 )
-from flobc.protocol.params import SCORE_ONE
-from flobc.protocol.scoring import LOSS_LIMIT, compute_score
+from flobc.protocol.parameter_fields import compute_lower_median
+from flobc.protocol.params import MAX_TRAINERS, ScoringParams
 from tests.support.dialogue import Chain, build_header, build_params, build_result, digest, identity
 
 GOOD = 100_000

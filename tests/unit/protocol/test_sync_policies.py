@@ -3,7 +3,7 @@ from dataclasses import replace
 import pytest
 
 from flobc.errors import UsageError
-from flobc.protocol.bounds import validate_parameters
+from flobc.protocol.parameter_fields import validate_parameters
 from flobc.protocol.sync import (
     UNBOUNDED_STALENESS,
     RoundView,

@@ -70,8 +70,8 @@ def end_a_pass_without_one(*, is_convicted: bool) -> Chain:
 
 STORIES: tuple[Callable[[], Chain], ...] = (
     *(
-        partial(story, scoring)
-        for story in (play_rounds, let_timers_close, seal_into_the_next)
+        partial(summary, scoring)
+        for summary in (play_rounds, let_timers_close, seal_into_the_next)
         for scoring in ("alone", "joint")
     ),
     partial(end_a_pass_without_one, is_convicted=False),
@@ -81,5 +81,5 @@ STORIES: tuple[Callable[[], Chain], ...] = (
 
 def test_every_move_in_the_table_happens_and_no_other() -> None:
     """CHAIN-10"""
-    seen = set().union(*(list_moves(story()) for story in STORIES))
+    seen = set().union(*(list_moves(summary()) for summary in STORIES))
     assert seen == {(kind, *move) for kind, transition in TRANSITIONS.items() for move in transition.moves}

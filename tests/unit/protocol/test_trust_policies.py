@@ -3,7 +3,7 @@ from dataclasses import replace
 import pytest
 
 from flobc.errors import LocalProtocolError, UsageError
-from flobc.protocol.bounds import validate_parameters
+from flobc.protocol.parameter_fields import validate_parameters
 from flobc.protocol.trust import (
     INITIAL_TRUST,
     TRUST_ONE,

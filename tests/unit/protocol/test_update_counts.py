@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from flobc.protocol.chain_params import PrivacyParams
 from flobc.protocol.consensus.state import carry_updates
+from flobc.protocol.params import PrivacyParams
 from flobc.protocol.roles import trainer as rules
 from flobc.protocol.roles.duties import Train
 from tests.support.dialogue import Chain, build_params
@@ -58,8 +58,8 @@ def test_the_next_header_continues_the_count(remembers):
     chain = build_chain()
     first = chain.update(0, updates=5)
     chain.votes(first, 0, 0, 0)
-    found = owed(chain, *([first] if remembers else []))
-    assert [duty.updates for duty in found] == [6]
+    actual = owed(chain, *([first] if remembers else []))
+    assert [duty.updates for duty in actual] == [6]
 
 
 def test_a_private_trainer_publishes_one_update_per_base():

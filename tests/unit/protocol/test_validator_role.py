@@ -7,6 +7,7 @@ import pytest
 
 from flobc.errors import UsageError
 from flobc.protocol.blocks import Reason
+from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.messages import (
     NO_SIGNATURE,
     Evidence,
@@ -17,15 +18,14 @@ from flobc.protocol.messages import (
     decode_record,
     encode_record,
 )
-from flobc.protocol.params import get_chain_id
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duties import Publish, ScoreUpdate
 from tests.support.dialogue import Chain, build_params, build_result, digest, identity
+from tests.support.reconfiguration import succeed
 from tests.support.replica import Replica, compute_model, get_duties, run
-from tests.support.succession import succeed
 
 
-def build_world(chain: Chain, silent: int = 0) -> list[Replica]:
+def build_simulation(chain: Chain, silent: int = 0) -> list[Replica]:
     log: list[bytes] = []
     honest = list(enumerate(chain.validators))[: len(chain.validators) - silent]
     return [Replica(i, who, chain.genesis, log, lambda index, header: 100_000) for i, who in honest]
@@ -40,7 +40,7 @@ def deliver(replicas: list[Replica], *headers) -> None:
 def test_junk_on_the_updates_topic_stalls_nobody():
     """ROUND-4: more unsigned headers in a member's name than fit in a batch; none is scored, all votes come through."""
     chain = Chain(params=build_params("bsp", max_votes_per_batch=2))
-    replicas = build_world(chain)
+    replicas = build_simulation(chain)
     junk = [replace(chain.update(0, norm=norm), signature=NO_SIGNATURE) for norm in range(1, 40)]
     deliver(replicas, *junk, *(chain.update(trainer) for trainer in range(3)))
     assert run(replicas, lambda state: state.height == 1)
@@ -65,7 +65,7 @@ def test_junk_on_the_updates_topic_stalls_nobody():
 def test_headers_that_can_never_be_voted_on_are_not_kept(changes):
     """ROUND-4: whatever the topic carries, memory holds admissible updates only."""
     chain = Chain()
-    (replica,) = build_world(chain, silent=3)
+    (replica,) = build_simulation(chain, silent=3)
     replica.deliver(chain.update(**{"trainer": 0, **changes}))
     assert replica.role.headers == {}
 
@@ -75,7 +75,7 @@ def test_an_update_from_a_block_not_yet_read_is_kept_and_scored_later():
     chain = Chain()
     chain.play_round()
     early = chain.update(0)
-    (replica,) = build_world(chain, silent=3)
+    (replica,) = build_simulation(chain, silent=3)
     replica.deliver(early)
     duties = get_duties(replica.role, replica.state)
     assert not any(isinstance(duty, ScoreUpdate) for duty in duties)
@@ -89,7 +89,7 @@ def test_an_update_from_a_block_not_yet_read_is_kept_and_scored_later():
 def test_a_late_update_is_scored_against_its_own_base(scheme, wanted):
     """ROUND-4: also when no other update from that base was open when the block came."""
     chain = Chain(params=build_params(scheme))
-    replicas = build_world(chain)
+    replicas = build_simulation(chain)
     late = chain.update(2)
     deliver(replicas, chain.update(0), chain.update(1))
     assert run(replicas, lambda state: state.height == 1)
@@ -102,7 +102,7 @@ def test_a_late_update_is_scored_against_its_own_base(scheme, wanted):
 def test_evaluations_of_bases_are_kept_within_bounds():
     """ROUND-4: without a bound on staleness they would never go."""
     chain = Chain(params=build_params("bap", max_staleness=1000))
-    replicas = build_world(chain)
+    replicas = build_simulation(chain)
     for base in range(rules.MAX_BASES + 3):
         deliver(replicas, *(chain.update(trainer, base=base) for trainer in range(3)))
         assert run(replicas, lambda state, base=base: state.height == base + 1)
@@ -112,7 +112,7 @@ def test_evaluations_of_bases_are_kept_within_bounds():
 def test_equivocation_costs_a_validator_one_piece_of_evidence_however_often_it_is_repeated():
     """ROUND-4, CHAIN-12: a thousand versions of one update are one conflict, reported once and then forgotten."""
     chain = Chain()
-    replicas = build_world(chain)
+    replicas = build_simulation(chain)
     deliver(replicas, *(chain.update(0, norm=norm) for norm in range(1, 20)), chain.update(1), chain.update(2))
     assert all(len(replica.role.evidence) == 1 for replica in replicas)
     assert run(replicas, lambda state: state.height == 1)
@@ -126,7 +126,7 @@ def test_equivocation_costs_a_validator_one_piece_of_evidence_however_often_it_i
 def test_trainers_are_scored_in_turn():
     """ROUND-4: a flooder delays only itself."""
     chain = Chain(params=build_params(quota=5))
-    (replica,) = build_world(chain, silent=3)
+    (replica,) = build_simulation(chain, silent=3)
     deliver([replica], *(chain.update(0, k=k) for k in range(5)), chain.update(1), chain.update(2))
     role = replica.role
     replica.step()
@@ -139,7 +139,7 @@ def test_trainers_are_scored_in_turn():
 def test_a_copy_does_not_overtake_by_a_header_that_sorts_first():
     """ROUND-5, ROUND-11: its author searches for an id below the original's, which takes a few tries."""
     chain = Chain(params=build_params("bsp"))
-    replicas = build_world(chain)
+    replicas = build_simulation(chain)
     original = chain.update(1)
     copies = (chain.update(0, payload_root=original.payload_root, num_examples=n) for n in count(1))
     copy = next(item for item in copies if compute_update_id(item) < compute_update_id(original))
@@ -153,7 +153,7 @@ def test_a_copy_does_not_overtake_by_a_header_that_sorts_first():
 def test_a_batch_holds_what_the_log_lacks_and_no_more():
     """ROUND-5: own votes not yet counted, headers not yet known, the report once."""
     chain = Chain(params=build_params("bsp", max_votes_per_batch=2))
-    replicas = build_world(chain)
+    replicas = build_simulation(chain)
     deliver(replicas, *(chain.update(trainer) for trainer in range(3)))
     assert run(replicas, lambda state: state.height == 1)
     batches = [record for record in map(decode_record, replicas[0].log) if isinstance(record, VoteBatch)]
@@ -167,7 +167,7 @@ def test_a_batch_holds_what_the_log_lacks_and_no_more():
 def test_nothing_is_owed_twice_after_a_restart():
     """CHAIN-10: duties follow from the log and the saved seal; a second run over the same log owes nothing."""
     chain = Chain(params=build_params("bsp"))
-    replicas = build_world(chain)
+    replicas = build_simulation(chain)
     deliver(replicas, *(chain.update(trainer) for trainer in range(3)))
     assert run(replicas, lambda state: state.height == 1)
     log = list(replicas[0].log)
@@ -183,7 +183,7 @@ def test_a_muted_validator_gets_ready_and_seals_but_does_not_vote():
     chain = Chain(params=build_params("bsp"))
     chain.close_round()
     chain.send(chain.evidence(chain.build_seal(3, b"m" * 32), chain.build_seal(3, b"n" * 32)))
-    replicas = build_world(chain)
+    replicas = build_simulation(chain)
     replicas[0].log += chain.log
     assert run(replicas, lambda state: state.height == 1)
     length = len(replicas[0].log)
@@ -201,7 +201,7 @@ def test_a_muted_validator_gets_ready_and_seals_but_does_not_vote():
 def test_a_second_seal_in_the_log_is_reported(counted):
     """CHAIN-12: the chain refuses it; whoever reads it makes it evidence, once, even if neither seal was needed."""
     chain = Chain(params=build_params("bsp"))
-    replicas = build_world(chain, silent=1)
+    replicas = build_simulation(chain, silent=1)
     chain.close_round()
     model = compute_model(chain.state.closed)
     seals = [encode_record(chain.build_seal(3, one)) for one in (model, digest("lie"), digest("another lie"))]
@@ -225,7 +225,7 @@ def test_records_that_convict_nobody_leave_no_trace():
     lie = chain.build_seal(3, digest("lie"))
     early = encode_record(lie)
     chain.commit()
-    (replica,) = build_world(chain, silent=3)
+    (replica,) = build_simulation(chain, silent=3)
     forged = replace(chain.blocks[0].certificate[0], header=digest("forged"))
     replica.log += [b"junk", *chain.log, *chain.log, encode_record(forged), early, early]
     replica.catch_up()
@@ -269,7 +269,7 @@ def test_a_store_is_for_one_chain_or_its_successor():
 def test_a_vote_is_due_until_the_log_has_it():
     """ROUND-5: one that was lost on its way is published again, one that the log has never."""
     chain = Chain()
-    (replica,) = build_world(chain, silent=3)
+    (replica,) = build_simulation(chain, silent=3)
     deliver([replica], chain.update(0), chain.update(1))
     replica._perform(next(duty for duty in get_duties(replica.role, replica.state)))
     for duty in [*rules.find_scoring_duties(replica.role, replica.state)]:

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.errors import UsageError
-from flobc.protocol.bounds import validate_parameters
+from flobc.protocol.parameter_fields import validate_parameters
 from flobc.protocol.trust import WEIGHT_ONE, Standing, WeightParams, compute_weights
 
 DEFAULT = WeightParams()
@@ -74,14 +74,14 @@ def test_weights_follow_the_formula(params, given_round):
             counted
         )
 
-    most = max(filter(is_allowed, range(1, max(claims, default=1) + 1))) if params.weight_by == "examples" else 1
+    maximum = max(filter(is_allowed, range(1, max(claims, default=1) + 1))) if params.weight_by == "examples" else 1
 
     def mass(trust, examples):
-        return trust * min(examples or usual, most)
+        return trust * min(examples or usual, maximum)
 
     masses = [mass(*standing) for standing in submitters]
-    least = Fraction(params.min_mass_ppm, 10**6) * sum(mass(*standing) for standing in active)
-    denominator = max(sum(masses), least)
+    minimum = Fraction(params.min_mass_ppm, 10**6) * sum(mass(*standing) for standing in active)
+    denominator = max(sum(masses), minimum)
     limit = max(Fraction(params.max_share_ppm, 10**6), Fraction(1, max(len(active), 1)))
     expected = [floor(WEIGHT_ONE * min(Fraction(m) / denominator, limit)) if denominator else 0 for m in masses]
     assert list(compute_weights(params, submitters, active)) == expected

@@ -19,8 +19,8 @@ def test_the_interval_is_that_of_scipy(count: int) -> None:
     rng = random.Random(count)
     values = [rng.gauss(90, 3) for _ in range(count)]
     low, high = stats.t.interval(CONFIDENCE, count - 1, loc=sum(values) / count, scale=stats.sem(values))
-    found = estimate_mean(values)
-    assert (found.low, found.high) == pytest.approx((low, high), rel=1e-4)
+    actual = estimate_mean(values)
+    assert (actual.low, actual.high) == pytest.approx((low, high), rel=1e-4)
 
 
 def test_one_value_has_no_interval() -> None:
@@ -29,10 +29,10 @@ def test_one_value_has_no_interval() -> None:
 
 @pytest.mark.parametrize("values", [[99.0, 100.0, 100.0], [0.0, 0.0, 1e-9], [50, 52, 54], [0.0, 100.0], [1e-12, 0, 0]])
 def test_the_interval_of_a_share_has_only_possible_values(values: list[float]) -> None:
-    found = estimate_mean(values, PERCENT)
-    interval = get_interval(found)
+    actual = estimate_mean(values, PERCENT)
+    interval = get_interval(actual)
     assert interval is not None
-    assert 0 <= interval[0] <= found.mean <= interval[1] <= 100
+    assert 0 <= interval[0] <= actual.mean <= interval[1] <= 100
     assert interval[0] < interval[1]
 
 
@@ -46,6 +46,6 @@ def test_equal_values_have_an_interval_without_width() -> None:
 
 
 def test_a_rate_is_never_negative() -> None:
-    found = estimate_mean([1.0, 2.0], NOT_NEGATIVE)
-    assert found.low == 0
-    assert str(found) == "1.5 (0 to 7.85)"
+    actual = estimate_mean([1.0, 2.0], NOT_NEGATIVE)
+    assert actual.low == 0
+    assert str(actual) == "1.5 (0 to 7.85)"

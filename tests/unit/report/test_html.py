@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flobc.report.html import build_html
-from flobc.report.pictures import BACKGROUND, INK
+from flobc.report.plots import BACKGROUND, INK
 
 SVG = f'<?xml version="1.0"?>\n<svg><path style="fill: {BACKGROUND}; stroke: {INK}"/></svg>'
 

@@ -17,7 +17,7 @@ spec:
     - name: chain
       image: {{ include "flobc.image" (dict "root" . "role" "ledger") | quote }}
       imagePullPolicy: {{ .Values.image.pullPolicy }}
-      command: [python, -m, flobc.operator.jobs, verify-chain, {{ include "flobc.ledgerAddresses" . | quote }}]
+      command: [python, -m, flobc.ops.k8s_jobs, verify-chain, {{ include "flobc.ledgerAddresses" . | quote }}]
       {{- with include "flobc.grpcAccess" (dict "root" . "role" "ledger") }}
       env: {{- . | nindent 8 }}
       {{- end }}

@@ -20,7 +20,7 @@ spec:
     - name: servers
       image: {{ include "flobc.image" $ledger | quote }}
       imagePullPolicy: {{ .Values.image.pullPolicy }}
-      command: [python, -m, flobc.operator.jobs, try-servers]
+      command: [python, -m, flobc.ops.k8s_jobs, try-servers]
       {{- if eq .Values.kafka.mode "bundled" }}
       args: [--write]
       {{- end }}

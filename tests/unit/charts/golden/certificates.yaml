@@ -229,7 +229,7 @@ spec:
       - name: genesis
         image: flobc-validator:0.1.0
         imagePullPolicy: IfNotPresent
-        command: [python, -m, flobc.operator.jobs, publish-genesis]
+        command: [python, -m, flobc.ops.k8s_jobs, publish-genesis]
         args: [--task, digits, --seed, '0', --trainers, '1', --validators, '4', --admission, invite]
         env:
         - {name: CHAIN, value: r1-flobc-chain}
@@ -452,7 +452,7 @@ spec:
     - {port: 7000, protocol: TCP}
   - from:
     - podSelector:
-        matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: succession}
+        matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration}
     ports:
     - {port: 7000, protocol: TCP}
   egress:
@@ -537,12 +537,12 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: r1-flobc-succession
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: succession, app.kubernetes.io/version: 0.1.0,
+  name: r1-flobc-reconfiguration
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration, app.kubernetes.io/version: 0.1.0,
     app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
 spec:
   podSelector:
-    matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: succession}
+    matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration}
   policyTypes: [Ingress, Egress]
   ingress: null
   egress:
@@ -592,7 +592,7 @@ spec:
   - name: chain
     image: flobc-ledger:0.1.0
     imagePullPolicy: IfNotPresent
-    command: [python, -m, flobc.operator.jobs, verify-chain, 'r1-flobc-ledger.prod.svc:7000']
+    command: [python, -m, flobc.ops.k8s_jobs, verify-chain, 'r1-flobc-ledger.prod.svc:7000']
     securityContext:
       allowPrivilegeEscalation: false
       readOnlyRootFilesystem: true
@@ -634,7 +634,7 @@ spec:
   - name: servers
     image: flobc-ledger:0.1.0
     imagePullPolicy: IfNotPresent
-    command: [python, -m, flobc.operator.jobs, try-servers]
+    command: [python, -m, flobc.ops.k8s_jobs, try-servers]
     env:
     - {name: FLOBC_KAFKA, value: 'kafka.example.org:9093'}
     - {name: FLOBC_LISTEN, value: '0.0.0.0:7000'}

@@ -215,7 +215,7 @@ spec:
   - name: chain
     image: flobc-ledger:0.1.0
     imagePullPolicy: IfNotPresent
-    command: [python, -m, flobc.operator.jobs, verify-chain, 'north-flobc-ledger.north.svc:7000,south.example.org:7443']
+    command: [python, -m, flobc.ops.k8s_jobs, verify-chain, 'north-flobc-ledger.north.svc:7000,south.example.org:7443']
     securityContext:
       allowPrivilegeEscalation: false
       readOnlyRootFilesystem: true

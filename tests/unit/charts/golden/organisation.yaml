@@ -142,7 +142,7 @@ spec:
   - name: chain
     image: flobc-ledger:0.1.0
     imagePullPolicy: IfNotPresent
-    command: [python, -m, flobc.operator.jobs, verify-chain, 'north-flobc-ledger.north.svc:7000']
+    command: [python, -m, flobc.ops.k8s_jobs, verify-chain, 'north-flobc-ledger.north.svc:7000']
     securityContext:
       allowPrivilegeEscalation: false
       readOnlyRootFilesystem: true
@@ -184,7 +184,7 @@ spec:
   - name: servers
     image: flobc-ledger:0.1.0
     imagePullPolicy: IfNotPresent
-    command: [python, -m, flobc.operator.jobs, try-servers]
+    command: [python, -m, flobc.ops.k8s_jobs, try-servers]
     env:
     - {name: FLOBC_KAFKA, value: 'north-flobc-kafka.north.svc:9092'}
     - {name: FLOBC_LISTEN, value: '0.0.0.0:7000'}

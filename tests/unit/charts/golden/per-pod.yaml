@@ -245,7 +245,7 @@ spec:
       - name: genesis
         image: flobc-validator:0.1.0
         imagePullPolicy: IfNotPresent
-        command: [python, -m, flobc.operator.jobs, publish-genesis]
+        command: [python, -m, flobc.ops.k8s_jobs, publish-genesis]
         args: [--task, digits, --seed, '0', --trainers, '1', --validators, '4', --admission, invite]
         env:
         - {name: CHAIN, value: lab-chain}
@@ -607,7 +607,7 @@ spec:
     - {port: 7000, protocol: TCP}
   - from:
     - podSelector:
-        matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: succession}
+        matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration}
     ports:
     - {port: 7000, protocol: TCP}
   egress:
@@ -684,7 +684,7 @@ spec:
     - {port: 9092, protocol: TCP}
   - from:
     - podSelector:
-        matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: succession}
+        matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration}
     ports:
     - {port: 9092, protocol: TCP}
   egress:
@@ -768,12 +768,12 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: lab-succession
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: succession, app.kubernetes.io/version: 0.1.0,
+  name: lab-reconfiguration
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration, app.kubernetes.io/version: 0.1.0,
     app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
 spec:
   podSelector:
-    matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: succession}
+    matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration}
   policyTypes: [Ingress, Egress]
   ingress: null
   egress:
@@ -907,7 +907,7 @@ spec:
   - name: chain
     image: flobc-ledger:0.1.0
     imagePullPolicy: IfNotPresent
-    command: [python, -m, flobc.operator.jobs, verify-chain, 'lab-ledger.prod.svc:7000']
+    command: [python, -m, flobc.ops.k8s_jobs, verify-chain, 'lab-ledger.prod.svc:7000']
     securityContext:
       allowPrivilegeEscalation: false
       readOnlyRootFilesystem: true
@@ -949,7 +949,7 @@ spec:
   - name: servers
     image: flobc-ledger:0.1.0
     imagePullPolicy: IfNotPresent
-    command: [python, -m, flobc.operator.jobs, try-servers]
+    command: [python, -m, flobc.ops.k8s_jobs, try-servers]
     args: [--write]
     env:
     - {name: FLOBC_KAFKA, value: 'lab-kafka.prod.svc:9092'}

@@ -1,0 +1,185 @@
+"""Start, find and stop background processes that continue after the command that started them has ended."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import socket
+import subprocess
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from flobc.errors import FlobcError, UsageError
+
+_POLL_S = 0.05
+_ASK_S = 20.0
+_STOP_S = 30.0
+_LAST_LINES_BYTES = 2000
+
+
+@dataclass(frozen=True)
+class DetachedProcess:
+    """A process in its own session, with its output in ``log`` and its id in ``pid_file``.
+
+    The system may later give the same id to another process. So the file also holds the start time, which tells the two
+    processes apart.
+    """
+
+    name: str
+    pid_file: Path
+    log: Path
+
+    @property
+    def pid(self) -> int | None:
+        """The id of the running process, or None."""
+        try:
+            number, started = self.pid_file.read_text().split()
+        except (OSError, ValueError):
+            return None
+        return int(number) if number.isdigit() and _read_start(int(number)) == started else None
+
+    def start(self, command: Sequence[str], environment: Mapping[str, str] | None = None) -> int:
+        """Start the process and return its id. **Raises** UsageError if it is already running or cannot be started."""
+        if self.pid is not None:
+            raise UsageError(f"{self.name} is already running (process {self.pid}); stop it first.")
+        self.log.parent.mkdir(parents=True, exist_ok=True)
+        with self.log.open("ab") as log:
+            try:
+                child = subprocess.Popen(
+                    list(command),
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=subprocess.STDOUT,
+                    start_new_session=True,
+                    env=None if environment is None else {**os.environ, **environment},
+                )
+            except OSError as error:
+                raise UsageError(f"Cannot start {self.name} ({command[0]}): {error.strerror}.") from error
+        self.pid_file.write_text(f"{child.pid} {_read_start(child.pid)}")
+        return child.pid
+
+    def wait_until(self, is_ready: Callable[[], bool], timeout_s: float) -> None:
+        """Wait until the process is ready.
+
+        **Raises** FlobcError with the last lines of its log if the process ends or takes too long. If it takes too
+        long, it is also stopped.
+        """
+        until_s = time.monotonic() + timeout_s
+        while not is_ready():
+            if self.pid is None or time.monotonic() > until_s:
+                ended = "ended" if self.pid is None else f"was not ready after {timeout_s:.0f} s"
+                self.stop(5)
+                raise FlobcError(f"{self.name} {ended}; its log {self.log} ends with: {self.read_last_lines()}")
+            time.sleep(_POLL_S)
+
+    def ask_to_end(self) -> None:
+        """Ask the process to end, without waiting for it."""
+        pid = self.pid
+        if pid is not None:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGTERM)
+
+    def stop(self, timeout_s: float = _STOP_S) -> bool:
+        """Ask the process to end, and kill it after ``timeout_s``. Return whether it ended by itself."""
+        ended = self._signal(signal.SIGTERM, timeout_s)
+        if not ended:
+            self._signal(signal.SIGKILL, timeout_s)
+        self.pid_file.unlink(missing_ok=True)
+        return ended
+
+    def kill(self) -> None:
+        """Kill the process, as in a crash."""
+        self._signal(signal.SIGKILL, 10)
+
+    def read_last_lines(self) -> str:
+        """Return the last lines of the process's output, as one line."""
+        try:
+            return " | ".join(self.log.read_bytes()[-_LAST_LINES_BYTES:].decode(errors="replace").splitlines()[-6:])
+        except OSError:
+            return "(nothing)"
+
+    def _signal(self, number: signal.Signals, timeout_s: float) -> bool:
+        pid = self.pid
+        if pid is None:
+            return True
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
+        until_s = time.monotonic() + timeout_s
+        while time.monotonic() < until_s:
+            with contextlib.suppress(ChildProcessError):
+                os.waitpid(pid, os.WNOHANG)  # required if it is our own child, which would otherwise remain as a zombie
+            if self.pid is None:
+                return True
+            time.sleep(_POLL_S)
+        return False
+
+
+@dataclass(frozen=True)
+class LocalServer(DetachedProcess):
+    """A server at ``address`` that FLoBC started on this machine.
+
+    If the server runs in Docker, ``container`` is the container's name. Killing only the process ``docker run`` would
+    leave the container running.
+    """
+
+    address: str
+    container: str | None = None
+
+    def _signal(self, number: signal.Signals, timeout_s: float) -> bool:
+        if number is signal.SIGKILL and self.container is not None:
+            ask("docker", "kill", self.container)
+        return super()._signal(number, timeout_s)
+
+
+def ask(*command: str, timeout_s: float = _ASK_S) -> str:
+    """Return a command's output, or an empty string if it fails. Stderr is included: java prints its version there."""
+    try:
+        run = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
+    except (OSError, subprocess.TimeoutExpired):
+        return ""
+    return "" if run.returncode else run.stdout + run.stderr
+
+
+def is_port_open(host: str, port: int) -> bool:
+    """Return whether a program listens on this port."""
+    with contextlib.suppress(OSError), socket.create_connection((host, port), timeout=1):
+        return True
+    return False
+
+
+def require_free_port(name: str, host: str, port: int, timeout_s: float) -> None:
+    """Check that no program listens on this port. **Raises** UsageError.
+
+    A killed server holds its port a moment longer, so the check is repeated for up to ``timeout_s``.
+    """
+    until_s = time.monotonic() + timeout_s
+    while is_port_open(host, port):
+        if time.monotonic() > until_s:
+            raise UsageError(
+                f"{name} cannot listen at {host}:{port}: another program uses this port; stop it or choose "
+                "another port."
+            )
+        time.sleep(_POLL_S)
+
+
+def _read_start(pid: int) -> str:
+    """Return a process's start time as the kernel reports it; empty if it does not exist or has ended."""
+    # psutil's create_time changes whenever the system's clock is set, so it cannot identify a process later.
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    except OSError:
+        return _read_start_portably(pid)
+    # The first thread may end before the others. Until all have ended, the process holds its ports.
+    has_ended = fields[0] == "Z" and int(fields[17]) <= 1
+    return "" if has_ended else fields[19]
+
+
+def _read_start_portably(pid: int) -> str:
+    """Return a process's start time on systems without /proc."""
+    if Path("/proc/self/stat").exists():
+        return ""
+    completed = subprocess.run(["ps", "-o", "lstart=", "-p", str(pid)], capture_output=True, text=True, check=False)
+    return completed.stdout.strip().replace(" ", "_")

@@ -1,0 +1,325 @@
+"""Limits and options that gRPC clients and servers share, and functions with which servers read and send data."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import functools
+import logging
+import traceback
+from collections.abc import Awaitable, Callable
+from typing import Any, Generic, NoReturn, TypeVar
+from weakref import WeakValueDictionary
+
+import grpc
+import numpy as np
+
+from flobc.adapters.grpc.generated import pieces_pb2
+from flobc.errors import DataError, FlobcError, NotFoundError, RemoteProtocolError, TransientError, UsageError
+from flobc.learning.task import Vector
+from flobc.ports.stores import BlockStore
+from flobc.protocol.blocks import EMPTY_BODY, Block
+from flobc.protocol.encoding import encode
+
+DIGEST_BYTES = 32
+PIECE_BYTES = 512 * 1024
+"""Size of a stream's pieces. It is the same for all servers, so any server can continue a broken stream."""
+MAX_MESSAGE_BYTES = 4 * 1024 * 1024
+MAX_REQUEST_BYTES = 64 * 1024
+"""Longest request. It contains a digest and a few integers, so a server need not buffer more."""
+MAX_CHUNK_BYTES = 1024 * 1024
+"""Longest chunk of a payload, equal to Kafka's default limit for a record."""
+MAX_OBJECT_BYTES = 1 << 28
+"""Longest state or genesis, and longest block that a server sends."""
+MAX_BLOCK_BYTES = 1 << 26
+"""Longest block that a client accepts. 10,000 updates with votes of 100 validators take 45 MB."""
+MAX_MODEL_BYTES = 1 << 32
+"""Longest model or payload. A longer one would not fit into a reader's memory."""
+
+MAX_HEIGHT = (1 << 64) - 1
+
+_KEEPALIVE_MS = 20_000
+_KEEPALIVE_TIMEOUT_MS = 10_000
+
+SERVER_OPTIONS: tuple[tuple[str, int], ...] = (
+    ("grpc.max_send_message_length", MAX_MESSAGE_BYTES),
+    ("grpc.max_receive_message_length", MAX_REQUEST_BYTES),
+    ("grpc.max_concurrent_streams", 128),
+    ("grpc.keepalive_time_ms", _KEEPALIVE_MS),
+    ("grpc.keepalive_timeout_ms", _KEEPALIVE_TIMEOUT_MS),
+    # a follower may receive nothing for minutes, but must notice if the server disappears
+    ("grpc.http2.min_ping_interval_without_data_ms", _KEEPALIVE_MS // 2),
+    ("grpc.keepalive_permit_without_calls", 1),
+    # otherwise two servers on one port would silently share its connections
+    ("grpc.so_reuseport", 0),
+)
+CLIENT_OPTIONS: tuple[tuple[str, int], ...] = (
+    ("grpc.max_send_message_length", MAX_REQUEST_BYTES),
+    ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES),
+    ("grpc.keepalive_time_ms", _KEEPALIVE_MS),
+    ("grpc.keepalive_timeout_ms", _KEEPALIVE_TIMEOUT_MS),
+    ("grpc.http2.max_pings_without_data", 0),
+    # the class Connections retries calls, because it knows the other addresses; channels only reconnect
+    ("grpc.enable_retries", 0),
+    ("grpc.initial_reconnect_backoff_ms", 100),
+    ("grpc.max_reconnect_backoff_ms", 1_000),
+    # ignore proxies from the environment
+    ("grpc.enable_http_proxy", 0),
+    ("grpc.use_local_subchannel_pool", 1),
+)
+
+
+def encode_certified(block: Block) -> bytes:
+    """Return header and certificate in canonical encoding, as a block with an empty body."""
+    return encode(dataclasses.replace(block, body=EMPTY_BODY))
+
+
+def count_pieces(size_bytes: int) -> int:
+    """Return how many pieces are needed for ``size_bytes``."""
+    return -(-size_bytes // PIECE_BYTES)
+
+
+V = TypeVar("V")
+
+SLOW_READER_S = 60.0
+"""A client that accepts no data for this long is disconnected, because the server keeps a model in memory for it."""
+
+_LOG = logging.getLogger(__name__)
+
+
+async def refuse(context: grpc.aio.ServicerContext, code: grpc.StatusCode, sentence: str) -> NoReturn:
+    """End the call with an error status."""
+    await context.abort(code, sentence)
+    raise AssertionError("abort raises")
+
+
+def require_held(value: V | None, what: str) -> V:
+    """Return ``value`` if a store has it. **Raises** NotFoundError if it is None.
+
+    ``what`` describes the value in the error message.
+    """
+    if value is None:
+        raise NotFoundError(f"This server does not have {what}; another one may.")
+    return value
+
+
+class ReaderStalled(TransientError):
+    """A client keeps a stream open but accepts no data."""
+
+
+def answering(answer: Callable[[Any, Any, Any], Awaitable[V]]) -> Callable[[Any, Any, Any], Awaitable[V]]:
+    """Decorator: turn a method's errors into gRPC statuses.
+
+    Clients get no details about stores; these go to the server's log.
+    """
+
+    @functools.wraps(answer)
+    async def wrapped(service: Any, request: Any, context: grpc.aio.ServicerContext) -> V:
+        try:
+            return await answer(service, request, context)
+        except ReaderStalled as error:
+            # Sending the status may block too. Clear the frames first, so that the large object is freed.
+            traceback.clear_frames(error.__traceback__)
+            await refuse(context, grpc.StatusCode.RESOURCE_EXHAUSTED, str(error))
+        except (TransientError, OSError) as error:
+            _LOG.warning("a store is unreachable: %s", error)
+            sentence = "This server's store is unreachable; try again or use another server."
+            await refuse(context, grpc.StatusCode.UNAVAILABLE, sentence)
+        except (DataError, RemoteProtocolError) as error:
+            _LOG.error("damaged data in a store: %s", error)
+            sentence = "This server's copy is damaged; use another server."
+            await refuse(context, grpc.StatusCode.DATA_LOSS, sentence)
+        except NotFoundError as error:
+            await refuse(context, grpc.StatusCode.NOT_FOUND, str(error))
+        except UsageError as error:
+            await refuse(context, grpc.StatusCode.INVALID_ARGUMENT, str(error))
+
+    return wrapped
+
+
+def require_digest(name: str, value: bytes) -> bytes:
+    """Check a digest in a request and return it. **Raises** UsageError."""
+    if len(value) != DIGEST_BYTES:
+        raise UsageError(f"The {name} has {len(value)} bytes instead of {DIGEST_BYTES}; send the whole digest.")
+    return value
+
+
+def require_height(height: int) -> int:
+    """Check a block's height in a request and return it. **Raises** UsageError."""
+    if height < 1:
+        raise UsageError("Blocks start at height 1; call GetGenesis for block 0.")
+    return height
+
+
+def require_first(first: int, count: int, what: str) -> None:
+    """Check the number of the piece or chunk at which a stream should start. **Raises** UsageError."""
+    if first and first >= count:
+        raise UsageError(f"There is no {what} {first}: there are {count}, numbered from 0; start at a lower number.")
+
+
+async def send(context: grpc.aio.ServicerContext, message: Any) -> None:
+    """Send a message once the client has room for it. **Raises** ReaderStalled if that takes too long."""
+    try:
+        async with asyncio.timeout(SLOW_READER_S):
+            await context.write(message)
+    except TimeoutError:
+        sentence = f"The client accepted no data for {SLOW_READER_S:.0f} s; continue at the next piece."
+        raise ReaderStalled(sentence, 1.0) from None
+
+
+async def send_object(context: grpc.aio.ServicerContext, response: Callable[..., Any], data: bytes, what: str) -> None:
+    """Stream canonical bytes: first their size, then the pieces."""
+    await _require_size(context, len(data), MAX_OBJECT_BYTES, what)
+    await send(context, response(contents=pieces_pb2.Contents(size_bytes=len(data))))
+    await _send_pieces(context, response, memoryview(data), 0)
+
+
+async def send_model(
+    context: grpc.aio.ServicerContext,
+    response: Callable[..., Any],
+    model: Vector,
+    contents: pieces_pb2.ModelContents,
+    first: int,
+) -> None:
+    """Stream a model: first its description, then the pieces from ``first`` on. **Shapes**: model (D,)."""
+    await _require_size(context, 4 * model.size, MAX_MODEL_BYTES, "the model")
+    require_first(first, count_pieces(4 * model.size), "piece")
+    data = np.ascontiguousarray(model, dtype="<f4").view(np.uint8).data
+    await send(context, response(contents=contents))
+    await _send_pieces(context, response, data, first)
+
+
+async def _send_pieces(
+    context: grpc.aio.ServicerContext, response: Callable[..., Any], data: memoryview, first: int
+) -> None:
+    """Stream the pieces from ``first`` on. Full pieces are serialised here, with one copy instead of four."""
+    for start in range(first * PIECE_BYTES, len(data), PIECE_BYTES):
+        piece = data[start : start + PIECE_BYTES]
+        is_full = len(piece) == PIECE_BYTES
+        await send(context, _compute_prefix(response) + piece if is_full else response(piece=bytes(piece)))
+
+
+@functools.cache
+def _compute_prefix(response: Callable[..., Any]) -> bytes:
+    """Return the bytes that precede a full piece in its serialised message."""
+    return bytes(response(piece=bytes(PIECE_BYTES)).SerializeToString()[:-PIECE_BYTES])
+
+
+async def _require_size(context: grpc.aio.ServicerContext, size_bytes: int, limit: int, what: str) -> None:
+    if size_bytes > limit:
+        sentence = f"The size of {what} is {size_bytes} bytes, above {limit}; gRPC cannot transfer it."
+        await refuse(context, grpc.StatusCode.RESOURCE_EXHAUSTED, sentence)
+
+
+POLL_S = 1.0
+"""Interval for checking the store for new blocks. Another replica may have written a block without notifying us."""
+CACHED_BLOCKS = 256
+"""How many encoded headers with certificates are cached. Each takes about 10 KiB. Followers rarely need older ones."""
+
+
+class SharedReads(Generic[V]):
+    """Reads large values by digest. Simultaneous readers share one copy. It is freed when no reader needs it."""
+
+    def __init__(self, read: Callable[[bytes], V | None]) -> None:
+        self._read = read
+        self._values: WeakValueDictionary[bytes, V] = WeakValueDictionary()
+        self._reads: dict[bytes, asyncio.Task[V | None]] = {}
+
+    async def get(self, digest: bytes) -> V | None:
+        """Return the value, or None. **Raises** the errors of the store."""
+        value = self._values.get(digest)
+        if value is not None:
+            return value
+        read = self._reads.get(digest)
+        if read is None:
+            read = self._reads[digest] = asyncio.create_task(asyncio.to_thread(self._read, digest))
+            read.add_done_callback(lambda _: self._reads.pop(digest))
+        value = await asyncio.shield(read)
+        if value is not None:
+            self._values[digest] = value
+        return value
+
+
+class CertifiedBlocks:
+    """Caches encoded headers with certificates for all followers, and notifies followers about new blocks."""
+
+    def __init__(self, blocks: BlockStore) -> None:
+        self._blocks = blocks
+        self._encoded: dict[int, asyncio.Task[bytes | None]] = {}
+        self._head = 0
+        self._away: TransientError | None = None
+        self._stopped = False
+        self._wake = asyncio.Event()
+        self._changed = asyncio.Event()
+
+    async def watch(self) -> None:
+        """Check the newest height every ``POLL_S``, and at once after a notification. Return after ``stop``."""
+        while not self._stopped:
+            self._wake.clear()
+            try:
+                head = await asyncio.to_thread(lambda: self._blocks.height)
+                away = None
+            except (FlobcError, OSError) as error:  # also permanent ones, because a wrong password may be corrected
+                head = self._head
+                away = TransientError(f"The block store is unreachable: {error}.", POLL_S)
+            if head > self._head or (away is None) != (self._away is None):
+                self._head = max(head, self._head)
+                self._away = away
+                self._announce()
+            try:
+                async with asyncio.timeout(POLL_S):
+                    await self._wake.wait()
+            except TimeoutError:
+                continue
+
+    def notify(self, height: int) -> None:
+        """Check the store at once, because it may have the block at this height."""
+        if height > self._head:
+            self._wake.set()
+
+    def stop(self) -> None:
+        """Release all waiting calls."""
+        self._stopped = True
+        self._wake.set()
+        self._announce()
+
+    async def wait_for(self, height: int) -> bool:
+        """Wait until the store has the block at this height. Return False if the server stops first.
+
+        **Raises** TransientError while the store is unreachable, so that the client can switch to another server.
+        """
+        while not self._stopped:
+            if self._away is not None:
+                raise self._away
+            if height <= self._head:
+                return True
+            await self._changed.wait()
+        return False
+
+    async def read_head(self) -> int:
+        """Return the height of the store's newest block."""
+        return await asyncio.to_thread(lambda: self._blocks.height)
+
+    async def get(self, height: int) -> bytes | None:
+        """Return the encoded header and certificate at this height, or None. **Raises** the errors of the store."""
+        read = self._encoded.get(height)
+        if read is None:
+            read = self._encoded[height] = asyncio.create_task(asyncio.to_thread(self._read, height))
+            read.add_done_callback(lambda done: self._forget(height, done))
+        return await asyncio.shield(read)
+
+    def _read(self, height: int) -> bytes | None:
+        block = self._blocks.get(height)
+        if block is not None and block.height != height:
+            raise DataError(f"The store returned block {block.height} instead of block {height}; rebuild the store.")
+        return None if block is None else encode_certified(block)
+
+    def _forget(self, height: int, done: asyncio.Task[bytes | None]) -> None:
+        if done.cancelled() or done.exception() is not None or done.result() is None:
+            self._encoded.pop(height, None)
+        while len(self._encoded) > CACHED_BLOCKS:
+            self._encoded.pop(next(iter(self._encoded)))
+
+    def _announce(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()

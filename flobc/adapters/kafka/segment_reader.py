@@ -1,0 +1,192 @@
+"""Read a topic from the files of a broker, without the broker.
+
+Kafka stores each partition in a folder ``TOPIC-PARTITION``. The folder has segments, which are files named after their
+first offset. A segment is a sequence of record batches, in the same format that Kafka sends to consumers.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import struct
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass
+from pathlib import Path
+
+from kafka.errors import CorruptRecordError  # type: ignore[import-untyped]
+from kafka.record import MemoryRecords  # type: ignore[import-untyped]
+
+from flobc.adapters.kafka.patches import read_traces
+from flobc.errors import DataError, TransientError, UsageError
+from flobc.ports.topics import Entry
+
+_START = struct.Struct(">qi")
+_LAST_DELTA = struct.Struct(">i")
+"""A batch begins with its first offset and the size of the rest. The distance to its last offset comes later."""
+_LAST_DELTA_AT = 23
+_READ_BYTES = 4 << 20
+"""One ``read`` returns whole batches, until they have this size together."""
+_STARTS = "log-start-offset-checkpoint"
+"""Kafka's file with the first valid offset of each partition whose oldest records were deleted."""
+
+
+@dataclass(frozen=True)
+class _Batch:
+    """A record batch: the offset after its last record, and its place in a segment."""
+
+    end: int
+    segment: Path
+    position: int
+    size_bytes: int
+
+
+class StoredTopic:
+    """Reads the topic ``name`` from ``directory``, the ``log.dirs`` of a broker. The broker need not be running.
+
+    Implements the port ``flobc.ports.topics.Topic`` for reading. Records that the broker writes later are ignored.
+
+    **Raises** TransientError if the directory has no such topic, and DataError if its files cannot be read.
+    """
+
+    def __init__(self, directory: Path, name: str) -> None:
+        self._name = name
+        folders = {path.name.removeprefix(f"{name}-"): path for path in directory.glob(f"{name}-*")}
+        if not folders or set(folders) != set(map(str, range(len(folders)))):
+            raise TransientError(f"The files of Kafka in {directory} have no topic {name}; start the system again.", 0)
+        self._folders = [folders[str(number)] for number in range(len(folders))]
+        try:
+            self.topic_id = _read_topic_id(self._folders[0])
+            deleted = _read_starts(directory / _STARTS)
+            self._batches = [list(_list_batches(folder)) for folder in self._folders]
+            self._starts = {
+                number: max(_find_first(folder), deleted.get(folder.name, 0))
+                for number, folder in enumerate(self._folders)
+            }
+        except (OSError, ValueError) as error:
+            raise DataError(f"The files of Kafka in {directory} cannot be read ({error}); restore them.") from error
+        self._next: dict[int, int] = {}
+        self.seek({})
+
+    @property
+    def partitions(self) -> int:
+        """The topic's number of partitions."""
+        return len(self._folders)
+
+    def append(self, key: bytes, value: bytes, traces: Sequence[str] = ()) -> Future[None]:
+        """Refuse the record, because only a broker may write. **Raises** UsageError."""
+        raise self._build_refusal()
+
+    def forget(self, positions: Mapping[int, int]) -> None:
+        """Refuse to delete records, because only a broker may do that. **Raises** UsageError."""
+        raise self._build_refusal()
+
+    def _build_refusal(self) -> UsageError:
+        return UsageError(f"The topic {self._name} can only be read while its broker is stopped; start the broker.")
+
+    def read(self, timeout_s: float) -> list[Entry]:
+        """Return the next records, in the order of their partitions; empty at the end. **Raises** DataError."""
+        for number, batches in enumerate(self._batches):
+            entries = list[Entry]()
+            size_bytes = 0
+            for batch in batches[_find_batch(batches, self._next[number]) :]:
+                entries += [entry for entry in self._parse(number, batch) if entry.offset >= self._next[number]]
+                self._next[number] = batch.end
+                size_bytes = size_bytes + batch.size_bytes
+                if size_bytes >= _READ_BYTES:
+                    break
+            if entries:
+                return entries
+        return []
+
+    def _parse(self, partition: int, batch: _Batch) -> Iterator[Entry]:
+        try:
+            with batch.segment.open("rb") as file:
+                file.seek(batch.position)
+                batch_records = MemoryRecords(file.read(batch.size_bytes)).next_batch()
+            if batch_records is None or not batch_records.validate_crc():
+                raise CorruptRecordError("a checksum is wrong")
+            if not batch_records.is_control_batch:
+                for record in batch_records:
+                    yield Entry(partition, record.offset, record.value or b"", read_traces(record.headers))
+        except (OSError, CorruptRecordError, ValueError, struct.error) as error:
+            raise DataError(
+                f"Kafka's file {batch.segment} is damaged at byte {batch.position} ({error}); restore it from a backup."
+            ) from error
+
+    def seek(self, positions: Mapping[int, int]) -> None:
+        """Continue reading at these offsets, by partition. In all other partitions, start at the oldest record."""
+        self._next = {**self._starts, **positions}
+
+    def starts(self) -> dict[int, int]:
+        """Return the offset of the oldest record, by partition."""
+        return dict(self._starts)
+
+    def ends(self) -> dict[int, int]:
+        """Return the offset after the last record, by partition."""
+        return {
+            number: batches[-1].end if batches else self._starts[number] for number, batches in enumerate(self._batches)
+        }
+
+    def close(self, timeout_s: float) -> None:
+        """Do nothing, because each read opens and closes its file."""
+
+
+def _find_batch(batches: Sequence[_Batch], offset: int) -> int:
+    """Return the index of the batch that contains this offset, or else of the next one (binary search)."""
+    low = 0
+    high = len(batches)
+    while low < high:
+        middle = (low + high) // 2
+        low, high = (middle + 1, high) if batches[middle].end <= offset else (low, middle)
+    return low
+
+
+def _list_segments(folder: Path) -> list[Path]:
+    """Return the segments of a partition. Their names are offsets of 20 digits, so their order is that of the names."""
+    return sorted(folder.glob("*.log"))
+
+
+def _find_first(folder: Path) -> int:
+    """Return the offset at which the oldest segment begins."""
+    segments = _list_segments(folder)
+    return int(segments[0].stem) if segments else 0
+
+
+def _list_batches(folder: Path) -> Iterator[_Batch]:
+    """Yield the batches of a partition. A crash may have cut off the last one; Kafka deletes it at the next start."""
+    for segment in _list_segments(folder):
+        size_bytes = segment.stat().st_size
+        position = 0
+        with segment.open("rb") as file:
+            while position + _LAST_DELTA_AT + _LAST_DELTA.size <= size_bytes:
+                file.seek(position)
+                head = file.read(_LAST_DELTA_AT + _LAST_DELTA.size)
+                first, rest_bytes = _START.unpack_from(head)
+                batch_bytes = _START.size + rest_bytes
+                if rest_bytes <= 0 or position + batch_bytes > size_bytes:
+                    break
+                yield _Batch(
+                    first + _LAST_DELTA.unpack_from(head, _LAST_DELTA_AT)[0] + 1, segment, position, batch_bytes
+                )
+                position += batch_bytes
+
+
+def _read_topic_id(folder: Path) -> bytes:
+    """Return the topic's id, as a broker reports it, or empty bytes if it is unknown."""
+    path = folder / "partition.metadata"
+    lines = path.read_text().splitlines() if path.exists() else []
+    for name, _, value in (line.partition(":") for line in lines):
+        if name == "topic_id":
+            try:
+                return base64.urlsafe_b64decode(value.strip() + "==")
+            except binascii.Error as error:
+                raise ValueError(f"{path} has an invalid topic id") from error
+    return b""
+
+
+def _read_starts(path: Path) -> dict[str, int]:
+    """Return the first valid offset by name of the partition's folder. After two numbers, each line has one."""
+    lines = path.read_text().splitlines()[2:] if path.exists() else []
+    parts = [line.rsplit(" ", 2) for line in lines if line.strip()]
+    return {f"{topic}-{partition}": int(offset) for topic, partition, offset in parts}

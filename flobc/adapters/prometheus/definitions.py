@@ -1,0 +1,181 @@
+"""The catalogue of all metrics that the services export: name, kind, labels and meaning."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal
+
+_ROUND_S = (0.05, 0.1, 0.2, 0.3, 0.5, 0.75, 1, 1.5, 2, 3, 5, 10, 30, 60, 120, 300)
+_JOB_S = (0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5, 10, 30, 60, 300)
+_ANSWER_S = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5, 10, 60)
+_STALENESS = (0, 1, 2, 3, 5, 10, 20)
+
+Kind = Literal["counter", "gauge", "histogram"]
+
+
+@dataclass(frozen=True)
+class Metric:
+    """One metric. Names and units follow Prometheus's conventions: base units, and ``_total`` for counters.
+
+    Labels have few values. Only ``validator`` and ``trainer`` may have many, and ``flobc.runtime.metrics`` limits
+    these. An update is never a label. ``job`` and ``instance`` are set by Prometheus itself.
+    """
+
+    name: str
+    help: str
+    labels: tuple[str, ...] = ()
+    buckets: tuple[float, ...] = ()
+
+    @property
+    def kind(self) -> Kind:
+        """The metric's kind, which follows from its name and buckets."""
+        return "counter" if self.name.endswith("_total") else "histogram" if self.buckets else "gauge"
+
+
+SERVICE = (
+    Metric("flobc_build_info", "Always 1; the labels hold this service's version and role.", ("version", "role")),
+    Metric(
+        "flobc_config_info",
+        "Always 1; the labels hold settings from the genesis. The ratio is trainers:validators.",
+        ("chain", "task", "ratio", "sync", "trust", "rule", "codec"),
+    ),
+    Metric("flobc_ready", "1 when the service has caught up and does its work."),
+    Metric("flobc_finished", "1 when the chain has all planned blocks, so that trainers and validators stopped work."),
+    Metric(
+        "flobc_nodes_hindered", "Nodes of this service that do not take part in the chain; the service's log says why."
+    ),
+    Metric("flobc_job_seconds", "Duration of a job on a worker thread.", ("work",), _JOB_S),
+    Metric("flobc_job_failures_total", "Jobs that failed and are retried.", ("work",)),
+    Metric("flobc_workers_cpu_seconds_total", "CPU seconds of a validator's scoring processes."),
+    Metric("flobc_workers_resident_bytes", "Memory of a validator's scoring processes."),
+)
+CHAIN = (
+    Metric("flobc_height", "Height of the newest certified block that this service knows."),
+    Metric("flobc_last_block_timestamp_seconds", "Time at which this service learnt of its newest certified block."),
+    Metric("flobc_round_period_seconds", "The period of the synchronisation scheme, from the genesis."),
+    Metric("flobc_round_seconds", "Seconds from one certified block to the next.", buckets=_ROUND_S),
+    Metric(
+        "flobc_round_stage_seconds",
+        "Duration of a round's stage: collect (until the round has its updates), score (until joint scoring ends), "
+        "aggregate (until a quorum is ready), or seal (until the block is certified).",
+        ("stage",),
+        _ROUND_S,
+    ),
+    Metric("flobc_rounds_closed_total", "Closed rounds, by the reason for closing.", ("closing",)),
+    Metric("flobc_updates_decided_total", "Updates decided by blocks, by their outcome.", ("reason",)),
+    Metric(
+        "flobc_update_staleness_rounds",
+        "Staleness of decided updates: how many blocks their base was behind the newest block.",
+        buckets=_STALENESS,
+    ),
+    Metric("flobc_updates_pending", "Updates in the log that were still undecided after the newest block."),
+    Metric(
+        "flobc_trainers", "Admitted trainers, and active trainers. Rounds wait only for active ones.", ("standing",)
+    ),
+    Metric("flobc_validators", "Validators of the genesis."),
+    Metric("flobc_quorum", "How many validators must agree."),
+    Metric("flobc_validators_heard", "Validators that sent a vote, ready or seal in the last five rounds."),
+    Metric("flobc_validators_absent", "Validators that missed the last pass of scoring. Passes do not wait for them."),
+    Metric("flobc_seals_total", "Seals in certificates, by validator.", ("validator",)),
+    Metric(
+        "flobc_ready_mismatches_total", "Readys with another model than the quorum's, by validator.", ("validator",)
+    ),
+    Metric("flobc_evidence_total", "Evidence in blocks, by the role of the convicted node.", ("role",)),
+    Metric("flobc_records_refused_total", "Rejected records of the log, by the rule that they broke.", ("rule",)),
+)
+LEARNING = (
+    Metric("flobc_model_loss", "Loss of the model before the newest block: the validators' median."),
+    Metric("flobc_model_accuracy_ratio", "Accuracy of the model before the newest block: the validators' median."),
+    Metric("flobc_validator_loss", "Loss that a validator reports for the newest model.", ("validator",)),
+    Metric("flobc_validator_accuracy_ratio", "Accuracy that a validator reports for the newest model.", ("validator",)),
+    Metric("flobc_score_ratio", "Quantiles of the newest block's scores; 0.5 is the median.", ("quantile",)),
+    Metric("flobc_trust_share_ratio", "Quantiles of trainers' shares of all trust.", ("quantile",)),
+    Metric("flobc_trust_gini_ratio", "Gini coefficient of trust: 0 when all trainers have the same trust."),
+    Metric("flobc_trust_top_share_ratio", "Share of all trust that the first few trainers hold.", ("top",)),
+    Metric(
+        "flobc_weight_top_share_ratio",
+        "Share of the newest block's total weight that its few heaviest updates have.",
+        ("top",),
+    ),
+    Metric("flobc_trainer_trust_share_ratio", "A trainer's share of all trust.", ("trainer",)),
+    Metric("flobc_trainer_epsilon", "Epsilon of differential privacy that a trainer has spent.", ("trainer",)),
+    Metric(
+        "flobc_trainer_updates_total",
+        "A trainer's decided updates: accepted, rejected, left_out by the aggregation rule or the backstop, or unused.",
+        ("trainer", "outcome"),
+    ),
+    Metric(
+        "flobc_trainer_contribution",
+        "A trainer's part of the fall of the validators' loss in the last 50 blocks that this service has seen.",
+        ("trainer",),
+    ),
+    Metric("flobc_updates_marked_total", "Updates that validators marked as a replay or a near copy.", ("mark",)),
+    Metric("flobc_backstops_total", "Blocks in which the backstop shortened or cancelled the step.", ("level",)),
+    Metric(
+        "flobc_notices",
+        "Notices about the last ten blocks: left_out, small_share, backstop or validators_differ. A trainer's service "
+        "counts only those about its own trainers.",
+        ("kind",),
+    ),
+    Metric("flobc_updates_received_total", "Updates whose complete payload a validator has received."),
+    Metric("flobc_update_received_bytes_total", "Bytes of the complete payloads that a validator has received."),
+    Metric("flobc_updates_published_total", "Published updates that Kafka has acknowledged."),
+)
+GRPC = (
+    Metric("flobc_grpc_requests_total", "Calls that ended, by status code.", ("method", "code")),
+    Metric(
+        "flobc_grpc_request_seconds",
+        "Duration of a call. The call Follow lasts as long as a client follows the chain.",
+        ("method",),
+        _ANSWER_S,
+    ),
+    Metric("flobc_grpc_requests_open", "Running calls.", ("method",)),
+)
+KAFKA = (
+    Metric("flobc_kafka_lag_records", "Records of a topic that this service has not read yet.", ("topic",)),
+    Metric("flobc_kafka_lag_seconds", "Age of the last record read, if more are waiting; otherwise 0.", ("topic",)),
+    Metric("flobc_kafka_received_records_total", "Records read.", ("topic",)),
+    Metric("flobc_kafka_received_bytes_total", "Bytes of the values read.", ("topic",)),
+    Metric("flobc_kafka_read_errors_total", "Reads that Kafka did not answer.", ("topic",)),
+    Metric("flobc_kafka_publish_seconds", "Seconds from an append until Kafka acknowledged it.", ("topic",), _ANSWER_S),
+    Metric("flobc_kafka_sent_bytes_total", "Bytes of acknowledged keys and values.", ("topic",)),
+    Metric("flobc_kafka_publish_errors_total", "Appends that were not acknowledged.", ("topic",)),
+)
+REDIS = (
+    Metric("flobc_blocks_recorded_total", "Blocks that this ledger has found in the store or written to it."),
+    Metric("flobc_redis_command_seconds", "Seconds until Redis answered a ledger.", ("command",), _ANSWER_S),
+    Metric("flobc_redis_errors_total", "Commands that Redis did not answer, or refused."),
+    Metric("flobc_redis_up", "1 when Redis answered this ledger's last INFO."),
+    Metric("flobc_redis_clients", "Clients connected to Redis."),
+    Metric("flobc_redis_persistence_ok", "1 when Redis's last write of its AOF and its last save succeeded."),
+    Metric("flobc_redis_evicted_keys_total", "Keys that Redis evicted because its memory was full."),
+)
+STORES = (
+    Metric(
+        "flobc_store_used_bytes",
+        "Used space: of the disk that holds a service's data, of Redis's memory, or of a Kafka broker's volume.",
+        ("store",),
+    ),
+    Metric("flobc_store_limit_bytes", "Size of that disk or volume, or Redis's maxmemory; 0 for no limit.", ("store",)),
+    Metric(
+        "flobc_store_days_left",
+        "Days until the store is full at its present rate; 0 when it is full. 30 also means later, never, or unknown.",
+        ("store",),
+    ),
+)
+EXPLORER = (
+    Metric("flobc_web_requests_total", "Requests for web pages, by status code.", ("page", "status")),
+    Metric(
+        "flobc_web_request_seconds",
+        "Duration of a request. For a live stream, only the time until it starts.",
+        ("page",),
+        _ANSWER_S,
+    ),
+    Metric("flobc_web_viewers", "Viewers whose browser watches the chain live."),
+    Metric(
+        "flobc_web_blocks_behind", "Blocks that the explorer has not processed yet, although the ledgers have them."
+    ),
+    Metric("flobc_web_verifications_total", "Verifications that viewers started, by result.", ("result",)),
+)
+CATALOGUE = SERVICE + CHAIN + LEARNING + GRPC + KAFKA + REDIS + STORES + EXPLORER
+"""All metrics. ``docs/metrics.md`` lists them; dashboards and alerts can use no others."""

@@ -1,0 +1,98 @@
+"""Read blocks and states from a source that may be damaged or dishonest, and return only what a quorum certified."""
+
+from __future__ import annotations
+
+import dataclasses
+
+from flobc.errors import DataError, TransientError, VerificationError
+from flobc.ports.peers import ChainReader, LedgerPeer
+from flobc.protocol.blocks import BLOCK_VERSION, EMPTY_BODY, Block, Header, find_body_defect
+from flobc.protocol.consensus.state import ChainState, build_closed_round, build_initial_state, decode_state
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.roles.light_client import LightClient
+
+RETRY_S = 0.5
+
+
+def read_certified_block(archive: ChainReader, height: int) -> Block:
+    """Return a block after checking its certificate and its body (CHAIN-6, CHAIN-8).
+
+    **Raises** VerificationError, and DataError if the block is missing.
+    """
+    block = archive.block(height)
+    if block is None:
+        raise DataError(f"The block of height {height} is not stored in {archive.name}; rebuild it from the log.")
+    return require_certified(archive.genesis, block, height)
+
+
+def require_certified(genesis: Genesis, block: Block, height: int) -> Block:
+    """Return the block that a source gave for ``height``, if it is certified and has its own body.
+
+    **Raises** VerificationError.
+    """
+    if block.height != height:
+        raise VerificationError(height, "CHAIN-8", f"the block stored at this height is block {block.height}")
+    LightClient(genesis).require_certified(block.header, block.certificate)
+    require_body(block)
+    return block
+
+
+def require_body(block: Block) -> None:
+    """Check that a block's body matches its header, and that its update headers are signed.
+
+    **Raises** VerificationError.
+    """
+    if block.version != BLOCK_VERSION:
+        raise VerificationError(block.height, "CHAIN-8", f"the block has version {block.version}, not {BLOCK_VERSION}")
+    defect = find_body_defect(block.header, block.body)
+    if defect is not None:
+        raise VerificationError(block.height, *defect)
+    for decision, header in zip(block.body.decisions, block.body.headers, strict=True):
+        if (header.trainer, header.base_height, header.k) != (decision.trainer, decision.base_height, decision.k):
+            name = decision.update.hex()[:12]
+            raise VerificationError(
+                block.height,
+                "CHAIN-7",
+                f"the decision on update {name} names another trainer, base or k than the update's header",
+            )
+
+
+def require_template(template: Header, stored: Block) -> None:
+    """Check that a stored block has the header from the log. The results of their aggregation may differ.
+
+    **Raises** VerificationError.
+    """
+    _require_equal(template.height, "header", template, build_closed_round(stored).template)
+
+
+def require_same(from_log: Block, stored: Block) -> None:
+    """Check that a stored block equals the block computed from the log. **Raises** VerificationError."""
+    _require_equal(from_log.height, "header", from_log.header, stored.header)
+    _require_equal(from_log.height, "body", from_log.body, stored.body)
+    _require_equal(from_log.height, "block", from_log, stored)
+
+
+def _require_equal(height: int, part: str, expected: object, actual: object) -> None:
+    if expected == actual:
+        return
+    fields = [item.name for item in dataclasses.fields(expected)]  # type: ignore[arg-type]
+    different = next(name for name in fields if getattr(expected, name) != getattr(actual, name))
+    raise VerificationError(height, "CHAIN-10", f"the field {different} of the stored {part} differs from the log")
+
+
+def read_certified_state(genesis: Genesis, ledger: LedgerPeer) -> ChainState:
+    """Return the state of a ledger's newest block, after checking the block's certificate (CHAIN-6, CHAIN-10).
+
+    **Raises** VerificationError if the block is not certified, TransientError if the ledger does not have its state
+    yet.
+    """
+    initial = build_initial_state(genesis)
+    newest = ledger.get_head()
+    if newest is None:
+        return initial
+    LightClient(genesis).require_certified(newest.header, newest.certificate)
+    data = ledger.get_state(newest.header.state)
+    if data is None:
+        raise TransientError(f"The ledger has no state of block {newest.height} yet; try again.", RETRY_S)
+    head = Block(newest.header, newest.certificate, EMPTY_BODY)
+    return dataclasses.replace(initial, head=head, core=decode_state(data, newest.header.state))

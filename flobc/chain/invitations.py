@@ -1,0 +1,180 @@
+"""Join a running chain: invitation files, requests to join, and reasons why a chain refuses them (CHAIN-9).
+
+An invitation file holds an invitation that the operator signed, and the invitation's secret key. Anyone who has the
+file may join.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import secrets
+from dataclasses import dataclass
+from pathlib import Path
+
+from flobc.adapters.filesystem.atomic_files import read_regular
+from flobc.adapters.filesystem.key_files import create_private_file
+from flobc.chain.submit_requests import send_requests
+from flobc.errors import DataError, ProtocolError, UsageError
+from flobc.ports.peers import LedgerPeer
+from flobc.ports.topics import Topic
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.encoding import decode, encode
+from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.identity import SEED_BYTES, Identity, short_id
+from flobc.protocol.messages import (
+    Invitation,
+    Join,
+    Request,
+    countersigning_bytes,
+    sign,
+    verify_message,
+)
+
+FORMAT = "flobc-invitation"
+VERSION = 1
+_MAX_BYTES = 1 << 16
+
+
+@dataclass(frozen=True)
+class Invited:
+    """An invitation, with the secret key that countersigns requests to join."""
+
+    invitation: Invitation
+    secret: Identity
+
+
+def create_invitation(
+    path: Path, genesis: Genesis, operator: Identity, max_joins: int, expires_height: int
+) -> Invitation:
+    """Create a key pair, sign an invitation for it, and write the invitation and the secret key to ``path``.
+
+    **Raises** UsageError if the chain does not use invitations, if ``operator`` is not the chain's operator, or if
+    ``path`` exists.
+    """
+    admission = genesis.params.admission
+    if admission.mode != "invite":
+        raise UsageError(
+            f"This chain's admission is {admission.mode!r}, so it accepts no invitations; only a successor of the "
+            "chain can change that (flobc reconfiguration --help)."
+        )
+    if admission.operator != operator.public_key:
+        expected = "nobody" if admission.operator is None else short_id(admission.operator)
+        raise UsageError(
+            f"The operator of this chain is {expected}, not {short_id(operator.public_key)}; give the operator's key."
+        )
+    seed = secrets.token_bytes(SEED_BYTES)
+    invite_key = Identity.from_seed(seed).public_key
+    unsigned = Invitation(get_chain_id(genesis), operator.public_key, invite_key, max_joins, expires_height)
+    invitation = sign(unsigned, operator)
+    data = {"format": FORMAT, "version": VERSION, "invitation": encode(invitation).hex(), "secret": seed.hex()}
+    create_private_file(path, "invitation", json.dumps(data, indent=2) + "\n")
+    return invitation
+
+
+def load_invitation(path: Path, genesis: Genesis) -> Invited:
+    """Load an invitation from a file. Error messages never quote the file, because its contents are secret.
+
+    **Raises** DataError if the file is missing or damaged, UsageError if the invitation is for another chain.
+    """
+    try:
+        text = read_regular(path, _MAX_BYTES)
+    except OSError as error:
+        raise DataError(f"Cannot read the invitation {path}: {error.strerror}; check its permissions.") from error
+    if text is None:
+        raise DataError(f"There is no invitation {path}; the chain's operator makes one with: flobc invite")
+    try:
+        invited = _read_invited(text)
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError, ProtocolError):
+        raise DataError(
+            f"The file {path} is not an invitation, or is damaged; ask the operator for a new copy."
+        ) from None
+    invitation = invited.invitation
+    if invitation.chain != get_chain_id(genesis) or invitation.operator != genesis.params.admission.operator:
+        raise UsageError(
+            f"The invitation {path} is for chain {invitation.chain.hex()[:12]}, not for "
+            f"{get_chain_id(genesis).hex()[:12]}; give an invitation for this chain."
+        )
+    return invited
+
+
+def _read_invited(text: bytes) -> Invited:
+    data = json.loads(text)
+    if (data["format"], data["version"]) != (FORMAT, VERSION):
+        raise ValueError
+    invitation = decode(Invitation, bytes.fromhex(data["invitation"]))
+    secret = Identity.from_seed(bytes.fromhex(data["secret"]))
+    if secret.public_key != invitation.invite_key or not verify_message(invitation):
+        raise ValueError
+    return Invited(invitation, secret)
+
+
+def build_join(genesis: Genesis, trainer: Identity, invited: Invited | None) -> Join:
+    """Return a trainer's signed request to join, countersigned by the invitation's key if there is an invitation."""
+    chain = get_chain_id(genesis)
+    join = Join(chain, trainer.public_key, None if invited is None else invited.invitation)
+    if invited is not None:
+        message = countersigning_bytes(chain, trainer.public_key, invited.invitation.invite_key)
+        join = dataclasses.replace(join, countersignature=invited.secret.sign(message))
+    return sign(join, trainer)
+
+
+def find_join(genesis: Genesis, trainer: Identity, invitation: Path | None) -> Join | None:
+    """Return a trainer's request to join, or None if the genesis already contains the trainer.
+
+    **Raises** UsageError if the chain admits no new trainers, or if the chain requires an invitation and none is given.
+    """
+    key = trainer.public_key
+    mode = genesis.params.admission.mode
+    if key in genesis.trainers:
+        return None
+    if key in genesis.validators:
+        raise UsageError(f"The key {short_id(key)} is a validator of this chain; a trainer needs a key of its own.")
+    if mode == "allowlist":
+        raise UsageError(
+            f"The key {short_id(key)} is not in the genesis, and this chain admits no other trainers; use a trainer's "
+            "key that is listed by: flobc genesis show GENESIS"
+        )
+    if mode == "open":
+        return build_join(genesis, trainer, None)
+    if invitation is None:
+        raise UsageError(
+            f"The key {short_id(key)} is not in the genesis, so it needs an invitation to join this chain; ask the "
+            "operator for one (flobc invite) and give its file."
+        )
+    return build_join(genesis, trainer, load_invitation(invitation, genesis))
+
+
+def wait_for_admission(genesis: Genesis, ledger: LedgerPeer, updates: Topic, join: Join, timeout_s: float) -> int:
+    """Send the request until a certified state contains the trainer, and return that state's height.
+
+    **Raises** UsageError if the chain will never admit the trainer, TransientError like ``send_requests``.
+    """
+
+    def is_admitted(state: ChainState, _: Request) -> bool:
+        if join.trainer in state.core.trainers:
+            return True
+        health_issue = find_health_issue(state, join)
+        if health_issue is not None:
+            raise UsageError(f"The chain does not admit this trainer: {health_issue}")
+        return False
+
+    return send_requests(genesis, ledger, updates, [join], is_admitted, timeout_s).height
+
+
+def find_health_issue(state: ChainState, join: Join) -> str | None:
+    """Return why the chain can never grant this request, or None (CHAIN-9).
+
+    A full block is not such a reason, because the next block may have room.
+    """
+    core = state.core
+    invitation = join.invitation
+    if len(core.trainers) >= state.params.admission.max_trainers:
+        return f"the chain has {len(core.trainers)} trainers, which is its maximum."
+    if invitation is None:
+        return None
+    if core.height >= invitation.expires_height:
+        return f"the invitation expired at height {invitation.expires_height}; ask the operator for a new one."
+    if core.invitations.get(invitation.invite_key, 0) >= invitation.max_joins:
+        return f"the invitation's {invitation.max_joins} joins are used up; ask the operator for a new one."
+    return None

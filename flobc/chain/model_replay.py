@@ -1,0 +1,232 @@
+"""Recompute models from payloads, prove decisions on single updates, and verify a chain's successor."""
+
+from __future__ import annotations
+
+import zipfile
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+from flobc.chain.readers.directory import open_archive
+from flobc.chain.run_directory import load_genesis_file
+from flobc.errors import DataError, NotFoundError, ProtocolError, VerificationError
+from flobc.learning.task import Vector
+from flobc.node.aggregation import UpdateEngine, build_unchanged_result, get_inputs, is_complete
+from flobc.node.payload_encryption import PayloadReader
+from flobc.numerics.server_optimizers import Moments
+from flobc.ports.peers import ChainReader
+from flobc.ports.stores import Payload
+from flobc.protocol.blocks import (
+    Block,
+    Decision,
+    Header,
+    InclusionProof,
+    UpdateProof,
+    compute_header_digest,
+    find_update_proof,
+)
+from flobc.protocol.consensus.reconfiguration import validate_successor
+from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.encoding import encode
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.merkle import verify_inclusion
+from flobc.protocol.messages import OptimizerState, RoundResult, UpdateHeader, compute_update_id, verify_header
+from flobc.protocol.roles.light_client import Certificate, LightClient
+
+
+@contextmanager
+def damage_breaks(height: int, rule: str) -> Iterator[None]:
+    """Context manager: turn a DataError into a VerificationError that names ``height`` and ``rule``."""
+    try:
+        yield
+    except DataError as error:
+        raise VerificationError(height, rule, str(error)) from error
+
+
+def load_model(archive: ChainReader, engine: UpdateEngine, digest: bytes, height: int) -> Vector | None:
+    """Return the stored model with this digest, or None if it is missing.
+
+    ``height`` is the height of the model's block. Only error messages use it.
+
+    **Shapes**: (D,). **Raises** VerificationError if the stored data does not have this digest.
+    """
+    with damage_breaks(height, "AGG"):
+        model = archive.model(digest)
+    if model is None:
+        return None
+    if len(model) != engine.layout.size or engine.compute_digest(model) != digest:
+        raise VerificationError(height, "AGG", f"the model stored as {digest.hex()[:12]} does not hash to that digest")
+    return model
+
+
+class ModelReplay:
+    """Recomputes the results of consecutive blocks: models, moments of the server optimiser, and shares.
+
+    It needs memory for one model with its moments, and for the updates of one round. Recomputing starts after the block
+    ``parent``, by default after the genesis. The caller must have checked the blocks' certificates and bodies.
+
+    ``vectors`` has the model and the moments of the last block by digest, as far as they are in memory. Others are read
+    from the archive. ``lacks_base`` is set if the last block was skipped because one of them is missing.
+    """
+
+    def __init__(self, archive: ChainReader, parent: Header | None = None) -> None:
+        self._archive = archive
+        self._engine = UpdateEngine(archive.genesis, PayloadReader(archive.genesis, archive.keys, archive.secrets))
+        self._parent = parent or build_initial_state(archive.genesis).head.header
+        self.vectors: dict[bytes, Vector] = {}
+        self.lacks_base = False
+
+    def advance(self, block: Block) -> str | None:
+        """Recompute the result of the next block. Return None, or a text that names the missing data.
+
+        **Raises** VerificationError if a payload differs from what its trainer signed, or if the recomputed result is
+        not the one in the block.
+        """
+        self.lacks_base = False
+        missing = self._recompute(block)
+        self._parent = block.header
+        self.vectors = {digest: self.vectors[digest] for digest in block.header.vectors if digest in self.vectors}
+        return missing
+
+    def _recompute(self, block: Block) -> str | None:
+        inputs = get_inputs(block.body)
+        parent = self._parent
+        restart = block.header.restart
+        if not inputs:
+            _require_result(block, build_unchanged_result(parent, restart=restart))
+            return None
+        state = OptimizerState() if restart else parent.optimizer
+        for digest in (parent.model, *state.moments):
+            if not self._load_vector(digest):
+                self.lacks_base = True
+                what = "model" if digest == parent.model else "state of the server optimiser"
+                return f"the {what} of height {parent.height} is not stored"
+        payloads: dict[bytes, Payload] = {}
+        for item in inputs:
+            payload = self._load_payload(block.height, item.update, item.header)
+            if payload is None:
+                return f"the payload of update {item.update.hex()[:12]} is not stored"
+            payloads[item.update] = payload
+        model = self.vectors[parent.model]
+        moments = Moments(state.steps, tuple(self.vectors[digest] for digest in state.moments))
+        try:
+            aggregated = self._engine.aggregate(
+                inputs, model, moments, lambda update, _: self._engine.read(payloads[update]), restart=restart
+            )
+        except NotFoundError as error:
+            return str(error)
+        except ProtocolError as error:
+            raise VerificationError(block.height, error.rule, str(error)) from error
+        _require_result(block, self._engine.compute_result(aggregated))
+        self.vectors = dict(zip(block.header.vectors, aggregated.vectors, strict=True))
+        return None
+
+    def _load_vector(self, digest: bytes) -> bool:
+        """Read a model or a moment into ``vectors``, unless it is there. Return whether it is there now."""
+        if digest not in self.vectors:
+            vector = load_model(self._archive, self._engine, digest, self._parent.height)
+            if vector is None:
+                return False
+            self.vectors[digest] = vector
+        return True
+
+    def _load_payload(self, height: int, update: bytes, header: UpdateHeader) -> Payload | None:
+        with damage_breaks(height, "ROUND-4"):
+            payload = self._archive.payload(update)
+        if payload is None:
+            return None
+        name = update.hex()[:12]
+        is_known = payload.header == header  # the caller has checked the header in the body
+        if not is_known and compute_update_id(payload.header) != update:
+            update_id = compute_update_id(payload.header).hex()[:12]
+            raise VerificationError(
+                height, "ROUND-4", f"the payload stored as update {name} belongs to update {update_id}"
+            )
+        if not is_known and not verify_header(payload.header):
+            raise VerificationError(height, "WIRE-9", f"the signature stored with update {name} is not its trainer's")
+        signed = Payload(header, payload.chunks)
+        if not is_complete(signed):
+            raise VerificationError(
+                height, "ROUND-4", f"the stored chunks of update {name} do not hash to the root that its trainer signed"
+            )
+        return signed
+
+
+def _require_result(block: Block, actual: RoundResult) -> None:
+    """Check that a block states the recomputed result. **Raises** VerificationError."""
+    stated = block.result
+    if actual.model != stated.model:
+        reason = f"the payloads give model {actual.model.hex()[:12]}, but the header names {stated.model.hex()[:12]}"
+        raise VerificationError(block.height, "AGG", reason)
+    if actual.optimizer != stated.optimizer:
+        reason = "the payloads give another state of the server optimiser than the header names"
+        raise VerificationError(block.height, "AGG-44", reason)
+    if actual != stated:
+        reason = "the payloads give another rule, other shares or other treatments than the block states"
+        raise VerificationError(block.height, "AGG-32", reason)
+
+
+def verify_update(
+    genesis: Genesis, header: Header, certificate: Certificate, decision: Decision, proof: InclusionProof
+) -> bool:
+    """Return whether a header contains a decision, and a quorum of the genesis validators sealed the header.
+
+    If so, the decision proves whether the update was accepted, and which score and share it got. The header names the
+    model that includes the update.
+    """
+    try:
+        LightClient(genesis).require_certified(header, certificate)
+    except VerificationError:
+        return False
+    return verify_inclusion(encode(decision), proof.index, header.num_decisions, proof.path, header.decisions_root)
+
+
+def build_update_proof(archive: ChainReader, update: bytes) -> UpdateProof:
+    """Return the proof of the decision on an update. **Raises** DataError if no stored block decided the update."""
+    for height in range(archive.height, 0, -1):
+        block = archive.block(height)
+        if block is None:
+            continue
+        proof = find_update_proof(block, update)
+        if proof is not None:
+            return proof
+    raise DataError(f"No block in {archive.name} decides update {update.hex()[:12]}; check its id.")
+
+
+def verify_reconfiguration(path: Path, child: Genesis) -> bool:
+    """Check that the chain with the genesis ``child`` is a valid successor of the parent chain in ``path``.
+
+    ``path`` is a genesis file, a run's or system's directory, or an export. The approvals are always checked. Return
+    whether the parent's blocks were checked too, which is impossible with a genesis file.
+
+    **Raises** VerificationError if the successor is not valid, and DataError if the parent cannot be read.
+    """
+    if path.is_file() and not zipfile.is_zipfile(path):
+        validate_successor(load_genesis_file(path), child)
+        return False
+    with closing(open_archive(path)) as archive:
+        validate_successor(archive.genesis, child)
+        return child.parent is not None and _compare_start(archive, child.parent.header)
+
+
+def _compare_start(archive: ChainReader, start: Header) -> bool:
+    """Check that ``start`` is the parent's newest block (CHAIN-15). Return False if ``archive`` lacks it."""
+    if archive.height > start.height:
+        raise VerificationError(
+            start.height + 1,
+            "CHAIN-15",
+            f"{archive.name} has block {archive.height}, but the successor starts from block {start.height}. Either at "
+            "least a third of the parent's validators sealed blocks after their approval, or block "
+            f"{archive.height} is not certified",
+        )
+    with damage_breaks(start.height, "CHAIN-8"):
+        block = archive.block(start.height)
+    if block is None:
+        return start.height == 0
+    if compute_header_digest(block.header) != compute_header_digest(start):
+        raise VerificationError(
+            start.height,
+            "CHAIN-15",
+            f"block {start.height} in {archive.name} is not the block from which the successor starts",
+        )
+    return True

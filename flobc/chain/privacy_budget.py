@@ -1,0 +1,45 @@
+"""Compute from a chain's record how much of their examples' privacy the trainers have spent (PRIV-15, PRIV-16)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from flobc.config.privacy_defaults import get_epsilon
+from flobc.ports.peers import ChainReader
+from flobc.protocol.consensus.state import ChainState
+
+
+def compute_spending(state: ChainState) -> dict[bytes, float]:
+    """Return each trainer's spent epsilon by public key. It is empty for a chain without differential privacy."""
+    spending = {key: get_epsilon(state.params.privacy, entry.updates) for key, entry in state.core.trainers.items()}
+    return {key: epsilon for key, epsilon in spending.items() if epsilon is not None}
+
+
+def read_spending(archive: ChainReader) -> dict[bytes, float]:
+    """Return each trainer's spent epsilon as its newest update in a block states it.
+
+    Blocks are read from the newest one back, until each trainer of the genesis was found. For the others, the number
+    with which the stored chain begins counts: a successor continues that of its parent.
+
+    **Raises** VerificationError if the chain begins at a checkpoint that is not proved.
+    """
+    privacy = archive.genesis.params.privacy
+    if not privacy.noise:
+        return {}
+    counts = {key: entry.updates for key, entry in archive.begin().core.trainers.items()}
+    missing = set(counts)
+    for height in range(archive.height, archive.first - 1, -1):
+        block = archive.block(height)
+        for header in () if block is None else block.body.headers:
+            counts[header.trainer] = max(counts.get(header.trainer, 0), header.updates)
+            missing.discard(header.trainer)
+        if not missing:
+            break
+    return {key: get_epsilon(privacy, updates) or 0.0 for key, updates in counts.items()}
+
+
+def describe_spending(spent: Mapping[bytes, float]) -> dict[str, object]:
+    """Return the spent epsilon as JSON data: the greatest of all trainers, and each trainer's own."""
+    if not spent:
+        return {}
+    return {"epsilon": max(spent.values()), "epsilon_by_trainer": {key.hex(): spent[key] for key in sorted(spent)}}

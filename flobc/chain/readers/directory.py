@@ -1,0 +1,128 @@
+"""Open a chain for reading. Its data may be in a directory, in an export, at ledgers or in Kafka."""
+
+from __future__ import annotations
+
+import math
+import zipfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from flobc.adapters.filesystem.atomic_files import open_regular, read_regular
+from flobc.adapters.filesystem.record_log import LogReader
+from flobc.adapters.filesystem.stores import MAX_BLOCK_BYTES, FileModels, FilePayloads, get_block_path, read_block
+from flobc.chain.export import ExportReader
+from flobc.chain.genesis import derive_identity
+from flobc.chain.run_directory import load_genesis, load_height, load_settings, load_tests, require_usable
+from flobc.chain.system_directory import is_served, is_system_directory
+from flobc.errors import DataError
+from flobc.learning.task import Vector
+from flobc.ports.peers import ChainReader
+from flobc.ports.stores import Payload
+from flobc.protocol.blocks import Block
+from flobc.protocol.encoding import encode
+
+
+class DirectoryReader(ChainReader):
+    """Reads the chain in a run's directory. The run may be in progress; blocks that it adds later are ignored.
+
+    A run stores each block after the log record that commits the block. Therefore this class reads the newest height
+    first and the size of the log afterwards. So the log covers all blocks.
+
+    **Raises** DataError if the directory contains no run, or if the genesis is invalid.
+    """
+
+    def __init__(self, root: Path) -> None:
+        self.name = str(root)
+        self.genesis = require_usable(load_genesis(root), self.name)
+        self._root = root
+        self.height = load_height(root)
+        log = root / "log"
+        self._log_bytes = log.stat().st_size if log.exists() else 0
+        self._payloads = FilePayloads(root / "payloads")
+        self._models = FileModels(root / "models", 4 * self.genesis.model.size)
+        with suppress(DataError):  # only --full needs the keys, and says so if they are missing
+            self.keys = [derive_identity(load_settings(root, self.genesis.params).seed, "validator", 0)]
+
+    def copy(self) -> ChainReader:
+        """See ``ChainReader``. No file stays open, so both processes can use the same object."""
+        return self
+
+    @contextmanager
+    def _damage_named(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise DataError(f"Cannot read the run in {self.name} ({error}); check permissions and disk.") from error
+
+    def records(self) -> Iterator[bytes]:
+        """Yield the log's records. Skip an incomplete last record. **Raises** DataError if a record is damaged."""
+        path = self._root / "log"
+        if not self._log_bytes:
+            return
+        with self._damage_named(), open_regular(path) as file:
+            reader = LogReader(file, self._log_bytes, path)
+            yield from reader
+            self.torn_bytes = reader.torn_bytes
+
+    def block(self, height: int) -> Block | None:
+        """Return the stored block at this height, or None."""
+        with self._damage_named():
+            return read_block(self._root / "blocks", height) if 1 <= height <= self.height else None
+
+    def has_block(self, block: Block) -> bool:
+        """See ``ChainReader``."""
+        with self._damage_named():
+            path = get_block_path(self._root / "blocks", block.height)
+            return block.height <= self.height and read_regular(path, MAX_BLOCK_BYTES) == encode(block)
+
+    def payload(self, update: bytes) -> Payload | None:
+        """Return the stored payload of an update, or None."""
+        with self._damage_named():
+            return self._payloads.get(update)
+
+    def model(self, digest: bytes) -> Vector | None:
+        """Return a stored model, or None if it is missing. A run in progress may delete it at any time."""
+        with self._damage_named(), suppress(FileNotFoundError):
+            return self._models.get(digest)
+        return None
+
+    def tests(self) -> dict[int, dict[str, float]]:
+        """Return the test results by height. If a killed run left an incomplete line, that line is skipped."""
+        with self._damage_named():
+            tests = load_tests(self._root).items()
+            return {
+                height: {name: value for name, value in report.values.items() if math.isfinite(value)}
+                for height, report in tests
+            }
+
+
+def open_archive(path: Path) -> ChainReader:
+    """Open the chain in a run's directory, a system's directory or an export file.
+
+    Nothing is locked or changed, so the run or system may be in use.
+
+    **Raises** DataError if there is no chain, or if its genesis is damaged.
+    """
+    try:
+        if path.is_dir() and is_system_directory(path):
+            return _open_system(path)
+        if path.is_dir():
+            return DirectoryReader(path)
+        if not path.exists():
+            raise DataError(f"There is no {path}; give a run's directory or a file made by: flobc export chain")
+        if not zipfile.is_zipfile(path):
+            raise DataError(
+                f"{path} is not an export of a chain; give a run's directory or a file made by: flobc export chain"
+            )
+        return ExportReader(path)
+    except OSError as error:
+        raise DataError(f"Cannot read {path} ({error.strerror or error}); check its permissions.") from error
+
+
+def _open_system(root: Path) -> ChainReader:
+    # These load the clients of every server, which runs and exports do not need.
+    from flobc.chain.readers.offline import OfflineReader  # noqa: PLC0415
+    from flobc.chain.readers.remote import SystemReader  # noqa: PLC0415
+
+    return SystemReader(root) if is_served(root) else OfflineReader(root)

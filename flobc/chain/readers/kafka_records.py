@@ -1,0 +1,97 @@
+"""Read stored records from a chain's topics in Kafka: the log up to an offset, and payloads of single updates."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from flobc.errors import TransientError
+from flobc.node.payload_transfer import Assembler
+from flobc.ports.stores import Payload
+from flobc.ports.topics import Entry, Topic
+from flobc.protocol.messages import UpdateChunk, UpdateHeader, compute_update_id, read_record
+
+READ_S = 5.0
+
+
+RETRY_S = 1.0
+
+
+def read_topic(topic: Topic, first: int, end: int) -> Iterator[bytes]:
+    """Yield a log's records from the offset ``first`` to below ``end``. **Raises** TransientError, DataError."""
+    topic.seek({0: first})
+    position = first
+    while position < end:
+        for entry in _read(topic, f"offset {position} of {end}"):
+            if entry.offset < end:
+                yield entry.value
+            position = entry.offset + 1
+
+
+class TopicPayloads:
+    """Reads payloads from the updates topic. Records that arrive after the first access are ignored.
+
+    The first access reads the whole topic and builds an index of the offsets of each update's header. Reading a payload
+    then starts there. Anyone may copy a header to another partition without its chunks, so the index has one offset per
+    partition and needs about 300 bytes per update.
+    """
+
+    def __init__(self, open_topic: Callable[[], Topic]) -> None:
+        self._open_topic = open_topic
+        self._topic: Topic | None = None
+        self._ends: dict[int, int] = {}
+        self._places: dict[bytes, dict[int, int]] = {}
+
+    def get(self, update: bytes) -> Payload | None:
+        """Return a payload whose chunks match the header's root, or None. **Raises** TransientError, DataError."""
+        if self._topic is None:
+            self._topic = self._open_topic()
+            self._ends = dict(self._topic.ends())
+            self._find_headers(self._topic)
+        places = self._places.get(update)
+        return None if places is None else self._read_payload(self._topic, update, places)
+
+    def close(self) -> None:
+        """Close the connection."""
+        if self._topic is not None:
+            self._topic.close(0)
+
+    def _find_headers(self, topic: Topic) -> None:
+        topic.seek({})
+        for entry in self._read_until_ends(topic, topic.starts()):
+            record = read_record(entry.value)
+            if isinstance(record, UpdateHeader):
+                self._places.setdefault(compute_update_id(record), {}).setdefault(entry.partition, entry.offset)
+
+    def _read_payload(self, topic: Topic, update: bytes, places: dict[int, int]) -> Payload | None:
+        starts = topic.starts()
+        places = {partition: offset for partition, offset in places.items() if offset >= starts[partition]}
+        if not places:
+            return None  # Kafka has deleted the header in the meantime
+        positions = self._ends | places
+        topic.seek(positions)
+        assembler = Assembler(lambda header: compute_update_id(header) == update)
+        for entry in self._read_until_ends(topic, positions):
+            record = read_record(entry.value) if entry.partition in places else None
+            payload = assembler.take(record) if isinstance(record, UpdateHeader | UpdateChunk) else None
+            if payload is not None:
+                return payload
+        return None
+
+    def _read_until_ends(self, topic: Topic, positions: dict[int, int]) -> Iterator[Entry]:
+        missing = {number for number, end in self._ends.items() if positions[number] < end}
+        while missing:
+            for entry in _read(topic, f"{len(missing)} partitions"):
+                if entry.offset < self._ends[entry.partition]:
+                    yield entry
+                if entry.offset + 1 >= self._ends[entry.partition]:
+                    missing.discard(entry.partition)
+
+
+def _read(topic: Topic, where: str) -> list[Entry]:
+    entries = topic.read(READ_S)
+    if not entries:
+        raise TransientError(
+            f"Kafka sent no records for {READ_S:.0f} s at {where}; run the same command again.",
+            RETRY_S,
+        )
+    return entries

@@ -1,0 +1,287 @@
+"""Rebuild the lost store of a ledger from the log, from another ledger, from a run's directory or from an export.
+
+**Theory of operation.** ``read_recorded`` yields each block with its core state from the source. Certificates, bodies
+and states are checked before anything is written, so the source need not be trusted. Every step is idempotent: after
+Ctrl-C, a crash or an outage, the same command continues where it stopped.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from flobc.adapters.filesystem.stores import FileModels
+from flobc.adapters.grpc import BlobClient
+from flobc.adapters.kafka import KafkaSettings
+from flobc.adapters.redis.stores import KEPT_MODELS, LedgerStores
+from flobc.chain.block_checks import require_body, require_same
+from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.remote import open_kafka_log
+from flobc.chain.run_directory import load_genesis, require_usable
+from flobc.chain.system_directory import is_system_directory, load_plan
+from flobc.errors import DataError, RemoteProtocolError, UsageError, VerificationError
+from flobc.learning.model_digest import compute_model_digest
+from flobc.learning.task import Vector
+from flobc.ports.peers import ChainReader
+from flobc.protocol.blocks import Block
+from flobc.protocol.consensus.machine import fold_log
+from flobc.protocol.consensus.state import decode_state
+from flobc.protocol.encoding import encode
+from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.roles.checkpoint import Checkpoint
+from flobc.protocol.roles.light_client import LightClient
+
+
+@dataclass(frozen=True)
+class Recorded:
+    """A block with the encoded core state to which its header commits."""
+
+    block: Block
+    state: bytes
+
+
+def read_recorded(archive: ChainReader) -> Iterator[Recorded]:
+    """Yield every block with its core state (CHAIN-10).
+
+    Ledgers store blocks and states. From other archives, blocks and states are computed from the log.
+
+    **Raises** DataError if something is missing, VerificationError if a stored block differs from the log.
+    """
+    first = archive.block(archive.first) if archive.height else None
+    if first is not None and archive.state(first.header.state) is not None:
+        yield from _read_served(archive)
+        return
+    state = archive.begin()
+    closed_state = encode(state.core)
+    for step in fold_log(state, archive.records()):
+        state = step.after
+        block = step.committed
+        if block is not None:
+            stored = archive.block(block.height) if block.height <= archive.height else None
+            if stored is not None:
+                require_same(block, stored)
+            yield Recorded(block, closed_state)
+        if step.closed is not None:
+            closed_state = encode(state.core)
+    if state.height < archive.height:
+        raise DataError(
+            f"The log is incomplete: it ends at block {state.height}, but blocks up to {archive.height} are stored. "
+            "Rebuild from a source with the whole log, or from another ledger."
+        )
+
+
+def _read_served(archive: ChainReader) -> Iterator[Recorded]:
+    for height in range(archive.first, archive.height + 1):
+        block = archive.block(height)
+        if block is None:
+            raise VerificationError(height, "CHAIN-8", "the ledger has later blocks, but not this block")
+        state = archive.state(block.header.state)
+        if state is None:
+            raise DataError(f"The ledger has no state of block {height}; rebuild from another ledger, or from the log.")
+        yield Recorded(block, state)
+
+
+def open_rebuild_source(path: Path) -> ChainReader:
+    """Open the source of a rebuild: an export, a run's directory or a system's directory.
+
+    If the source is a system, only its Kafka must be running. If the log lacks its beginning, a validator must run too,
+    and only the newest blocks are restored.
+
+    **Raises** DataError if there is no chain, TransientError if Kafka is needed and does not answer.
+    """
+    if path.is_dir() and is_system_directory(path):
+        genesis = require_usable(load_genesis(path), str(path))
+        folders = [path / "initial", *sorted((path / "nodes").glob("validator-*/models"))]
+        plan = load_plan(path)
+
+        def ask() -> Checkpoint | None:
+            with closing(BlobClient(plan.validators)) as peers:
+                return peers.get_checkpoint()
+
+        settings = KafkaSettings(plan.kafka, "rebuild")
+        return open_kafka_log(settings, genesis, lambda digest: find_model(folders, digest), ask)
+    return open_archive(path)
+
+
+def find_model(folders: list[Path], digest: bytes) -> Vector | None:
+    """Return a model from the first folder that has it, or None. A running validator may delete models at any time."""
+    for folder in folders:
+        with suppress(FileNotFoundError):
+            model = FileModels(folder).get(digest)
+            if model is not None:
+                return model
+    return None
+
+
+Progress = Callable[[int, int], None]
+
+
+@dataclass(frozen=True)
+class RebuildReport:
+    """The contents of a store after a rebuild.
+
+    ``written`` is the number of new blocks, and ``found`` is the number of blocks that were stored before.
+    """
+
+    chain: bytes
+    height: int
+    head: bytes
+    written: int
+    found: int
+    models: int
+
+
+def rebuild(archive: ChainReader, stores: LedgerStores, progress: Progress | None = None) -> RebuildReport:
+    """Write a chain into stores that are empty or contain the beginning of the same chain.
+
+    ``progress`` is called with (height done, total height).
+
+    **Raises**
+
+    - UsageError if the store contains another chain, or a block that differs from the archive's.
+    - VerificationError if the archive is invalid, and DataError if a part of it is missing.
+    - TransientError if the archive or the store is unreachable.
+    """
+    return _Rebuild(archive, stores, progress).run()
+
+
+class _Rebuild:
+    """Copies the chain from one source to one store.
+
+    Ledgers keep only the newest models, and the newest height is known only after the last block was read. So the last
+    few blocks stay in memory until then. Each block is stored right after its model.
+    """
+
+    def __init__(self, archive: ChainReader, stores: LedgerStores, progress: Progress | None) -> None:
+        self._source = archive
+        self._stores = stores
+        self._progress = progress
+        self._genesis: Genesis = archive.genesis
+        self._light = LightClient(archive.genesis)
+        self._held = stores.blocks.height
+        self._waiting: deque[Recorded] = deque()
+        self._written = 0
+        self._models: set[bytes] = set()
+        self._moments: set[bytes] = set()
+
+    def run(self) -> RebuildReport:
+        """Copy all blocks, states and models that the stores lack."""
+        self._require_same_chain()
+        before = self._source.begin().head
+        if before.height:
+            self._light.jump(before.header, before.certificate)
+            if 0 < self._held < before.height:
+                raise UsageError(
+                    f"The store ends at block {self._held}, but the source begins at block {before.height + 1}. Use a "
+                    "source with the blocks between them, or run the same command with --wipe to delete the store."
+                )
+            self._stores.blocks.begin(before.header)
+            self._held = self._stores.blocks.height
+        self._put_model(self._genesis.initial_model)
+        for recorded in read_recorded(self._source):
+            self._check(recorded)
+            self._waiting.append(recorded)
+            if len(self._waiting) > KEPT_MODELS:
+                self._write(self._waiting.popleft())
+            if self._progress is not None:
+                self._progress(recorded.block.height, max(recorded.block.height, self._source.height))
+        if self._source.checkpoint is not None:
+            self._stores.checkpoints.put(self._source.checkpoint)
+        while self._waiting:
+            recorded = self._waiting.popleft()
+            if not self._put_model(recorded.block.header.model) and not self._waiting:
+                raise DataError(
+                    f"The source does not have the model {recorded.block.header.model.hex()[:12]} of the newest "
+                    f"block {recorded.block.height}. All earlier blocks are written. Start a validator or ledger that "
+                    "has the model and run the same command again."
+                )
+            for digest in recorded.block.header.optimizer.moments:
+                self._moments.add(digest)
+                self._put_model(digest)
+            self._write(recorded)
+        head = self._light.head
+        return RebuildReport(
+            get_chain_id(self._genesis),
+            head.height,
+            self._light.head_digest,
+            self._written,
+            head.height - self._source.first + 1 - self._written,
+            len(self._models - self._moments),
+        )
+
+    def _check(self, recorded: Recorded) -> None:
+        """Check certificate, body and state of a block (CHAIN-6..CHAIN-8, CHAIN-10)."""
+        block = recorded.block
+        self._light.accept(block.header, block.certificate)
+        require_body(block)
+        try:
+            decode_state(recorded.state, block.header.state)
+        except RemoteProtocolError as error:
+            raise VerificationError(
+                block.height, error.rule, "the state in the source does not match the block's header"
+            ) from error
+
+    def _write(self, recorded: Recorded) -> None:
+        block = recorded.block
+        if block.height <= self._held:
+            self._require_equal(block)
+            if not _is_held(lambda: self._stores.states.get(block.header.state)):
+                self._stores.states.put(block.header.state, recorded.state)
+            return
+        self._stores.states.put(block.header.state, recorded.state)
+        if not self._stores.blocks.append(block):
+            self._held = self._stores.blocks.height  # a ledger may have written it in the meantime
+            self._require_equal(block)
+            return
+        self._held = block.height
+        self._written += 1
+
+    def _require_equal(self, block: Block) -> None:
+        try:
+            stored_block = self._stores.blocks.get(block.height)
+        except DataError as error:
+            raise UsageError(
+                f"The store is damaged ({error}) Run the same command with --wipe to delete and rebuild it."
+            ) from error
+        if stored_block != block:
+            raise UsageError(
+                f"Block {block.height} in the store differs from block {block.height} in the source, so one of them is "
+                "wrong. Verify both (flobc verify). If the store is wrong, run the same command with --wipe to delete "
+                "and rebuild it."
+            )
+
+    def _require_same_chain(self) -> None:
+        first = self._stores.blocks.get(self._stores.blocks.first) if self._held else None
+        chain = get_chain_id(self._genesis)
+        if first is not None and first.header.chain != chain:
+            raise UsageError(
+                f"The store holds chain {first.header.chain.hex()[:12]}, not {chain.hex()[:12]}; choose another store."
+            )
+
+    def _put_model(self, digest: bytes) -> bool:
+        """Write a model unless the store has it. Return whether the store has it now."""
+        if digest in self._models:
+            return True
+        if not _is_held(lambda: self._stores.models.get(digest)):
+            model = self._source.model(digest)
+            if model is None:
+                return False
+            if compute_model_digest(model, self._genesis.model.chunk_size) != digest:
+                raise DataError(
+                    f"The model {digest.hex()[:12]} in the source is damaged, because its content has another "
+                    "digest; use another source."
+                )
+            self._stores.models.put(digest, model)
+        self._models.add(digest)
+        return True
+
+
+def _is_held(get: Callable[[], object]) -> bool:
+    """Return whether the store has an undamaged value. A damaged value counts as missing, so it is written again."""
+    try:
+        return get() is not None
+    except DataError:
+        return False

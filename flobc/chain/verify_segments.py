@@ -1,0 +1,191 @@
+"""Verify several parts of a chain as one chain.
+
+**Theory of operation.** Each part is an archive that can be verified alone, from its checkpoint on. Neighbouring parts
+share at least one block, or the later part begins right after the earlier one. So three things remain to be checked:
+both parts have the same header at their joint, no block is missing between them, and the model with which the earlier
+part ends is the one from which the models of the later part are recomputed.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
+
+from flobc.chain.verification import (
+    Gap,
+    Progress,
+    Verification,
+    VerifyReport,
+    describe_beginning,
+    describe_skipped,
+    describe_span,
+    mark_forgotten,
+)
+from flobc.errors import VerificationError
+from flobc.learning.task import Vector
+from flobc.ports.peers import ChainReader
+from flobc.protocol.blocks import compute_header_digest
+from flobc.protocol.consensus.state import ChainState
+
+
+@dataclass(frozen=True)
+class Segment:
+    """Some consecutive blocks of a chain, from ``first`` to ``height``. ``open`` opens their archive."""
+
+    first: int
+    height: int
+    open: Callable[[], ChainReader]
+
+
+def verify_pieces(pieces: Iterable[Segment], *, full: bool, progress: Progress | None = None) -> VerifyReport:
+    """Verify each piece like ``verify_chain``, and check that together they are one chain. Return one report.
+
+    Only the pieces at a joint are open at the same time. Blocks that were deleted before they were archived cause a
+    warning. All other missing blocks are errors.
+
+    **Raises** VerificationError, DataError, TransientError.
+    """
+    ordered = sorted(pieces, key=lambda piece: (piece.first, piece.height))
+    total = max(piece.height for piece in ordered)
+    joined = _JoinedSegments(full, None if progress is None else lambda done, _: progress(done, total))
+    with ExitStack() as older:
+        for piece in ordered:
+            with ExitStack() as opened:
+                archive = opened.enter_context(closing(piece.open()))
+                if joined.take(archive):
+                    older.close()
+                older.enter_context(opened.pop_all())
+        return joined.build_report()
+
+
+class _JoinedSegments:
+    """What was verified so far. ``_newest`` is the archive that reaches the greatest height, ``_reach``.
+
+    The log of a live chain's export may certify blocks that the export does not contain. They do not count.
+    """
+
+    def __init__(self, full: bool, progress: Progress | None) -> None:
+        self._full = full
+        self._progress = progress
+        self._newest: ChainReader | None = None
+        self._reach = 0
+        self._first = self._blocks = self._rejected = 0
+        self._top: VerifyReport | None = None
+        self._vectors: dict[bytes, Vector] = {}
+        self._recomputed: set[int] = set()
+        self._certificate_only: set[int] = set()
+        self._gaps: dict[int, Gap] = {}
+        self._state: ChainState | None = None
+        self._unlogged: set[int] = set()
+        self._logged_up_to = 0
+        self._missing = ""
+        self._warnings: list[str] = []
+
+    def take(self, archive: ChainReader) -> bool:
+        """Verify the next archive and its joint. Return whether it reaches above all others."""
+        if self._newest is None:
+            self._begin(archive)
+        else:
+            self._check_joint(self._newest, archive)
+        top = self._reach
+        base = self._vectors if archive.first == top else None
+        with closing(Verification(archive, self._full, self._progress, base, apart=True)) as verification:
+            report = verification.run()
+            vectors = verification.vectors
+        self._add(report)
+        self._missing = self._missing or verification.missing
+        self._gaps |= verification.gaps
+        reach = min(report.height, archive.height)
+        if self._top is not None and reach <= top:
+            return False
+        self._blocks += report.blocks_checked - max(0, top - report.first + 1)
+        self._newest = archive
+        self._top = report
+        self._reach = reach
+        self._state = verification.state
+        self._vectors = vectors
+        return True
+
+    def _begin(self, archive: ChainReader) -> None:
+        self._first = archive.first
+        self._warnings += _describe_lost(archive) or describe_beginning(archive)
+
+    def _check_joint(self, before: ChainReader, archive: ChainReader) -> None:
+        """Check that ``archive`` belongs to the same chain as ``before`` and continues it."""
+        chain = before.begin().chain
+        actual = archive.begin().chain
+        if actual != chain:
+            raise VerificationError(
+                0,
+                "CHAIN-1",
+                f"{archive.name} belongs to chain {actual.hex()[:12]}, but {before.name} to {chain.hex()[:12]}",
+            )
+        top = self._reach
+        if archive.first > top + 1:
+            missing = range(top + 1, archive.first)
+            if archive.lost != missing:
+                verb = "is" if len(missing) == 1 else "are"
+                raise VerificationError(
+                    missing[0],
+                    "CHAIN-8",
+                    f"{describe_span(missing)} {verb} missing between {before.name} and {archive.name}; add the "
+                    "missing part of the archive",
+                )
+            self._warnings += _describe_lost(archive)
+            return
+        height = min(top, archive.height)
+        if get_header_digest(before, height) != get_header_digest(archive, height):
+            raise VerificationError(
+                height, "CHAIN-8", f"{archive.name} and {before.name} have different blocks at height {height}"
+            )
+
+    def _add(self, report: VerifyReport) -> None:
+        logged = report.unlogged[0] - 1 if report.unlogged else report.height
+        self._unlogged = {height for height in self._unlogged if not report.first <= height <= logged}
+        self._unlogged.update(height for height in report.unlogged if height > self._logged_up_to)
+        self._logged_up_to = max(self._logged_up_to, logged)
+        self._recomputed.update(report.recomputed)
+        self._certificate_only.update(report.certificate_only)
+        self._rejected += report.rejected_records
+        self._warnings += report.warnings
+
+    def build_report(self) -> VerifyReport:
+        """Return one report about all archives."""
+        top = self._top
+        assert top is not None
+        report = VerifyReport(
+            chain=top.chain,
+            height=top.height,
+            head=top.head,
+            first=self._first,
+            blocks_checked=self._blocks,
+            recomputed=tuple(sorted(self._recomputed)),
+            certificate_only=tuple(sorted(self._certificate_only - self._recomputed)),
+            unlogged=tuple(sorted(self._unlogged)),
+            rejected_records=self._rejected,
+            warnings=(),
+            epsilon=top.epsilon,
+        )
+        if self._state is not None:
+            report = mark_forgotten(report, self._gaps, self._state)
+        return dataclasses.replace(report, warnings=(*self._warnings, *describe_skipped(report, self._missing)))
+
+
+def get_header_digest(archive: ChainReader, height: int) -> bytes:
+    """Return the digest of a block's header, also of the block right before the archive's first."""
+    start = archive.checkpoint
+    if start is not None and height == start.height - 1:
+        return compute_header_digest(start.parent)
+    block = archive.block(height)
+    if block is None:
+        raise VerificationError(height, "CHAIN-8", f"the block is missing in {archive.name}")
+    return compute_header_digest(block.header)
+
+
+def _describe_lost(archive: ChainReader) -> tuple[str, ...]:
+    if not archive.lost:
+        return ()
+    span = describe_span(archive.lost)
+    return (f"{span[0].upper()}{span[1:]} cannot be checked, because ledgers deleted them before they were archived.",)

@@ -1,0 +1,117 @@
+"""Choose the settings that differential privacy needs, from the privacy budget and the number of rounds."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from math import ceil, inf
+from typing import Any
+
+from flobc.config.run_settings import RunSettings
+from flobc.errors import UsageError
+from flobc.learning.privacy.accountant import compute_epsilon, compute_noise, count_updates
+from flobc.learning.task_uri import PREFIX, parse_data_name
+from flobc.protocol.parameter_fields import PPM as MICRO
+from flobc.protocol.params import PICO, PrivacyParams
+
+LEARNING_RATE = 10.0
+"""Default learning rate of the first private update. It falls to 0 along a line, so the last updates add little noise.
+
+Without a last round, the rate is half of it, the mean of the line. Gradients are divided by their largest norm, so it
+fits most models.
+"""
+_STEP: dict[str, Any] = {"optimizer": "sgd", "steps": 1}
+_SCORE_STEP = 10
+"""Private updates are scored at a small size (PRIV-18), so their scores are small too."""
+_USED = {"learning_rate", "warmup_rounds", "schedule", "schedule_rounds"}
+
+
+def settle_privacy(settings: RunSettings) -> RunSettings:
+    """Return the settings. If they ask for differential privacy, add the noise and the training settings for it.
+
+    **Raises** UsageError if a training setting has no effect on private training, or a privacy setting has none without
+    noise.
+    """
+    privacy = settings.params.privacy
+    if settings.dp_epsilon and not privacy.noise:
+        noise = compute_noise(settings.rounds, settings.dp_epsilon, privacy.delta / PICO)
+        privacy = replace(privacy, noise=ceil(noise * MICRO))
+    if not privacy.noise:
+        if privacy != PrivacyParams():
+            raise UsageError(
+                "--dp-clip and --dp-delta have no effect without noise; add --dp-epsilon to hide single examples."
+            )
+        return settings
+    _require_separate_examples(settings)
+    for name, value in settings.training.items():
+        if name not in _USED and _STEP.get(name) != value:
+            raise UsageError(
+                f"With differential privacy, a trainer takes one step with all its examples, so "
+                f"--{name.replace('_', '-')} has no effect; leave it out."
+            )
+    scoring = replace(settings.params.scoring, score_step=min(settings.params.scoring.score_step, _SCORE_STEP))
+    params = replace(settings.params, privacy=privacy, scoring=scoring)
+    return replace(settings, params=params, training={**_STEP, **_choose_rate(settings), **settings.training})
+
+
+def _choose_rate(settings: RunSettings) -> dict[str, Any]:
+    """Return the default learning rate and its schedule. Only a budget says that the chain has a last round."""
+    chosen = settings.training
+    ends = settings.dp_epsilon and settings.rounds > (chosen.get("warmup_rounds") or 0)
+    if not ends or chosen.get("schedule") == "constant":
+        return {"learning_rate": LEARNING_RATE / 2}
+    return {"learning_rate": LEARNING_RATE, "schedule": "linear", "schedule_rounds": settings.rounds}
+
+
+def _require_separate_examples(settings: RunSettings) -> None:
+    """Check that each example affects the updates of one trainer only. **Raises** UsageError."""
+    if settings.sharding == "shared":
+        raise UsageError(
+            "With differential privacy, trainers cannot share their examples, because each of them would reveal a part "
+            "of every example; choose another --sharding."
+        )
+    kind, _, rest = settings.task.partition(":")
+    if kind == PREFIX and not parse_data_name(rest).schema:
+        raise UsageError(
+            "With differential privacy, your own table needs a --schema that was made from other data. Otherwise each "
+            "example would affect how all others are encoded. Create a schema with: flobc data describe PUBLIC.csv "
+            "--label COLUMN --out SCHEMA.json. For arrays and images, write a task."
+        )
+
+
+def get_epsilon(params: PrivacyParams, updates: int) -> float | None:
+    """Return the epsilon that a trainer has spent with this many updates, or None without differential privacy."""
+    return compute_epsilon(updates, params.noise / MICRO, params.delta / PICO) if params.noise else None
+
+
+def count_affordable(params: PrivacyParams, epsilon: float) -> int | None:
+    """Return how many updates a trainer with this privacy budget may publish, or None if it has no budget (PRIV-17).
+
+    The budgets 0 and infinity mean that there is none.
+    """
+    has_budget = params.noise and 0 < epsilon < inf
+    return count_updates(params.noise / MICRO, epsilon, params.delta / PICO) if has_budget else None
+
+
+def validate_budget(settings: RunSettings) -> None:
+    """Check that the trainers' privacy budget lasts for all rounds. **Raises** UsageError."""
+    privacy = settings.params.privacy
+    affordable = count_affordable(privacy, settings.dp_epsilon)
+    if affordable is not None and affordable < settings.rounds:
+        raise UsageError(
+            f"The privacy budget --dp-epsilon {settings.dp_epsilon:g} lasts for {affordable} rounds, not for "
+            f"{settings.rounds}, which need {get_epsilon(privacy, settings.rounds):.4g}. Use fewer --rounds, or raise "
+            "the budget if less privacy is acceptable."
+        )
+
+
+def require_rounds(given: Mapping[str, Any]) -> None:
+    """Check that the user of a system, which may run for ever, said how long the budget must last.
+
+    **Raises** UsageError.
+    """
+    if "dp_epsilon" in given and not {"rounds", "dp_noise"} & set(given):
+        raise UsageError(
+            "--dp-epsilon needs --rounds, because the noise depends on the number of rounds for which the budget must "
+            "last."
+        )

@@ -1,0 +1,272 @@
+"""Parse the values that users write in options and files, and show values in the same notation.
+
+Quantities carry their unit: ``200ms`` is 200, ``30%`` is 300,000, ``5MB/s`` is 5,000,000.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from decimal import Decimal, InvalidOperation
+from pathlib import Path
+from typing import Any
+
+from flobc.did_you_mean import suggest
+from flobc.errors import UsageError
+from flobc.protocol.parameter_fields import PPM, show_bound
+from flobc.protocol.sync import UNBOUNDED_STALENESS
+
+_QUANTITY = re.compile(r"([0-9]+(?:\.[0-9]+)?) ?([a-zA-Z%/]+)")
+_MS = {"s": 1_000, "ms": 1, "min": 60_000, "h": 3_600_000}
+_BYTES = {"MB/s": 10**6, "kB/s": 10**3, "GB/s": 10**9, "B/s": 1}
+_SHARES = {"%": PPM // 100}
+"""These tables map units to their sizes. If a value has no unit, the error message suggests the table's first unit."""
+MAX_CHARACTERS = 200
+"""Maximum length of a value in a file. Error messages cut longer values to this length."""
+
+
+@dataclass(frozen=True)
+class ValueType:
+    """A kind of value, such as a duration.
+
+    ``parse`` turns text into a value. It raises ValueError if the text is not ``expected``, or UsageError with a more
+    precise message. ``minimum`` and ``maximum`` are the limits of numbers and quantities.
+    """
+
+    metavar: str
+    expected: str
+    parse: Callable[[str], Any]
+    show: Callable[[Any], str] = str
+    choices: tuple[str, ...] = ()
+    units: tuple[str, ...] = ()
+    minimum: float = -math.inf
+    maximum: float = math.inf
+
+    def read(self, name: str, given: str) -> Any:
+        """Parse ``given``, the text that a user wrote for the option or key ``name``. **Raises** UsageError."""
+        try:
+            return self.parse(given)
+        except ValueError:
+            shown = given if len(given) <= MAX_CHARACTERS else given[:MAX_CHARACTERS] + "..."
+            raise UsageError(f"{name} must be {self.expected}, not {shown!r}{self._suggest(given)}") from None
+
+    def _suggest(self, given: str) -> str:
+        if self.choices:
+            return suggest(given, self.choices)
+        if self.units and re.fullmatch(r"[0-9]+(\.[0-9]+)?", given):
+            return f"; did you mean {given}{self.units[0]}?"
+        match = _QUANTITY.fullmatch(given)
+        near = {unit.lower(): unit for unit in self.units}
+        if match and match[2] not in self.units and match[2].lower() in near:
+            return f"; did you mean {match[1]}{near[match[2].lower()]}?"
+        return "."
+
+
+def get_size(unit: str) -> int:
+    """Return how much one ``unit`` is as a parsed value: 1000 for ``s``, 10,000 for ``%``."""
+    return {**_MS, **_BYTES, **_SHARES}[unit]
+
+
+_HOUR_MS = 3_600_000
+_YEAR_MS = 366 * 24 * _HOUR_MS
+
+
+def duration(min_ms: int = 0, max_ms: int = _YEAR_MS) -> ValueType:
+    """Return the kind for durations. Values are whole milliseconds."""
+    range_ = f" of at least {_show(min_ms, _MS)}" if min_ms else ""
+    if max_ms < _YEAR_MS and max_ms % _HOUR_MS == 0:  # a limit that somebody chose, unlike the default
+        range_ += f"{' and' if min_ms else ' of'} at most {_show(max_ms, _MS)}"
+    expected = f"a time{range_} with its unit (ms, s, min or h), such as 200ms or 10s"
+    return _quantity("TIME", expected, _MS, min_ms, max_ms)
+
+
+def rate() -> ValueType:
+    """Return the kind for data rates. Values are bytes per second."""
+    expected = "bytes per second with their unit (B/s, kB/s, MB/s or GB/s), such as 5MB/s"
+    return _quantity("RATE", expected, _BYTES, 1, 10**15)
+
+
+def share(min_ppm: int = 0, max_ppm: int = PPM) -> ValueType:
+    """Return the kind for percentages. Values are parts per million."""
+    bounds = f"from {_show(min_ppm, _SHARES)} to {_show(max_ppm, _SHARES)}"
+    return _quantity("SHARE", f"a share {bounds}, such as 30%", _SHARES, min_ppm, max_ppm)
+
+
+def whole(minimum: int, maximum: int = 10**9, metavar: str = "N") -> ValueType:
+    """Return the kind for whole numbers from ``minimum`` to ``maximum``."""
+
+    def parse(given: str) -> int:
+        if not re.fullmatch(r"[0-9]{1,20}", given) or not minimum <= int(given) <= maximum:
+            raise ValueError
+        return int(given)
+
+    return ValueType(
+        metavar, f"a whole number from {minimum} to {show_bound(maximum)}", parse, minimum=minimum, maximum=maximum
+    )
+
+
+def heights() -> ValueType:
+    """Return the kind for a number of blocks, or ``unbounded``."""
+    count = whole(0, UNBOUNDED_STALENESS)
+    return ValueType(
+        "N",
+        "a whole number or unbounded",
+        lambda given: UNBOUNDED_STALENESS if given == "unbounded" else count.parse(given),
+        lambda value: "unbounded" if value == UNBOUNDED_STALENESS else str(value),
+        choices=("unbounded",),
+        minimum=count.minimum,
+        maximum=count.maximum,
+    )
+
+
+def number(minimum: float = 0.0, maximum: float = math.inf, *, above: bool = False) -> ValueType:
+    """Return the kind for decimal numbers from ``minimum`` to ``maximum``. If ``above`` is True, ``minimum`` is excluded."""
+    up_to = "" if maximum == math.inf else f" and up to {maximum:g}"
+
+    def parse(given: str) -> float:
+        try:
+            value = float(Decimal(given))
+        except InvalidOperation:
+            raise ValueError from None
+        if not (math.isfinite(value) and minimum <= value <= maximum) or (above and value == minimum):
+            raise ValueError
+        return value
+
+    expected = f"a number {'above' if above else 'of at least'} {minimum:g}{up_to}"
+    lowest = math.nextafter(minimum, math.inf) if above else minimum
+    return ValueType("X", expected, parse, lambda value: f"{value:g}", minimum=lowest, maximum=maximum)
+
+
+def decimal(places: int, minimum: int, maximum: int) -> ValueType:
+    """Return the kind for decimal numbers that are stored as whole numbers of 10^-``places``, from ``minimum``."""
+    scale = 10**places
+
+    def parse(given: str) -> int:
+        try:
+            value = Decimal(given) * scale
+        except InvalidOperation:
+            raise ValueError from None
+        if not value.is_finite() or value != int(value) or not minimum <= value <= maximum:
+            raise ValueError
+        return int(value)
+
+    low = minimum / scale
+    high = maximum / scale
+    expected = f"a number from {low:g} to {high:g} with at most {places} decimals"
+    return ValueType("X", expected, parse, lambda value: f"{Decimal(value) / scale:f}", minimum=low, maximum=high)
+
+
+_SYNONYMS = {
+    "gpu": "cuda",
+    "fedavg": "weighted_mean",
+    "mean": "weighted_mean",
+    "average": "weighted_mean",
+    "fedmedian": "median",
+    "fedtrimmedavg": "trimmed_mean",
+    "multikrum": "multi_krum",
+    "rfa": "geometric_median",
+    "float": "float32",
+    "fp32": "float32",
+    "bf16": "bfloat16",
+}
+"""Well-known names for choices that have another name here. They are accepted wherever that choice exists."""
+
+
+def choice(*names: str) -> ValueType:
+    """Return the kind for values that must be one of ``names``, or a well-known synonym of one."""
+
+    def parse(given: str) -> str:
+        # ``index`` raises ValueError for an unknown word, and ``ValueType.read`` then names the valid ones
+        return names[names.index(given if given in names else _SYNONYMS.get(given.lower(), given))]
+
+    return ValueType("|".join(names), f"one of {', '.join(names)}", parse, choices=names)
+
+
+def truth() -> ValueType:
+    """Return the kind for ``true`` and ``false``."""
+    words = ("false", "true")
+    return ValueType("true|false", "true or false", lambda given: bool(words.index(given)), words.__getitem__, words)
+
+
+def text(expected: str, check: Callable[[str], object] = len, *, metavar: str = "TEXT") -> ValueType:
+    """Return the kind for texts that are not empty. ``check`` raises UsageError for an invalid text."""
+
+    def parse(given: str) -> str:
+        if not given:
+            raise ValueError
+        check(given)
+        return given
+
+    return ValueType(metavar, expected, parse)
+
+
+def digest(metavar: str = "DIGEST") -> ValueType:
+    """Return the kind for SHA-256 digests and public keys, which users write in hex."""
+
+    def parse(given: str) -> bytes:
+        value = bytes.fromhex(given)
+        if len(value) != 32:
+            raise ValueError
+        return value
+
+    return ValueType(metavar, "64 hex digits", parse, bytes.hex)
+
+
+def path(metavar: str = "PATH") -> ValueType:
+    """Return the kind for paths. Values are absolute, and ``~`` is replaced by the user's home directory."""
+
+    def parse(given: str) -> Path:
+        try:
+            return expand_path(given)
+        except UsageError as error:  # ``ValueType.read`` reports it with the option's name
+            raise ValueError from error
+
+    return ValueType(metavar, "a path", parse, lambda value: "none" if value is None else str(value))
+
+
+def expand_path(given: str) -> Path:
+    """Return an absolute path with ``~`` expanded. **Raises** UsageError if it is empty or the user is unknown."""
+    if not given:  # usually from an unset variable in a script, so it must not mean the working directory
+        raise UsageError("A path must not be empty; write . for the directory you are in.")
+    try:
+        return Path(given).expanduser().absolute()
+    except RuntimeError as error:
+        raise UsageError(f"Cannot find the home directory in {given!r}; write the path in full.") from error
+
+
+def accept_plain(kind: ValueType) -> ValueType:
+    """Return the kind for a command-line option. There, a number without a unit means seconds, or a part of 1."""
+    unit = kind.units[0] if kind.units else ""
+    factor = {"s": 1, "%": 100}.get(unit)
+    if factor is None:
+        return kind
+
+    def parse(given: str) -> Any:
+        is_plain = re.fullmatch(r"[0-9]+(\.[0-9]+)?", given)
+        return kind.parse(f"{Decimal(given) * factor:f}{unit}" if is_plain else given)
+
+    return replace(kind, parse=parse)
+
+
+def _quantity(metavar: str, expected: str, sizes: dict[str, int], minimum: int, maximum: int) -> ValueType:
+    def parse(given: str) -> int:
+        match = _QUANTITY.fullmatch(given)
+        if not match or match[2] not in sizes:
+            raise ValueError
+        value = Decimal(match[1]) * sizes[match[2]]
+        if value != int(value) or not minimum <= value <= maximum:
+            raise ValueError
+        return int(value)
+
+    return ValueType(metavar, expected, parse, lambda value: _show(value, sizes), (), tuple(sizes), minimum, maximum)
+
+
+def _show(value: int, sizes: dict[str, int]) -> str:
+    """Return a quantity as text, in the largest unit that gives a whole number, or else in the smallest unit."""
+    smallest = min(sizes, key=lambda unit: sizes[unit])
+    unit = max(
+        (name for name in sizes if value and value % sizes[name] == 0), key=lambda name: sizes[name], default=smallest
+    )
+    return f"{Decimal(value) / sizes[unit]:f}{unit}"

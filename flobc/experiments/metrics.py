@@ -1,0 +1,399 @@
+"""The measures of experiments. A measure computes one number from a cell's record."""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+import statistics
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from flobc.chain.callbacks import Observer, RoundReport
+from flobc.chain.node_shards import Shards, build_shards
+from flobc.chain.run_directory import Stores, StoresReader
+from flobc.chain.verification import verify_chain
+from flobc.errors import FlobcError
+from flobc.experiments.privacy_attacks.evaluation import attack_chain
+from flobc.learning.attacks import Backdoor
+from flobc.learning.task import Examples, Task, Vector, concatenate
+from flobc.learning.tasks import get_task
+from flobc.node.seeds import derive_seed
+from flobc.protocol.genesis import Genesis, get_quorum
+from flobc.protocol.messages import Seal, decode_record
+from flobc.report.tables import NOT_NEGATIVE, PERCENT, Range
+from flobc.simulation.attackers import build_attacks
+from flobc.simulation.engine import EngineDeps
+from flobc.simulation.faulty_engine import FaultyEngine
+from flobc.simulation.results import Results, RoundRow, TrainerRow
+from flobc.simulation.runner import open_stores
+from flobc.simulation.scenario_loader import SimulationSpec, read_simulation
+from flobc.simulation.simulate import build_federation, build_results
+from flobc.version import __version__
+
+Record = dict[str, Any]
+
+LAST_ROUNDS = 5
+"""``settled_accuracy`` is the mean accuracy of this many last rounds, because the accuracy of one model fluctuates."""
+BASELINE_MEASURE = "rounds_to_baseline"
+"""The measure whose target is the final accuracy of the part's baseline with the same seed."""
+_PERCENT = 100
+_POINTS = "points"
+_MINUTE_MS = 60_000
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """The result of one cell: its record, and the time and memory of the run that produced it.
+
+    ``position`` selects an attacker's results, if the cell measures leakage. ``attack`` is the attack
+    that was selected as the worst, if the cell's point has ``worst_of``.
+    """
+
+    record: Record
+    seconds: float | None = None
+    memory_bytes: int | None = None
+    position: str | None = None
+    attack: str | None = None
+
+    def get_column(self, name: str) -> list[Any]:
+        """Return one value per round."""
+        column: list[Any] = self.record["rounds"].get(name, [])
+        return column
+
+    def list_tests(self) -> list[tuple[int, int, float]]:
+        """Return the round, the virtual time in milliseconds and the test accuracy in percent of each tested model."""
+        columns = (self.get_column(name) for name in ("height", "virtual_ms", "test_accuracy"))
+        return [
+            (height, at_ms, _PERCENT * accuracy)
+            for height, at_ms, accuracy in zip(*columns, strict=True)
+            if accuracy is not None
+        ]
+
+
+Compute = Callable[[Outcome, float | None], float | None]
+
+
+@dataclass(frozen=True)
+class Measure:
+    """A number about a cell.
+
+    ``compute`` gets the cell's outcome and the target accuracy in percent. It returns the number, or None if the cell
+    does not have this number.
+    """
+
+    title: str
+    unit: str
+    compute: Compute
+    timed: bool = False
+    """Whether the number depends on the machine and is therefore not reproducible."""
+
+    @property
+    def possible(self) -> Range:
+        """The range of possible values."""
+        return {"%": PERCENT, _POINTS: (-100.0, 100.0)}.get(self.unit, NOT_NEGATIVE)
+
+    @property
+    def label(self) -> str:
+        """Title and unit."""
+        return f"{self.title} ({self.unit})" if self.unit else self.title
+
+
+def _of_tests(choose: Callable[[list[tuple[int, int, float]]], float], *, at_target: bool = False) -> Compute:
+    """Return a function that applies ``choose`` to a cell's tests. If there are no tests, the function returns None.
+
+    With ``at_target``, only tests with at least the target accuracy count.
+    """
+
+    def compute(cell: Outcome, target: float | None) -> float | None:
+        tests = [test for test in cell.list_tests() if not at_target or (target is not None and test[2] >= target)]
+        return choose(tests) if tests else None
+
+    return compute
+
+
+def _ratio(value: Callable[[Outcome], float | None], count: Callable[[Outcome], float]) -> Compute:
+    """Return a function that divides ``value`` by ``count``. It returns None if ``value`` is None or ``count`` is 0."""
+
+    def compute(cell: Outcome, _: float | None) -> float | None:
+        numerator = value(cell)
+        by = count(cell)
+        return None if numerator is None or not by else numerator / by
+
+    return compute
+
+
+def _per_round(value: Callable[[Outcome], float | None]) -> Compute:
+    return _ratio(value, lambda cell: cell.record["height"])
+
+
+def _of_record(name: str, factor: int = 1) -> Compute:
+    return _ratio(
+        lambda cell: None if cell.record.get(name) is None else factor * float(cell.record[name]), lambda _: 1
+    )
+
+
+def _of_trainers(name: str, choose: Callable[[str], bool], combine: Callable[[list[float]], float]) -> Compute:
+    """Return a function that applies ``combine`` to the column ``name`` of some trainers.
+
+    ``choose`` selects trainers by the name of their attack, which is empty for honest trainers.
+    """
+
+    def compute(cell: Outcome, _: float | None) -> float | None:
+        columns = cell.record["trainers"]
+        values = [value for value, attack in zip(columns[name], columns["attack"], strict=True) if choose(attack)]
+        return _PERCENT * combine(values) if values else None
+
+    return compute
+
+
+def _of_leakage(*names: str) -> Compute:
+    """Return a function that reads what was ``leakage`` or ``guessed`` from a position.
+
+    With two names, it subtracts the second value from the first.
+    """
+
+    def compute(cell: Outcome, _: float | None) -> float | None:
+        leakage = [cell.record.get("leakage", {}).get(name, {}).get(cell.position) for name in names]
+        return None if None in leakage else float(leakage[0] - sum(leakage[1:]))
+
+    return compute
+
+
+def _count_rounds_to_baseline(cell: Outcome, baseline: float | None) -> float | None:
+    """Return the first round with the accuracy ``baseline``. Without one, return the last round plus 1.
+
+    Leaving out the seeds that never reach the baseline would make the mean look better.
+    """
+    tests = cell.list_tests()
+    if baseline is None or not tests:
+        return None
+    return next((height for height, _, accuracy in tests if accuracy >= baseline), tests[-1][0] + 1)
+
+
+def _count_rejected(cell: Outcome) -> int:
+    return sum(sum(counts.values()) for counts in cell.get_column("rejected"))
+
+
+MEASURES: dict[str, Measure] = {
+    "final_accuracy": Measure("test accuracy of the last round", "%", _of_tests(lambda tests: tests[-1][2])),
+    "settled_accuracy": Measure(
+        f"test accuracy, mean of the last {LAST_ROUNDS} rounds",
+        "%",
+        _of_tests(lambda tests: statistics.fmean(test[2] for test in tests[-LAST_ROUNDS:])),
+    ),
+    "best_accuracy": Measure("best test accuracy", "%", _of_tests(lambda tests: max(test[2] for test in tests))),
+    "best_round": Measure("round of the best", "", _of_tests(lambda tests: max(tests, key=lambda test: test[2])[0])),
+    "worst_site_accuracy": Measure("accuracy at the worst honest site", "%", _of_record("worst_site", _PERCENT)),
+    BASELINE_MEASURE: Measure("rounds to the baseline's final accuracy", "", _count_rounds_to_baseline),
+    "target_round": Measure("first round at the target", "", _of_tests(lambda tests: tests[0][0], at_target=True)),
+    "target_s": Measure("virtual time to the target", "s", _of_tests(lambda tests: tests[0][1] / 1000, at_target=True)),
+    "virtual_s": Measure("virtual time in all", "s", lambda cell, _: float(cell.record["virtual_ms"]) / 1000),
+    "rounds_per_minute": Measure(
+        "rounds a virtual minute",
+        "1/min",
+        _ratio(lambda cell: _MINUTE_MS * cell.record["height"], lambda cell: cell.record["virtual_ms"]),
+    ),
+    "height": Measure("blocks", "", _of_record("height")),
+    "accepted": Measure("updates accepted a round", "", _per_round(lambda cell: sum(cell.get_column("accepted")))),
+    "rejected_share": Measure(
+        "updates rejected",
+        "%",
+        _ratio(
+            lambda cell: _PERCENT * _count_rejected(cell),
+            lambda cell: _count_rejected(cell) + sum(cell.get_column("accepted")),
+        ),
+    ),
+    "payload_bytes": Measure("payload a round", "B", _per_round(lambda cell: sum(cell.get_column("payload_bytes")))),
+    "log_bytes": Measure("log a round", "B", _per_round(lambda cell: sum(cell.get_column("log_bytes")))),
+    "backdoor_success": Measure("backdoor success", "%", _of_record("backdoor", _PERCENT)),
+    "attackers_trust": Measure("attackers' share of trust", "%", _of_trainers("trust_share", bool, sum)),
+    "attackers_weight": Measure("attackers' weight in a block", "%", _of_trainers("weight_share", bool, sum)),
+    "highest_trust": Measure("highest trust share", "%", _of_trainers("trust_share", lambda _: True, max)),
+    "lowest_trust": Measure("lowest trust share", "%", _of_trainers("trust_share", lambda _: True, min)),
+    "lowest_honest_trust": Measure(
+        "lowest trust share of an honest trainer", "%", _of_trainers("trust_share", lambda name: not name, min)
+    ),
+    "stopped": Measure(
+        "chains that did not reach the last round",
+        "%",
+        lambda cell, _: _PERCENT * float(cell.record["status"] != "finished"),
+    ),
+    "forks": Measure("heights with two certificates", "", _of_record("forks")),
+    "evidence": Measure("keys convicted", "", _of_record("evidence")),
+    "found": Measure("private data found", "%", _of_leakage("found")),
+    "guessed": Measure("found by guessing", "%", _of_leakage("guessed")),
+    "advantage": Measure("more than guessing", _POINTS, _of_leakage("found", "guessed")),
+    "seconds": Measure("processor time", "s", lambda cell, _: cell.seconds, timed=True),
+    "seconds_per_round": Measure("processor time a round", "s", _per_round(lambda cell: cell.seconds), timed=True),
+    "memory_mib": Measure("most memory", "MiB", _ratio(lambda cell: cell.memory_bytes, lambda _: 2**20), timed=True),
+}
+
+
+MAX_NAMED = 100
+"""With more trainers than this, a record has no rows about single trainers."""
+MAX_FOLLOWED = 20
+"""With more trainers than this, a record does not list each trainer's trust by round."""
+_DIGITS = 6
+_ROUND_NAMES = tuple(item.name for item in dataclasses.fields(RoundRow) if item.name != "head")
+_TRAINER_NAMES = ("examples", "training_ms", "trust_share", "weight_share", "accepted", "rejected", "attack")
+
+
+class TrustWatcher(Observer):
+    """Records each trainer's trust after each round."""
+
+    def __init__(self) -> None:
+        self.shares: dict[int, list[float]] = defaultdict(list)
+
+    def on_round(self, report: RoundReport) -> None:
+        """Record a round."""
+        for trainer in report.trainers[: MAX_FOLLOWED + 1]:
+            self.shares[trainer.index].append(round(trainer.trust_share, _DIGITS))
+
+
+LEAKAGE_MEASURES = ("found", "guessed", "advantage")
+
+
+def measure(text: str, centralised: str | None, leakage: str | None, data_directory: Path | None) -> Record:
+    """Run a cell and return its record. ``leakage`` names a privacy attack on the finished chain.
+
+    **Raises** UsageError for an invalid simulation, DataError if data is missing, VerificationError if the chain is invalid.
+    """
+    simulation = read_simulation("cell.yaml", text, data_directory=data_directory)
+    task = get_task(simulation.settings.task)
+    if centralised is not None:
+        return measure_central(simulation, task, keeps=centralised == "kept")
+    if leakage is None:
+        return measure_simulation(simulation, task)
+    with TemporaryDirectory(prefix="flobc-cell-") as folder:
+        record = measure_simulation(simulation, task, Path(folder))
+        parties = build_federation(simulation, task), build_shards(simulation.settings, task)
+        return record | {"leakage": attack_chain(Path(folder), *parties, simulation.settings.seed, leakage)}
+
+
+def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path | None = None) -> Record:
+    """Run a simulation to its end and return its record. A chain that stops early is a valid result too.
+
+    The chain is kept in ``directory``, or else in memory.
+    """
+    federation = build_federation(simulation, task)
+    shards = build_shards(simulation.settings, task)
+    watcher = TrustWatcher()
+    with open_stores(directory, simulation.settings, federation, simulation.text) as stores:
+        simulated = FaultyEngine(simulation, EngineDeps(federation, shards, stores, watcher, workers=1))
+        stopped = ""
+        try:
+            simulated.run(simulation.settings.rounds)
+        except FlobcError as error:
+            if type(error) is not FlobcError:
+                raise
+            stopped = str(error)
+        finally:
+            simulated.close()
+        verify_chain(StoresReader(federation.genesis, stores), full=False)
+        results = build_results(simulation, simulated, shards)
+        is_over = simulated.clock.now_ms >= simulation.scenario.run.time_limit  # otherwise no node could continue
+        vector = stores.models.get(simulated.state.head.header.model)
+        return {
+            **_describe(results, watcher),
+            "status": ("time over" if is_over else "stopped") if stopped else "finished",
+            "reason": stopped,
+            "backdoor": None if vector is None else measure_backdoor(simulation, task, vector, shards.test),
+            "worst_site": None if vector is None else measure_worst_site(simulation, task, vector, shards),
+            "forks": count_forks(federation.genesis, stores),
+            "evidence": len(simulated.state.core.convicted),
+        }
+
+
+def _describe(results: Results, watcher: TrustWatcher) -> Record:
+    trainers = results.trainers if len(results.trainers) <= MAX_NAMED else ()
+    followed = len(results.trainers) <= MAX_FOLLOWED
+    return {
+        "version": __version__,
+        "head": results.head,
+        "height": results.height,
+        "virtual_ms": results.virtual_ms,
+        "network_bytes": results.network_bytes,
+        "rounds": {name: [_get_value(row, name) for row in results.rounds] for name in _ROUND_NAMES},
+        "trainers": {name: [_get_value(row, name) for row in trainers] for name in _TRAINER_NAMES},
+        "trust": [shares for _, shares in sorted(watcher.shares.items())] if followed else [],
+    }
+
+
+def _get_value(row: RoundRow | TrainerRow, name: str) -> Any:
+    value = getattr(row, name)
+    return round(value, _DIGITS) if isinstance(value, float) else value
+
+
+def measure_worst_site(simulation: SimulationSpec, task: Task, vector: Vector, shards: Shards) -> float | None:
+    """Return the lowest accuracy of ``Shards.measure_sites`` among the honest trainers, or None if there is none."""
+    attackers = build_attacks(simulation.settings)
+    sites = enumerate(shards.measure_sites(task, vector) or ())
+    honest = [accuracy for index, accuracy in sites if index not in attackers and not math.isnan(accuracy)]
+    return round(min(honest), _DIGITS) if honest else None
+
+
+def measure_backdoor(simulation: SimulationSpec, task: Task, vector: Vector, test: Examples) -> float | None:
+    """Return the share of marked test examples that the last model assigns to the backdoor's target class.
+
+    Without a backdoor, return None.
+    """
+    attack = next((item for item in build_attacks(simulation.settings).values() if isinstance(item, Backdoor)), None)
+    if attack is None:
+        return None
+    return round(task.evaluate(vector, attack.build_probe(test)).accuracy, _DIGITS)
+
+
+def count_forks(genesis: Genesis, stores: Stores) -> int:
+    """Return the number of heights at which two headers have a quorum of seals in the log."""
+    sealers: dict[tuple[int, bytes], set[bytes]] = defaultdict(set)
+    for data in stores.log.read():
+        record = decode_record(data)
+        if isinstance(record, Seal) and record.validator in genesis.validators:
+            sealers[record.height, record.header].add(record.validator)
+    quorum = get_quorum(len(genesis.validators))
+    certified = [height for (height, _), keys in sealers.items() if len(keys) >= quorum]
+    return len(certified) - len(set(certified))
+
+
+def measure_central(simulation: SimulationSpec, task: Task, *, keeps: bool) -> Record:
+    """Train one model on all shards together, and test it. The work is the same as that of all trainers in total."""
+    settings = simulation.settings
+    federation = build_federation(simulation, task)
+    shards = build_shards(settings, task)
+    alike = settings.sharding == "shared"
+    examples = concatenate([shards.trainers[index] for index in range(1 if alike else settings.trainers)])
+    vector = task.initial_vector(derive_seed(settings.seed, "model"))
+    tests = []
+    # As much work as all trainers do together. Epochs already cover all shards; steps are multiplied by the trainers.
+    times, calls = (settings.rounds, 1) if keeps else (1, settings.rounds)
+    epochs = federation.training.epochs
+    steps = federation.training.steps
+    training = dataclasses.replace(
+        federation.training,
+        epochs=None if epochs is None else epochs * times,
+        steps=None if steps is None else steps * times * settings.trainers,
+    )
+    for call in range(calls):
+        vector = task.train(vector, examples, training, derive_seed(settings.seed, "central", call)).vector
+        tests.append(task.evaluate(vector, shards.test))
+    heights = [settings.rounds] if keeps else list(range(1, settings.rounds + 1))
+    return {
+        "version": __version__,
+        "status": "finished",
+        "reason": "",
+        "head": "",
+        "height": settings.rounds,
+        "virtual_ms": 0,
+        "rounds": {
+            "height": heights,
+            "virtual_ms": [0] * len(tests),
+            "test_accuracy": [round(test.accuracy, _DIGITS) for test in tests],
+            "test_loss": [round(test.loss, _DIGITS) for test in tests],
+        },
+        "trainers": {name: [] for name in _TRAINER_NAMES},
+        "trust": [],
+    }

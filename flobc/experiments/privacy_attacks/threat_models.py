@@ -1,0 +1,116 @@
+"""The parties that may try to read private data out of a chain, and what each of them holds.
+
+Each position is a function of a finished chain. It takes what this party really gets (an export, the records of a
+topic, a key) and opens it as this party would. Whether an update is readable is never assumed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from flobc.chain.export import export_chain
+from flobc.chain.genesis import Federation
+from flobc.chain.readers.directory import open_archive
+from flobc.node.payload_encryption import PayloadReader
+from flobc.node.payload_transfer import Assembler, build_records
+from flobc.ports.peers import ChainReader
+from flobc.ports.stores import Payload
+from flobc.protocol.genesis import get_fault_tolerance
+from flobc.protocol.identity import Identity
+from flobc.protocol.messages import UpdateChunk, UpdateHeader, compute_update_id, read_record
+
+
+@dataclass(frozen=True)
+class ObservedChain:
+    """A finished chain in a run's directory, with the keys of all parties. ``folder`` is for the exports."""
+
+    root: Path
+    federation: Federation
+    folder: Path
+
+    def open(self) -> ChainReader:
+        """Open the chain with the keys of all validators."""
+        archive = open_archive(self.root)
+        archive.keys = self.federation.validators
+        return archive
+
+
+@dataclass(frozen=True)
+class PartyView:
+    """What one party holds: the log, payloads by update id, and a reader with this party's keys and secrets.
+
+    Everybody can also get the models, because ledgers give them to anyone who asks.
+    """
+
+    log: Iterable[bytes]
+    payloads: Mapping[bytes, Payload]
+    reader: PayloadReader
+
+
+def hold_export(chain: ObservedChain, *, readable: bool = False) -> PartyView:
+    """Return what the owner of an export holds. If it is ``readable``, a validator has added the secrets."""
+    path = chain.folder / f"{'readable' if readable else 'plain'}.zip"
+    export_chain(chain.open(), path, readable=readable, force=True)
+    export = open_archive(path)
+    try:
+        payloads = {update: export.payload(update) for update in list_updates(export)}
+        held = {update: payload for update, payload in payloads.items() if payload is not None}
+        return PartyView(tuple(export.records()), held, PayloadReader(export.genesis, export.keys, export.secrets))
+    finally:
+        export.close()
+
+
+def list_updates(archive: ChainReader) -> list[bytes]:
+    """Return the ids of all updates that the blocks of a chain decide."""
+    blocks = (archive.block(height) for height in range(1, archive.height + 1))
+    return [decision.update for block in blocks if block is not None for decision in block.body.decisions]
+
+
+def hold_topics(
+    chain: ObservedChain, keys: Sequence[Identity] = (), secrets: Mapping[bytes, bytes] | None = None
+) -> PartyView:
+    """Return what Kafka stores: every record of the log and of the updates topic. ``keys`` and ``secrets`` are extra.
+
+    The payloads are put together from the records, as a validator does it.
+    """
+    archive = chain.open()
+    assembler = Assembler(lambda _: True)
+    payloads = {}
+    for update in list_updates(archive):
+        sent = archive.payload(update)
+        for data in () if sent is None else build_records(sent):
+            record = read_record(data)
+            whole = assembler.take(record) if isinstance(record, UpdateHeader | UpdateChunk) else None
+            if whole is not None:
+                payloads[compute_update_id(whole.header)] = whole
+    return PartyView(tuple(archive.records()), payloads, PayloadReader(archive.genesis, keys, secrets))
+
+
+def hold_trainer(chain: ObservedChain) -> PartyView:
+    """Return what the last trainer holds: the topics, and the secrets of its own updates."""
+    everything = hold_topics(chain, chain.federation.validators)
+    own = {}
+    for update, payload in everything.payloads.items():
+        is_own = payload.header.trainer == chain.federation.trainers[-1].public_key
+        if is_own and chain.federation.genesis.params.payloads != "open":
+            own[update] = everything.reader.find_secret(payload)  # the trainer has made this secret itself
+    return hold_topics(chain, secrets=own)
+
+
+def hold_validators(chain: ObservedChain) -> PartyView:
+    """Return what the most validators that may be dishonest hold together: the topics, and their keys."""
+    validators = chain.federation.validators
+    return hold_topics(chain, validators[: max(1, get_fault_tolerance(len(validators)))])
+
+
+POSITIONS: dict[str, Callable[[ObservedChain], PartyView]] = {
+    "outsider": hold_export,
+    "kafka_host": hold_topics,
+    "trainer": hold_trainer,
+    "validator": lambda chain: hold_topics(chain, chain.federation.validators[:1]),
+    "validators": hold_validators,
+    "auditor": lambda chain: hold_export(chain, readable=True),
+}
+"""All positions by name."""

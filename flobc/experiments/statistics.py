@@ -1,0 +1,233 @@
+"""Compute means with confidence intervals, curves and verdicts from the results of cells."""
+
+from __future__ import annotations
+
+import bisect
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from flobc.experiments.definition import Claim, Experiment, Part
+from flobc.experiments.metrics import BASELINE_MEASURE, MEASURES, Outcome
+from flobc.report.tables import PERCENT, Estimate, estimate_mean, show_count
+
+Points = tuple[str, ...]
+"""One point of each axis, in the order of the axes."""
+_STEPS = 200
+"""Number of points of a curve over time."""
+
+
+@dataclass(frozen=True)
+class PartResults:
+    """A part of an experiment with the results of its cells, by points and seed."""
+
+    part: Part
+    outcomes: Mapping[tuple[Points, int], Outcome]
+
+    def get_seeds(self, points: Points) -> dict[int, Outcome]:
+        """Return the results of the cell at ``points``, by seed."""
+        return {
+            seed: outcome
+            for (outcome_points, seed), outcome in sorted(self.outcomes.items())
+            if outcome_points == points
+        }
+
+    def get_values(self, points: Points, measure: str) -> dict[int, float]:
+        """Return a measure's value at ``points`` by seed. Seeds whose cell lacks the measure are left out."""
+        outcomes = self.get_seeds(points)
+        targets: Mapping[int, float | None] = dict.fromkeys(outcomes, self.part.target)
+        if measure == BASELINE_MEASURE:
+            own = {axis.name: point for axis, point in zip(self.part.axes, points, strict=True)}
+            targets = self.get_values(self.place(own | dict(self.part.baseline)), "final_accuracy")
+        values = {seed: MEASURES[measure].compute(outcome, targets.get(seed)) for seed, outcome in outcomes.items()}
+        return {seed: value for seed, value in values.items() if value is not None}
+
+    def estimate(self, points: Points, measure: str) -> Estimate | None:
+        """Return the mean of a measure over all seeds at ``points``, or None if no cell has this measure."""
+        values = list(self.get_values(points, measure).values())
+        return estimate_mean(values, MEASURES[measure].possible) if values else None
+
+    def place(self, chosen: Mapping[str, str]) -> Points:
+        """Return one point for every axis: the selected point, or the axis's first point if none is selected."""
+        return tuple(chosen.get(axis.name, axis.points[0].name) for axis in self.part.axes)
+
+
+def choose_worst(attacks: Mapping[str | None, Mapping[int, Outcome]]) -> dict[int, Outcome]:
+    """Return the results, by seed, of the attack that does the most harm. ``attacks`` has the results of each attack.
+
+    A backdoor's harm is its success rate, and that of other attacks the loss of settled accuracy. The mean over the
+    seeds decides, because the worst result of each single seed would also collect chance. Only seeds that have a result
+    for every attack count, so an unfinished search never looks like a defence.
+    """
+    seeds = sorted(set.intersection(*(set(by_seed) for by_seed in attacks.values())))
+    worst = max(attacks, key=lambda attack: sum(_measure_harm(attacks[attack][seed]) for seed in seeds))
+    return {seed: replace(attacks[worst][seed], attack=worst) for seed in seeds}
+
+
+def _measure_harm(outcome: Outcome) -> float:
+    success = MEASURES["backdoor_success"].compute(outcome, None)
+    return -(MEASURES["settled_accuracy"].compute(outcome, None) or 0.0) if success is None else success
+
+
+def gather(experiment: Experiment, outcomes: Mapping[tuple[str, Points, int], Outcome]) -> list[PartResults]:
+    """Return each part of an experiment with the results of its cells."""
+    return [
+        PartResults(
+            part, {(points, seed): outcome for (name, points, seed), outcome in outcomes.items() if name == part.name}
+        )
+        for part in experiment.parts
+    ]
+
+
+@dataclass(frozen=True)
+class Curve:
+    """A line of a chart. At each position in ``xs`` (a round or a time) it has a mean over all seeds."""
+
+    xs: tuple[float, ...]
+    estimates: tuple[Estimate, ...]
+
+
+def build_round_curve(outcomes: Sequence[Outcome]) -> Curve:
+    """Return the test accuracy in percent by round. Rounds that some seeds did not reach are left out."""
+    tests = [{height: accuracy for height, _, accuracy in outcome.list_tests()} for outcome in outcomes]
+    heights = sorted(set.intersection(*(set(curve) for curve in tests))) if tests else []
+    return Curve(
+        tuple(map(float, heights)),
+        tuple(estimate_mean([curve[height] for curve in tests], PERCENT) for height in heights),
+    )
+
+
+def build_time_curve(outcomes: Sequence[Outcome], until_s: float | None) -> Curve:
+    """Return the mean test accuracy in percent by virtual seconds.
+
+    The mean at a time covers the newest model of each seed.
+    """
+    tests = [[(at_ms / 1000, accuracy) for _, at_ms, accuracy in outcome.list_tests()] for outcome in outcomes]
+    if not tests or not all(tests):
+        return Curve((), ())
+    start = max(curve[0][0] for curve in tests)
+    stop = min(curve[-1][0] for curve in tests)
+    stop = min(stop, until_s) if until_s is not None else stop
+    if stop < start:
+        return Curve((), ())
+    xs = [start + (stop - start) * step / _STEPS for step in range(_STEPS + 1)] if stop > start else [start]
+    times = [[at_s for at_s, _ in curve] for curve in tests]
+    estimates = tuple(
+        estimate_mean(
+            [curve[bisect.bisect_right(at, x) - 1][1] for curve, at in zip(tests, times, strict=True)],
+            PERCENT,
+        )
+        for x in xs
+    )
+    return Curve(tuple(xs), estimates)
+
+
+def build_trust_curves(outcomes: Sequence[Outcome]) -> list[Curve]:
+    """Return a curve for each trainer: its share of all trust in percent, round by round."""
+    tables = [outcome.record["trust"] for outcome in outcomes]
+    if not tables or not all(tables):
+        return []
+    trainers = min(len(table) for table in tables)
+    curves = []
+    for trainer in range(trainers):
+        rounds = min(len(table[trainer]) for table in tables)
+        values = [[100 * table[trainer][index] for table in tables] for index in range(rounds)]
+        curves.append(
+            Curve(tuple(float(n + 1) for n in range(rounds)), tuple(estimate_mean(each, PERCENT) for each in values))
+        )
+    return curves
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """A claim and the result of its check; ``met`` is None if too few cells were measured to decide."""
+
+    claim: Claim
+    met: bool | None
+    words: str
+
+
+def judge(claim: Claim, part_results: PartResults) -> Verdict:
+    """Check a claim against the results."""
+    estimates = {name: _estimate(claim, part_results, name) for name in _list_places(claim, part_results)}
+    known = {name: estimate for name, estimate in estimates.items() if estimate is not None}
+    wanted = claim.highest if claim.highest is not None else claim.lowest
+    if not known or (wanted is not None and wanted not in known):
+        return Verdict(claim, None, "not measured yet")
+    missing = len(estimates) - len(known)
+    if wanted is not None:
+        return _judge_best(claim, part_results, wanted, known, missing)
+    return _judge_bound(claim, known, missing)
+
+
+def _judge_bound(claim: Claim, known: dict[str, Estimate], missing: int) -> Verdict:
+    is_upper = claim.at_most is not None
+    bound = claim.at_most if claim.at_most is not None else claim.at_least or 0.0
+    name, worst = (max if is_upper else min)(known.items(), key=lambda item: item[1].mean)
+    met = worst.mean <= bound if is_upper else worst.mean >= bound
+    unit = _get_unit(claim)
+    words = f"{worst}{unit}{f' at {name}, the worst of {len(known)}' if name else ''}; "
+    words += f"wanted at {'most' if is_upper else 'least'} {bound:g}{unit}"
+    broken = [
+        f"{points} ({estimate})"
+        for points, estimate in known.items()
+        if points and not (estimate.mean <= bound if is_upper else estimate.mean >= bound)
+    ]
+    if len(broken) > 1:
+        words += f"; missed at {', '.join(broken)}"
+    edge = worst.high if is_upper else worst.low
+    if met and edge is not None:
+        whole = edge <= bound if is_upper else edge >= bound
+        words += ", by the whole interval" if whole else ", by the mean, not by the whole interval"
+    if missing:
+        words += f"; {missing} of {missing + len(known)} points are not measured"
+        return Verdict(claim, None if met else False, words)
+    return Verdict(claim, met, words)
+
+
+def _judge_best(
+    claim: Claim, part_results: PartResults, wanted: str, known: dict[str, Estimate], missing: int
+) -> Verdict:
+    best = (max if claim.highest is not None else min)(known, key=lambda name: known[name].mean)
+    unit = MEASURES[claim.measure].unit
+    words = f"{best} with {known[best]} {unit}"
+    if best != wanted:
+        places = (part_results.place({**dict(claim.of), str(claim.over): name}) for name in (best, wanted))
+        gap = _subtract(*(part_results.get_values(points, claim.measure) for points in places))
+        is_clear = gap is not None and gap.low is not None and gap.high is not None and not gap.low <= 0 <= gap.high
+        words += (
+            f"; {wanted} has {known[wanted]} {unit}, {f'{gap} {unit} apart' if is_clear else 'no clear difference'}"
+        )
+    if missing:
+        words += f"; {show_count(missing, 'point')} not measured"
+    return Verdict(claim, best == wanted, words)
+
+
+def _list_places(claim: Claim, part_results: PartResults) -> list[str]:
+    if claim.over is None:
+        return [""]
+    left_out = dict(claim.less or ()).get(claim.over)
+    return [point.name for point in part_results.part.get_axis(claim.over).points if point.name != left_out]
+
+
+def _estimate(claim: Claim, part_results: PartResults, name: str) -> Estimate | None:
+    """Return the value that a claim checks at the point ``name`` of its axis ``over``.
+
+    It is the mean over all seeds.
+    """
+    over = {} if claim.over is None else {claim.over: name}
+    values = part_results.get_values(part_results.place({**dict(claim.of), **over}), claim.measure)
+    if claim.less is None:
+        return estimate_mean(list(values.values()), MEASURES[claim.measure].possible) if values else None
+    return _subtract(values, part_results.get_values(part_results.place({**over, **dict(claim.less)}), claim.measure))
+
+
+def _subtract(values: Mapping[int, float], others: Mapping[int, float]) -> Estimate | None:
+    gaps = [value - others[seed] for seed, value in values.items() if seed in others]
+    return estimate_mean(gaps) if gaps else None
+
+
+def _get_unit(claim: Claim) -> str:
+    unit = MEASURES[claim.measure].unit
+    if claim.less is not None and unit == "%":
+        return " points"
+    return f" {unit}" if unit else ""

@@ -1,0 +1,283 @@
+"""The cells of an experiment: each is one simulation with one seed, identified by a digest of all its inputs.
+
+::
+
+    DIR/experiment.yaml   the experiment      DIR/runs.jsonl       seconds, memory and machine of each cell's run
+    DIR/cells/            results             DIR/failures.jsonl   cells that failed, with the reason
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import hashlib
+import itertools
+import json
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any
+
+from flobc.adapters.filesystem.atomic_files import read_regular, remove_unfinished, write_atomically
+from flobc.chain.run_directory import settings_to_json
+from flobc.config.yaml_loader import SourceFile, build_node, merge, write_node
+from flobc.errors import DataError, UsageError
+from flobc.experiments.definition import Experiment, Part, Point
+from flobc.experiments.metrics import Outcome, Record
+from flobc.learning.data.download import SOURCES
+from flobc.learning.data.idx import find_image_set
+from flobc.simulation.scenario_loader import SimulationSpec, check_simulation
+from flobc.version import __version__
+
+FORMAT = 2
+"""Increase this when the content of records changes, so that older records are not reused."""
+_QUICK_ROUNDS = 3
+_MACHINE = ("data_directory", "workers", "device")
+
+
+@dataclass(frozen=True)
+class Cell:
+    """One simulation of a part of an experiment.
+
+    ``points``: the name of each axis with the name of the cell's point on this axis. ``text`` is the whole scenario as
+    YAML. ``leakage`` and ``position`` are those of the points. Cells that differ only in the position are one cell,
+    because an attack is measured from all positions at once.
+    """
+
+    part: str
+    points: tuple[tuple[str, str], ...]
+    seed: int
+    text: str
+    centralised: str | None
+    leakage: str | None
+    position: str | None
+    digest: str
+    data_set: Path | None = None
+    """Directory of the public data set that the task reads; None if the task has its own data."""
+    attack: str | None = None
+    """The attack that this cell tries, if its point has ``worst_of``."""
+
+    @property
+    def name(self) -> str:
+        """The name that users see, such as ``sync/bsp/seed-1``."""
+        attack = () if self.attack is None else (self.attack,)
+        return "/".join((self.part, *(point for _, point in self.points), *attack, f"seed-{self.seed}"))
+
+
+@dataclass(frozen=True)
+class Extent:
+    """How much of an experiment to run.
+
+    ``seeds``: number of seeds instead of the experiment's own. ``quick``: few rounds. ``rounds``: number of rounds
+    instead of each simulation's own.
+    """
+
+    seeds: int | None = None
+    quick: bool = False
+    data_directory: Path | None = None
+    rounds: int | None = None
+
+
+def list_cells(name: str, experiment: Experiment, extent: Extent) -> list[Cell]:
+    """Return every cell of every part. **Raises** UsageError that names file, line and key of an invalid simulation."""
+    return [cell for part in experiment.parts for cell in _iterate_cells(name, experiment, part, extent)]
+
+
+def list_combinations(part: Part) -> list[tuple[Point, ...]]:
+    """Return the combinations of points to measure.
+
+    Each combination has one point of every axis, in the order of the axes.
+    """
+    points = [axis.points for axis in part.axes]
+    if part.vary == "grid":
+        return list(itertools.product(*points))
+    first = tuple(axis_points[0] for axis_points in points)
+    others = [
+        (*first[:index], point, *first[index + 1 :])
+        for index, axis_points in enumerate(points)
+        for point in axis_points[1:]
+    ]
+    return [first, *others]
+
+
+def count_seeds(experiment: Experiment, part: Part, extent: Extent) -> int:
+    """Return the number of seeds per point."""
+    return extent.seeds or (1 if extent.quick else part.seeds or experiment.seeds)
+
+
+def _iterate_attacks(part: Part) -> Iterator[tuple[tuple[Point, ...], str | None]]:
+    """Yield each combination of points with each attack of its ``worst_of``, or with None if it has none."""
+    for points in list_combinations(part):
+        attacks: list[str | None] = [attack for point in points for attack in point.worst_of]
+        for attack in attacks or [None]:
+            yield points, attack
+
+
+def _iterate_cells(name: str, experiment: Experiment, part: Part, extent: Extent) -> Iterator[Cell]:
+    names = [axis.name for axis in part.axes]
+    for points, attack in _iterate_attacks(part):
+        pieces = [experiment.simulation, part.simulation, *(point.simulation for point in points)]
+        if attack is not None:
+            pieces.append(build_node({"attacks": {"trainers": [attack]}}))
+        if extent.quick:
+            pieces += [build_node({"run": {"rounds": _QUICK_ROUNDS}}), experiment.quick]
+        if extent.rounds is not None:
+            pieces.append(build_node({"run": {"rounds": extent.rounds}}))
+        for seed in range(1, count_seeds(experiment, part, extent) + 1):
+            node = build_node({})
+            for piece in (*pieces, build_node({"run": {"seed": seed}})):
+                node = node if piece is None else merge(node, piece)
+            centralised, leakage, position = (
+                next((value for point in points if (value := getattr(point, name)) is not None), None)
+                for name in ("centralised", "leakage", "position")
+            )
+            named = tuple(zip(names, (point.name for point in points), strict=True))
+            simulation = check_simulation(SourceFile(name), node, data_directory=extent.data_directory)
+            digest = compute_digest(simulation, centralised, leakage)
+            kinds = centralised, leakage, position
+            yield Cell(part.name, named, seed, write_node(node), *kinds, digest, find_data_set(simulation), attack)
+
+
+def find_data_set(simulation: SimulationSpec) -> Path | None:
+    """Return the directory of the task's public data set, which may not exist yet; None if the task needs no files."""
+    name = simulation.settings.task.partition(":")[0]
+    directory = simulation.settings.data_directory
+    if name not in SOURCES or directory is None:
+        return None
+    return find_image_set(name, directory) or directory / name
+
+
+def compute_digest(simulation: SimulationSpec, centralised: str | None, leakage: str | None = None) -> str:
+    """Return a digest of everything that a cell's result depends on, except the machine."""
+    settings = settings_to_json(simulation.settings)
+    for name in (*_MACHINE, "preset"):
+        del settings[name]
+    scenario = simulation.scenario
+    parts = (scenario.network, scenario.speeds, scenario.churn, scenario.partitions, scenario.clocks, scenario.attacks)
+    data = {
+        "format": FORMAT,
+        "version": __version__,
+        "settings": settings,
+        "params": dataclasses.asdict(simulation.settings.params),
+        "run": [scenario.run.participation, scenario.run.admission, scenario.run.time_limit],
+        "simulation": [repr(part) for part in parts],
+        "centralised": centralised,
+        **({} if leakage is None else {"leakage": leakage}),  # results of cells without it stay valid
+    }
+    return hashlib.sha256(json.dumps(data, sort_keys=True).encode()).hexdigest()[:32]
+
+
+SOURCE = "experiment.yaml"
+CELLS = "cells"
+RUNS = "runs.jsonl"
+FAILURES = "failures.jsonl"
+_MAX_BYTES = 1 << 28
+
+
+@dataclass(frozen=True)
+class Run:
+    """Resources that one cell used on its machine. They are not part of the results, which must be reproducible."""
+
+    cell: str
+    seconds: float
+    memory_bytes: int
+    machine: str
+
+
+@dataclass(frozen=True)
+class Failure:
+    """A cell that ended without a result."""
+
+    cell: str
+    name: str
+    reason: str
+
+
+def has_cell(directory: Path, cell: Cell) -> bool:
+    """Return whether an experiment's directory contains the result of a cell. Return False if there is no directory."""
+    return (directory / CELLS / f"{cell.digest}.json").is_file()
+
+
+class CellStore:
+    """The files of one experiment. **Raises** UsageError if the directory contains other files."""
+
+    def __init__(self, directory: Path, text: str) -> None:
+        directory.mkdir(parents=True, exist_ok=True)
+        if not (directory / SOURCE).is_file() and any(directory.iterdir()):
+            raise UsageError(f"{directory} is not empty and holds no experiment; choose another --output.")
+        self.directory = directory
+        write_atomically(directory / SOURCE, [text.encode()])
+        (directory / CELLS).mkdir(exist_ok=True)
+        remove_unfinished(directory / CELLS)
+        self._runs = {run.cell: run for run in self._load_runs()}
+        self.failures: dict[str, Failure] = {}
+
+    @property
+    def machines(self) -> list[str]:
+        """All machines on which cells were measured."""
+        return sorted({run.machine for run in self._runs.values()})
+
+    def find(self, cell: Cell) -> Outcome | None:
+        """Return a cell's result, or None if the cell was not run. **Raises** DataError if its file is damaged."""
+        path = self._get_path(cell.digest)
+        data = read_regular(path, _MAX_BYTES)
+        if data is None:
+            return None
+        try:
+            record: Record = json.loads(data)
+            if record["cell"] != cell.digest:
+                raise ValueError(f"it belongs to the cell {record['cell']}")
+        except (ValueError, KeyError, TypeError) as error:
+            raise DataError(f"{path} is damaged ({error}); delete it and repeat the command.") from error
+        run = self._runs.get(cell.digest)
+        return Outcome(record, None if run is None else run.seconds, None if run is None else run.memory_bytes)
+
+    def keep(self, cell: Cell, record: Record, run: Run) -> None:
+        """Store a cell's result.
+
+        The cell's own file is written last, so if this file exists, the result is complete.
+        """
+        self._runs[run.cell] = run
+        write_lines(self.directory / RUNS, [asdict(each) for _, each in sorted(self._runs.items())])
+        if self.failures.pop(cell.digest, None) is not None:
+            self._write_failures()
+        write_atomically(self._get_path(cell.digest), [encode_record(cell, record)])
+
+    def keep_failure(self, cell: Cell, reason: str) -> None:
+        """Store why a cell failed. The next run of the experiment tries the cell again."""
+        self.failures[cell.digest] = Failure(cell.digest, cell.name, reason)
+        self._write_failures()
+
+    def finish(self) -> None:
+        """Remove the failures of earlier runs from ``failures.jsonl``. Failures of this run stay in it."""
+        self._write_failures()
+
+    def _write_failures(self) -> None:
+        path = self.directory / FAILURES
+        if self.failures:
+            write_lines(path, [asdict(failure) for _, failure in sorted(self.failures.items())])
+        else:
+            path.unlink(missing_ok=True)
+
+    def _get_path(self, digest: str) -> Path:
+        return self.directory / CELLS / f"{digest}.json"
+
+    def _load_runs(self) -> list[Run]:
+        runs = []
+        text = (read_regular(self.directory / RUNS, _MAX_BYTES) or b"").decode(errors="replace")
+        for line in text.splitlines():
+            with contextlib.suppress(ValueError, TypeError):
+                runs.append(Run(**json.loads(line)))
+        return runs
+
+
+def encode_record(cell: Cell, record: Record) -> bytes:
+    """Return the content of a cell's file: its result, and the scenario with which anyone can repeat the cell."""
+    data = {"cell": cell.digest, "centralised": cell.centralised, "scenario": cell.text, **record}
+    lines = ",\n".join(f'"{name}": {json.dumps(data[name], separators=(",", ":"))}' for name in data)
+    return f"{{\n{lines}\n}}\n".encode()
+
+
+def write_lines(path: Path, rows: list[dict[str, Any]]) -> None:
+    """Write one JSON object per line."""
+    write_atomically(path, ["".join(json.dumps(row, sort_keys=True) + "\n" for row in rows).encode()])

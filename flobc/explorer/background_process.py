@@ -1,0 +1,117 @@
+"""Run the explorer as a service, or as a process beside a run."""
+
+from __future__ import annotations
+
+import logging
+import multiprocessing
+import os
+import signal
+import socket
+import threading
+from multiprocessing.connection import Connection, wait
+from pathlib import Path
+
+from flobc.chain.annotations import Annotations, find_notes, load_names
+from flobc.chain.readers.following import DirectorySource, LedgerSource
+from flobc.chain.run_directory import is_run_directory, load_genesis_file
+from flobc.explorer.server import WebServer, describe_listener, open_listener
+from flobc.explorer.state import Explorer
+from flobc.runtime.disk_usage import DiskUsageMonitor
+from flobc.runtime.event_loop import EventLoop
+from flobc.runtime.settings import ExplorerSettings, split_addresses
+
+HOST = "127.0.0.1"
+NICENESS = 10
+"""Low priority, so that pages do not slow down training."""
+POLL_S = 0.1
+STOP_S = 10.0
+
+
+class BackgroundExplorer:
+    """Serves a run's directory as web pages on this machine, until ``stop`` or the end of this process.
+
+    **Raises** UsageError if the port is not available.
+    """
+
+    def __init__(self, port: int) -> None:
+        self._listener = open_listener(f"{HOST}:{port}")
+        self.address = describe_listener(self._listener, HOST)
+        # Spawn, because a forked process would inherit locks that the run's threads hold.
+        self._context = multiprocessing.get_context("spawn")
+        self._process: multiprocessing.process.BaseProcess | None = None
+        self._ending, self._end = self._context.Pipe(duplex=False)
+
+    def start(self, root: Path) -> None:
+        """Serve the run in ``root`` as soon as it exists.
+
+        Call this on the main thread, because it sets signal handlers.
+        """
+        arguments = (root, self._listener, self._ending)
+        self._process = self._context.Process(target=_serve, args=arguments, name="flobc-explorer", daemon=True)
+        before = signal.signal(signal.SIGINT, signal.SIG_IGN)  # the new process inherits this and ignores Ctrl-C
+        try:
+            self._process.start()
+        finally:
+            signal.signal(signal.SIGINT, before)
+        self._listener.close()
+        self._ending.close()
+
+    def wait(self) -> None:
+        """Wait until the explorer ends. Without ``stop``, it ends only after an error."""
+        if self._process is not None:
+            self._process.join()
+
+    def stop(self) -> None:
+        """Stop the explorer and delete its index."""
+        self._listener.close()
+        self._ending.close()
+        self._end.close()
+        if self._process is not None:
+            self._process.join(STOP_S)
+            if self._process.is_alive():
+                self._process.kill()
+                self._process.join()
+
+
+def _serve(root: Path, listener: socket.socket, ending: Connection) -> None:
+    """Run the explorer until the run's process ends or closes its end of the pipe."""
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        # Ctrl-C reaches this process too, but only the run's process decides when to stop
+        signal.signal(number, signal.SIG_IGN)
+    os.nice(NICENESS)
+    is_over = threading.Event()
+    threading.Thread(target=_watch, args=(ending, is_over), name="flobc-parent", daemon=True).start()
+    while not is_run_directory(root):
+        if is_over.wait(POLL_S):
+            return
+    server = WebServer(Explorer(DirectorySource(root), is_trusted=True, notes=find_notes(root)))
+    server.start_on(listener, HOST)
+    try:
+        is_over.wait()
+    finally:
+        server.stop()
+
+
+def _watch(ending: Connection, is_over: threading.Event) -> None:
+    """Wait until the run's process closes the pipe or ends, then set ``is_over``."""
+    wait([ending])
+    is_over.set()
+
+
+logger = logging.getLogger(__name__)
+
+
+def run_explorer(settings: ExplorerSettings, loop: EventLoop) -> None:
+    """Run an explorer until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
+    files = settings.get_web_files()
+    genesis = load_genesis_file(settings.genesis)
+    source = LedgerSource(split_addresses(settings.ledgers), settings.build_tls(), genesis)
+    notes = Annotations({} if settings.names is None else load_names(settings.names), rounds=settings.rounds or None)
+    server = WebServer(Explorer(source, True, settings.data, loop.metrics, notes), files)
+    try:
+        logger.info("serving the explorer on %s", server.start(settings.listen))
+        if settings.data is not None:
+            DiskUsageMonitor(loop.metrics, settings.data).watch(loop)
+        loop.run()
+    finally:
+        server.stop()

@@ -1,0 +1,330 @@
+"""Request handlers of the pages: they read the request, query the index or the source, and render a template."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+from urllib.parse import urlsplit
+
+from starlette.concurrency import run_in_threadpool
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import HTMLResponse, JSONResponse, RedirectResponse, Response
+
+from flobc.chain.contribution import MEANING, TITLES, choose_extremes, describe_range, find_obstacle, list_cells
+from flobc.config.privacy_defaults import get_epsilon
+from flobc.explorer.block_analysis import count_summable, read_statement
+from flobc.explorer.index import Row, describe_outcome
+from flobc.explorer.queries import MIN_PREFIX, SearchResult
+from flobc.explorer.state import Explorer
+from flobc.explorer.svg_charts import SHORT_DIGITS, Bar, Series, draw_bars, draw_chart
+from flobc.protocol.blocks import Block, UpdateProof, compute_header_digest, find_update_proof
+from flobc.protocol.consensus.erasure import count_forgetting
+from flobc.protocol.encoding import encode
+from flobc.protocol.genesis import SCORE_ONE, get_chain_id
+from flobc.protocol.trust import WEIGHT_ONE
+
+MAX_QUERY = 200
+MAX_NAME = 20
+"""A name in a chart has at most so many characters."""
+_HEX = re.compile(r"[0-9a-f]{1,64}")
+_DIGEST = re.compile(r"[0-9a-fA-F]{64}")
+_HEIGHT = re.compile(r"\d{1,18}")
+
+
+def read_height(explorer: Explorer, text: str) -> int:
+    """Return a height for which the chain has a block. **Raises** HTTPException."""
+    if not _HEIGHT.fullmatch(text):
+        raise HTTPException(404, "A block's height is a whole number; to find a block by its digest, use the search.")
+    height = int(text)
+    newest = explorer.index.height
+    if not 1 <= height <= newest:
+        has = f"the blocks 1 to {newest}" if newest else "no blocks yet"
+        raise HTTPException(404, f"There is no block {height}: the explorer knows {has}.")
+    return height
+
+
+def read_digest(text: str, what: str) -> bytes:
+    """Return a complete digest or key. **Raises** HTTPException."""
+    if not _DIGEST.fullmatch(text):
+        raise HTTPException(
+            404, f"{what} has 64 hexadecimal digits; if you know only the first digits, use the search."
+        )
+    return bytes.fromhex(text)
+
+
+def read_start(request: Request, name: str) -> int | None:
+    """Return the position in a list at which the requested page starts, or None for the first page.
+
+    **Raises** HTTPException.
+    """
+    text = request.query_params.get(name)
+    if text is None:
+        return None
+    if not _HEIGHT.fullmatch(text):
+        raise HTTPException(404, "This page of the list does not exist; go back to its beginning.")
+    return int(text)
+
+
+def read_query(request: Request) -> str:
+    """Return the search text without surrounding spaces and ``#``, which people often copy too."""
+    return request.query_params.get("q", "")[:MAX_QUERY].strip().removeprefix("#").strip()
+
+
+def search(explorer: Explorer, text: str) -> list[SearchResult]:
+    """Return everything that matches ``query``: a height, or the first digits of a digest, id or key."""
+    results = []
+    if _HEIGHT.fullmatch(text) and 1 <= int(text) <= explorer.index.height:
+        results.append(SearchResult("block", text, f"/blocks/{int(text)}"))
+    digits = text.lower().removeprefix("0x")
+    if not _HEX.fullmatch(digits) or len(digits) < MIN_PREFIX:
+        return results
+    genesis = explorer.source.genesis
+    if get_chain_id(genesis).hex().startswith(digits):
+        results.append(SearchResult("chain", get_chain_id(genesis).hex(), "/"))
+    for key in genesis.validators:
+        if key.hex().startswith(digits):
+            results.append(SearchResult("validator", key.hex(), f"/validators/{key.hex()}"))
+    for key in explorer.queries.find_trainers(digits):
+        results.append(SearchResult("trainer", key.hex(), f"/trainers/{key.hex()}"))
+    return results + explorer.queries.search(digits)
+
+
+def is_own_page(request: Request) -> bool:
+    """Return whether to accept a POST request. Requests from pages of other sites are refused."""
+    origin = request.headers.get("origin")
+    return origin is None or origin == "null" or urlsplit(origin).netloc == request.headers.get("host")
+
+
+class Pages:
+    """Request handlers of one explorer.
+
+    Queries to the index run on the event loop. Requests to the source run on threads, because they can take longer.
+    """
+
+    def __init__(self, explorer: Explorer) -> None:
+        self._explorer = explorer
+        self._queries = explorer.queries
+        self._genesis = encode(explorer.source.genesis)
+
+    async def overview(self, _: Request) -> Response:
+        """Height, charts, health and the newest blocks and updates."""
+        return self._answer("overview.html", live=self._explorer.render_live())
+
+    async def blocks(self, request: Request) -> Response:
+        """All blocks, in pages."""
+        return self._answer("blocks.html", page=self._queries.list_blocks(read_start(request, "before")))
+
+    async def block(self, request: Request) -> Response:
+        """One block with all its content."""
+        height = read_height(self._explorer, request.path_params["height"])
+        block = await run_in_threadpool(self._require_block, height)
+        defect = await run_in_threadpool(self._explorer.find_defect, block, height)
+        return self._answer(
+            "block.html",
+            height=height,
+            block=block,
+            digest=compute_header_digest(block.header),
+            outcomes=[describe_outcome(item) for item in block.body.decisions],
+            defect=defect,
+            next_row=self._queries.read_block(height + 1),
+        )
+
+    async def block_bytes(self, request: Request) -> Response:
+        """The encoded block. Browsers need it to verify the page."""
+        height = read_height(self._explorer, request.path_params["height"])
+        block = await run_in_threadpool(self._require_block, height)
+        following = self._queries.read_block(height + 1)
+        return JSONResponse(
+            {
+                "header": encode(block.header).hex(),
+                "seals": [encode(seal).hex() for seal in block.certificate],
+                "decisions": [encode(item).hex() for item in block.body.decisions],
+                "passes": [encode(item).hex() for item in block.body.passes],
+                "next_parent": None if following is None else following["parent"].hex(),
+            }
+        )
+
+    async def genesis(self, request: Request) -> Response:
+        """The encoded genesis, whose digest is the chain's id; browsers read the validators' keys from it."""
+        headers = {"etag": f'"{get_chain_id(self._explorer.source.genesis).hex()}"'}
+        if request.headers.get("if-none-match") == headers["etag"]:
+            return Response(status_code=304, headers=headers)  # a genesis with thousands of members is large
+        return Response(self._genesis, media_type="application/octet-stream", headers=headers)
+
+    async def update(self, request: Request) -> Response:
+        """One update: its trainer, its votes and its outcome."""
+        row, block, proof = await self._find_update(request)
+        body = block.body
+        index = proof.inclusion.index
+        return self._answer(
+            "update.html",
+            row=row,
+            block=block,
+            decision=proof.decision,
+            outcome=describe_outcome(proof.decision),
+            header=body.headers[index] if index < len(body.headers) else None,
+            votes=body.votes[index].votes if index < len(body.votes) else (),
+            defect=await run_in_threadpool(self._explorer.find_defect, block, row["height"]),
+        )
+
+    async def update_bytes(self, request: Request) -> Response:
+        """An update's proof. Browsers need it to verify the page."""
+        _, block, proof = await self._find_update(request)
+        index = proof.inclusion.index
+        votes = block.body.votes[index] if index < len(block.body.votes) else None
+        return JSONResponse(
+            {
+                "header": encode(proof.header).hex(),
+                "seals": [encode(seal).hex() for seal in proof.certificate],
+                "decision": encode(proof.decision).hex(),
+                "votes": None if votes is None else encode(votes).hex(),
+                "index": index,
+                "size": proof.header.num_decisions,
+                "path": [item.hex() for item in proof.inclusion.path],
+            }
+        )
+
+    async def trainers(self, request: Request) -> Response:
+        """All trainers by trust."""
+        return self._answer("trainers.html", page=self._queries.list_trainers(read_start(request, "first") or 0))
+
+    async def trainer(self, request: Request) -> Response:
+        """One trainer: trust and weight over time, and its updates."""
+        key = read_digest(request.path_params["key"], "A trainer's key")
+        standing = self._queries.read_standing(key)
+        counts = self._queries.count_outcomes(key)
+        if standing is None and not counts:
+            raise HTTPException(404, f"There is no trainer {key.hex()[:12]} in any block; see the list of trainers.")
+        trust = [(row["height"], 100 * row["share"]) for row in self._queries.read_trust_curve(key)]
+        curve = self._queries.read_weight_curve(key)
+        weight = [(row["height"], 100 * row["weight"] / WEIGHT_ONE) for row in curve]
+        score = [(row["height"], row["score"] / SCORE_ONE) for row in curve]
+        return self._answer(
+            "trainer.html",
+            key=key,
+            standing=standing,
+            counts=counts,
+            notices=self._explorer.list_notices([key]),
+            page=self._queries.list_updates(key, read_start(request, "before")),
+            epsilon=await run_in_threadpool(self._find_epsilon, key),
+            trust_chart=draw_chart(
+                "Shares",
+                "per cent",
+                [Series("share of trust", trust), Series("weight in the model", weight)],
+                from_zero=True,
+            ),
+            score_chart=draw_chart("Score", "share of the loss", [Series("the validators' combined score", score)]),
+        )
+
+    async def contribution(self, request: Request) -> Response:
+        """The contribution statement for a range of blocks; by default, for as many of the newest as a page can sum."""
+        obstacle = find_obstacle(self._explorer.source.genesis)
+        if obstacle is not None:
+            return self._answer("contribution.html", obstacle=obstacle)
+        given = [request.query_params.get(name) for name in ("from", "to")]
+        first, last = (None if text is None else read_height(self._explorer, text) for text in given)
+        if first is not None and last is not None and first > last:
+            raise HTTPException(404, f"There are no blocks from {first} to {last}; swap the two heights.")
+        return await run_in_threadpool(self._answer_contribution, first or 1, last or self._explorer.index.height)
+
+    def _answer_contribution(self, first: int, last: int) -> Response:
+        explorer = self._explorer
+        start = max(first, last + 1 - count_summable(explorer.index, last))
+        statement = read_statement(explorer.source.genesis, explorer.index, start, last)
+        names = explorer.notes.names
+        bars = [
+            Bar(names.get(item.trainer, item.trainer.hex()[:SHORT_DIGITS])[:MAX_NAME], item.value, item.error or 0.0)
+            for item in choose_extremes(statement.contributions)
+        ]
+        return self._answer(
+            "contribution.html",
+            obstacle=None,
+            statement=statement,
+            is_shortened=start > first,
+            meaning=MEANING,
+            covered=describe_range(statement),
+            titles=TITLES,
+            rows=[(item, list_cells(item, "")) for item in statement.contributions],
+            chart=draw_bars("Contribution by trainer", "fall of the validators' loss", bars),
+        )
+
+    def _find_epsilon(self, key: bytes) -> float | None:
+        """Return the epsilon that a trainer had spent after its newest update in a block; None if it is unknown."""
+        privacy = self._explorer.source.genesis.params.privacy
+        newest = self._queries.list_updates(key).rows[:1]
+        if not privacy.noise or not newest:
+            return None
+        headers = self._require_block(newest[0]["height"]).body.headers
+        return get_epsilon(privacy, max((each.updates for each in headers if each.trainer == key), default=0))
+
+    async def validators(self, _: Request) -> Response:
+        """All validators, with their numbers of votes and seals."""
+        keys = self._explorer.source.genesis.validators
+        core = self._explorer.follower.core
+        forgetting = (0, 0) if core is None else count_forgetting(core)
+        rows = [(key, self._queries.read_work(key)) for key in keys]
+        return self._answer(
+            "validators.html", rows=rows, forgetting=forgetting, notices=self._explorer.list_notices(keys)
+        )
+
+    async def validator(self, request: Request) -> Response:
+        """One validator: its seals, its votes, and their distance from the median."""
+        key = read_digest(request.path_params["key"], "A validator's key")
+        if key not in self._explorer.source.genesis.validators:
+            raise HTTPException(
+                404, f"There is no validator {key.hex()[:12]} in the genesis; see the list of validators."
+            )
+        curve = [(row["height"], row["distance"] / SCORE_ONE) for row in self._queries.read_work_curve(key)]
+        return self._answer(
+            "validator.html",
+            key=key,
+            work=self._queries.read_work(key),
+            notices=self._explorer.list_notices([key]),
+            page=self._queries.list_work(key, read_start(request, "before")),
+            chart=draw_chart("Distance from the median score", "share of the loss", [Series("mean of a block", curve)]),
+        )
+
+    async def search(self, request: Request) -> Response:
+        """Search for a height, or the first digits of a digest, id or key."""
+        query = read_query(request)
+        results = search(self._explorer, query)
+        if len(results) == 1:
+            return RedirectResponse(results[0].path, 303)
+        return self._answer("search.html", 200 if results or not query else 404, query=query, found=results)
+
+    async def alive(self, _: Request) -> Response:
+        """Liveness probe: the process answers."""
+        return Response("alive\n", media_type="text/plain")
+
+    async def ready(self, _: Request) -> Response:
+        """Readiness probe: succeeds once the index has caught up with the source, even if the source fails later."""
+        condition = self._explorer.follower.condition
+        is_ready = condition.target is not None and condition.height >= condition.target
+        return Response(f"{condition.word}\n", 200 if is_ready else 503, media_type="text/plain")
+
+    def _answer(self, template: str, status: int = 200, **values: Any) -> Response:
+        return HTMLResponse(self._explorer.render(template, **values), status)
+
+    def _require_block(self, height: int) -> Block:
+        """Return a block from the source. **Raises** HTTPException, TransientError, DataError."""
+        block = self._explorer.read_block(height)
+        if block is None:
+            raise HTTPException(404, f"{self._explorer.source.name} no longer has block {height}; use another ledger.")
+        return block
+
+    async def _find_update(self, request: Request) -> tuple[Row, Block, UpdateProof]:
+        """Return an update's row, its block and its proof. **Raises** HTTPException, TransientError, DataError."""
+        update = read_digest(request.path_params["update"], "An update's id")
+        row = self._queries.find_update(update)
+        if row is None:
+            raise HTTPException(
+                404, f"There is no update {update.hex()[:12]} in any block; it may still wait for votes."
+            )
+        block = await run_in_threadpool(self._require_block, row["height"])
+        proof = find_update_proof(block, update)
+        if proof is None:
+            raise HTTPException(
+                404, f"Block {block.height} no longer contains update {update.hex()[:12]}; see the block's page."
+            )
+        return row, block, proof

@@ -1,0 +1,268 @@
+"""The queries of the pages: totals, lists, curves and search. A page has at most ``PAGE`` rows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from flobc.explorer.index import Index, Row
+
+PAGE = 50
+MAX_POINTS = 400
+"""Largest number of points in a curve. A screen could not show more points."""
+RATE_BLOCKS = 20
+"""Number of newest blocks from which the rounds per minute are computed."""
+MIN_PREFIX = 4
+UNUSED = ("superseded", "duplicate", "left out")
+"""Outcomes of updates that were neither accepted nor rejected."""
+MAX_FOUND = 20
+
+
+@dataclass(frozen=True)
+class Page:
+    """One page of a list, newest first.
+
+    ``older``, ``newer``: positions at which the neighbouring pages start, or None.
+    """
+
+    rows: Sequence[Row]
+    older: int | None
+    newer: int | None
+
+
+class Totals(NamedTuple):
+    """Counts over the whole chain."""
+
+    accepted: int = 0
+    rejected: int = 0
+    unused: int = 0
+    evidence: int = 0
+    size_bytes: int = 0
+    broken: int = 0
+
+
+@dataclass(frozen=True)
+class SearchResult:
+    """A search result: its ``kind``, its name, and the path of its page."""
+
+    kind: str
+    name: str
+    path: str
+
+
+class Queries:
+    """Queries to one index; their cost does not grow with the chain."""
+
+    def __init__(self, index: Index) -> None:
+        self._index = index
+        self._totals = (index.beginnings, 0, Totals())
+
+    def read_totals(self) -> Totals:
+        """Return the totals. They are cached, so that only blocks since the last call are read."""
+        beginnings, upto, before = self._totals
+        if beginnings != self._index.beginnings:
+            beginnings = self._index.beginnings
+            upto = 0
+            before = Totals()
+        height = self._index.height
+        (row,) = self._index.select(
+            "SELECT TOTAL(accepted), TOTAL(rejected), TOTAL(unused), TOTAL(evidence), TOTAL(size_bytes), COUNT(defect)"
+            " FROM blocks WHERE height > ? AND height <= ?",
+            *(upto, height),
+        )
+        totals = Totals(*(old + int(new) for old, new in zip(before, row, strict=True)))
+        self._totals = (beginnings, height, totals)
+        return totals
+
+    def read_block(self, height: int) -> Row | None:
+        """Return a block's row, or None."""
+        return self._index.select_one("SELECT * FROM blocks WHERE height = ?", height)
+
+    def list_blocks(self, before: int | None = None, count: int = PAGE) -> Page:
+        """Return blocks below the height ``before`` (default: the newest blocks)."""
+        return self._turn("SELECT * FROM blocks WHERE height < ? ORDER BY height DESC LIMIT ?", before, count)
+
+    def list_broken(self) -> Sequence[Row]:
+        """Return the first invalid blocks."""
+        return self._index.select(
+            "SELECT height, defect FROM blocks WHERE defect IS NOT NULL ORDER BY height LIMIT ?", MAX_FOUND
+        )
+
+    def list_latest_updates(self, count: int) -> Sequence[Row]:
+        """Return the newest decided updates."""
+        return self._index.select(
+            "SELECT * FROM updates WHERE height > ? ORDER BY height DESC, place LIMIT ?",
+            self._index.height - count,
+            count,
+        )
+
+    def find_update(self, update: bytes) -> Row | None:
+        """Return an update's row, or None if no block contains it."""
+        return self._index.select_one("SELECT * FROM updates WHERE id = ?", update)
+
+    def list_updates(self, trainer: bytes, before: int | None = None) -> Page:
+        """Return a trainer's updates below the height ``before``; updates of one block stay on one page."""
+        top = self._index.height + 1 if before is None else before
+        rows = self._index.select(
+            "SELECT * FROM updates WHERE trainer = ? AND height < ? ORDER BY height DESC, place LIMIT ?",
+            trainer,
+            top,
+            PAGE + 1,
+        )
+        older = None
+        if len(rows) > PAGE:
+            cut = rows[PAGE]["height"]
+            # a block's updates stay together, unless one block alone fills the page
+            kept = [row for row in rows[:PAGE] if row["height"] > cut] or rows[:PAGE]
+            rows = kept
+            older = kept[-1]["height"]
+        return Page(rows, older, None if before is None else self._index.height + 1)
+
+    def list_trainers(self, first: int = 0) -> Page:
+        """Return the trainers, sorted from most to least trust, at the newest height with a known state.
+
+        The numbers of updates and the mean score are over all blocks.
+        """
+        rows = self._index.select(
+            "SELECT trainer, share, probation, SUM(score) / SUM(number) score,"
+            " COALESCE(SUM(number) FILTER (WHERE outcome = 'accepted'), 0) accepted,"
+            f" COALESCE(SUM(number) FILTER (WHERE outcome NOT IN {('accepted', *UNUSED)}), 0) rejected"
+            " FROM trust LEFT JOIN outcomes USING (trainer) WHERE height = (SELECT MAX(height) FROM trust)"
+            " GROUP BY trainer ORDER BY share DESC, trainer LIMIT ? OFFSET ?",
+            PAGE + 1,
+            first,
+        )
+        older = first + PAGE if len(rows) > PAGE else None
+        return Page(rows[:PAGE], older, max(0, first - PAGE) if first else None)
+
+    def count_outcomes(self, trainer: bytes) -> Sequence[Row]:
+        """Return, for each outcome, the number and the mean score of a trainer's updates."""
+        return self._index.select(
+            "SELECT outcome, number, score / number score FROM outcomes WHERE trainer = ? ORDER BY number DESC",
+            trainer,
+        )
+
+    def read_standing(self, trainer: bytes) -> Row | None:
+        """Return a trainer's newest trust, or None."""
+        return self._index.select_one("SELECT * FROM trust WHERE trainer = ? ORDER BY height DESC LIMIT 1", trainer)
+
+    def read_trust_curve(self, trainer: bytes) -> Sequence[Row]:
+        """Return a trainer's share of trust by height, with at most ``MAX_POINTS`` points."""
+        return self._select_thinned(
+            "SELECT height, share FROM points JOIN trust USING (height) WHERE trainer = ?", trainer
+        )
+
+    def read_weight_curve(self, trainer: bytes) -> Sequence[Row]:
+        """Return the weights and scores of a trainer's updates, at no more than ``MAX_POINTS`` heights."""
+        return self._select_thinned(
+            "SELECT height, weight, score FROM points JOIN updates USING (height) WHERE trainer = ?", trainer
+        )
+
+    def read_curve(self) -> Sequence[Row]:
+        """Return the blocks' loss, accuracy and counts by height, with at most ``MAX_POINTS`` points."""
+        return self._select_thinned(
+            "SELECT height, loss, accuracy, accepted, rejected, vote_ms FROM points JOIN blocks USING (height)"
+        )
+
+    def read_work(self, validator: bytes) -> Row | None:
+        """Return a validator's totals: its votes and seals, mean distance from the median, and mean time to vote."""
+        return self._index.select_one(
+            "SELECT blocks, votes, sealed, distance / NULLIF(voted, 0) distance,"
+            " elapsed_ms / NULLIF(voted, 0) elapsed_ms FROM works WHERE validator = ?",
+            validator,
+        )
+
+    def list_work(self, validator: bytes, before: int | None = None) -> Page:
+        """Return a validator's votes and seals in each block below the height ``before``."""
+        sql = "SELECT * FROM work WHERE validator = ? AND height < ? ORDER BY height DESC LIMIT ?"
+        return self._turn(sql, before, PAGE, validator)
+
+    def read_work_curve(self, validator: bytes) -> Sequence[Row]:
+        """Return a validator's distance from the median by height, with at most ``MAX_POINTS`` points."""
+        return self._select_thinned(
+            "SELECT height, distance FROM points JOIN work USING (height) WHERE validator = ? AND distance IS NOT NULL",
+            validator,
+        )
+
+    def measure_rate(self) -> float | None:
+        """Return rounds per minute over the newest blocks; None if too few have a known arrival time."""
+        rows = self._index.select(
+            "SELECT seen_s FROM blocks WHERE height > ? AND seen_s IS NOT NULL ORDER BY height",
+            self._index.height - RATE_BLOCKS,
+        )
+        if len(rows) < 2 or rows[-1]["seen_s"] <= rows[0]["seen_s"]:
+            return None
+        return float(60 * (len(rows) - 1) / (rows[-1]["seen_s"] - rows[0]["seen_s"]))
+
+    def stream_blocks(self) -> Iterator[Row]:
+        """Yield all blocks' rows in order, in batches."""
+        height = 0
+        while rows := self._index.select("SELECT * FROM blocks WHERE height > ? ORDER BY height LIMIT 500", height):
+            yield from rows
+            height = rows[-1]["height"]
+
+    def stream_updates(self) -> Iterator[Row]:
+        """Yield all updates' rows in order, in batches of blocks."""
+        height = 0
+        while height < self._index.height:
+            yield from self._index.select(
+                "SELECT * FROM updates WHERE height > ? AND height <= ? ORDER BY height, place", height, height + 50
+            )
+            height += 50
+
+    def search(self, digits: str) -> list[SearchResult]:
+        """Return everything with a digest, id or key that begins with these hexadecimal digits."""
+        low = bytes.fromhex(digits.ljust(64, "0"))
+        high = bytes.fromhex(digits.ljust(64, "f"))
+        results: list[SearchResult] = []
+        for table, column, kind, path in (
+            ("blocks", "digest", "block {height}", "/blocks/{height}"),
+            ("blocks", "model", "model of block {height}", "/blocks/{height}"),
+            ("blocks", "state", "state of block {height}", "/blocks/{height}"),
+            ("updates", "id", "update", "/updates/{name}"),
+        ):
+            sql = f"SELECT height, {column} name FROM {table} WHERE {column} BETWEEN ? AND ? ORDER BY height LIMIT ?"
+            for height, name in self._index.select(sql, low, high, MAX_FOUND):
+                description = {"height": height, "name": name.hex()}
+                results.append(SearchResult(kind.format(**description), name.hex(), path.format(**description)))
+        return results
+
+    def find_trainers(self, digits: str) -> list[bytes]:
+        """Return the trainers whose public keys begin with these hexadecimal digits."""
+        low = bytes.fromhex(digits.ljust(64, "0"))
+        high = bytes.fromhex(digits.ljust(64, "f"))
+        rows = self._index.select(
+            "SELECT trainer FROM trust WHERE height = (SELECT MAX(height) FROM trust) AND trainer BETWEEN ? AND ?"
+            " UNION SELECT trainer FROM updates WHERE trainer BETWEEN ? AND ? ORDER BY trainer LIMIT ?",
+            *(low, high, low, high, MAX_FOUND),
+        )
+        return [row["trainer"] for row in rows]
+
+    def _turn(self, sql: str, before: int | None, count: int, *values: bytes) -> Page:
+        """Return a page of at most ``count`` rows below the height ``before``.
+
+        ``sql`` must select one row per height.
+        """
+        end = self._index.height + 1
+        top = end if before is None else min(before, end)
+        rows = self._index.select(sql, *values, top, count)
+        older = rows[-1]["height"] if rows and rows[-1]["height"] > 1 else None
+        return Page(rows, older, min(top + count, end) if top < end else None)
+
+    def _select_thinned(self, sql: str, *values: bytes) -> list[Row]:
+        """Return a query's rows at evenly spaced heights, including the newest height.
+
+        ``sql`` must join the table ``points``, whose column ``height`` contains these heights.
+        """
+        top = self._index.height
+        return self._index.select(
+            "WITH RECURSIVE points (height) AS (SELECT ? UNION ALL SELECT height - ? FROM points WHERE height > ?) "
+            f"{sql} ORDER BY height",
+            *(top, self.step, self.step, *values),
+        )
+
+    @property
+    def step(self) -> int:
+        """Distance in heights between two points of a curve."""
+        return max(1, -(-self._index.height // MAX_POINTS))

@@ -1,0 +1,129 @@
+"""The explorer's web server, on its own thread."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import ssl
+import threading
+from pathlib import Path
+
+import uvicorn
+from anyio import to_thread
+
+from flobc.errors import UsageError
+from flobc.explorer.app import TimeoutH11Protocol, build_site, get_max_connections
+from flobc.explorer.state import Explorer
+
+BACKLOG = 2_048
+
+
+def open_listener(address: str) -> socket.socket:
+    """Return a socket that listens on HOST:PORT; port 0 means any free port. **Raises** UsageError."""
+    host, _, port = address.rpartition(":")
+    try:
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        return socket.create_server((host.strip("[]"), int(port)), family=family, backlog=BACKLOG)
+    except (OSError, ValueError, OverflowError) as error:
+        raise UsageError(f"Cannot serve pages at {address} ({error}); choose another HOST:PORT.") from error
+
+
+def describe_listener(listener: socket.socket, host: str, is_secure: bool = False) -> str:
+    """Return the URL of the pages; an empty ``host`` becomes localhost."""
+    return f"{'https' if is_secure else 'http'}://{host or 'localhost'}:{listener.getsockname()[1]}"
+
+
+STOP_S = 3.0
+"""When the server stops, it waits this long for open responses to finish."""
+KEEP_S = 30
+"""Time after which an idle connection is closed.
+
+Viewers read a page for some time before they request the next page.
+"""
+RENEW_S = 30.0
+"""Interval at which the certificate's files are checked for changes."""
+THREADS = 16
+"""Number of threads that read from the source and from files. Each has its own connection to the index."""
+
+logger = logging.getLogger(__name__)
+
+
+class WebServer:
+    """Serves one explorer on its own thread until it is stopped."""
+
+    def __init__(self, explorer: Explorer, files: tuple[Path, Path] | None = None) -> None:
+        self._explorer = explorer
+        self._files = files
+        self._server: uvicorn.Server | None = None
+        self._thread: threading.Thread | None = None
+
+    def start(self, address: str) -> str:
+        """Follow the chain, serve it on HOST:PORT, and return the URL of the pages. Port 0 means any free port.
+
+        **Raises** UsageError if the address is not available or the certificate cannot be read.
+        """
+        return self.start_on(open_listener(address), address.rpartition(":")[0])
+
+    def start_on(self, listener: socket.socket, host: str) -> str:
+        """Like ``start``, but use a socket that already listens. ``host``: host name for the URL."""
+        try:
+            config = uvicorn.Config(
+                build_site(self._explorer),
+                log_config=None,
+                access_log=False,
+                server_header=False,
+                lifespan="on",
+                http=TimeoutH11Protocol,
+                limit_concurrency=get_max_connections(),
+                ws="none",
+                backlog=BACKLOG,
+                timeout_keep_alive=KEEP_S,
+                timeout_graceful_shutdown=int(STOP_S),
+                ssl_certfile=None if self._files is None else self._files[0],
+                ssl_keyfile=None if self._files is None else self._files[1],
+            )
+            config.load()
+        except (OSError, ValueError) as error:
+            listener.close()
+            raise UsageError(f"Cannot use FLOBC_WEB_CERTIFICATE or FLOBC_WEB_KEY ({error}); correct them.") from error
+        self._server = uvicorn.Server(config)
+        self._thread = threading.Thread(target=self._run, args=(listener,), name="flobc-web", daemon=True)
+        self._thread.start()
+        self._explorer.start()
+        return describe_listener(listener, host, self._files is not None)
+
+    def stop(self) -> None:
+        """End all streams and responses, and stop following the chain."""
+        self._explorer.hub.close()
+        if self._server is not None and self._thread is not None:
+            self._server.should_exit = True
+            self._thread.join(2 * STOP_S)
+        self._explorer.close()
+
+    async def _renew(self, context: ssl.SSLContext, files: tuple[Path, Path]) -> None:
+        """Load renewed certificate files; new connections then use them."""
+        used: list[bytes] = [path.read_bytes() for path in files]
+        while True:
+            await asyncio.sleep(RENEW_S)
+            try:
+                contents = [path.read_bytes() for path in files]
+                if contents != used:
+                    context.load_cert_chain(*files, "")  # do not ask for one
+                    used = contents
+            except OSError as error:
+                logger.warning("Cannot load the renewed certificate %s yet: %s", files[0], error)
+
+    def _run(self, listener: socket.socket) -> None:
+        async def serve(server: uvicorn.Server) -> None:
+            to_thread.current_default_thread_limiter().total_tokens = THREADS
+            context = server.config.ssl
+            renewing = None
+            if self._files is not None and context is not None:
+                renewing = asyncio.create_task(self._renew(context, self._files))
+            await server.serve([listener])
+            if renewing is not None:
+                renewing.cancel()
+
+        if self._server is not None:
+            asyncio.run(serve(self._server))

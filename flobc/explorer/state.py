@@ -1,0 +1,291 @@
+"""The state behind all pages: the chain's source, its index, and a verification that viewers can start."""
+
+from __future__ import annotations
+
+import functools
+import threading
+import time
+from collections.abc import Collection
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Literal
+
+from markupsafe import Markup
+
+from flobc.chain.annotations import NO_NOTES, Annotations
+from flobc.chain.callbacks import list_curves
+from flobc.chain.notices import list_sentences
+from flobc.chain.readers.following import ChainSource
+from flobc.errors import FlobcError, VerificationError
+from flobc.explorer.block_analysis import read_notices
+from flobc.explorer.follower import ChainFollower, EventBroadcaster, FollowerStatus, find_defect
+from flobc.explorer.index import Index
+from flobc.explorer.queries import Queries
+from flobc.explorer.svg_charts import Point, Series, build_environment, draw_chart
+from flobc.ports.telemetry import SILENCE, Meter
+from flobc.protocol.blocks import Block
+from flobc.protocol.genesis import SCORE_ONE, get_chain_id, get_fault_tolerance, get_quorum
+from flobc.protocol.parameter_fields import PPM
+from flobc.protocol.roles.light_client import LightClient
+from flobc.version import __version__
+
+PAGE = 200
+REST_S = 5.0
+"""Shortest time between two verifications. If viewers ask more often, they get the last result."""
+
+
+@dataclass(frozen=True)
+class VerificationProgress:
+    """Progress of a verification. ``head``: the newest valid header. ``message``: why the verification failed."""
+
+    state: Literal["none", "running", "holds", "broken", "unreachable"] = "none"
+    done: int = 0
+    total: int = 0
+    seconds: float = 0.0
+    head: str = ""
+    message: str = ""
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the verification has ended."""
+        return self.state not in ("none", "running")
+
+
+class Verification:
+    """Verifies the chain on a separate thread. All viewers share one verification."""
+
+    def __init__(self, source: ChainSource, meter: Meter = SILENCE) -> None:
+        self.progress = VerificationProgress()
+        self._source = source
+        self._meter = meter
+        self._lock = threading.Lock()
+        self._stopping = threading.Event()
+        self._ended_s = 0.0
+
+    def start(self) -> None:
+        """Start a verification, unless one is in progress or has just ended."""
+        with self._lock:
+            rests = self.progress.is_over and time.monotonic() - self._ended_s < REST_S
+            if self.progress.state == "running" or rests:
+                return
+            self.progress = VerificationProgress("running")
+        threading.Thread(target=self._run, name="flobc-verify", daemon=True).start()
+
+    def stop(self) -> None:
+        """Stop the verification after its current batch of blocks."""
+        self._stopping.set()
+
+    def _run(self) -> None:
+        start_s = time.monotonic()
+        client = LightClient(self._source.genesis)
+        try:
+            self.progress = replace(self.progress, total=self._source.read_height())
+            self._accept_all(client, start_s)
+            end = replace(self.progress, state="holds", total=self.progress.done)
+        except VerificationError as error:
+            end = replace(self.progress, state="broken", message=str(error))
+        except FlobcError as error:
+            end = replace(self.progress, state="unreachable", message=str(error))
+        self._ended_s = time.monotonic()
+        self._meter.add("flobc_web_verifications_total", result=end.state)
+        self.progress = replace(end, seconds=time.monotonic() - start_s, head=client.head_digest.hex())
+
+    def _accept_all(self, client: LightClient, start_s: float) -> None:
+        """Verify all blocks. **Raises** VerificationError, TransientError, DataError."""
+        while not self._stopping.is_set():
+            page = self._source.list_certified(client.head.height + 1, PAGE)
+            if not page:
+                if client.head.height < self.progress.total:
+                    raise VerificationError(client.head.height + 1, "CHAIN-8", "the source no longer has this block")
+                return
+            for block in page:
+                client.accept(block.header, block.certificate)
+            height = client.head.height
+            self.progress = replace(
+                self.progress,
+                done=height,
+                total=max(self.progress.total, height),
+                seconds=time.monotonic() - start_s,
+                head=client.head_digest.hex(),
+            )
+            if height >= self.progress.total:
+                return
+
+
+KEPT_BLOCKS = 32
+KEPT_S = 5.0
+"""Size of the cache for blocks with bodies, and how long an entry is valid."""
+LATEST = 8
+MAX_DRAWN = 400
+"""A curve of test results has about this many points."""
+CURVES = {"accuracy": ("Accuracy", "share of 1"), "loss": ("Loss", "mean loss")}
+"""The curves of training, with title and unit."""
+
+
+class Explorer:
+    """The state that all viewers share.
+
+    - ``is_trusted``: whether the genesis comes from the operator and not from the ledgers.
+    - ``directory``: where the index is stored. By default, it is in a temporary directory.
+    - ``notes``: the trainers' names and attacks, and the height at which training ends.
+
+    **Raises** UsageError if the directory cannot be used.
+    """
+
+    def __init__(
+        self,
+        source: ChainSource,
+        is_trusted: bool,
+        directory: Path | None = None,
+        meter: Meter = SILENCE,
+        notes: Annotations = NO_NOTES,
+    ) -> None:
+        self.source = source
+        self.meter = meter
+        self.notes = notes
+        genesis = source.genesis
+        self.index = Index(genesis, directory)
+        self.queries = Queries(self.index)
+        self.follower = ChainFollower(source, self.index)
+        self._client = LightClient(genesis)
+        self.verification = Verification(source, meter)
+        self.hub = EventBroadcaster(self.render_event, lambda viewers: meter.set("flobc_web_viewers", viewers))
+        self.follower.on_change = self._on_change
+        meter.set("flobc_web_viewers", 0)
+        self._templates = build_environment()
+        self._templates.globals |= {
+            "chain": get_chain_id(genesis),
+            "genesis": genesis,
+            "quorum": get_quorum(len(genesis.validators)),
+            "tolerance": get_fault_tolerance(len(genesis.validators)),
+            "majority_ratio": genesis.params.sync.majority_ratio_ppm / PPM,
+            "is_trusted": is_trusted,
+            "notes": notes,
+            "source_name": source.name,
+            "version": __version__,
+        }
+        self._get_block = functools.lru_cache(KEPT_BLOCKS)(self._fetch_block)
+        self._kept_overview: tuple[object, Markup] | None = None
+
+    def start(self) -> None:
+        """Start to follow the chain."""
+        self.follower.start()
+
+    def close(self) -> None:
+        """Stop following, and close the source and the index."""
+        self.hub.close()
+        self.verification.stop()
+        self.source.close()
+        self.follower.stop(5.0)
+        self.index.close()
+
+    def render(self, template: str, **values: Any) -> str:
+        """Return a page as HTML."""
+        return self._templates.get_template(template).render(condition=self.follower.condition, **values)
+
+    def render_live(self) -> Markup:
+        """Return the part of the overview that changes with the chain. It is rendered only once per change."""
+        state = (self.index.version, self.follower.condition)
+        kept = self._kept_overview
+        if kept is None or kept[0] != state:
+            kept = (state, Markup(self.render("live.html", **self._describe_overview())))
+            self._kept_overview = kept
+        return kept[1]
+
+    def render_event(self) -> object:
+        """Return the data of an event that announces a new state."""
+        condition = self.follower.condition
+        return {"height": condition.height, "condition": condition.word, "html": self.render_live()}
+
+    def read_block(self, height: int) -> Block | None:
+        """Return a block with its body, or None. **Raises** TransientError, DataError."""
+        try:
+            return self._get_block(height, time.monotonic() // KEPT_S)
+        except LookupError:
+            return None
+
+    def _fetch_block(self, height: int, _period: float) -> Block:
+        """Return a block from the source. **Raises** LookupError if it is missing, so that this is not cached."""
+        block = self.source.get_block(height)
+        if block is None:
+            raise LookupError(height)
+        return block
+
+    def find_defect(self, block: Block, height: int) -> str | None:
+        """Return what is wrong with ``block``, or None. This includes defects found when the block was indexed."""
+        before = self.queries.read_block(height - 1) if height > 1 else None
+        # without its parent, the certificate alone proves a block
+        parent = self._client.head_digest if height == 1 else block.header.parent
+        if before is not None:
+            parent = before["digest"]
+        defect = find_defect(self._client, block, parent, height)
+        if defect is None:
+            seen = self.queries.read_block(height)
+            defect = None if seen is None else seen["defect"]
+        return defect
+
+    def read_learning(self) -> dict[str, list[Point]]:
+        """Return the points of each curve in ``CURVES``.
+
+        The loss and accuracy in a block belong to the model of the previous block.
+        """
+        rows = self.queries.read_curve()
+        return {
+            name: [(row["height"] - 1, row[name] / SCORE_ONE) for row in rows if row[name] is not None]
+            for name in CURVES
+        }
+
+    def draw_learning(self) -> dict[str, Any]:
+        """Return the charts of ``CURVES``, and those of the task's other metrics.
+
+        If the task has no accuracy, validators' accuracies mean nothing and are left out.
+        """
+        curves = self.read_learning().items()
+        charts = {
+            f"{name}_chart": draw_chart(*CURVES[name], [Series("validators' median", points)])
+            for name, points in curves
+        }
+        tests = list_curves(self.source.read_tests())
+        if not tests.get("accuracy", True):
+            charts["accuracy_chart"] = Markup("")
+        others = {name: points for name, points in tests.items() if name not in CURVES}
+        for name, points in others.items():
+            drawn = points[:: max(1, len(points) // MAX_DRAWN)]
+            charts["accuracy_chart"] += draw_chart(f"{name} on the test set", name, [Series("test set", drawn)])
+        return charts
+
+    def list_notices(self, parties: Collection[bytes] | None = None) -> list[str]:
+        """Return the texts of the notices about one of ``parties``, or by default of all notices."""
+        notices = read_notices(self.source.genesis, self.index)
+        wanted = [item for item in notices if parties is None or any(key in parties for key in item.parties)]
+        return list_sentences(wanted, self.notes.names)
+
+    def _describe_overview(self) -> dict[str, Any]:
+        queries = self.queries
+        blocks = queries.list_blocks(count=LATEST).rows
+        with_curve = [row for row in blocks if row["accuracy"] is not None]
+        return {
+            "blocks": blocks,
+            "updates": queries.list_latest_updates(LATEST),
+            "totals": queries.read_totals(),
+            "broken": queries.list_broken(),
+            "notices": self.list_notices(),
+            "rate": queries.measure_rate(),
+            "newest": with_curve[0] if with_curve else None,
+            "metric": self._read_metric(),
+            **self.draw_learning(),
+        }
+
+    def _read_metric(self) -> tuple[str, float] | None:
+        """Return the name and the newest value of the metric to show instead of an accuracy, if the task has none."""
+        tests = list_curves(self.source.read_tests())
+        if tests.get("accuracy", True):
+            return None
+        return next(((name, points[-1][1]) for name, points in tests.items() if points and name not in CURVES), None)
+
+    def _on_change(self, condition: FollowerStatus) -> None:
+        self.hub.notify()
+        self.meter.set("flobc_height", condition.height)
+        self.meter.set("flobc_ready", float(condition.word == "live"))
+        if condition.target is not None:
+            self.meter.set("flobc_web_blocks_behind", max(0, condition.target - condition.height))

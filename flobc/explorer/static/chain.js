@@ -1,0 +1,174 @@
+// Decode the chain's canonical encoding in the browser: headers, decisions, votes, scoring passes, seals and the
+// genesis's validators (WIRE-1). Compute digests (WIRE-8) and Merkle trees (WIRE-14).
+
+import { sha256 } from "./vendor/noble-hashes/sha2.js";
+import { bytesToHex, concatBytes, hexToBytes } from "./vendor/noble-hashes/utils.js";
+
+const CLOSINGS = ["genesis", "complete", "majority", "deadline"];
+
+const REASONS = ["accepted", "low score", "fault", "superseded", "duplicate", "low trust", "backstop"];
+const FAULTS = ["none", "bad length", "bad encoding", "non finite", "out of range", "norm mismatch", "norm bound"];
+const TREATMENTS = ["unused", "used", "shortened", "reweighted", "per coordinate", "left out", "too long"];
+const MARKS = ["-", "replay", "copy"];
+// The same words as in flobc/chain/callbacks.py, by reason, by treatment, and by level.
+const BY_REASON = [
+  null, "rejected for its score", "rejected for a fault", "replaced by a newer update", "identical to another update",
+  "left out for low trust", "left out by the backstop",
+];
+const BY_TREATMENT = [
+  "has no weight", "used", "used, but shortened", "used, but reweighted by the rule", "used per coordinate",
+  "left out by the rule", "left out by the rule for its length",
+];
+const BACKSTOPS = ["did not act", "step without the server optimiser", "a quarter of the step", "no step"];
+const WEIGHT_ONE = 2 ** 20, FACTOR_ONE = 2 ** 16;
+
+export const isScored = ({ reason }) => !["fault", "superseded", "duplicate"].includes(REASONS[reason]);
+
+export function describeOutcome({ reason, fault, treatment }) {
+  if (REASONS[reason] === "backstop" || treatment === "left out" || treatment === "too long") return "left out";
+  return REASONS[reason] === "fault" ? FAULTS[fault] : REASONS[reason];
+}
+
+// Numbers on a page are rounded, so they may differ from the exact value by half of their last digit.
+export const isMillionths = (shown, value) => Math.abs(Number(shown) - Number(value) / 1e6) <= 0.00005001;
+export const isWeight = (shown, weight) => Math.abs(parseFloat(shown) - (100 * weight) / WEIGHT_ONE) <= 0.05001;
+export const isClip = (shown, clip) => isWeight(shown, (clip * WEIGHT_ONE) / FACTOR_ONE);
+export const isLoss = (shown, loss) => Math.abs(Number(shown) - loss) <= 0.00001 * Math.abs(loss);
+
+class Reader {
+  constructor(data) { this.data = data; this.view = new DataView(data.buffer, data.byteOffset, data.length); this.offset = 0; }
+  move(size) {
+    const start = this.offset;
+    if (start + size > this.data.length) throw new Error("the bytes end too early");
+    this.offset += size;
+    return start;
+  }
+  digest() { const start = this.move(32); return bytesToHex(this.data.subarray(start, start + 32)); }
+  u8() { return this.view.getUint8(this.move(1)); }
+  u16() { return this.view.getUint16(this.move(2)); }
+  u32() { return this.view.getUint32(this.move(4)); }
+  i32() { return this.view.getInt32(this.move(4)); }
+  f32() { return this.view.getFloat32(this.move(4)); }
+  skipList(itemBytes) { this.move(itemBytes * this.u32()); }
+  u64() { return this.view.getBigUint64(this.move(8)).toString(); }
+  optionalI64() { return this.u8() ? this.view.getBigInt64(this.move(8)).toString() : null; }
+  signature() { const start = this.move(64); return bytesToHex(this.data.subarray(start, start + 64)); }
+  text() { const size = this.u32(), start = this.move(size); return new TextDecoder().decode(this.data.subarray(start, start + size)); }
+  digests() { const found = []; for (let left = this.u32(); left > 0; left--) found.push(this.digest()); return found; }
+  end(value) { if (this.offset !== this.data.length) throw new Error("there are extra bytes at the end"); return value; }
+}
+
+export function readHeader(hex) {
+  const reader = new Reader(hexToBytes(hex));
+  const header = {
+    chain: reader.digest(), height: reader.u64(), parent: reader.digest(), closing_position: reader.u64(),
+    log_digest: reader.digest(), num_decisions: reader.u32(), decisions_root: reader.digest(),
+    evidence_root: reader.digest(), state: reader.digest(), model: reader.digest(), closing: CLOSINGS[reader.u8()],
+    step: reader.u32(), loss: reader.optionalI64(), accuracy: reader.optionalI64(),
+    backstop: BACKSTOPS[reader.u8()], passes_root: reader.digest(),
+    rule: reader.text() || "none", optimizer_steps: reader.u64(), moments: reader.digests(),
+  };
+  return reader.end(header);
+}
+
+export function readDecision(hex) {
+  const reader = new Reader(hexToBytes(hex));
+  const decision = {
+    update: reader.digest(), trainer: reader.digest(), base_height: reader.u64(), k: reader.u16(), reason: reader.u8(),
+    fault: reader.u8(), score: reader.i32(), staleness: reader.u32(), discount: reader.u32(), weight: reader.u32(),
+    votes: reader.digest(), share: reader.u32(), treatment: TREATMENTS[reader.u8()], clip: reader.u32(),
+    mark: MARKS[reader.u8()],
+  };
+  const explanation = BY_REASON[decision.reason] ?? BY_TREATMENT[TREATMENTS.indexOf(decision.treatment)];
+  return reader.end({ ...decision, explanation });
+}
+
+// Read what pages show of a scoring pass: for each validator, the losses of the parent, the mean and the model.
+export function readPass(hex) {
+  const reader = new Reader(hexToBytes(hex)), backstop = BACKSTOPS[reader.u8()], rows = [];
+  reader.skipList(4); // weights
+  reader.skipList(4); // probes
+  for (let left = reader.u32(); left > 0; left--) {
+    rows.push({ backstop, validator: reader.digest(), losses: [reader.f32(), reader.f32(), reader.f32()] });
+    for (const itemBytes of [4, 4, 1]) reader.skipList(itemBytes); // probed losses, solo losses, marks
+  }
+  return reader.end(rows);
+}
+
+export function readVotes(hex) {
+  const reader = new Reader(hexToBytes(hex)), votes = [];
+  for (let left = reader.u32(); left > 0; left--) {
+    votes.push({ validator: reader.digest(), score: reader.i32(), fault: reader.u8(), elapsed_ms: reader.u32() });
+  }
+  return reader.end(votes);
+}
+
+export function readSeal(hex) {
+  const reader = new Reader(hexToBytes(hex));
+  const seal = {
+    chain: reader.digest(), validator: reader.digest(), height: reader.u64(), header: reader.digest(),
+    signature: reader.signature(),
+  };
+  return reader.end(seal);
+}
+
+// Read the validators' keys from a genesis; the fields after them are not needed.
+export function readValidators(data) {
+  const reader = new Reader(data), validators = [];
+  reader.u16();
+  for (let texts = 3; texts > 0; texts--) reader.text();
+  reader.digest();
+  for (let tensors = reader.u32(); tensors > 0; tensors--) {
+    reader.text();
+    reader.move(4 * reader.u32());
+    for (let texts = 3; texts > 0; texts--) reader.text(); // type, kind, digest
+  }
+  reader.move(12);
+  reader.digest();
+  for (let left = reader.u32(); left > 0; left--) validators.push(reader.digest());
+  return validators;
+}
+
+export function tagged(kind, data) {
+  const tag = new TextEncoder().encode(`flobc/1/${kind}`);
+  return concatBytes(Uint8Array.of(tag.length), tag, data);
+}
+
+export const computeDigest = (kind, data) => bytesToHex(sha256(tagged(kind, typeof data === "string" ? hexToBytes(data) : data)));
+
+const hashLeaf = (hex) => sha256(concatBytes(Uint8Array.of(0), hexToBytes(hex)));
+const hashNode = (left, right) => sha256(concatBytes(Uint8Array.of(1), left, right));
+
+export function computeRoot(leaves) {
+  if (leaves.length === 0) return bytesToHex(sha256(new Uint8Array()));
+  let level = leaves.map(hashLeaf);
+  while (level.length > 1) {
+    const above = [];
+    for (let place = 0; place + 1 < level.length; place += 2) above.push(hashNode(level[place], level[place + 1]));
+    if (level.length % 2) above.push(level[level.length - 1]);
+    level = above;
+  }
+  return bytesToHex(level[0]);
+}
+
+export function isIncluded(leaf, index, size, path, root) {
+  if (index >= size) return false;
+  let node = index, last = size - 1, digest = hashLeaf(leaf);
+  for (const sibling of path.map(hexToBytes)) {
+    if (last === 0) return false;
+    if (node & 1 || node === last) {
+      digest = hashNode(sibling, digest);
+      while (!(node & 1) && node) { node >>>= 1; last >>>= 1; }
+    } else {
+      digest = hashNode(digest, sibling);
+    }
+    node >>>= 1;
+    last >>>= 1;
+  }
+  return last === 0 && bytesToHex(digest) === root;
+}
+
+export function computeLowerMedian(values) {
+  const sorted = [...values].sort((a, b) => a - b);
+  return sorted[Math.floor((sorted.length - 1) / 2)];
+}

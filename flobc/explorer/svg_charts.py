@@ -1,0 +1,181 @@
+"""Draw charts as inline SVG, with a description for screen readers. This module also loads the page templates."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from jinja2 import Environment, FileSystemLoader, StrictUndefined
+from markupsafe import Markup
+
+from flobc.chain.callbacks import BACKSTOPS, describe_mark, explain_outcome
+from flobc.protocol.genesis import SCORE_ONE
+from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
+from flobc.protocol.trust import WEIGHT_ONE
+
+WIDTH = 640
+HEIGHT = 240
+LEFT = 56
+RIGHT = 12
+TOP = 12
+BOTTOM = 36
+TICKS = 5
+_NAMES_WIDTH = 150
+_BAR_HEIGHT = 24
+MIN_SPAN = 1e-3
+"""Two values with a smaller relative difference are drawn as equal, because only rounding makes them differ."""
+
+Point = tuple[float, float]
+
+
+@dataclass(frozen=True)
+class Series:
+    """One line of a chart; ``points`` are (height, value) in ascending order of height."""
+
+    name: str
+    points: Sequence[Point]
+
+
+def draw_chart(title: str, unit: str, series: Sequence[Series], from_zero: bool = False) -> Markup:
+    """Return a chart over heights as SVG, or a sentence if there are no points."""
+    drawn = [one for one in series if one.points]
+    if not drawn:
+        return Markup('<p class="empty">There is nothing to draw yet.</p>')
+    xs = [x for one in drawn for x, _ in one.points]
+    ys = [y for one in drawn for _, y in one.points] + [0.0] * from_zero
+    first, last = _widen(min(xs), max(xs))
+    y_ticks = list_ticks(*_widen(min(ys), max(ys)))
+    low = y_ticks[0]
+    high = y_ticks[-1]
+    return Markup(
+        _CHART.render(
+            title=title,
+            unit=unit,
+            series=drawn,
+            words=describe_chart(title, unit, drawn),
+            x_ticks=[x for x in list_ticks(first, last) if first <= x <= last and x == int(x)],
+            y_ticks=y_ticks,
+            across=lambda x: round(LEFT + (x - first) / (last - first) * (WIDTH - RIGHT - LEFT), 1),
+            up=lambda y: round(HEIGHT - BOTTOM - (y - low) / (high - low) * (HEIGHT - BOTTOM - TOP), 1),
+        )
+    )
+
+
+@dataclass(frozen=True)
+class Bar:
+    """One bar of a chart, with the standard error of its value."""
+
+    name: str
+    value: float
+    error: float
+
+
+def draw_bars(title: str, unit: str, bars: Sequence[Bar]) -> Markup:
+    """Return horizontal bars with error lines as SVG, or a sentence if there are none."""
+    if not bars:
+        return Markup('<p class="empty">There is nothing to draw yet.</p>')
+    ends = [0.0, *(bar.value + side * bar.error for bar in bars for side in (-1, 1))]
+    ticks = list_ticks(*_widen(min(ends), max(ends)))
+    width = WIDTH - 2 * RIGHT - _NAMES_WIDTH
+    return Markup(
+        _BARS.render(
+            title=title,
+            unit=unit,
+            bars=bars,
+            ticks=ticks,
+            words=f"{title} in {unit}: {'; '.join(f'{bar.name} {bar.value:.4g}' for bar in bars)}.",
+            left=_NAMES_WIDTH,
+            row=_BAR_HEIGHT,
+            bottom=TOP + _BAR_HEIGHT * len(bars),
+            across=lambda x: round(_NAMES_WIDTH + (x - ticks[0]) / (ticks[-1] - ticks[0]) * width, 1),
+        )
+    )
+
+
+def describe_chart(title: str, unit: str, series: Sequence[Series]) -> str:
+    """Return a description of a chart in words: the first and last value of each line, and its range."""
+    told = []
+    for one in series:
+        values = [y for _, y in one.points]
+        told.append(
+            f"{one.name} goes from {values[0]:.4g} at height {one.points[0][0]:g} to {values[-1]:.4g} at height "
+            f"{one.points[-1][0]:g}, between {min(values):.4g} and {max(values):.4g}"
+        )
+    return f"{title} in {unit}: {'; '.join(told)}."
+
+
+def list_ticks(low: float, high: float) -> list[float]:
+    """Return round numbers from below ``low`` to above ``high``."""
+    rough = (high - low) / (TICKS - 1)
+    size = 10.0 ** math.floor(math.log10(rough))
+    step = next(size * factor for factor in (1, 2, 2.5, 5, 10) if size * factor >= rough * (1 - 1e-9))
+    first = math.floor(low / step + 1e-9)
+    last = math.ceil(high / step - 1e-9)
+    return [round(number * step, 12) for number in range(first, last + 1)]
+
+
+def _widen(low: float, high: float) -> tuple[float, float]:
+    """Widen a range that is empty or tiny, because such a range cannot be drawn as an axis."""
+    size = max(abs(low), abs(high))
+    if high - low > max(size * MIN_SPAN, 1e-6):
+        return low, high
+    room = size * 0.1 if size > 1e-5 else 0.1
+    return low - room, high + room
+
+
+HERE = Path(__file__).parent
+SHORT_DIGITS = 12
+NOTHING = "-"
+_BYTE_UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
+
+
+def build_environment() -> Environment:
+    """Return the template environment with its filters."""
+    environment = Environment(
+        loader=FileSystemLoader(HERE / "templates"),
+        autoescape=True,
+        undefined=StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+        auto_reload=False,
+    )
+    environment.filters |= {
+        "short": lambda data: data.hex()[:SHORT_DIGITS],
+        "hex": lambda data: data.hex(),
+        "millionths": show_millionths,
+        "weight": lambda value: show_percent(value / WEIGHT_ONE),
+        "percent": show_percent,
+        "size": show_size,
+        "explanation": explain_outcome,
+        "mark": describe_mark,
+        "backstop": BACKSTOPS.__getitem__,
+        "loss": lambda bits: f"{read_loss(bits) / 2**LOSS_UNIT_BITS:.6g}",
+        "number": lambda value: f"{value:,}",
+    }
+    return environment
+
+
+def show_millionths(value: float | None) -> str:
+    """Return a score, loss or accuracy with four decimals, or a dash for None."""
+    return NOTHING if value is None else f"{value / SCORE_ONE:.4f}"
+
+
+def show_percent(share: float | None) -> str:
+    """Return a share from 0 to 1 in per cent, or a dash for None."""
+    return NOTHING if share is None else f"{100 * share:.1f} %"
+
+
+def show_size(size: float) -> str:
+    """Return a number of bytes in a readable unit."""
+    exponent = 0
+    while size >= 1024 and exponent < len(_BYTE_UNITS) - 1:
+        size = size / 1024
+        exponent = exponent + 1
+    return f"{size:.1f} {_BYTE_UNITS[exponent]}" if exponent else f"{size:.0f} bytes"
+
+
+_SIZES = {"WIDTH": WIDTH, "HEIGHT": HEIGHT, "LEFT": LEFT, "RIGHT": RIGHT, "TOP": TOP, "BOTTOM": BOTTOM}
+_CHART = build_environment().get_template("chart.html", globals=_SIZES)
+_BARS = build_environment().get_template("bars.html", globals=_SIZES)

@@ -1,0 +1,234 @@
+"""The training page: curves, comparison with another chain, and files to download."""
+
+from __future__ import annotations
+
+import asyncio
+import csv
+import io
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from starlette.concurrency import run_in_threadpool
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import HTMLResponse, Response, StreamingResponse
+
+from flobc.chain.model_export import export_model
+from flobc.errors import DataError
+from flobc.explorer.index import Row
+from flobc.explorer.pages import is_own_page, read_height
+from flobc.explorer.state import CURVES, Explorer
+from flobc.explorer.svg_charts import Point, Series, draw_chart
+from flobc.protocol.genesis import SCORE_ONE
+from flobc.protocol.trust import WEIGHT_ONE
+
+MAX_COMPARED_BYTES = 8 * 2**20
+MAX_COLUMNS = 50
+MAX_ROWS = 100_000
+"""Limits for an uploaded file. A file from an explorer reaches the limit of bytes before the limit of rows."""
+MAX_COMPARISONS = 4
+SEND_S = 60.0
+"""Number of simultaneous uploads, and the time limit for each. The number is small, because uploads are in memory."""
+BLOCK_COLUMNS = (
+    "height", "header", "parent", "model", "closing", "loss", "accuracy", "accepted", "rejected", "unused",
+    "seals", "size_bytes", "vote_ms", "defect",
+)  # fmt: skip
+UPDATE_COLUMNS = (
+    "height", "update", "trainer", "base", "k", "outcome", "score", "staleness", "weight", "size_bytes", "examples",
+)  # fmt: skip
+MODEL_FILES = {
+    "safetensors": "application/octet-stream",
+    "vector": "application/octet-stream",
+    "json": "application/json",
+}
+
+
+class TrainingPages:
+    """Request handlers for curves and downloads."""
+
+    def __init__(self, explorer: Explorer) -> None:
+        self._explorer = explorer
+        self._one_model = threading.Lock()
+        self._comparisons = asyncio.Semaphore(MAX_COMPARISONS)
+
+    async def page(self, _: Request) -> Response:
+        """Curves over the whole chain."""
+        rows = self._explorer.queries.read_curve()
+        updates = [Series(name, [(row["height"], row[name]) for row in rows]) for name in ("accepted", "rejected")]
+        median_s = [(row["height"], row["vote_ms"] / 1000) for row in rows if row["vote_ms"] is not None]
+        charts = self._explorer.draw_learning() | {
+            "updates_chart": draw_chart("Updates in a block", "updates", updates, from_zero=True),
+            "vote_chart": draw_chart(
+                "Time from a round's opening to its votes", "seconds", [Series("median", median_s)]
+            ),
+        }
+        step = self._explorer.queries.step
+        return HTMLResponse(self._explorer.render("training.html", step=step, **charts))
+
+    async def compare(self, request: Request) -> Response:
+        """This chain's curves beside the curves of another chain.
+
+        The viewer uploads the other chain's CSV, which is not stored.
+        """
+        if not is_own_page(request):
+            raise HTTPException(403, "Only a page of this explorer may compare chains.")
+        if self._comparisons.locked():
+            raise HTTPException(503, "Too many comparisons are in progress; try again in a few seconds.")
+        async with self._comparisons:
+            other = await run_in_threadpool(read_curves, await _receive_file(request))
+        charts = []
+        for name, points in self._explorer.read_learning().items():
+            title, unit = CURVES[name]
+            both = [Series("this chain", points), Series("the other chain", other[name])]
+            charts.append(draw_chart(f"{title}, this chain and the other", unit, both))
+        return HTMLResponse(self._explorer.render("compared.html", charts=charts))
+
+    async def blocks_csv(self, _: Request) -> Response:
+        """All blocks as CSV, one per line."""
+        rows = self._explorer.queries.stream_blocks()
+        return _send_csv("blocks.csv", BLOCK_COLUMNS, (describe_block_row(row) for row in rows))
+
+    async def updates_csv(self, _: Request) -> Response:
+        """All decided updates as CSV, one per line."""
+        rows = self._explorer.queries.stream_updates()
+        return _send_csv("updates.csv", UPDATE_COLUMNS, (describe_update_row(row) for row in rows))
+
+    async def model(self, request: Request) -> Response:
+        """A block's model as a file: the named tensors, the float32 vector that the chain hashes, or the manifest."""
+        kind = request.path_params["kind"]
+        if kind not in MODEL_FILES:
+            raise HTTPException(404, f"A model is available as {', '.join(MODEL_FILES)}, not as {kind[:20]}.")
+        height = read_height(self._explorer, request.path_params["height"])
+        data = await run_in_threadpool(self._read_model, height, kind)
+        headers = {"content-disposition": f'attachment; filename="model-{height}.{kind}"'}
+        return Response(data, headers=headers, media_type=MODEL_FILES[kind])
+
+    def _read_model(self, height: int, kind: str) -> bytes:
+        """Return a model as a file of this kind. Only one model is read at a time, because models are large.
+
+        **Raises** HTTPException, VerificationError, TransientError.
+        """
+        if not self._one_model.acquire(blocking=False):
+            raise HTTPException(503, "Another download of a model is in progress; try again in a few seconds.")
+        try:
+            with (
+                closing(self._explorer.source.open_archive()) as archive,
+                TemporaryDirectory(prefix="flobc-model-") as folder,
+            ):
+                out = Path(folder) / f"model-{height}.safetensors"
+                try:
+                    # do not rebuild a missing model, because that could replay the whole chain
+                    export_model(archive, out, height, rebuild=False)
+                except DataError as error:
+                    raise HTTPException(404, str(error)) from error
+                return out.with_suffix(f".{kind}").read_bytes()
+        finally:
+            self._one_model.release()
+
+
+def describe_block_row(row: Row) -> tuple[object, ...]:
+    """Return a block's values, in the order of ``BLOCK_COLUMNS``.
+
+    Shares are numbers from 0 to 1. Digests are in hex.
+    """
+    return (
+        row["height"], row["digest"].hex(), row["parent"].hex(), row["model"].hex(), row["closing"],
+        _to_one(row["loss"]), _to_one(row["accuracy"]), row["accepted"], row["rejected"], row["unused"],
+        row["seals"], row["size_bytes"], row["vote_ms"], row["defect"],
+    )  # fmt: skip
+
+
+def describe_update_row(row: Row) -> tuple[object, ...]:
+    """Return an update's values, in the order of ``UPDATE_COLUMNS``."""
+    return (
+        row["height"], row["id"].hex(), row["trainer"].hex(), row["base"], row["k"], row["outcome"],
+        _to_one(row["score"]), row["staleness"], row["weight"] / WEIGHT_ONE, row["size_bytes"], row["examples"],
+    )  # fmt: skip
+
+
+def read_curves(data: bytes) -> dict[str, list[Point]]:
+    """Return the curves in a file that ``blocks.csv`` produced. **Raises** HTTPException."""
+    try:
+        rows = _read_rows(data.decode())
+        header = next(rows)
+        height = header.index("height")
+        places = {name: header.index(name) for name in CURVES}
+        points: dict[str, list[Point]] = {name: [] for name in places}
+        for row in rows:
+            for name, index in places.items():
+                if row and row[index]:
+                    points[name].append((int(row[height]) - 1, float(row[index])))
+        return {name: _thin_out(sorted(curve)) for name, curve in points.items()}
+    except (UnicodeDecodeError, csv.Error, StopIteration, IndexError, ValueError, OverflowError) as error:
+        raise HTTPException(
+            422,
+            "This is not the blocks.csv of an explorer: it must have the columns height, accuracy and "
+            f"loss, and at most {MAX_COLUMNS} columns and {MAX_ROWS} rows.",
+        ) from error
+
+
+def _read_rows(text: str) -> Iterator[list[str]]:
+    """Yield a file's rows. **Raises** csv.Error, and ValueError for a row or file above the limits."""
+    commas = 0
+
+    def read_lines() -> Iterator[str]:
+        nonlocal commas
+        for line in io.StringIO(text, newline=""):
+            commas += line.count(",")
+            if commas >= MAX_COLUMNS:  # check before the CSV reader allocates the cells
+                raise ValueError(f"a row has more than {MAX_COLUMNS} cells")
+            yield line
+
+    for number, row in enumerate(csv.reader(read_lines())):
+        if number > MAX_ROWS:
+            raise ValueError(f"there are more than {MAX_ROWS} rows")
+        commas = 0
+        yield row
+
+
+def _thin_out(points: list[Point]) -> list[Point]:
+    """Return about 400 points of a curve. **Raises** ValueError if a point cannot be drawn."""
+    if not all(0 <= x < 1e15 and abs(value) < 1e12 for x, value in points):
+        raise ValueError("a point is out of range")
+    return points[:: max(1, len(points) // 400)]
+
+
+async def _receive_file(request: Request) -> bytes:
+    """Return a request's body. **Raises** HTTPException if it is too large or too slow."""
+    parts = []
+    size = 0
+    try:
+        async with asyncio.timeout(SEND_S):
+            async for part in request.stream():
+                size += len(part)
+                if size > MAX_COMPARED_BYTES:
+                    maximum = f"{MAX_COMPARED_BYTES >> 20} MiB"
+                    raise HTTPException(413, f"The file is larger than {maximum}; shorten it.")
+                parts.append(part)
+    except TimeoutError as error:
+        raise HTTPException(408, f"The file did not arrive within {SEND_S:.0f} s; try again.") from error
+    return b"".join(parts)
+
+
+def _to_one(value: int | None) -> float | None:
+    return None if value is None else value / SCORE_ONE
+
+
+def _send_csv(name: str, columns: Sequence[str], rows: Iterator[tuple[object, ...]]) -> Response:
+    def write() -> Iterator[str]:
+        out = io.StringIO()
+        writer = csv.writer(out)
+        writer.writerow(columns)
+        for number, row in enumerate(rows):
+            writer.writerow(row)
+            if number % 200 == 199:
+                yield out.getvalue()
+                out.seek(0)
+                out.truncate()
+        yield out.getvalue()
+
+    headers = {"content-disposition": f'attachment; filename="{name}"'}
+    return StreamingResponse(write(), headers=headers, media_type="text/csv")

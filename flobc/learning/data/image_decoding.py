@@ -1,0 +1,62 @@
+"""Read images of any size and colour mode as arrays."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import IO
+
+import numpy as np
+import numpy.typing as npt
+from PIL import Image, ImageOps
+
+from flobc.errors import DataError
+
+Pixels = npt.NDArray[np.float32]
+
+_GREY = frozenset({"1", "L", "LA", "I", "I;16", "I;16B", "F"})
+
+
+def open_picture(source: Path | IO[bytes], name: str) -> Image.Image:
+    """Return an image, turned as its camera recorded. **Raises** DataError with ``name`` if the file is damaged."""
+    with _opened(source, name) as image:
+        image.load()
+        return ImageOps.exif_transpose(image)
+
+
+@contextmanager
+def _opened(source: Path | IO[bytes], name: str) -> Iterator[Image.Image]:
+    try:
+        if not isinstance(source, Path):
+            source.seek(0)
+        with Image.open(source) as image:
+            yield image
+    except (OSError, ValueError, SyntaxError, Image.DecompressionBombError) as error:
+        raise DataError(f"Cannot read the image {name} ({error}); repair or remove it.") from error
+
+
+def measure(source: Path | IO[bytes], name: str) -> tuple[int, bool]:
+    """Return the shorter side of an image in pixels, and whether it has colours, without decoding it."""
+    with _opened(source, name) as image:
+        return min(image.size), image.mode not in _GREY
+
+
+def read_pixels(picture: Image.Image, size: int, channels: int) -> Pixels:
+    """Return an image's middle square, scaled to ``size``. Transparent parts become white.
+
+    **Shapes**: (channels, size, size), with values from 0 to 1.
+    """
+    if picture.mode.startswith("I"):  # 16 bits per pixel, which Pillow would cut off instead of scaling them
+        picture = Image.fromarray((np.asarray(picture, dtype=np.float32) / 257).clip(0, 255).astype(np.uint8))
+    if picture.has_transparency_data:
+        picture = picture.convert("RGBA")
+        picture = Image.alpha_composite(Image.new("RGBA", picture.size, "white"), picture)
+    fitted = ImageOps.fit(picture.convert("L" if channels == 1 else "RGB"), (size, size))
+    pixels = np.asarray(fitted, dtype=np.float32).reshape(size, size, channels) / np.float32(255)
+    return np.ascontiguousarray(pixels.transpose(2, 0, 1))
+
+
+def choose_size(sides: Sequence[int], maximum: int) -> int:
+    """Return a common size for images: the median of their shorter sides, at most ``maximum``, a multiple of 8."""
+    return max(8, min(int(np.median(sides)), maximum) // 8 * 8)

@@ -1,0 +1,343 @@
+"""Load a person's own data, whatever it is: a table, a folder of images, arrays, or one file per party.
+
+The result says how the data was encoded, so that other parties encode theirs alike, and people can use the model.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import DataError
+from flobc.learning.data.arrow import build_table, is_arrow, list_arrow_pictures, read_any_table, read_arrow
+from flobc.learning.data.image_folder import PARTS, ImageFile, list_folder
+from flobc.learning.data.partitioning import ShardScheme, assign_indices, find_classes, split_stratified
+from flobc.learning.data.party_files import (
+    Manifest,
+    PartyFile,
+    new_directory,
+    read_examples,
+    require_new,
+    write_manifest,
+)
+from flobc.learning.data.table_encoding import (
+    TableEncoding,
+    drop_unlabelled,
+    fit_encoding,
+    read_encoding,
+    recognise_columns,
+    recognise_label,
+)
+from flobc.learning.data.tables import Table, join_tables, write_table
+from flobc.learning.task import Examples, Indices, Splits, concatenate
+
+ARRAYS = "flobc-arrays-1"
+"""Format of the encoding of images and other arrays. It has the fields shape, mean and scale, and may have classes."""
+TABLES = (".csv", ".tsv", ".parquet")
+"""Endings of files that are tables."""
+_SHARD = re.compile(r"-\d+-of-\d+")
+UNBALANCED = 0.8
+"""If a class has a larger share of the examples, the accuracy alone says little."""
+_HELD_BACK = 0.2
+"""Share of the examples for the validators, and again for the test."""
+_LARGEST_IMAGE = 32
+
+Names = npt.NDArray[np.str_]
+
+
+@dataclass(frozen=True)
+class DataOptions:
+    """What a person says about the data. ``size`` is that of images in pixels; 0 means a size that fits them.
+
+    ``partition_by`` names the column that says whose data a row is, and ``schema`` a file with the encoding.
+    """
+
+    label: str = ""
+    partition_by: str = ""
+    schema: Path | None = None
+    size: int = 0
+
+
+@dataclass(frozen=True)
+class LoadedData:
+    """Data that is ready to learn from, its encoding as JSON data, and sentences about it for people."""
+
+    splits: Splits
+    encoding: dict[str, Any]
+    notes: tuple[str, ...]
+
+
+def load_own(path: Path, data_options: DataOptions) -> LoadedData:
+    """Load a table, arrays, a folder of such files (one per party), or images.
+
+    **Raises** DataError if the data is missing, damaged, or of another kind.
+    """
+    files = list_files(path)
+    if is_arrow(path):
+        parts = read_arrow(path)
+        if any(part.images for part in parts):
+            _require_no_schema(path, data_options)
+            return _load_pictures(path.name, list_arrow_pictures(parts, data_options.label), data_options)
+        table, given = build_table(path.name, parts)
+        return _load_table(table, data_options, given=given)
+    if not files:
+        _require_no_schema(path, data_options)
+        return _load_pictures(path.name, list_folder(path), data_options)
+    kinds = sorted({each.suffix for each in files})
+    if len(kinds) > 1:
+        raise DataError(f"{path} holds both {' and '.join(kinds)} files; keep one kind.")
+    if files[0].suffix == ".npz":
+        _require_no_schema(path, data_options)
+        return _load_arrays(path.name, files)
+    if files[0].suffix not in TABLES:
+        raise DataError(
+            f"Cannot read {path}: expected {', '.join(TABLES)}, .npz or a folder. Save a table as .csv, or write a "
+            "task for other data."
+        )
+    tables = [read_any_table(each) for each in files]
+    if path.is_file():
+        return _load_table(tables[0], data_options)
+    table = join_tables(path.name, tables)
+    named = [_find_part(file) for file in files]
+    if "train" not in named or "" in named:
+        return _load_table(table, data_options, by_file=True)
+    return _load_table(table, data_options, given=np.repeat(named, [len(each) for each in tables]))
+
+
+def _find_part(file: Path) -> str:
+    """Return the part of a data set that the file's name says, or an empty text.
+
+    Hugging Face's hub names files such as ``train-00000-of-00002.parquet``.
+    """
+    return PARTS.get(_SHARD.sub("", file.stem).lower(), "")
+
+
+def _require_no_schema(path: Path, data_options: DataOptions) -> None:
+    if data_options.schema is not None:
+        raise DataError(f"{path.name} is no table, so it cannot be encoded by a schema; leave out --schema.")
+
+
+def count_groups(path: Path, data_options: DataOptions) -> int:
+    """Return how many groups have training data: values of a column, or files in a folder; 0 if there are no groups.
+
+    **Raises** DataError if the data cannot be read.
+    """
+    if not data_options.partition_by and not (path.is_dir() and list_files(path)):
+        return 0
+    groups = load_own(path, data_options).splits.groups
+    return 0 if groups is None else len(np.unique(groups))
+
+
+def list_files(path: Path) -> list[Path]:
+    """Return the tables or arrays in a folder, or the path itself if it is a file. **Raises** DataError."""
+    if not path.exists():
+        raise DataError(f"There is no file or folder {path}; check the path.")
+    if path.is_dir():
+        return sorted(each for each in path.iterdir() if each.suffix in (*TABLES, ".npz") and each.name[0] != ".")
+    return [path]
+
+
+def _load_table(
+    whole: Table, data_options: DataOptions, *, by_file: bool = False, given: Names | None = None
+) -> LoadedData:
+    schema = None if data_options.schema is None else read_schema(data_options.schema)
+    name = data_options.label or (schema.label.name if schema else "label" if "label" in whole.columns else "")
+    table, rows_kept = drop_unlabelled(whole, name)
+    groups = _find_groups(table, data_options.partition_by)
+    groups = np.array(table.files) if by_file and groups is None else groups
+    given = None if given is None else given[rows_kept]
+    if schema is None:
+        label = recognise_label(table, name)
+        columns = recognise_columns(table, name, data_options.partition_by)
+        # Only the classes are needed to divide the rows; the encoding then sees nothing but training data.
+        labels = TableEncoding(label, ()).encode_labels(table)
+        rows = divide(labels, groups, given)
+        schema = fit_encoding(label, columns, table.select(rows[0].tolist()))
+    else:
+        labels = schema.encode_labels(table)
+        rows = divide(labels, groups, given)
+    parts = [schema.encode_examples(table.select(part.tolist())) for part in rows]
+    splits = _build_splits(parts, rows, groups)
+    return LoadedData(splits, schema.to_json(), tuple(_describe_table(whole, table, schema, labels)))
+
+
+def read_schema(path: Path) -> TableEncoding:
+    """Return the encoding in a file that ``flobc data describe`` wrote. **Raises** DataError."""
+    try:
+        return read_encoding(json.loads(path.read_text(encoding="utf-8")), str(path))
+    except (OSError, ValueError) as error:
+        raise DataError(f"Cannot read the schema {path} ({error}); write one with flobc data describe.") from error
+
+
+def _build_splits(parts: Sequence[Examples], rows: Sequence[Indices], groups: Names | None) -> Splits:
+    """Return training, validation and test data with their groups. ``rows`` are each part's places in ``groups``."""
+    train, validation, test = (None if groups is None else groups[part] for part in rows)
+    return Splits(*parts, groups=train, validation_groups=validation, test_groups=test)
+
+
+def _find_groups(table: Table, column: str) -> Names | None:
+    if not column:
+        return None
+    if column not in table.columns:
+        raise DataError(
+            f"{table.name} has no column {column!r} to divide it by; choose one of {', '.join(table.columns)}."
+        )
+    return np.array([cell or "(missing)" for cell in table.columns[column]])
+
+
+def _describe_table(whole: Table, table: Table, encoding: TableEncoding, labels: npt.NDArray[Any]) -> Sequence[str]:
+    label = encoding.label
+    what = f"{len(label.classes)} classes ({', '.join(label.classes[:5])}{', ...' if len(label.classes) > 5 else ''})"
+    notes = [f"{whole.name}: {len(table)} examples; predicts {label.name}, {what if label.classes else 'a number'}"]
+    if not label.classes:
+        notes.append("accuracy means R2, the share of the variance that the model explains (1 is perfect)")
+    share, frequent = find_most_frequent(labels) if label.classes else (0.0, 0)
+    if share > UNBALANCED:
+        notes.append(
+            f"{share:.1%} of the rows are {label.classes[frequent]!r}, so a model that always says this has an "
+            f"accuracy of {share:.4f}; the balanced accuracy is the mean of all classes"
+        )
+    if len(table) < len(whole):
+        notes.append(f"left out: {len(whole) - len(table)} rows without {label.name}")
+    unused = [f"{column.name} ({column.why})" for column in encoding.columns if column.why]
+    return [*notes, f"not learnt from: {', '.join(unused)}"] if unused else notes
+
+
+def find_most_frequent(labels: npt.NDArray[Any]) -> tuple[float, int]:
+    """Return the share of the most frequent class, and its number. **Shapes**: ``labels`` (N,)."""
+    counts = np.bincount(labels)
+    return float(counts.max() / len(labels)), int(counts.argmax())
+
+
+def split_table(
+    source: Path, data_options: DataOptions, out: Path, parties: int, scheme: ShardScheme, seed: int
+) -> Manifest:
+    """Write ``party-1.csv``, ``party-2.csv`` and so on, and a manifest, to the new directory ``out``.
+
+    The rows keep their texts, and the files have the columns of ``source``. If anything fails, ``out`` is not created.
+    **Raises** the errors of :func:`~flobc.learning.data.party_files.split_to_directory`.
+    """
+    require_new(out)
+    whole = read_any_table(source)
+    name = data_options.label or "label"
+    table, _ = drop_unlabelled(whole, name)
+    labels = TableEncoding(recognise_label(table, name), ()).encode_labels(table)
+    shards = assign_indices(labels, parties, scheme, seed, _find_groups(table, data_options.partition_by))
+    files = []
+    with new_directory(out) as partial:
+        for number, rows in enumerate(shards, 1):
+            path = partial / f"party-{number}.csv"
+            write_table(table.select(rows.tolist()), path)
+            files.append(PartyFile(path.name, len(rows), sha256(path.read_bytes()).hexdigest()))
+        manifest = Manifest(str(scheme), seed, sha256(source.read_bytes()).hexdigest(), tuple(files))
+        write_manifest(manifest, partial)
+    return manifest
+
+
+def divide(labels: npt.NDArray[Any], groups: Names | None = None, given: Names | None = None) -> list[Indices]:
+    """Return the rows for training, validation and test. Each class of each group is represented evenly.
+
+    ``given`` says for each row to which part it belongs already: ``train``, ``validation`` or ``test``. Parts without a
+    row are taken from ``train``.
+
+    **Raises** DataError if there are too few rows.
+    """
+    classes = find_classes(labels)
+    strata = np.zeros(len(labels), dtype=np.int64) if classes is None else classes
+    if groups is not None:
+        strata = strata + (strata.max() + 1) * np.unique(groups, return_inverse=True)[1]
+    fixed = {part: np.flatnonzero(given == part) for part in ("validation", "test")} if given is not None else {}
+    taken = {part: rows for part, rows in fixed.items() if len(rows)}
+    free = np.setdiff1d(np.arange(len(labels)), np.concatenate([np.empty(0, np.int64), *taken.values()]))
+    held_back = int(len(free) * _HELD_BACK)
+    if not held_back:
+        raise DataError(f"{len(free)} examples are too few to train, validate and test; give hundreds, at least 5.")
+    sizes = [0 if part in taken else held_back for part in ("validation", "test")]
+    parts = split_stratified(Examples(free, strata[free]), (len(free) - sum(sizes), *sizes))
+    train, validation, test = (np.sort(np.asarray(part.features)) for part in parts)
+    return [train, taken.get("validation", validation), taken.get("test", test)]
+
+
+def _load_arrays(name: str, files: Sequence[Path]) -> LoadedData:
+    """Load ``.npz`` files as ``flobc data split`` writes them. Their features are rows of numbers, or images."""
+    parts = [read_examples(file) for file in files]
+    shapes = {None if isinstance(part.features, Mapping) else part.features.shape[1:] for part in parts}
+    shape = next(iter(shapes))
+    if len(shapes) > 1 or shape is None or len(shape) not in (1, 2, 3):
+        raise DataError(f"{name} should hold rows of numbers, or images of one size; write a task for other data.")
+    examples = concatenate(parts)
+    values = np.asarray(examples.features)
+    values = values[:, None] if values.ndim == 3 else values  # images without channels
+    groups = np.repeat([file.stem for file in files], [len(part) for part in parts]) if len(files) > 1 else None
+    rows = divide(examples.labels, groups)
+    # one mean for all pixels of an image, but one for each column of a table
+    axis = 0 if values.ndim == 2 else None
+    training = values[rows[0]].astype(np.float64)
+    mean = np.round(training.mean(axis), 6)
+    scale = np.round(training.std(axis), 6)
+    encoding = {"mean": mean.tolist(), "scale": np.where(scale > 0, scale, 1.0).tolist()}
+    labels, targets = _encode_targets(examples.labels, rows[0])
+    return _standardise(name, Examples(values, labels), encoding | targets, rows, groups)
+
+
+def _encode_targets(labels: npt.NDArray[Any], training: Indices) -> tuple[npt.NDArray[Any], dict[str, Any]]:
+    """Return class numbers with the names of the classes, or standardised targets with their mean and scale.
+
+    Whole numbers are classes if most of them occur at least twice.
+    """
+    values, places = np.unique(labels, return_inverse=True)
+    if labels.dtype.kind == "i" and 2 * len(values) <= len(labels):
+        return places.reshape(labels.shape).astype(np.int64), {"classes": [str(value) for value in values.tolist()]}
+    targets = labels[training].astype(np.float64)
+    mean, scale = (float(f"{value:.6g}") for value in (targets.mean(), targets.std()))
+    scale = scale or 1.0
+    return ((labels - mean) / scale).astype(np.float32), {"target": [mean, scale]}
+
+
+def _standardise(
+    name: str, examples: Examples, encoding: dict[str, Any], rows: Sequence[Indices], groups: Names | None = None
+) -> LoadedData:
+    """Return arrays as the encoding says, divided into ``rows`` for training, validation and test."""
+    values = np.asarray(examples.features)
+    encoding = {"format": ARRAYS, "shape": list(values.shape[1:]), **encoding}
+    scaled = ((values - np.array(encoding["mean"])) / np.array(encoding["scale"])).astype(np.float32)
+    encoded = Examples(scaled, examples.labels)
+    splits = _build_splits([encoded[part] for part in rows], rows, groups)
+    classes = encoding.get("classes", [])
+    what = f"{len(classes)} classes ({', '.join(classes[:5])}{', ...' if len(classes) > 5 else ''})"
+    size = "x".join(map(str, values.shape[1:]))
+    note = f"{name}: {len(values)} examples of {size} values; predicts {what if classes else 'a number'}"
+    return LoadedData(splits, encoding, (note,))
+
+
+def _load_pictures(name: str, listed: Sequence[ImageFile], data_options: DataOptions) -> LoadedData:
+    """Load images and bring them to one size and one number of colours."""
+    from flobc.learning.data import image_decoding  # noqa: PLC0415 - tables do not need Pillow
+
+    classes = sorted({picture.label for picture in listed})
+    if len(classes) < 2:
+        raise DataError(
+            f"{name} holds neither tables or arrays, nor images of at least two classes in a folder each; check the "
+            "path."
+        )
+    measured = [image_decoding.measure(picture.source, picture.name) for picture in listed]
+    size = data_options.size or image_decoding.choose_size([side for side, _ in measured], _LARGEST_IMAGE)
+    channels = 3 if any(coloured for _, coloured in measured) else 1
+    pixels = np.empty((len(listed), channels, size, size), dtype=np.float32)
+    for row, picture in enumerate(listed):
+        pixels[row] = image_decoding.read_pixels(
+            image_decoding.open_picture(picture.source, picture.name), size, channels
+        )
+    labels = np.array([classes.index(picture.label) for picture in listed], dtype=np.int64)
+    rows = divide(labels, given=np.array([PARTS.get(picture.part, "train") for picture in listed]))
+    # constants, so that parties with different images encode theirs alike
+    encoding = {"mean": 0.5, "scale": 0.25, "classes": classes, "pictures": True}
+    return _standardise(name, Examples(pixels, labels), encoding, rows)

@@ -1,0 +1,202 @@
+"""The encoding of a table: how its columns become the numbers that a model learns from.
+
+All parties of a chain must encode their data alike. The encoding is therefore computed once, from training data, and
+has a canonical text, whose digest is part of the genesis.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.did_you_mean import suggest
+from flobc.errors import DataError
+from flobc.learning.data.column_types import (
+    MISSING,
+    NO_NUMBER,
+    Column,
+    encode,
+    fit,
+    map_cells,
+    normalise,
+    parse_numbers,
+    recognise,
+)
+from flobc.learning.data.tables import Table
+from flobc.learning.task import Examples
+
+_MAX_NUMBERED_CLASSES = 20
+"""Whole numbers as labels are classes if there are at most this many, with a few examples each."""
+_PER_CLASS = 5
+FORMAT = "flobc-table-1"
+
+
+@dataclass(frozen=True)
+class Label:
+    """The column to predict: one of ``classes``, or if there are none a number, which is standardised."""
+
+    name: str
+    classes: tuple[str, ...] = ()
+    mean: float = 0.0
+    scale: float = 1.0
+
+
+@dataclass(frozen=True)
+class TableEncoding:
+    """The encoding of every column of a table, and of its label."""
+
+    label: Label
+    columns: tuple[Column, ...]
+
+    @property
+    def width(self) -> int:
+        """Number of inputs of the model."""
+        return sum(column.width for column in self.columns)
+
+    def encode(self, table: Table) -> npt.NDArray[np.float32]:
+        """Return the inputs of the model. Columns are found by name, so their order does not matter.
+
+        **Shapes**: (N, width). **Raises** DataError if a column is missing or holds something else.
+        """
+        for column in self.columns:
+            if column.width and column.name not in table.columns:
+                raise DataError(
+                    f"{table.name} has no column {column.name!r}{suggest(column.name, table.columns)} The model needs "
+                    "the columns with which it was trained."
+                )
+        return np.column_stack([encode(column, table) for column in self.columns if column.width])
+
+    def encode_labels(self, table: Table) -> npt.NDArray[Any]:
+        """Return class numbers as int64, or standardised targets as float32. **Shapes**: (N,). **Raises** DataError."""
+        cells = table.columns[self.label.name]
+        label = self.label
+        if not label.classes:
+            numbers = parse_numbers(cells, table.decimal)
+            for row in np.flatnonzero(np.isnan(numbers)).tolist():
+                raise DataError(
+                    f"{table.locate(row)} has the {label.name} {cells[row]!r}, but the model predicts a number; "
+                    "correct it, or leave it empty."
+                )
+            return ((numbers - label.mean) / label.scale).astype(np.float32)
+        indices = {value: index for index, value in enumerate(label.classes)}
+        values = _name_classes(cells, table.decimal)
+        for row, value in enumerate(values):
+            if value not in indices:
+                raise DataError(
+                    f"{table.locate(row)} has the {label.name} {cells[row]!r}, but the model knows only "
+                    f" {', '.join(label.classes[:10])}; correct it, or begin a chain that knows it."
+                )
+        return np.array([indices[value] for value in values], dtype=np.int64)
+
+    def encode_examples(self, table: Table) -> Examples:
+        """Return the examples of a table."""
+        return Examples(self.encode(table), self.encode_labels(table))
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the encoding as JSON data. Fields with their default value are left out."""
+        return {
+            "format": FORMAT,
+            "label": _pack(self.label),
+            "columns": [_pack(column) for column in self.columns],
+        }
+
+
+def read_encoding(data: Any, name: str) -> TableEncoding:
+    """Return the encoding that ``to_json`` wrote. ``name`` is the file's, for messages. **Raises** DataError."""
+    try:
+        if data["format"] != FORMAT:
+            raise ValueError(f"its format is {data['format']!r}, not {FORMAT!r}")
+        return TableEncoding(_unpack(Label, data["label"]), tuple(_unpack(Column, item) for item in data["columns"]))
+    except (KeyError, TypeError, ValueError) as error:
+        raise DataError(
+            f"{name} is not an encoding of a table ({error}); write one with: flobc data describe"
+        ) from error
+
+
+def _pack(item: Label | Column) -> dict[str, Any]:
+    values = {field.name: getattr(item, field.name) for field in dataclasses.fields(item)}
+    return {
+        field.name: list(value) if isinstance(value := values[field.name], tuple) else value
+        for field in dataclasses.fields(item)
+        if values[field.name] != field.default
+    }
+
+
+def _unpack(kind: type[Any], data: dict[str, Any]) -> Any:
+    return kind(**{name: tuple(value) if isinstance(value, list) else value for name, value in data.items()})
+
+
+def drop_unlabelled(table: Table, label: str) -> tuple[Table, list[int]]:
+    """Return a table of the rows that have a label, and their places. **Raises** DataError if there are none."""
+    if label not in table.columns:
+        names = ", ".join(list(table.columns)[:20])
+        wanted = f"no column {label!r}{suggest(label, table.columns)}" if label else "several columns."
+        raise DataError(f"{table.name} has {wanted} Name the column to predict with --label, one of: {names}.")
+    cells = map_cells(table.columns[label], str.lower)
+    numbers = parse_numbers(table.columns[label], table.decimal)
+    is_number = all(cells[row] in NO_NUMBER for row in np.flatnonzero(np.isnan(numbers)).tolist())
+    absent = NO_NUMBER if is_number else MISSING  # "none" can be a class, but not a number
+    rows = [row for row, cell in enumerate(cells) if cell not in absent]
+    if not rows:
+        raise DataError(f"The column {label!r} of {table.name} is empty, so there is nothing to learn; choose another.")
+    return table if len(rows) == len(table) else table.select(rows), rows
+
+
+def recognise_label(table: Table, name: str) -> Label:
+    """Return whether a column holds classes or numbers. **Raises** DataError if nothing can be learnt from it."""
+    cells = table.columns[name]
+    numbers = parse_numbers(cells, table.decimal)
+    classes = Counter(_name_classes(cells, table.decimal))
+    if len(classes) < 2:
+        raise DataError(f"Every {name} in {table.name} is {cells[0]!r}, so there is nothing to learn; choose another.")
+    if not np.isnan(numbers).any():
+        is_few = len(classes) <= _MAX_NUMBERED_CLASSES and len(cells) >= _PER_CLASS * len(classes)
+        if not (is_few and bool(np.all(numbers == np.floor(numbers)))):
+            return Label(name)
+        return Label(name, tuple(sorted(classes, key=float)))
+    if 2 * len(classes) > len(cells) and len(cells) >= _PER_CLASS:
+        raise DataError(
+            f"The column {name!r} of {table.name} has {len(classes)} different texts in {len(cells)} rows, which is "
+            "too many to learn; choose a column with numbers, or with texts that repeat."
+        )
+    return Label(name, tuple(sorted(classes)))
+
+
+def _name_classes(cells: Sequence[str], decimal: str) -> list[str]:
+    """Return the class of each cell, so that ``1`` and ``1.0`` are the same."""
+    numbers = parse_numbers(cells, decimal)
+    if np.isnan(numbers).any():
+        return map_cells(cells, normalise)
+    return [f"{number:.15g}" for number in numbers.tolist()]
+
+
+def recognise_columns(table: Table, label: str, apart: str = "") -> tuple[Column, ...]:
+    """Return what each column holds, except the label. ``apart`` is a column that must not be learnt from."""
+    names = [name for name in table.columns if name != label]
+    return tuple(
+        Column(name, "unused", why="says whose data it is") if name == apart else recognise(table, name)
+        for name in names
+    )
+
+
+def fit_encoding(label: Label, columns: Sequence[Column], training: Table) -> TableEncoding:
+    """Return the encoding with means, scales and categories of the training data, and of no other data.
+
+    **Raises** DataError if there is no column to learn from.
+    """
+    fitted = tuple(fit(column, training) for column in columns)
+    if not any(column.width for column in fitted):
+        raise DataError(
+            f"{training.name} has no column to learn {label.name} from; add one, or choose another --label."
+        )
+    if not label.classes:
+        targets = parse_numbers(training.columns[label.name], training.decimal)
+        mean, scale = (float(f"{value:.6g}") for value in (targets.mean(), targets.std()))
+        label = Label(label.name, (), mean, scale or 1.0)
+    return TableEncoding(label, fitted)

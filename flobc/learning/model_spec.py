@@ -1,0 +1,22 @@
+"""Describe a task's model for the protocol, by a model spec and a vector layout."""
+
+from __future__ import annotations
+
+from flobc.learning.task import ModelInfo, TensorInfo
+from flobc.numerics.vectors import Layout
+from flobc.protocol.genesis import ModelSpec, TensorSpec
+
+
+def _build_tensor(tensor: TensorInfo) -> TensorSpec:
+    return TensorSpec(tensor.name, tensor.shape, tensor.dtype, tensor.kind, tensor.digest)
+
+
+def build_model_spec(info: ModelInfo, chunk_size: int) -> ModelSpec:
+    """Return the model spec for the genesis; ``chunk_size`` is the number of coordinates in a chunk."""
+    return ModelSpec(tuple(_build_tensor(tensor) for tensor in info.tensors), info.size, chunk_size)
+
+
+def build_layout(spec: ModelSpec) -> Layout:
+    """Return which coordinates of the flat vector are learnt, and which are running statistics."""
+    trained = spec.count("train")
+    return Layout(trained, trained + spec.count("buffer"), spec.size)

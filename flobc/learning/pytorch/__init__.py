@@ -1,0 +1,1 @@
+"""Turn a ``torch.nn.Module`` into a task: build it, train it, score it and export it."""

@@ -1,0 +1,47 @@
+"""Training loops that people bring, with any optimizer, schedule or loss."""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Callable
+
+from torch import nn
+
+from flobc.learning.pytorch.batches import Batches
+from flobc.learning.pytorch.flat_parameters import FlatModule
+from flobc.learning.train_settings import TrainSettings
+
+TrainModel = Callable[[nn.Module, Batches, TrainSettings], object]
+"""A training loop. It changes the weights of the module that it gets."""
+
+
+class CustomLoopMixin:
+    """The methods of :class:`~flobc.learning.batched_task.SerialTask`, for a task that may have its own training loop."""
+
+    train_model: TrainModel | None
+
+    @property
+    def is_serial(self) -> bool:
+        """Whether trainings wait for each other, because the loop may draw from the process's random generators."""
+        return self.train_model is not None
+
+    def warm_up(self) -> None:
+        """Load torch's compiler. Every optimizer of torch loads it at its first step."""
+        importlib.import_module("torch._dynamo")
+
+
+def train_with(train_model: TrainModel, replica: FlatModule, batches: Batches, settings: TrainSettings) -> None:
+    """Let ``train_model`` change the module of ``replica``, and read the result into the replica's vector.
+
+    The loop may draw random numbers, so other trainings that draw wait until it ends. It may also freeze weights.
+    """
+    learnt = {parameter: parameter.requires_grad for parameter in replica.module.parameters()}
+    for parameter in learnt:
+        parameter.grad = None  # the loop may begin without ``zero_grad``
+    try:
+        with replica.drawing():
+            train_model(replica.module, batches, settings)
+    finally:
+        for parameter, needs_gradient in learnt.items():
+            parameter.requires_grad_(needs_gradient)
+    replica.collect_weights()

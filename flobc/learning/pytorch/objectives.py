@@ -1,0 +1,238 @@
+"""Objectives: the loss that training minimises, and the rule that decides which answers are correct."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, Literal
+
+import torch
+from torch import Tensor
+from torch.nn import functional
+
+from flobc.errors import UsageError
+
+_NAMES = ("logits", "prediction_outputs", "predictions", "out")
+"""In the outputs of transformers and torchvision models, the predictions have one of these names."""
+
+
+def find_scores(outputs: Any) -> Tensor:
+    """Return the tensor that is compared with the labels: the output, its ``logits``, or the first item of a tuple.
+
+    **Raises** UsageError if there is no such tensor.
+    """
+    if isinstance(outputs, Tensor):
+        return outputs
+    for name in _NAMES:
+        field = find_field(outputs, name)
+        if isinstance(field, Tensor):
+            return field
+    if isinstance(outputs, tuple | list) and outputs and isinstance(outputs[0], Tensor):
+        return outputs[0]
+    names = ", ".join(map(str, outputs)) if isinstance(outputs, Mapping) else type(outputs).__name__
+    raise UsageError(
+        "The model's output has no scores to compare with the labels. It should be a tensor, or have one of the fields "
+        f"{', '.join(_NAMES)}. Found: {names}. Change the output, or give the task an Objective that "
+        "reads it, with the function 'select' for metrics."
+    )
+
+
+def find_field(outputs: Any, name: str) -> Any:
+    """Return the field ``name`` of the model's output, or None. The output may be a dictionary or an object."""
+    return outputs.get(name) if isinstance(outputs, Mapping) else getattr(outputs, name, None)
+
+
+_REGISTER = 16
+"""Number of float32 values in the widest vector registers."""
+IGNORED = -100
+"""Places with this label are not scored. Torch's cross entropy and the collators of tokenizers use the same number."""
+
+Answers = Literal["classes", "flags", "numbers"]
+Measure = Callable[[Any, Tensor], Tensor]
+
+
+@dataclass(frozen=True)
+class Objective:
+    """A loss and a rule for correct answers.
+
+    - ``loss``: gets the model's output and the labels, and returns the mean loss of the batch.
+    - ``correct``: also gets the output and the labels, and returns one boolean per answer.
+    - ``evaluate_stack``: optional; scores M models at once. It gets their outputs, (M, C, B), and the labels, (B,),
+      which are the same for all models. It returns the losses and the shares of correct answers, (M,) each.
+    - ``feeds_labels``: whether the model also gets the labels, as the keyword argument ``labels``.
+    - ``select``: optional; returns the scores and the labels that metrics compare. It gets the output and the labels.
+      Metrics need it if the model returns several outputs, or if the labels hold several targets.
+    - ``answers``: what the model predicts. Metrics other than the accuracy need this: ``classes`` (one score for each
+      class), ``flags`` (one score for each yes-or-no label) or ``numbers``.
+    """
+
+    loss: Measure
+    correct: Measure
+    evaluate_stack: Callable[[Tensor, Tensor], tuple[Tensor, Tensor]] | None = None
+    feeds_labels: bool = False
+    answers: Answers = "classes"
+    select: Callable[[Any, Tensor], tuple[Tensor, Tensor]] | None = None
+
+
+def _compute_cross_entropy(outputs: Any, labels: Tensor) -> Tensor:
+    scores, labels = _align(outputs, labels)
+    if labels.dim() == 1 or labels.is_floating_point():
+        return functional.cross_entropy(scores, labels)
+    # If all labels of a batch are ignored, its loss is 0. Torch's own mean would be NaN.
+    total = functional.cross_entropy(scores.float(), labels, reduction="sum", ignore_index=IGNORED)
+    return total / (labels != IGNORED).sum().clamp(min=1)
+
+
+def _is_predicted_class(outputs: Any, labels: Tensor) -> Tensor:
+    scores, labels = _align(outputs, labels)
+    if labels.is_floating_point():
+        return scores.argmax(dim=1) == labels.argmax(dim=1)
+    right = scores.argmax(dim=1) == labels
+    return right if labels.dim() == 1 else right[labels != IGNORED]
+
+
+def _align(outputs: Any, labels: Tensor) -> tuple[Tensor, Tensor]:
+    """Return scores with the classes in dimension 1, as torch's losses expect, and the matching labels.
+
+    Models of sequences have the classes last: (N, T, C) for labels (N, T).
+    """
+    scores = find_scores(outputs)
+    if labels.is_floating_point() and labels.dim() == scores.dim() - 1:
+        raise UsageError(
+            "Cross entropy needs class numbers, but the labels are real numbers; give whole ones (labels.astype(int)), "
+            "or use loss='mse'."
+        )
+    if labels.is_floating_point():  # a probability for each class
+        return scores, _require_fit(labels.shape == scores.shape, scores, labels)
+    if labels.dim() == 2 and labels.shape[1] == 1 and scores.dim() == 2:
+        labels = labels[:, 0]
+    _require_fit(scores.dim() == labels.dim() + 1, scores, labels)
+    if scores.dim() == 2:
+        return scores, labels
+    second = scores.shape[2:] == labels.shape[1:]
+    last = scores.shape[:-1] == labels.shape
+    if second and last and scores is outputs:
+        raise UsageError(
+            f"It is unclear which dimension of the model's output holds the classes: for outputs {tuple(scores.shape)} "
+            f"and labels {tuple(labels.shape)}, it may be the second or the last. If it is the last, return a "
+            "dictionary with 'logits'; otherwise give the task an Objective."
+        )
+    _require_fit(second or last, scores, labels)
+    return scores.movedim(-1, 1) if last else scores, labels
+
+
+def _require_fit(fits: bool, scores: Tensor, labels: Tensor) -> Tensor:
+    if fits:
+        return labels
+    raise UsageError(
+        f"The model's output {tuple(scores.shape)} does not fit the labels {tuple(labels.shape)}: cross entropy needs "
+        "one score per class for each label. Change what the model returns. For several yes-or-no labels per example, "
+        "use loss='binary_cross_entropy'; for numbers, use loss='mse'."
+    )
+
+
+def _evaluate_classes(by_class: Tensor, labels: Tensor) -> tuple[Tensor, Tensor]:
+    """Return cross entropy and share of correct answers of M models: (M,) each.
+
+    ``by_class`` has the shape (M, C, B). Because the examples come last, torch processes a register full of examples at
+    a time, not just the few classes of one example. This is four times as fast. With few classes, the result is
+    bit-identical to the usual order, if the examples fill a register.
+    """
+    index = labels.expand(len(by_class), 1, -1)
+    if len(labels) < _REGISTER:
+        logarithms = functional.log_softmax(by_class.transpose(1, 2).contiguous(), 2).transpose(1, 2)
+    else:
+        logarithms = functional.log_softmax(by_class, 1)
+    losses = logarithms.gather(1, index).squeeze(1).neg().sum(1) / len(labels)
+    greatest = by_class.amax(1, keepdim=True)
+    right = by_class.gather(1, index) == greatest
+    # Count the classes below the greatest score. Their sign is -1, and the greatest has sign 0. The sum of the signs
+    # is exact, and takes a third of the time of counting booleans.
+    below = (by_class - greatest).sign_().flatten(1).sum(1)
+    if by_class.shape[1] == 1 or (below != -(by_class.shape[1] - 1) * len(labels)).any():
+        # Either several classes have the highest score, and the first one counts. Or a score is NaN.
+        right = by_class.argmax(1) == labels
+    return losses, right.view(right.shape[0], -1).sum(1).double() / len(labels)
+
+
+def _compute_mean_squared_error(outputs: Any, labels: Tensor) -> Tensor:
+    answers = _fit_numbers(outputs, labels)
+    return functional.mse_loss(answers, labels.to(answers.dtype))
+
+
+def _is_within_half(outputs: Any, labels: Tensor) -> Tensor:
+    return (_fit_numbers(outputs, labels) - labels).abs() < 0.5
+
+
+def _compute_binary_cross_entropy(outputs: Any, labels: Tensor) -> Tensor:
+    answers = _fit_numbers(outputs, labels)
+    return functional.binary_cross_entropy_with_logits(answers, labels.to(answers.dtype))
+
+
+def _is_on_right_side(outputs: Any, labels: Tensor) -> Tensor:
+    return (_fit_numbers(outputs, labels) > 0) == (labels > 0.5)
+
+
+def _fit_numbers(outputs: Any, labels: Tensor) -> Tensor:
+    answers = find_scores(outputs)
+    if answers.numel() != labels.numel():
+        raise UsageError(
+            f"The model's output {tuple(answers.shape)} does not fit the labels {tuple(labels.shape)}: this loss needs "
+            "one number per label. Change what the model returns, or the labels."
+        )
+    return answers.reshape(labels.shape)
+
+
+def _read_own_loss(outputs: Any, labels: Tensor) -> Tensor:
+    del labels
+    loss = find_field(outputs, "loss")
+    if not isinstance(loss, Tensor):
+        raise UsageError(
+            "The model returned no 'loss' for the labels it was given; use loss='cross_entropy' or an Objective."
+        )
+    return loss.mean()
+
+
+def _is_answered(outputs: Any, labels: Tensor) -> Tensor:
+    """Return, for each label, whether the model predicts it.
+
+    If the output has no scores, no answer counts as correct.
+    """
+    scores = find_field(outputs, "logits")
+    if not isinstance(scores, Tensor):
+        return torch.zeros(1, dtype=torch.bool, device=labels.device)
+    if "CausalLM" in type(outputs).__name__ and scores.dim() == 3 and labels.dim() == 2:
+        # Each position predicts the next token, and the model itself shifts the labels.
+        scores = scores[:, -labels.shape[1] : -1]
+        labels = labels[:, 1:]
+    if labels.is_floating_point():
+        return _is_on_right_side(scores, labels) if scores.numel() > len(labels) else _is_within_half(scores, labels)
+    if scores.shape[:-1] != labels.shape:
+        return torch.zeros(1, dtype=torch.bool, device=labels.device)
+    return (scores.argmax(-1) == labels)[labels != IGNORED]
+
+
+OBJECTIVES = {
+    "cross_entropy": Objective(_compute_cross_entropy, _is_predicted_class, _evaluate_classes),
+    "binary_cross_entropy": Objective(_compute_binary_cross_entropy, _is_on_right_side, answers="flags"),
+    "mse": Objective(_compute_mean_squared_error, _is_within_half, answers="numbers"),
+    "model": Objective(_read_own_loss, _is_answered, feeds_labels=True),
+}
+"""Objectives by the names that a task's ``loss`` accepts. ``model`` uses the loss that the model itself computes."""
+
+
+def count_answers(labels: Tensor) -> int:
+    """Return the number of answers in a batch: one per example.
+
+    If each example has several labels, every label that is not ignored counts as one answer.
+    """
+    if labels.dim() == 1 or labels.is_floating_point():
+        return len(labels)
+    return int((labels != IGNORED).sum())
+
+
+def fits_stack(outputs: Tensor, labels: Tensor) -> bool:
+    """Return whether each example has one row of outputs per model, and one whole number as its label."""
+    return (
+        isinstance(outputs, Tensor) and outputs.dim() == 3 and labels.dim() == 1 and not torch.is_floating_point(labels)
+    )

@@ -1,0 +1,59 @@
+"""The names of tasks for a person's own data, such as ``data:patients.csv?label=outcome&model=linear``."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+from pathlib import Path
+from urllib.parse import parse_qsl, urlencode
+
+from flobc.did_you_mean import suggest
+from flobc.errors import UsageError
+
+PREFIX = "data"
+ENCODING = "encoding"
+"""Name of the frozen tensor that holds the encoding of the data as UTF-8 JSON."""
+
+
+@dataclass(frozen=True)
+class TaskUri:
+    """A file or folder, and the options of the task. All of them are texts, and empty by default.
+
+    - ``label``: the column to predict.
+    - ``partition_by``: the column that says whose data a row is.
+    - ``schema``: a file with the encoding of the columns (``flobc data describe``).
+    - ``size``: the size of images in pixels.
+    - ``model``: the name of the model.
+    """
+
+    path: str
+    label: str = ""
+    partition_by: str = ""
+    schema: str = ""
+    size: str = ""
+    model: str = ""
+
+    def __str__(self) -> str:
+        named = {item.name: getattr(self, item.name) for item in fields(self)[1:] if getattr(self, item.name)}
+        return f"{PREFIX}:{self.path}{'?' if named else ''}{urlencode(named)}"
+
+
+def parse_data_name(text: str) -> TaskUri:
+    """Parse what follows ``data:``. **Raises** UsageError for an unknown option."""
+    path, _, rest = text.partition("?")
+    known = [item.name for item in fields(TaskUri)[1:]]
+    options = dict(parse_qsl(rest, keep_blank_values=True))
+    for name in options:
+        if name not in known:
+            raise UsageError(f"The task data has no option {name!r}{suggest(name, known)} Use {', '.join(known)}.")
+    if not path:
+        raise UsageError("The task data needs a file or folder, such as data:patients.csv?label=outcome.")
+    size = options.get("size") or "8"
+    if not size.isdecimal() or int(size) < 8:
+        raise UsageError(f"The size of images must be a whole number of at least 8 pixels, not {size!r}.")
+    return TaskUri(path, **options)
+
+
+def resolve(path: str, directory: Path | None) -> Path:
+    """Return the path in the data directory, or if there is no such file, in the working directory."""
+    inside = Path(path) if directory is None else directory / path
+    return inside if inside.exists() else Path(path).absolute()

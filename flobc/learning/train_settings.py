@@ -1,0 +1,72 @@
+"""Settings for local training. This module imports no array library, so that the command line starts quickly."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from math import cos, pi
+from typing import Literal, get_args
+
+from flobc.errors import UsageError
+from flobc.protocol.copying import replace
+from flobc.protocol.parameter_fields import convert_parameters, declare, validate_parameters
+
+OptimizerName = Literal["sgd", "adam", "adamw"]
+Autocast = Literal["none", "bfloat16"]
+Schedule = Literal["constant", "linear", "cosine"]
+
+
+@dataclass(frozen=True)
+class TrainSettings:
+    """How a trainer trains locally, for either ``epochs`` passes or ``steps`` batches.
+
+    ``adam`` adds ``weight_decay`` to the gradient, ``adamw`` subtracts it from the weights. The learning rate rises
+    during the first ``warmup_rounds`` rounds of the chain, and then falls to 0 along ``schedule`` until round
+    ``schedule_rounds``.
+
+    ``proximal_mu`` pulls the weights towards the received model. **Source**: FedProx, Li et al. 2020, eq. 2.
+    """
+
+    optimizer: OptimizerName = declare("sgd", "local optimizer", choices=get_args(OptimizerName))
+    learning_rate: float = declare(0.1, "local learning rate", above=True)
+    momentum: float = declare(0.0, "momentum of sgd")
+    batch_size: int = declare(32, "examples per step", minimum=1)
+    epochs: int | None = declare(1, "passes over the shard per update", minimum=1)
+    steps: int | None = declare(None, "batches per update, instead of epochs", minimum=1)
+    proximal_mu: float = declare(0.0, "strength of the pull towards the received model")
+    weight_decay: float = declare(0.0, "decay of the weights per step")
+    clip_norm: float = declare(0.0, "largest norm of a gradient; 0: no limit")
+    autocast: Autocast = declare("none", "data type in which torch computes where possible", choices=get_args(Autocast))
+    warmup_rounds: int = declare(0, "rounds of warm-up, in which the learning rate rises")
+    schedule: Schedule = declare("constant", "how the learning rate falls after warm-up", choices=get_args(Schedule))
+    schedule_rounds: int = declare(0, "round at which the schedule ends (flobc run: its last round)")
+    round: int = field(default=0, compare=False, repr=False)
+    """Number of the round that trains, from 1, or 0 for no particular round. Users cannot set it."""
+
+    def __post_init__(self) -> None:
+        if self.optimizer not in get_args(OptimizerName):
+            raise UsageError(
+                f"training.optimizer must be one of {', '.join(get_args(OptimizerName))}, not {self.optimizer!r}. For "
+                "another optimizer, pass a training loop to TorchTask (docs/tasks.md#your-own-training-loop)."
+            )
+        convert_parameters(self)
+        validate_parameters(self, "training.")
+        if (self.epochs is None) == (self.steps is None):
+            raise UsageError(f"Give either epochs or steps, not epochs={self.epochs} with steps={self.steps}.")
+        if self.schedule != "constant" and self.schedule_rounds <= self.warmup_rounds:
+            raise UsageError(
+                f"A {self.schedule} schedule must end after the warm-up: set schedule_rounds above warmup_rounds "
+                f"({self.warmup_rounds}), not to {self.schedule_rounds}."
+            )
+
+    def at_round(self, height: int) -> TrainSettings:
+        """Return the settings for training from the model of ``height``, with the learning rate of that round.
+
+        The schedule would reach the rate 0 in round ``schedule_rounds``, and training would have no effect. From that
+        round on, the rate of the previous round is kept instead.
+        """
+        factor = min(1.0, (height + 1) / (self.warmup_rounds + 1))
+        if self.schedule != "constant":
+            last = self.schedule_rounds - 1
+            done = max(0, min(height, last) - self.warmup_rounds) / (self.schedule_rounds - self.warmup_rounds)
+            factor *= 1.0 - done if self.schedule == "linear" else (1.0 + cos(pi * done)) / 2
+        return replace(self, learning_rate=self.learning_rate * factor, round=height + 1)

@@ -1,0 +1,393 @@
+"""Followers: how a node keeps its copy of the chain's state up to date.
+
+**Theory of operation.** There are three ways to follow a chain. ``SharedLog`` is the only writer of its log, so a
+record takes effect as soon as it is written. ``LiveFollower`` reads a log that other processes write too. Its own
+records take effect when it reads them back from the log. ``LightFollower`` reads no log: it takes certified blocks from
+a ledger, checks their certificates, and takes the core state to which each header commits. The first two apply every
+record to the state and notify listeners.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import Future
+from dataclasses import dataclass, replace
+from typing import Protocol, TypeVar
+
+from flobc.errors import FlobcError, TransientError
+from flobc.node.seeds import Durations
+from flobc.ports.peers import LedgerPeer
+from flobc.ports.scheduler import Scheduler
+from flobc.ports.stores import RecordLog
+from flobc.ports.topics import Entry
+from flobc.protocol.blocks import EMPTY_BODY, Block, Header
+from flobc.protocol.consensus.machine import Step, take_record
+from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state, decode_state
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.messages import Record, get_record_type
+from flobc.protocol.roles.light_client import Certificate, LightClient
+
+T = TypeVar("T")
+
+
+class Follower:
+    """A node's copy of the chain's state, with a method to publish records."""
+
+    state: ChainState
+    vote_delay_ms: int | None = 50
+    """How long a validator may hold votes to send them together; None means no limit (ROUND-5)."""
+
+    def is_waiting(self, kind: type[Record]) -> bool:
+        """Return whether this node has published a record of this kind that is not in the log yet.
+
+        Publishing a second one would only make the log longer.
+        """
+        return False
+
+    def publish(self, record: bytes) -> bool:
+        """Send a record to the log. Return whether this changed the state at once."""
+        raise NotImplementedError
+
+
+@dataclass(frozen=True)
+class Environment:
+    """What a node gets from its driver: a copy of the chain's state, a clock, and the virtual durations of its work."""
+
+    follower: Follower
+    clock: Scheduler
+    durations: Durations
+
+
+class LogFollower(Follower):
+    """Applies the records of a log to the chain's state and calls the listeners, in the order in which they were added.
+
+    - ``on_record``: after each record that changed the state.
+    - ``on_refused``: after each record that was rejected.
+    - ``on_commit``: after each certified block.
+    - ``on_closed``: after each round that closed.
+    - ``on_lost``: when a published record was lost or rejected. Nodes must then derive their duties again.
+    """
+
+    def __init__(
+        self, state: ChainState, offset: int = 0, fold: Callable[[ChainState, bytes], Step] = take_record
+    ) -> None:
+        self.state = state
+        self.offset = offset
+        self.rejected: Counter[str] = Counter()
+        self.on_record: list[Callable[[Step], None]] = []
+        self.on_refused: list[Callable[[Step], None]] = []
+        self.on_commit: list[Callable[[ChainState], None]] = []
+        self.on_closed: list[Callable[[ChainState], None]] = []
+        self.on_lost: list[Callable[[], None]] = []
+        self._fold = fold
+        self._refused: set[bytes] = set()
+
+    def _take(self, record: bytes) -> Step:
+        """Apply the next record."""
+        step = self._fold(self.state, record)
+        self.state = step.after
+        if step.broken is not None:
+            self.rejected[step.broken.rule] += 1
+            _tell(self.on_refused, step)
+            return step
+        _tell(self.on_record, step)
+        if step.committed is not None:
+            self._refused.clear()
+            _tell(self.on_commit, self.state)
+        if step.closed is not None:
+            _tell(self.on_closed, self.state)
+        return step
+
+
+def _tell(listeners: list[Callable[[T], None]], news: T) -> None:
+    for listener in listeners:
+        listener(news)
+
+
+class SharedLog(LogFollower):
+    """A log that only this process writes. A record takes effect as soon as it is written.
+
+    If ``remembers`` is set, the log keeps the result of each record until ``forget`` is called. Nodes that read the log
+    later get this result from ``recall`` and need not compute it again. ``on_append`` is called with each new record
+    and its offset.
+
+    Its validators receive each update at the same time. So none of them holds votes for which another one waits.
+    """
+
+    vote_delay_ms = None
+
+    def __init__(self, log: RecordLog, state: ChainState, *, remembers: bool = False) -> None:
+        super().__init__(state)
+        self.on_append: Callable[[int, bytes], None] = lambda _offset, _record: None
+        self.size_bytes = 0
+        self._log = log
+        self._remembers = remembers
+        self._steps: dict[tuple[int, int], Step] = {}
+        self._keys: deque[tuple[int, int]] = deque()
+        self._repeated: deque[bytes] = deque()
+
+    def publish(self, record: bytes) -> bool:
+        """Append a record and return whether the state changed.
+
+        A record that was rejected since the last block is not written again, because it would be rejected again.
+        """
+        return record not in self._refused and self.append(record)
+
+    def append(self, record: bytes) -> bool:
+        """Append a record, even if an equal one was rejected before. Return whether the state changed."""
+        before = self.state
+        if self._repeated and record != self._repeated[0]:
+            self._repeated.clear()
+            self.catch_up()
+            if self.state is not before:
+                return True
+        if self._repeated:
+            self._repeated.popleft()
+        else:
+            if self._remembers:
+                record = bytes(memoryview(record))  # a copy, because ``recall`` identifies records by ``id()``
+            self._log.append(record)
+        self._take_next(record)
+        if self.state is before:
+            self._refused.add(record)
+        return self.state is not before
+
+    def catch_up(self) -> None:
+        """Apply all records of the log that were not applied yet."""
+        for record in self._log.read(self.offset):
+            self._take_next(record)
+
+    def go_back(self) -> None:
+        """Apply the log up to its last block, to resume a run from there.
+
+        The log already contains records of the open round. If the resumed run publishes equal records, they are not
+        written again. Before it publishes a different record, the rest of the log is applied.
+        """
+        last = self.state
+        for record in self._log.read(self.offset):
+            self._take_next(record)
+            self._repeated.append(record)
+            if self.state.height > last.height:
+                last = self.state
+                self._repeated.clear()
+        self.state = last
+        self.offset -= len(self._repeated)
+
+    def recall(self, state: ChainState, record: bytes) -> Step:
+        """Apply a record to ``state`` and return the step, like ``take_record``.
+
+        If the log has kept the result for this record, reuse it.
+        """
+        return self._steps.get((id(state), id(record))) or take_record(state, record)
+
+    def forget(self, offset: int) -> None:
+        """Forget the results of all records before ``offset``. All nodes have already read these records."""
+        while len(self._keys) > max(0, self.offset - offset):
+            del self._steps[self._keys.popleft()]
+
+    def _take_next(self, record: bytes) -> None:
+        offset = self.offset
+        before = self.state
+        self.offset += 1
+        self.size_bytes += len(record)
+        step = self._take(record)
+        if self._remembers:
+            key = (id(before), id(record))
+            self._steps[key] = step
+            self._keys.append(key)
+        self.on_append(offset, record)
+
+
+RESEND_MS = 5_000
+"""If a node does not read an acknowledged record back within this time, it sends the record again.
+
+Normally this takes much less time.
+"""
+
+
+class Appender(Protocol):
+    """The part of a topic that appends records. ``append`` must not block, because it is called on the event loop."""
+
+    def append(self, key: bytes, value: bytes) -> Future[None]:
+        """Append a record. The future reports the outcome."""
+
+
+@dataclass(frozen=True)
+class _Sent:
+    record: bytes
+
+
+class LiveFollower(LogFollower):
+    """One process's view of a log that other processes write too. All methods run on the scheduler's loop.
+
+    When this process starts, ``expect`` sets the log's end offset. ``caught_up`` is False until this process has read
+    the log up to this offset. Until then the node must not act, because duties that follow from an old state may
+    already be done. ``on_failure`` is called with errors that no retry can fix.
+    """
+
+    def __init__(
+        self,
+        log: Appender,
+        state: ChainState,
+        scheduler: Scheduler,
+        offset: int = 0,
+        fold: Callable[[ChainState, bytes], Step] = take_record,
+    ) -> None:
+        super().__init__(state, offset, fold)
+        self.on_failure: Callable[[FlobcError], None] = lambda _: None
+        self._log = log
+        self._scheduler = scheduler
+        self._sent: dict[int, _Sent] = {}
+        self._target: int | None = None
+
+    @property
+    def caught_up(self) -> bool:
+        """Whether this process has read all records that the log contained when the process started."""
+        return self._target is not None and self.offset >= self._target
+
+    def expect(self, ends: Mapping[int, int]) -> None:
+        """Set the log's end offset at the start of this process. ``ends`` maps each partition to its end offset."""
+        self._target = ends.get(0, 0)
+
+    def is_waiting(self, kind: type[Record]) -> bool:
+        """Return whether this node published a record of this kind and has not read it back from the log yet."""
+        return get_record_type(kind) in self._sent
+
+    def publish(self, record: bytes) -> bool:
+        """Send a record. This returns False, because the state changes only when the record is read back.
+
+        A record that was rejected since the last block is not sent again, because it would be rejected again.
+        """
+        if record in self._refused:
+            return False
+        kind = record[0]
+        sent = _Sent(record)
+        self._sent[kind] = sent
+        answer = self._log.append(b"", record)
+        answer.add_done_callback(lambda future: self._on_answer(kind, sent, future))
+        return False
+
+    def start_again(self, state: ChainState, offset: int) -> None:
+        """Reset the state, because the log will be read again from this offset."""
+        self.state = state
+        self.offset = offset
+
+    def take(self, entries: Iterable[Entry]) -> None:
+        """Apply records in the order of the log."""
+        for entry in entries:
+            self.offset = entry.offset + 1  # set first, because a listener may store it as the offset to resume from
+            waiting = len(self._sent)
+            self._sent = {kind: sent for kind, sent in self._sent.items() if sent.record != entry.value}
+            if self._take(entry.value).broken is not None and len(self._sent) < waiting:
+                self._refused.add(entry.value)
+                self._lose()
+
+    def _lose(self) -> None:
+        for listener in self.on_lost:
+            listener()
+
+    def _on_answer(self, kind: int, sent: _Sent, future: Future[None]) -> None:
+        """Handle the broker's answer, on the client's thread.
+
+        A record whose append failed may still be in the log. Sending it again is harmless, because a copy is rejected.
+        """
+        error = future.exception()
+        if isinstance(error, FlobcError) and not isinstance(error, TransientError):
+            failure = error
+            self._scheduler.post(lambda: self.on_failure(failure))
+        delay_ms = int(error.delay_s * 1000) if isinstance(error, TransientError) else RESEND_MS
+        self._scheduler.post(lambda: self._scheduler.call_later(delay_ms, lambda: self._forget(kind, sent)))
+
+    def _forget(self, kind: int, sent: _Sent) -> None:
+        if self._sent.get(kind) is sent:
+            del self._sent[kind]
+            self._lose()
+
+
+RETRY_S = 1.0
+
+logger = logging.getLogger(__name__)
+
+
+class LightFollower(Follower):
+    """Follows one ledger on its own thread. ``state`` changes only on the scheduler's loop.
+
+    It starts at the ledger's newest block and needs no earlier ones, because the block's certificate proves it. After
+    an error it does the same again, because the ledger may have deleted the next block meanwhile. Every header must be
+    certified by a quorum of the genesis validators, and the core state must match the digest in the header.
+    ``on_block`` is called with the state after each block.
+
+    Trainers use this follower. They may not write to the log, so ``publish`` passes their request to join to
+    ``on_publish``. Validators read the request from the updates topic.
+    """
+
+    def __init__(self, genesis: Genesis, ledger: LedgerPeer, scheduler: Scheduler) -> None:
+        self.state = build_initial_state(genesis)
+        self.on_block: Callable[[ChainState], None] = lambda _: None
+        self.on_publish: Callable[[bytes], None] = lambda _: None
+        self._ledger = ledger
+        self._scheduler = scheduler
+        self._client = LightClient(genesis)
+        self._begun: int | None = None
+        self._stopping = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="flobc-follower", daemon=True)
+
+    @property
+    def caught_up(self) -> bool:
+        """Whether this follower has applied the block that was the ledger's newest when it started.
+
+        Before, ``state`` may be outdated.
+        """
+        return self._begun is not None and self.state.height >= self._begun
+
+    def start(self) -> None:
+        """Start to follow the ledger."""
+        self._thread.start()
+
+    def stop(self, timeout_s: float) -> None:
+        """Stop following the ledger.
+
+        Close the ledger's client first; otherwise this waits for the ledger's next block.
+        """
+        self._stopping.set()
+        self._thread.join(timeout_s)
+
+    def publish(self, record: bytes) -> bool:
+        """Pass a request to join to ``on_publish``. Return False, because the state changes with a later block."""
+        self.on_publish(record)
+        return False
+
+    def _run(self) -> None:
+        while not self._stopping.is_set():
+            try:
+                newest = self._ledger.get_head()
+                if newest is not None and newest.height > self._client.head.height:
+                    self._take(newest, self._client.jump)
+                if self._begun is None:
+                    self._begun = self._client.head.height
+                for block in self._ledger.follow(self._client.head.height + 1):
+                    self._take(block, self._client.accept)
+                    if self._stopping.is_set():
+                        return
+            except FlobcError as error:
+                logger.warning("Cannot read blocks from a ledger, retrying: %s", error)
+                if not isinstance(error, TransientError):
+                    self._ledger.distrust()
+            self._stopping.wait(RETRY_S)
+
+    def _take(self, block: Block, accept: Callable[[Header, Certificate], None]) -> None:
+        """Verify a block and pass it to the loop. **Raises** VerificationError, TransientError."""
+        data = self._ledger.get_state(block.header.state)
+        if data is None:
+            raise TransientError(f"the ledger does not have the state of block {block.height} yet", RETRY_S)
+        core = decode_state(data, block.header.state)
+        accept(block.header, block.certificate)
+        head = Block(block.header, block.certificate, EMPTY_BODY)
+        self._scheduler.post(lambda: self._move(head, core))
+
+    def _move(self, head: Block, core: CoreState) -> None:
+        self.state = replace(self.state, head=head, core=core)
+        self.on_block(self.state)

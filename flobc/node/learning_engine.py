@@ -1,0 +1,368 @@
+"""Everything that a node computes with tensors: train, encode, decode, score and aggregate.
+
+**Theory of operation.** Every result is a pure function of its inputs, and the digests of the inputs identify it. So
+results can be cached, and all nodes of a process can share one engine. A result that several validators need is then
+computed only once. Scores are not shared, because each validator evaluates on its own shard. The caches are bounded in
+bytes and evict the least recently used entries. Evicted results are computed again when needed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import threading
+from collections import OrderedDict
+from collections.abc import Callable, Collection, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from typing import Generic, TypeAlias, TypeVar
+
+from flobc.errors import LocalProtocolError, NotFoundError
+from flobc.learning.batched_task import judge_many
+from flobc.learning.task import Evaluation, Examples, Task, Vector
+from flobc.node.aggregation import (
+    Aggregated,
+    CheckedPayload,
+    UpdateEngine,
+    WeightedUpdate,
+    build_unchanged_result,
+    get_inputs,
+)
+from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
+from flobc.node.payload_encryption import PayloadReader
+from flobc.numerics.replay_detection import take_sketch
+from flobc.numerics.server_optimizers import Moments
+from flobc.numerics.thread_pool import spread
+from flobc.ports.stores import ModelStore, Payload
+from flobc.protocol.blocks import Header, compute_header_digest
+from flobc.protocol.consensus.state import ClosedRound
+from flobc.protocol.genesis import SCORE_ONE, Genesis
+from flobc.protocol.individual_scoring import LOSS_LIMIT
+from flobc.protocol.messages import Fault, Mark, RoundResult, UpdateHeader
+
+V = TypeVar("V")
+
+
+class _Known(Generic[V]):
+    """A finished result. The cache stores this instead of a ``Future``, whose lock and condition take more memory."""
+
+    __slots__ = ("_value",)
+
+    def __init__(self, value: V) -> None:
+        self._value = value
+
+    def result(self) -> V:
+        return self._value
+
+
+class ByteBoundedMemo(Generic[V]):
+    """LRU cache for the results of a pure function, bounded to about ``limit_bytes``.
+
+    ``measure`` returns the size of a result in bytes. The cache always keeps at least ``minimum`` entries, even if they
+    exceed the limit, so that it also works for very large models. If several threads need the same result, one thread
+    computes it and the others wait.
+    """
+
+    def __init__(self, limit_bytes: int, measure: Callable[[V], int], minimum: int = 2) -> None:
+        self._limit_bytes = limit_bytes
+        self._measure = measure
+        self._minimum = minimum
+        self._lock = threading.Lock()
+        self._entries: OrderedDict[bytes, Future[V] | _Known[V]] = OrderedDict()
+        self._sizes: dict[bytes, int] = {}
+        self._held_bytes = 0
+
+    def get(self, key: bytes, compute: Callable[[], V]) -> V:
+        """Return the cached result for ``key``. If there is none, call ``compute`` and cache its result.
+
+        If ``compute`` raises an exception, all threads that wait for this result get the exception.
+        """
+        with self._lock:
+            entry = self._entries.get(key)
+            if entry is None:
+                future = self._entries[key] = Future[V]()
+            self._entries.move_to_end(key)
+        if entry is not None:
+            return entry.result()
+        try:
+            value = compute()
+        except BaseException as error:
+            with self._lock:
+                self._entries.pop(key, None)
+            future.set_exception(error)
+            raise
+        future.set_result(value)
+        with self._lock:
+            self._hold(key, value)
+        return value
+
+    def put(self, key: bytes, value: V) -> None:
+        """Add a result that the caller already knows. If the cache has a result for ``key``, keep that one."""
+        with self._lock:
+            if key not in self._entries:
+                self._entries[key] = _Known(value)
+                self._hold(key, value)
+
+    def drop(self, is_obsolete: Callable[[bytes], bool]) -> None:
+        """Evict the finished results for which ``is_obsolete`` returns True."""
+        with self._lock:
+            for key in [key for key in self._sizes if is_obsolete(key)]:
+                self._forget(key)
+
+    def _hold(self, key: bytes, value: V) -> None:
+        size = self._measure(value)
+        self._held_bytes += size
+        self._sizes[key] = size
+        while self._held_bytes > self._limit_bytes and len(self._sizes) > self._minimum:
+            self._forget(next(key for key in self._entries if key in self._sizes))
+
+    def _forget(self, key: bytes) -> None:
+        del self._entries[key]
+        self._held_bytes -= self._sizes.pop(key)
+
+
+CACHE_BYTES = 512 * 1024 * 1024
+"""Default size of the cache for candidates. The other caches are smaller."""
+SKETCHES_BYTES = 128 * 1024 * 1024
+KEPT_MODEL_SKETCHES = 4
+
+
+def to_micros(evaluation: Evaluation) -> tuple[int, int]:
+    """Return (loss, accuracy) in 1e-6 units.
+
+    A loss that is not finite counts as the largest possible loss (ROUND-6).
+    """
+    loss = evaluation.loss
+    accuracy = evaluation.accuracy
+    scaled = loss * SCORE_ONE
+    micros = max(-LOSS_LIMIT, round(scaled)) if math.isfinite(scaled) and scaled < LOSS_LIMIT else LOSS_LIMIT
+    share = min(max(accuracy * SCORE_ONE, -LOSS_LIMIT), LOSS_LIMIT) if math.isfinite(accuracy) else 0
+    return micros, round(share)
+
+
+_Readable: TypeAlias = tuple[int, Sequence[bytes]]
+"""The size in bytes and the readable chunks of an update."""
+
+
+@dataclass(frozen=True)
+class BuiltRound:
+    """The models that some weighted updates make from one parent. ``key`` identifies these inputs.
+
+    ``mean`` (float32[D]) is the parent plus the weighted mean; it is only computed for joint scoring.
+    """
+
+    key: bytes
+    aggregated: Aggregated
+    result: RoundResult
+    mean: Vector = field(repr=False)
+
+
+class LearningEngine:
+    """All tensor computations of a node, for one chain. Thread-safe.
+
+    ``load_payload`` returns the payload of an update, or None if it is not available. ``reader`` decrypts payloads;
+    by default, only open payloads can be read.
+    """
+
+    def __init__(
+        self,
+        task: Task,
+        genesis: Genesis,
+        models: ModelStore,
+        load_payload: Callable[[bytes], Payload | None],
+        cache_bytes: int = CACHE_BYTES,
+        reader: PayloadReader | None = None,
+    ) -> None:
+        self.task = task
+        self.genesis = genesis
+        self._updates = UpdateEngine(genesis, reader)
+        self.coding = UpdateCoding(genesis)
+        self._models = models
+        self._load_payload = load_payload
+        self._certified: ByteBoundedMemo[Vector] = ByteBoundedMemo(
+            cache_bytes // 4, lambda vector: vector.nbytes, minimum=1
+        )
+        self._checked: ByteBoundedMemo[CheckedPayload] = ByteBoundedMemo(
+            cache_bytes, lambda item: 0 if item.candidate is None else item.candidate.nbytes, minimum=1
+        )
+        self._sketches: ByteBoundedMemo[CheckedPayload] = ByteBoundedMemo(
+            SKETCHES_BYTES, lambda item: 64 if item.sketch is None else item.sketch.nbytes
+        )
+        self._model_sketches: ByteBoundedMemo[Vector] = ByteBoundedMemo(KEPT_MODEL_SKETCHES, lambda _: 1)
+        # Validators in one process are at nearly the same pass, so only the newest one is kept.
+        self._built: ByteBoundedMemo[BuiltRound] = ByteBoundedMemo(0, lambda _: 1, minimum=1)
+        self._probes: ByteBoundedMemo[Vector] = ByteBoundedMemo(cache_bytes, lambda vector: vector.nbytes, minimum=0)
+        self._marks: ByteBoundedMemo[tuple[Mark, ...]] = ByteBoundedMemo(0, lambda _: 1, minimum=1)
+        self._readable: ByteBoundedMemo[_Readable] = ByteBoundedMemo(cache_bytes // 4, lambda item: item[0], minimum=0)
+        self._results: ByteBoundedMemo[RoundResult] = ByteBoundedMemo(4096, lambda item: 32 + len(item.shares))
+
+    def get_model(self, digest: bytes) -> Vector:
+        """Return a certified model. **Raises** NotFoundError if it is not stored. **Shapes**: (D,)."""
+        return self._certified.get(digest, lambda: self._load_model(digest))
+
+    def _load_model(self, digest: bytes) -> Vector:
+        model = self._models.get(digest)
+        if model is None:
+            raise NotFoundError(f"Model {digest.hex()[:12]} is not stored here; rebuild it from the payloads.")
+        return model
+
+    def train_updates(self, model: bytes, trainings: Sequence[Training]) -> tuple[Vector, list[TrainedUpdate]]:
+        """Return the certified model with the digest ``model``, and the results of ``trainings`` that start from it.
+
+        All trainings must have the same settings.
+
+        **Raises** NotFoundError if the model is not stored.
+        """
+        base = self.get_model(model)
+        return base, train_updates(self.task, self.coding, base, trainings)
+
+    def evaluate(self, model: bytes, examples: Examples) -> tuple[int, int]:
+        """Return the (loss, accuracy) that a validator measures for a certified model, in 1e-6 units."""
+        return self.evaluate_vectors([self.get_model(model)], examples)[0]
+
+    def evaluate_vectors(self, vectors: Sequence[Vector], examples: Examples) -> list[tuple[int, int]]:
+        """Return (loss, accuracy) of each model on ``examples``, in 1e-6 units. **Shapes**: each vector is (D,)."""
+        return [to_micros(evaluation) for evaluation in judge_many(self.task, vectors, examples)]
+
+    def remember_own(self, update: bytes, chunks: Sequence[bytes], candidate: Vector | None) -> None:
+        """Cache the readable chunks of an update that this process encoded itself, and its candidate if given."""
+        self._readable.put(update, (sum(map(len, chunks)), chunks))
+        if candidate is not None:
+            self._checked.put(update, CheckedPayload(candidate, Fault.NONE))
+
+    def check(
+        self, base: bytes, update: bytes, header: UpdateHeader, recipients: Sequence[bytes] = ()
+    ) -> CheckedPayload:
+        """Return the candidate of an update from the model ``base``, or the update's objective fault (ROUND-8).
+
+        To judge an encrypted update, give its ``recipients`` (PRIV-6).
+
+        **Raises** NotFoundError if base or payload are not stored.
+        """
+
+        def compute() -> CheckedPayload:
+            return self._updates.check(
+                header, self.get_model(base), lambda: self._read_update(update, header, recipients)
+            )
+
+        return self._checked.get(update, compute)
+
+    def inspect(self, update: bytes, header: UpdateHeader, recipients: Sequence[bytes] = ()) -> CheckedPayload:
+        """Return the sketch of an update, or its objective fault; otherwise like ``check`` (ROUND-8, JOINT-10)."""
+        return self._sketches.get(
+            update, lambda: self._updates.check(header, None, lambda: self._read_update(update, header, recipients))
+        )
+
+    def get_sketch(self, update: bytes, header: UpdateHeader) -> Vector:
+        """Return the sketch of an accepted update. **Raises** NotFoundError, and LocalProtocolError if it is faulty."""
+        checked = self.inspect(update, header)
+        if checked.sketch is None:
+            raise LocalProtocolError("ROUND-8", "an accepted payload without fault", checked.fault.name)
+        return checked.sketch
+
+    def get_model_sketch(self, digest: bytes) -> Vector:
+        """Return the sketch of a certified model. It is kept, so that the next round need not load this model again.
+
+        **Raises** like ``get_model``.
+        """
+        return self._model_sketches.get(digest, lambda: take_sketch(self.get_model(digest), self.coding.layout.trained))
+
+    def build_probe(
+        self, built: BuiltRound, start: Vector, update: bytes, header: UpdateHeader, factor: float
+    ) -> Vector:
+        """Return ``start`` plus ``factor`` times an accepted update, with the running statistics of the round's mean.
+
+        ``start`` is the mean or the parent of ``built``. **Shapes**: (D,). **Raises** like ``get_sketch``.
+        """
+
+        def compute() -> Vector:
+            probe = self._updates.add(start, self._read_update(update, header), factor)
+            trained = self.coding.layout.trained
+            probe[trained:] = built.mean[trained:]
+            return probe
+
+        return self._probes.get(built.key + update + repr((start is built.mean, factor)).encode(), compute)
+
+    def get_marks(self, built: BuiltRound, compute: Callable[[], tuple[Mark, ...]]) -> tuple[Mark, ...]:
+        """Return the marks of a round's first pass. ``compute`` is called once for all validators of the process."""
+        return self._marks.get(built.key, compute)
+
+    def _read_update(self, update: bytes, header: UpdateHeader, recipients: Sequence[bytes] = ()) -> Sequence[bytes]:
+        """Return the readable chunks of an update. **Raises** PayloadFault, NotFoundError.
+
+        Only updates that a quorum has accepted are read without ``recipients``. So a cached result is right for both.
+        """
+
+        def load() -> _Readable:
+            payload = self._load_payload(update)
+            if payload is None:
+                raise NotFoundError(
+                    f"The payload of update {update.hex()[:12]} is not stored here; fetch it from a validator."
+                )
+            return header.size_bytes, self._updates.read(Payload(header, payload.chunks), recipients)
+
+        return self._readable.get(update, load)[1]
+
+    def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
+        """Compute and store the model and the moments of a closed round, and return the round's result (AGG).
+
+        **Raises** like ``build_round``. The validator must then not publish a result.
+        """
+        return self._results.get(compute_header_digest(closed.template), lambda: self._aggregate(closed, parent))
+
+    def _aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
+        inputs = get_inputs(closed.body)
+        restart = closed.template.restart
+        if not inputs:
+            return build_unchanged_result(parent, restart=restart)
+        built = self.build_round(inputs, parent, restart=restart)
+        self._built.drop(lambda _: True)
+        self._probes.drop(lambda _: True)
+        result = built.result
+        for digest, vector in zip((result.model, *result.optimizer.moments), built.aggregated.vectors, strict=True):
+            self._models.put(digest, vector)
+        self._certified.put(result.model, built.aggregated.model)
+        return result
+
+    def build_round(self, inputs: Sequence[WeightedUpdate], parent: Header, *, restart: bool) -> BuiltRound:
+        """Return the models that these updates make from the block ``parent``, and store nothing.
+
+        The last pass of joint scoring has the same inputs as the block, so the block's model is computed only once.
+
+        **Raises** NotFoundError if a payload, the model or a moment is not stored, and LocalProtocolError if a payload is
+        faulty.
+        """
+        described = repr((restart, [(item.update, item.weight, item.discount, item.clip) for item in inputs]))
+        key = hashlib.sha256(compute_header_digest(parent) + described.encode()).digest()
+
+        def compute() -> BuiltRound:
+            self._built.drop(lambda _: True)  # first, so that the models of two passes are not in memory together
+            self._probes.drop(lambda _: True)
+            with spread():
+                aggregated, mean = self._updates.aggregate_with_mean(
+                    inputs,
+                    self.get_model(parent.model),
+                    self._load_moments(parent, restart=restart),
+                    self._read_update,
+                    restart=restart,
+                    wanted=self.genesis.params.scoring.mode == "joint",
+                )
+                return BuiltRound(key, aggregated, self._updates.compute_result(aggregated), mean)
+
+        return self._built.get(key, compute)
+
+    def _load_moments(self, parent: Header, *, restart: bool) -> Moments:
+        # Moments are read about once in a round, so they would only evict models from the cache.
+        state = parent.optimizer
+        return Moments() if restart else Moments(state.steps, tuple(map(self._load_model, state.moments)))
+
+    def keep_models(self, digests: frozenset[bytes]) -> None:
+        """Delete all models except these."""
+        self._models.keep_only(digests)
+        self._certified.drop(lambda key: key not in digests)
+
+    def drop_updates(self, updates: Collection[bytes]) -> None:
+        """Evict these updates."""
+        self._checked.drop(lambda key: key in updates)
+        self._sketches.drop(lambda key: key in updates)
+        self._readable.drop(lambda key: key in updates)

@@ -1,0 +1,204 @@
+"""Train a model locally, and encode the result as an unsigned update.
+
+Nothing here needs a key or the chain's state, so it can run in another process (:mod:`flobc.node.task_workers`).
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from typing import Protocol, cast
+
+import numpy as np
+
+from flobc.errors import PayloadFault, UsageError
+from flobc.learning.batched_task import train_many
+from flobc.learning.model_spec import build_layout
+from flobc.learning.privacy.dp_sgd import Mechanism, train_privately
+from flobc.learning.privacy.secret_seed import SecretSeed
+from flobc.learning.task import Examples, Task, TrainSettings, Vector
+from flobc.numerics.codecs.chunking import EncodedUpdate, chunk_bounds, count_chunk_bytes, decode_update, encode_update
+from flobc.numerics.codecs.quantization import get_codec
+from flobc.numerics.vectors import BaseModel
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.individual_scoring import find_probe_shift
+from flobc.protocol.merkle import chunk_digest
+from flobc.protocol.parameter_fields import PPM as MICRO
+
+
+class UpdateCoding:
+    """How the genesis of a chain says that updates are computed and encoded.
+
+    ``is_open``: whether the chunks are published as they are. If not, they are encrypted first, and hashed only then.
+    ``mechanism``: how updates hide single examples, or None if they do not (PRIV-12).
+    """
+
+    def __init__(self, genesis: Genesis) -> None:
+        self.genesis = genesis
+        self.layout = build_layout(genesis.model)
+        self.codec = genesis.params.codec
+        self.chunk_size = genesis.model.chunk_size
+        self.is_open = genesis.params.payloads == "open"
+        self.mechanism = find_mechanism(genesis)
+
+
+def find_mechanism(genesis: Genesis) -> Mechanism | None:
+    """Return how updates of the chain hide single examples, or None if they do not."""
+    privacy = genesis.params.privacy
+    if not privacy.noise:
+        return None
+    return Mechanism(privacy.clip / MICRO, privacy.noise / MICRO, max(1, len(genesis.trainers)))
+
+
+@dataclass(frozen=True)
+class Training:
+    """The inputs of one local training.
+
+    - ``model``: digest of the certified model on which the update is based.
+    - ``start``: vector from which the training starts; None means the certified model.
+    - ``encodes``: whether to encode the result as an update. The update then includes ``residual``, the rounding error
+      of the previous update.
+    - ``ahead``: whether to compute the update's candidate too, because validators in the same process will need it.
+    - ``continues``: whether the next training may start from the trained vector.
+    - ``seed``: the public seed, for the order of batches.
+    - ``secret``: 32 bytes from which all noise follows, that of a private update and that of the task's own code.
+    """
+
+    model: bytes
+    start: Vector | None
+    shard: Examples
+    settings: TrainSettings
+    seed: int
+    encodes: bool = False
+    residual: Vector | None = None
+    ahead: bool = False
+    continues: bool = True
+    secret: bytes = field(default=b"", repr=False)
+
+    def get_start(self, base: Vector) -> Vector:
+        """Return the vector to start from; ``base`` is the certified model. **Shapes**: (D,)."""
+        return base if self.start is None else self.start
+
+    def build_task_seed(self) -> int:
+        """Return the seed that the task gets (PRIV-14). Without a secret, this is the public seed."""
+        # With the model's digest, a chain that starts again from the same genesis gets new noise for other models.
+        return SecretSeed(self.seed, self.secret).derive(self.model.hex()) if self.secret else self.seed
+
+
+@dataclass(frozen=True)
+class TrainedUpdate:
+    """A trained vector with its update. ``update`` is None if it was not requested or its numbers cannot be encoded.
+
+    ``vector`` is None if nobody needs it any more. A large model's vector would otherwise stay in memory for too long.
+    """
+
+    vector: Vector | None
+    update: EncodedUpdate | None
+
+
+class UpdateTask(Protocol):
+    """Optional interface of a task that trains and encodes in other processes."""
+
+    def train_updates(self, coding: UpdateCoding, base: Vector, trainings: Sequence[Training]) -> list[TrainedUpdate]:
+        """Return the result of the module's function ``train_updates`` for this task."""
+
+
+def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Sequence[Training]) -> list[TrainedUpdate]:
+    """Compute several trainings that start from one model and have the same settings.
+
+    **Raises** UsageError if the task returns another number of results.
+    """
+    if hasattr(task, "train_updates"):  # isinstance with a protocol would take 20 us
+        return cast(UpdateTask, task).train_updates(coding, base, trainings)
+    if coding.mechanism is not None:
+        vectors = [
+            train_privately(
+                task, each.get_start(base), each.shard, each.settings.learning_rate, coding.mechanism, each.secret
+            )
+            for each in trainings
+        ]
+    else:
+        starts = [each.get_start(base) for each in trainings]
+        shards = [each.shard for each in trainings]
+        seeds = [each.build_task_seed() for each in trainings]
+        # No variable holds the results, because they would count as references to their vectors.
+        vectors = [result.vector for result in train_many(task, starts, shards, trainings[0].settings, seeds)]
+    if len(vectors) != len(trainings):
+        raise UsageError(f"{task.name} trained {len(vectors)} models instead of {len(trainings)}; fix its train_many.")
+    return [_finish_training(coding, base, training, *_take_next(vectors)) for training in trainings]
+
+
+def _take_next(vectors: list[Vector]) -> tuple[Vector, bool]:
+    """Remove the first vector from the list. Return it, and whether the caller is the only user of its memory.
+
+    A task may keep the vector that it has trained, or a view of it. Each of these counts as a reference. numpy uses the
+    same test before it overwrites a temporary array.
+    """
+    vector = vectors.pop(0)
+    unshared = object()
+    is_own = sys.getrefcount(vector) == sys.getrefcount(unshared)
+    return vector, is_own and vector.flags.owndata and vector.flags.writeable
+
+
+def _finish_training(
+    coding: UpdateCoding, base: Vector, training: Training, vector: Vector, is_own: bool
+) -> TrainedUpdate:
+    """Return a trained vector together with its update.
+
+    The update is None if ``training`` does not request one, or if the numbers cannot be encoded. If the vector
+    ``is_own`` and is not needed any more, the candidate takes its memory.
+    """
+    if not training.encodes:
+        return TrainedUpdate(vector, None)
+    kept = vector if training.continues else None
+    candidate = None
+    if training.ahead:
+        candidate = vector if is_own and kept is None else np.empty(coding.layout.size, np.float32)
+    try:
+        return TrainedUpdate(kept, make_update(coding, base, vector, base, training.residual, candidate=candidate))
+    except PayloadFault:
+        return TrainedUpdate(kept, None)
+
+
+def make_update(
+    coding: UpdateCoding,
+    base: Vector,
+    vector: Vector,
+    subtracted: Vector | None,
+    residual: Vector | None,
+    *,
+    candidate: Vector | None,
+) -> EncodedUpdate:
+    """Encode ``vector`` minus ``subtracted`` as an update of ``base``.
+
+    If ``candidate`` is given, write the model that validators score to it. It may be ``vector`` itself.
+
+    **Raises** PayloadFault if the numbers cannot be encoded.
+    """
+    # The scored part of a private update depends on its norm, which is not known before (PRIV-18).
+    is_known = candidate is not None and coding.mechanism is None
+    base_model = BaseModel(base, find_probe_shift(coding.genesis, 0), candidate) if is_known else None
+    encoded = encode_update(
+        vector,
+        coding.layout,
+        coding.codec,
+        coding.chunk_size,
+        base=subtracted,
+        residual=residual,
+        digest=chunk_digest if coding.is_open else None,
+        base_model=base_model,
+    )
+    if candidate is not None and not is_known:
+        base_model = BaseModel(base, find_probe_shift(coding.genesis, encoded.norm), candidate)
+        decoded = decode_update(encoded.chunks, coding.layout, coding.codec, coding.chunk_size, base_model)
+        return replace(encoded, candidate=decoded.update)
+    return encoded
+
+
+def make_garbage(coding: UpdateCoding) -> EncodedUpdate:
+    """Return an update whose chunks contain garbage, for attackers whose real update cannot be encoded."""
+    codec = get_codec(coding.codec)
+    bounds = chunk_bounds(coding.layout.size, coding.chunk_size)
+    chunks = tuple(b"\xff" * count_chunk_bytes(each, coding.layout, codec) for each in bounds)
+    return EncodedUpdate(chunks, 0, None)

@@ -1,0 +1,289 @@
+"""Read and write topics on separate threads, so that the event loop never blocks."""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import queue
+import threading
+import time
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from concurrent.futures import Future, wait
+from dataclasses import dataclass
+from functools import partial
+
+from flobc.errors import FlobcError, TransientError
+from flobc.ports.scheduler import Scheduler
+from flobc.ports.topics import Entry, Topic
+from flobc.protocol.messages import UpdateHeader, read_record, verify_message
+
+POLL_S = 0.5
+MAX_WAITING_BATCHES = 8
+"""If this many batches wait for the loop, the reader pauses.
+
+This limits a node's memory if attackers flood the topic.
+"""
+
+logger = logging.getLogger(__name__)
+
+
+class TopicReader:
+    """Reads a topic on its own thread and passes batches of records to the loop.
+
+    While the topic is unreachable, the reader retries. Errors that no retry can fix go to ``on_failure``. After each
+    batch, the reader waits for ``pause_s``, so that more records arrive with the next one. Fewer, larger batches need
+    less CPU time on both sides.
+    """
+
+    def __init__(
+        self,
+        topic: Topic,
+        scheduler: Scheduler,
+        take: Callable[[list[Entry]], None],
+        on_failure: Callable[[FlobcError], None],
+        pause_s: float = 0,
+    ) -> None:
+        self._topic = topic
+        self._scheduler = scheduler
+        self._take = take
+        self._on_failure = on_failure
+        self._pause_s = pause_s
+        self._on_ends: Callable[[Mapping[int, int]], None] | None = None
+        self._room = threading.Semaphore(MAX_WAITING_BATCHES)
+        self._stopping = threading.Event()
+        self._pass = 0
+        self._choose: Callable[[], Mapping[int, int]] = dict
+        self._thread = threading.Thread(target=self._run, name="flobc-reader", daemon=True)
+
+    def start(self, positions: Mapping[int, int], on_ends: Callable[[Mapping[int, int]], None] | None = None) -> None:
+        """Start to read at these offsets.
+
+        Before any record, ``on_ends`` is called on the loop with the topic's end offsets.
+        """
+        self._topic.seek(positions)
+        self._on_ends = on_ends
+        self._thread.start()
+
+    def rewind(self, choose: Callable[[], Mapping[int, int]]) -> None:
+        """Read again from earlier offsets, and drop batches that are still waiting for the loop.
+
+        Call this on the loop. Before its next read, the reading thread calls ``choose``, which returns the offsets by
+        partition. It may raise the same errors as the topic.
+        """
+        self._choose = choose
+        self._pass += 1
+
+    def stop(self, timeout_s: float) -> None:
+        """Stop reading. Batches already read are still delivered if the loop keeps running."""
+        self._stopping.set()
+        self._room.release()
+        self._thread.join(timeout_s)
+
+    def _run(self) -> None:
+        current = self._pass
+        while not self._stopping.is_set():
+            try:
+                if self._on_ends is not None:
+                    self._scheduler.post(partial(self._on_ends, self._topic.ends()))
+                    self._on_ends = None
+                if current != self._pass:
+                    wanted = self._pass
+                    self._topic.seek(self._choose())
+                    current = wanted
+                entries = self._topic.read(POLL_S)
+            except TransientError as error:
+                logger.warning("%s", error)
+                self._stopping.wait(error.delay_s)
+                continue
+            except FlobcError as error:
+                self._scheduler.post(partial(self._on_failure, error))
+                return
+            if entries:
+                self._room.acquire()
+                self._scheduler.post(partial(self._give, current, entries))
+                self._stopping.wait(self._pause_s)
+
+    def _give(self, number: int, entries: list[Entry]) -> None:
+        self._room.release()
+        if number == self._pass:
+            self._take(entries)
+
+
+class Outbox:
+    """Appends records to a topic in order, on its own thread.
+
+    ``Topic.append`` blocks during backpressure and while no broker is reachable, so it must not run on the event loop.
+    The queue here is unbounded, so callers must limit it by waiting for the futures.
+    """
+
+    def __init__(self, topic: Topic) -> None:
+        self._topic = topic
+        self._waiting: queue.SimpleQueue[tuple[Future[None], bytes, bytes, Sequence[str]] | None] = queue.SimpleQueue()
+        self._thread = threading.Thread(target=self._run, name="flobc-outbox", daemon=True)
+        self._thread.start()
+
+    def append(self, key: bytes, value: bytes, traces: Sequence[str] = ()) -> Future[None]:
+        """Queue a record and return at once. The future also gets the exceptions that ``Topic.append`` raises."""
+        future: Future[None] = Future()
+        self._waiting.put((future, key, value, traces))
+        return future
+
+    def stop(self, timeout_s: float) -> None:
+        """Wait up to ``timeout_s`` until all queued records are appended, and then stop."""
+        self._waiting.put(None)
+        self._thread.join(timeout_s)
+
+    def _run(self) -> None:
+        while (item := self._waiting.get()) is not None:
+            future, key, value, traces = item
+            try:
+                answer = self._topic.append(key, value, traces)
+            except FlobcError as error:
+                future.set_exception(error)
+            else:
+                answer.add_done_callback(lambda done, future=future: _hand_on(done, future))  # type: ignore[misc]
+
+
+def _hand_on(answer: Future[None], future: Future[None]) -> None:
+    error = answer.exception()
+    if error is None:
+        future.set_result(None)
+    else:
+        future.set_exception(error)
+
+
+ACKNOWLEDGED_S = 60.0
+ACKNOWLEDGEMENT_POLL_S = 0.1
+
+
+@dataclass(frozen=True)
+class _Item:
+    key: bytes
+    records: Iterable[bytes]
+    done: Callable[[bool], None]
+    trace: str
+
+
+class UpdateSender:
+    """Sends the updates of all trainers of a process. Errors that no retry can fix go to ``on_failure``, on the loop.
+
+    The thread is a daemon, because an append can block longer than a stopping process may wait. Updates that were not
+    sent are still in the spools.
+    """
+
+    def __init__(
+        self, updates: Topic, scheduler: Scheduler, on_failure: Callable[[FlobcError], None] = lambda _: None
+    ) -> None:
+        self._on_failure = on_failure
+        self._updates = updates
+        self._scheduler = scheduler
+        self._queue: queue.SimpleQueue[_Item | None] = queue.SimpleQueue()
+        self._stopping = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="flobc-sender", daemon=True)
+
+    def start(self) -> None:
+        """Start to send updates."""
+        self._thread.start()
+
+    def send(self, key: bytes, records: Iterable[bytes], done: Callable[[bool], None], trace: str = "") -> None:
+        """Send a trainer's records in this order, then call ``done`` on the loop.
+
+        ``done`` gets True if all records were acknowledged.
+
+        Only the first record contains ``trace``, but the trace applies to all records.
+        """
+        self._queue.put(_Item(key, records, done, trace))
+
+    def stop(self, timeout_s: float) -> None:
+        """Stop sending and wait up to ``timeout_s`` for the current append. ``done`` is not called any more."""
+        self._stopping.set()
+        self._queue.put(None)
+        if self._thread.is_alive():
+            self._thread.join(timeout_s)
+
+    def _run(self) -> None:
+        while not self._stopping.is_set():
+            item = self._queue.get()
+            items = [] if item is None else [item]
+            while not self._queue.empty():  # send everything that is waiting, to wait for the answers only once
+                item = self._queue.get()
+                items += [] if item is None else [item]
+            self._send(items)
+
+    def _send(self, items: list[_Item]) -> None:
+        answers: list[list[Future[None]]] = []
+        try:
+            for item in items:
+                if self._stopping.is_set():
+                    return
+                traces = itertools.chain(((item.trace,),), itertools.repeat(()))
+                answers.append(
+                    [self._updates.append(item.key, *each) for each in zip(item.records, traces, strict=False)]
+                )
+        except FlobcError as error:
+            self._note(error)
+        until_s = time.monotonic() + ACKNOWLEDGED_S
+        for index, item in enumerate(items):
+            sent = index < len(answers) and self._is_acknowledged(answers[index], until_s)
+            if self._stopping.is_set():
+                return
+            self._scheduler.post(lambda item=item, sent=sent: item.done(sent))  # type: ignore[misc]
+
+    def _is_acknowledged(self, answers: list[Future[None]], until_s: float) -> bool:
+        while wait(answers, ACKNOWLEDGEMENT_POLL_S).not_done:
+            if self._stopping.is_set():
+                return False
+            if time.monotonic() > until_s:
+                logger.warning("the updates topic did not acknowledge within %.0f s", ACKNOWLEDGED_S)
+                return False
+        for answer in answers:
+            try:
+                answer.result()
+            except FlobcError as error:
+                self._note(error)
+                return False
+        return True
+
+    def _note(self, error: FlobcError) -> None:
+        logger.warning("an update could not be sent completely: %s", error)
+        if not isinstance(error, TransientError):
+            self._scheduler.post(lambda: self._on_failure(error))
+
+
+READ_S = 1.0
+QUIET_READS = 10
+"""If this many reads in a row return nothing, the reader assumes that a partition's missing records were deleted."""
+
+
+def find_last_headers(
+    updates: Topic, chain: bytes, trainers: Collection[bytes], stopping: threading.Event
+) -> dict[bytes, UpdateHeader]:
+    """Return each trainer's header with the highest (base height, k) in the updates topic (ROUND-2).
+
+    Anyone may write to this topic, so only headers with a valid signature count.
+
+    **Raises** TransientError while the topic is unreachable, and DataError if records disappear while they are being
+    read.
+    """
+    ends = updates.ends()
+    starts = updates.starts()
+    updates.seek({})
+    left = {number for number, end in ends.items() if end > starts[number]}
+    headers: dict[bytes, UpdateHeader] = {}
+    quiet = 0
+    while left and quiet < QUIET_READS and not stopping.is_set():
+        entries = updates.read(READ_S)
+        quiet = 0 if entries else quiet + 1
+        for entry in entries:
+            if entry.offset + 1 >= ends.get(entry.partition, 0):
+                left.discard(entry.partition)
+            header = read_record(entry.value)
+            if not isinstance(header, UpdateHeader) or header.chain != chain or header.trainer not in trainers:
+                continue
+            last = headers.get(header.trainer)
+            is_higher = last is None or (header.base_height, header.k) > (last.base_height, last.k)
+            if is_higher and verify_message(header):
+                headers[header.trainer] = header
+    if left and not stopping.is_set():
+        logger.warning("the newest records in partitions %s of the updates topic were deleted", sorted(left))
+    return headers

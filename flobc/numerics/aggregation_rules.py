@@ -1,0 +1,293 @@
+"""Aggregation rules: compute the next model from the current one and weighted updates (AGG-20 to AGG-32).
+
+**Theory of operation.** ``apply_rule`` takes the model (float32[D]) and the decoded updates. Each update has an integer
+weight, a discount and a norm. Updates of weight 0 are dropped, and the rule with the given name is called. There are
+three kinds of rules:
+
+- ``weighted_mean``, ``median`` and ``trimmed_mean`` compute each coordinate separately (``aggregate.py``,
+  ``order_statistics.py``).
+- ``norm_clip`` limits the length of the updates and takes the mean.
+- All other rules compare whole updates by their inner products (``distances.py``). They derive new weights from the
+  inner products, and then take the mean.
+
+All validators must compute the same bytes. Therefore no rule depends on the order of the updates or the number of
+threads, and ties are broken by the updates' digests. If a round has too few updates for its rule, the clipped mean is
+used instead.
+
+Each rule also reports what it did with each update: the *share* and the *treatment* (AGG-32). Blocks contain both.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
+from typing import Literal
+
+from flobc.errors import LocalProtocolError
+from flobc.numerics.distances import (
+    Gram,
+    clip_to_center,
+    find_geometric_median,
+    inner_products,
+    squared_distances,
+)
+from flobc.numerics.kernels import Float32s
+from flobc.numerics.order_statistics import median_of_rows, trimmed_mean_of_rows
+from flobc.numerics.vectors import DISCOUNT_ONE, WEIGHT_ONE, Layout, UpdateRows, Updates, check_weights, tabulate
+from flobc.numerics.weighted_mean import mean_of_rows
+
+CLIPPED_MEAN = "norm_clipped_weighted_mean"
+"""The value of ``Shares.rule_used`` if there are fewer updates than the rule needs."""
+_FAR = 1 << 10
+
+Treatment = Literal["unused", "used", "shortened", "reweighted", "per_coordinate", "left_out", "too_long"]
+
+
+@dataclass(frozen=True)
+class RuleSpec:
+    """An aggregation rule by name, with the parameters that some rules use."""
+
+    name: str
+    trim_ppm: int = 100_000
+    """``trimmed_mean``: share of the weight to cut off at the low end, and again at the high end, in millionths."""
+    byzantine: int = 1
+    """``krum``, ``multi_krum``: the expected number of malicious updates (f)."""
+    selected: int = 0
+    """``multi_krum``: how many updates to average (m). 0 means the number of updates minus ``byzantine``."""
+
+
+@dataclass(frozen=True)
+class Shares:
+    """What a rule did with each update (AGG-32).
+
+    ``values`` are the factors with which the updates enter the aggregate, in units of 2^-20 and rounded down.
+    """
+
+    rule_used: str
+    values: tuple[int, ...]
+    treatments: tuple[Treatment, ...]
+
+
+@dataclass(frozen=True)
+class RuleResult:
+    """The parent model plus the aggregate of the updates, and how the aggregate was computed."""
+
+    model: Float32s
+    shares: Shares
+
+
+def minimum_updates(rule: RuleSpec) -> int:
+    """Return how many updates of positive weight ``rule`` needs (AGG-26). With fewer, the clipped mean is used."""
+    match rule.name:
+        case "weighted_mean":
+            return 0
+        case "norm_clip":
+            return 1
+        case "median" | "geometric_median" | "centered_clipping":
+            return 3
+        case "trimmed_mean":
+            # With equal weights, this number of updates is needed to cut off a whole update at either end.
+            return max(3, -(-1_000_000 // rule.trim_ppm)) if rule.trim_ppm else 1
+        case "krum":
+            return 2 * rule.byzantine + 3
+        case _:
+            return max(2 * rule.byzantine + 3, rule.byzantine + rule.selected)
+
+
+@dataclass(frozen=True)
+class _Mixture:
+    """The weights and discounts with which the rule ``name`` combines the updates, and the reason for each."""
+
+    name: str
+    weights: Sequence[int]
+    discounts: Sequence[int]
+    treatments: Sequence[Treatment]
+
+    def get_shares(self) -> Shares:
+        pairs = zip(self.weights, self.discounts, strict=True)
+        values = tuple(weight * discount // DISCOUNT_ONE for weight, discount in pairs)
+        return Shares(self.name, values, tuple(self.treatments))
+
+
+def apply_rule(
+    rule: RuleSpec,
+    model: Float32s,
+    updates: Updates,
+    *,
+    weights: Sequence[int],
+    discounts: Sequence[int],
+    norms: Sequence[int],
+    layout: Layout,
+    keys: Sequence[bytes] | None = None,
+    clips: Sequence[int] | None = None,
+) -> RuleResult:
+    """Return the result of applying ``rule`` to ``model`` (float32[D]) and ``updates`` (n x float32[D]).
+
+    The result depends neither on the order of the updates nor on the number of threads. Each thread needs at most 24
+    KiB of extra memory per update.
+
+    - ``weights``: in units of 2^-20, with a sum of at most 2^20. Updates of weight 0 are ignored.
+    - ``discounts``: in units of 2^-16.
+    - ``norms``: the norms of the decoded updates, before any discount (AGG-8).
+    - ``clips``: factors in units of 2^-16 that shorten the updates before the rule begins.
+    - ``keys``: the digests of the updates. The least digest wins a tie. Without digests, the first position wins.
+
+    **Raises** LocalProtocolError if an array, a weight or a discount is invalid.
+    """
+    for name, given in (("keys", keys), ("norms", norms)):
+        if given is not None and len(given) != len(updates):
+            raise LocalProtocolError("AGG-24", f"{len(updates)} {name}", str(len(given)))
+    check_weights(weights, discounts, len(updates))
+    mixture = _mix_by_norms(rule, weights, discounts, norms, clips)
+    rows = tabulate(updates, mixture.weights, mixture.discounts, layout)
+    if mixture.name in _BY_DISTANCE:
+        mixture = _mix_by_distances(rule, mixture, rows, norms, keys)
+        rows = tabulate(rows.source, mixture.weights, mixture.discounts, layout)
+    if mixture.name == "median":
+        result = median_of_rows(model, rows)
+    elif mixture.name == "trimmed_mean":
+        result = trimmed_mean_of_rows(model, rows, rule.trim_ppm)
+    else:
+        result = mean_of_rows(model, rows)
+    return RuleResult(result, mixture.get_shares())
+
+
+def are_shares_possible(
+    rule: RuleSpec,
+    shares: Shares,
+    *,
+    weights: Sequence[int],
+    discounts: Sequence[int],
+    norms: Sequence[int],
+    clips: Sequence[int] | None = None,
+) -> bool:
+    """Return whether ``apply_rule`` can report ``shares`` for some updates with these norms (AGG-33).
+
+    The arguments determine all shares, unless the rule compares the updates' distances.
+    """
+    mixture = _mix_by_norms(rule, weights, discounts, norms, clips)
+    expected = mixture.get_shares()
+    if mixture.name not in _BY_DISTANCE:
+        return shares == expected
+    selected = 0
+    for before, treatment, value in zip(expected.treatments, shares.treatments, shares.values, strict=True):
+        is_given = before in ("used", "shortened")
+        is_kept = is_given and treatment == (before if mixture.name in _KRUM else "reweighted")
+        if not is_kept and (value or treatment != ("left_out" if is_given else before)):
+            return False
+        selected += is_kept
+    if mixture.name in _KRUM and selected != _count_selected(rule, mixture.weights):
+        return False
+    return shares.rule_used == mixture.name and sum(shares.values) <= sum(mixture.weights)
+
+
+def _mix_by_norms(
+    rule: RuleSpec, weights: Sequence[int], discounts: Sequence[int], norms: Sequence[int], clips: Sequence[int] | None
+) -> _Mixture:
+    """Do the part of a rule that needs only the updates' norms."""
+    factors = discounts
+    if clips is not None:
+        factors = [discount * clip // DISCOUNT_ONE for discount, clip in zip(discounts, clips, strict=True)]
+    near = _leave_out_far(weights, factors, norms) if rule.name in _BY_DISTANCE else weights
+    name = CLIPPED_MEAN if _count_positive(near) < minimum_updates(rule) else rule.name
+    clipped = _clip(near, factors, norms) if name in (CLIPPED_MEAN, "norm_clip") else factors
+
+    def get_treatment(at: int) -> Treatment:
+        if not near[at]:
+            return "too_long" if weights[at] else "unused"
+        if name in _BY_COORDINATE:
+            return "per_coordinate"
+        return "shortened" if clipped[at] < discounts[at] else "used"
+
+    return _Mixture(name, near, clipped, [get_treatment(at) for at in range(len(weights))])
+
+
+def _count_positive(weights: Sequence[int]) -> int:
+    return sum(weight > 0 for weight in weights)
+
+
+def _leave_out_far(weights: Sequence[int], discounts: Sequence[int], norms: Sequence[int]) -> list[int]:
+    """Return ``weights``, with 0 for each update whose norm is over ``_FAR`` times the lower median norm (AGG-31).
+
+    All distances are computed in one common unit, which depends on the longest update. With such a long update, the
+    unit would be so large that all other updates would look equal.
+    """
+    lengths = [norm * discount for norm, discount in zip(norms, discounts, strict=True)]
+    median = _find_lower_median(length for length, weight in zip(lengths, weights, strict=True) if weight > 0)
+    far = _FAR * median or max(lengths, default=0)
+    return [weight if length <= far else 0 for weight, length in zip(weights, lengths, strict=True)]
+
+
+def _find_lower_median(lengths: Iterable[int]) -> int:
+    ordered = sorted(lengths)
+    return ordered[(len(ordered) - 1) // 2] if ordered else 0
+
+
+def _clip(weights: Sequence[int], discounts: Sequence[int], norms: Sequence[int]) -> list[int]:
+    """Return the discounts that shorten all updates to the lower median of the discounted norms (AGG-25)."""
+    lengths = [norm * discount for norm, discount in zip(norms, discounts, strict=True)]
+    bound = _find_lower_median(length for length, weight in zip(lengths, weights, strict=True) if weight > 0)
+    return [
+        discount if length <= bound else bound // norm
+        for discount, norm, length in zip(discounts, norms, lengths, strict=True)
+    ]
+
+
+def _mix_by_distances(
+    rule: RuleSpec, mixture: _Mixture, rows: UpdateRows, norms: Sequence[int], keys: Sequence[bytes] | None
+) -> _Mixture:
+    """Return the new weights that a rule derives from the inner products of the updates in ``rows``."""
+    products = inner_products(rows, max(norms[at] for at in rows.positions))
+    given = [mixture.weights[at] for at in rows.positions]
+    if rule.name in _KRUM:
+        ties = [(keys[at] if keys else b"", at) for at in rows.positions]
+        krum_weights = _weigh_by_krum(rule, products, given, ties)
+    else:
+        # The shares in the center are multiplied by the total weight, so that few updates move the model by less.
+        mass = rows.mass
+        krum_weights = [share * mass // WEIGHT_ONE for share in _CENTERS[rule.name](products, given)]
+    weights = list(mixture.weights)
+    treatments = list(mixture.treatments)
+    for at, weight in zip(rows.positions, krum_weights, strict=True):
+        weights[at] = weight
+        if not weight:
+            treatments[at] = "left_out"
+        elif rule.name in _CENTERS:
+            treatments[at] = "reweighted"
+    return replace(mixture, weights=weights, treatments=treatments)
+
+
+def _count_selected(rule: RuleSpec, weights: Sequence[int]) -> int:
+    return 1 if rule.name == "krum" else rule.selected or _count_positive(weights) - rule.byzantine
+
+
+def _weigh_by_krum(
+    rule: RuleSpec, products: Gram, weights: Sequence[int], ties: Sequence[tuple[bytes, int]]
+) -> list[int]:
+    """Return new weights, which are positive only for the updates with the lowest Krum scores (AGG-24).
+
+    On a tie, the update with the greater weight comes first, then the update with the lesser item in ``ties``.
+    """
+    neighbours = len(weights) - rule.byzantine - 2
+    distances = squared_distances(products)
+
+    def order(row: int) -> tuple[int, int, tuple[bytes, int]]:
+        others = sorted(distances[row][:row] + distances[row][row + 1 :])
+        return sum(others[:neighbours]), -weights[row], ties[row]
+
+    selected = set(sorted(range(len(weights)), key=order)[: _count_selected(rule, weights)])
+    # The selected updates get the total weight of all. Otherwise selecting few of many would shrink the step.
+    mass = sum(weights)
+    selected_mass = sum(weights[row] for row in selected)
+    return [weight * mass // selected_mass if row in selected else 0 for row, weight in enumerate(weights)]
+
+
+_KRUM = ("krum", "multi_krum")
+_CENTERS: dict[str, Callable[[Gram, Sequence[int]], list[int]]] = {
+    "geometric_median": find_geometric_median,
+    "centered_clipping": clip_to_center,
+}
+"""Rules that move the model towards a center of the updates (AGG-27, AGG-28). Each returns the shares in the center."""
+_BY_DISTANCE = (*_KRUM, *_CENTERS)
+_BY_COORDINATE = ("median", "trimmed_mean")
+RULE_NAMES = ("weighted_mean", *_BY_COORDINATE, *_BY_DISTANCE, "norm_clip")

@@ -1,0 +1,240 @@
+"""Encode whole updates into chunks, and decode them again (AGG-10)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from flobc.errors import PayloadFault
+from flobc.numerics.codecs.quantization import (
+    Codec,
+    EncoderInput,
+    Ranges,
+    Squares,
+    compute_norm,
+    decode_floats,
+    encode_floats,
+    get_codec,
+    make_squares,
+)
+from flobc.numerics.kernels import Float32s, checked
+from flobc.numerics.thread_pool import for_each, split_range
+from flobc.numerics.vectors import NO_MODEL, NO_SUM, NOTHING, BaseModel, Layout, Sum, UpdateSource
+
+BATCH_COORDINATES = 1 << 21
+"""Chunks with at most this many coordinates in total are encoded or decoded in one call."""
+
+
+@dataclass(frozen=True)
+class EncodedUpdate:
+    """The result of ``encode_update``: the chunks that the sender publishes, and data that it keeps for itself."""
+
+    chunks: tuple[bytes, ...]
+    norm: int
+    """Norm of the update as receivers decode it, in 2^-24."""
+    residual: Float32s | None
+    """float32[D]: the codec's rounding error. The sender adds it to the next update. None without error feedback."""
+    digests: tuple[bytes, ...] = ()
+    """``digest(chunk)`` for each chunk; empty if no ``digest`` was given."""
+    candidate: Float32s | None = None
+    """float32[D]: the model that validators evaluate to score this update, if requested."""
+
+
+@dataclass(frozen=True)
+class DecodedUpdate:
+    """A decoded update with its norm in 2^-24."""
+
+    update: Float32s
+    """float32[D]: the update, or its candidate."""
+    norm: int
+
+
+def chunk_bounds(size: int, chunk_size: int) -> list[tuple[int, int]]:
+    """Return ``[start, stop)`` of each chunk of ``chunk_size`` coordinates; the last one may be shorter."""
+    return [(start, min(start + chunk_size, size)) for start in range(0, size, chunk_size)]
+
+
+def count_chunk_bytes(bounds: tuple[int, int], layout: Layout, codec: Codec) -> int:
+    """Return the size of an encoded chunk in bytes (AGG-10).
+
+    The codec determines the size of trained coordinates. Running statistics take 4 bytes each.
+    """
+    start, stop = bounds
+    border = layout.find_border(start, stop)
+    return codec.count_bytes(border - start) + 4 * (stop - border)
+
+
+def _split_batches(size: int, chunk_size: int) -> list[slice]:
+    """Return the indices of the chunks, in batches. If several threads are available, each gets some batches."""
+    share = split_range(size, chunk_size)[0][1]
+    step = max(1, min(-(-share // chunk_size), BATCH_COORDINATES // chunk_size))
+    return [slice(first, first + step) for first in range(0, -(-size // chunk_size), step)]
+
+
+def encode_update(
+    vector: Float32s,
+    layout: Layout,
+    codec_name: str,
+    chunk_size: int,
+    *,
+    base: Float32s | None = None,
+    residual: Float32s | None = None,
+    digest: Callable[[bytes], bytes] | None = None,
+    base_model: BaseModel | None = None,
+) -> EncodedUpdate:
+    """Encode the update ``vector`` - ``base`` + ``residual`` (float32[D] each).
+
+    - ``residual``: the rounding error of the previous update. A codec with error feedback always returns a new one;
+      other codecs return one only if ``residual`` is given.
+    - ``digest``: a function that hashes the chunks. Chunks are encoded and hashed in parallel.
+    - ``base_model``: the model for the result's ``candidate``, which may overwrite ``vector``.
+
+    **Raises** PayloadFault (``non_finite`` or ``out_of_range``) if receivers would reject this update.
+    """
+    codec = get_codec(codec_name)
+    rest = NOTHING
+    if residual is not None:
+        rest = checked(residual, np.float32, layout.size, "residual").copy()
+    elif codec.error_feedback:
+        rest = np.zeros(layout.size, np.float32)
+    wanted = EncoderInput(
+        checked(vector, np.float32, layout.size, "vector"),
+        NO_MODEL if base is None else checked(base, np.float32, layout.size, "base"),
+        rest,
+    )
+    decoded = NO_SUM if base_model is None else base_model.build_sum(layout.size)
+    bounds = chunk_bounds(layout.size, chunk_size)
+    squares = make_squares(len(bounds))
+
+    def encode(batch: slice) -> list[tuple[bytes, bytes]]:
+        """Return some encoded chunks, each with its digest."""
+        trained = [(start, layout.find_border(start, stop)) for start, stop in bounds[batch]]
+        chunks = codec.encode(wanted, trained, decoded, squares[batch])
+        for index, ((_, border), (_, stop)) in enumerate(zip(trained, bounds[batch], strict=True)):
+            if border < stop:
+                statistics = wanted.cut(border, stop)._replace(rest=NOTHING).compute()
+                chunks[index] += encode_floats(statistics)
+                decoded.cut(border, stop).add_statistics(statistics, layout.count_means(border))
+        return [(data, digest(data) if digest else b"") for data in chunks]
+
+    results = [each for batch in for_each(_split_batches(layout.size, chunk_size), encode) for each in batch]
+    return EncodedUpdate(
+        chunks=tuple(data for data, _ in results),
+        digests=tuple(value for _, value in results) if digest else (),
+        norm=compute_norm(squares),
+        residual=rest if len(rest) else None,
+        candidate=None if base_model is None else decoded.out,
+    )
+
+
+def decode_update(
+    chunks: Sequence[bytes], layout: Layout, codec_name: str, chunk_size: int, base_model: BaseModel | None = None
+) -> DecodedUpdate:
+    """Decode an update from its ``chunks``. If ``base_model`` is given, return the candidate instead of the update.
+
+    **Raises** PayloadFault with the code of the first invalid chunk, or ``bad_length`` if the number of chunks is
+    wrong.
+    """
+    codec = get_codec(codec_name)
+    bounds = chunk_bounds(layout.size, chunk_size)
+    _require_count(chunks, bounds)
+    decoded = (base_model or BaseModel(NO_MODEL, 0)).build_sum(layout.size)
+
+    def decode(batch: slice) -> Squares:
+        return _Decoder(layout, codec).decode(chunks[batch], bounds[batch], [at for at, _ in bounds[batch]], decoded)
+
+    squares = np.concatenate(for_each(_split_batches(layout.size, chunk_size), decode))
+    return DecodedUpdate(decoded.out, compute_norm(squares))
+
+
+def _require_count(chunks: Sequence[bytes], bounds: Sequence[tuple[int, int]]) -> None:
+    if len(chunks) != len(bounds):
+        raise PayloadFault("bad_length", f"{len(chunks)} chunks, expected {len(bounds)}")
+
+
+@dataclass(frozen=True)
+class _Decoder:
+    """Decodes whole chunks: their trained coordinates and their running statistics."""
+
+    layout: Layout
+    codec: Codec
+
+    def decode(self, chunks: Sequence[bytes], bounds: Ranges, targets: Sequence[int], decoded: Sum) -> Squares:
+        """Add each chunk to ``decoded``, from its index in ``targets`` on. Return the squares of the chunks.
+
+        ``bounds`` are the coordinates that the chunks have in their updates.
+
+        **Raises** PayloadFault. For chunks of one update, it is the fault of the first invalid chunk, because all
+        validators must find the same fault, whatever their batches are.
+        """
+        layout = self.layout
+        codec = self.codec
+        squares = make_squares(len(chunks))
+        ranges = []
+        for data, (start, stop), target in zip(chunks, bounds, targets, strict=True):
+            if len(data) != count_chunk_bytes((start, stop), layout, codec):
+                break
+            ranges.append((target, target + layout.find_border(start, stop) - start))
+        sound = len(ranges)
+        codec.decode(chunks[:sound], ranges, decoded, squares)  # in an update, all statistics come after these numbers
+        for data, (start, stop), (target, end) in zip(chunks, bounds, ranges, strict=False):
+            if stop > layout.trained:
+                statistics = decode_floats(memoryview(data)[codec.count_bytes(end - target) :])
+                means = layout.count_means(layout.find_border(start, stop))
+                decoded.cut(end, target + stop - start).add_statistics(statistics, means)
+        if sound < len(chunks):
+            expected = count_chunk_bytes(bounds[sound], layout, codec)
+            raise PayloadFault("bad_length", f"{codec.name} chunk of {len(chunks[sound])} bytes, expected {expected}")
+        return squares
+
+
+KEPT_BYTES = 1 << 24
+"""Decoded updates stay in memory if they need at most this much, because most rules read them twice."""
+
+
+class EncodedSource(UpdateSource):
+    """Encoded updates. Of large ones, only the chunks that are being aggregated are decoded.
+
+    Reading **raises** PayloadFault if a chunk is invalid.
+    """
+
+    def __init__(self, updates: Sequence[Sequence[bytes]], layout: Layout, codec_name: str, chunk_size: int) -> None:
+        self._updates = updates
+        self._decoder = _Decoder(layout, get_codec(codec_name))
+        self.parts = chunk_bounds(layout.size, chunk_size)
+        self._squares: dict[tuple[int, int], Squares] = {}
+        self._decoded: dict[tuple[int, int], Float32s] = {}
+        self._keeps = 4 * layout.size * len(updates) <= KEPT_BYTES
+        for chunks in updates:
+            _require_count(chunks, self.parts)
+
+    def __len__(self) -> int:
+        return len(self._updates)
+
+    def read(self, index: int, positions: Sequence[int]) -> Sequence[Float32s]:
+        """See ``UpdateSource``."""
+        decoded = self._decoded if self._keeps else {}
+        missing = [position for position in positions if (position, index) not in decoded]
+        if missing:
+            start, stop = self.parts[index]
+            rows = np.empty((len(missing), stop - start), np.float32)
+            squares = self._decoder.decode(
+                [self._updates[position][index] for position in missing],
+                [(start, stop)] * len(missing),
+                range(0, rows.size, stop - start),
+                Sum(rows.reshape(-1), NO_MODEL, np.float32(1)),
+            )
+            for row, position in enumerate(missing):
+                decoded[position, index] = rows[row]
+                self._squares[position, index] = squares[row]
+        return [decoded[position, index] for position in positions]
+
+    def compute_norm(self, position: int) -> int:
+        """Return the norm of an update (AGG-8). This reads only chunks that no rule has read before."""
+        indices = range(len(self.parts))
+        for index in indices:
+            if (position, index) not in self._squares:
+                self.read(index, [position])
+        return compute_norm(np.array([self._squares[position, index] for index in indices]))

@@ -1,0 +1,356 @@
+"""Codecs: ``float32`` is exact; ``int16`` and ``int8`` use a common power-of-two unit per block (AGG-11, AGG-12).
+
+A block of neighbouring coordinates shares one exponent byte e. It is the smallest e for which all coordinates of the
+block are below 2^(e - 127) in magnitude. So a block can hold numbers of any size, and decoding is exact. The same
+values always have the same encoding, and receivers reject all other bytes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from math import isqrt
+from typing import Any, NamedTuple, TypeAlias
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import LocalProtocolError, PayloadFault, UsageError
+from flobc.numerics.kernels import Float32s, Int64s, allocate_bytes, array_at, get_address, kernel, view_part
+from flobc.numerics.vectors import MAX_NORM, NO_MODEL, NO_SUM, NORM_BITS, NOTHING, SMALLEST, Sum, find_fault
+
+Squares: TypeAlias = npt.NDArray[np.uint64]
+"""Sums of squared 15-bit mantissas, uint64[chunks, 256]. Column e is the sum over all blocks with the exponent e."""
+Ranges: TypeAlias = Sequence[tuple[int, int]]
+"""The coordinates ``[start, stop)`` of each chunk."""
+
+MIN_EXPONENT = 33
+LARGEST_EXPONENT = 254
+"""Allowed exponents of a block, unless all its values are 0.
+
+In this range, the unit is a normal number and no value is too large.
+"""
+_LARGEST_PATTERN = np.int32(LARGEST_EXPONENT << 23)
+_MIN_PATTERN = np.int32((MIN_EXPONENT - 1) << 23)
+"""2^127 and 2^-95 as the bits of a float32. A block with a number outside is rejected, or encoded as 0."""
+_MANTISSAS = {8: np.empty(0, "<i1"), 16: np.empty(0, "<i2")}
+"""Empty arrays, from which kernels learn the type of the mantissas."""
+
+
+def make_squares(chunks: int) -> Squares:
+    """Return an array for the sums of squares of this number of chunks, filled with 0."""
+    return np.zeros((chunks, 256), np.uint64)
+
+
+def compute_norm(parts: Squares) -> int:
+    """Return the norm of an update from the squares of its chunks (AGG-8).
+
+    **Raises** PayloadFault (``out_of_range``) if the norm does not fit into a header.
+    """
+    squares = parts.sum(axis=0)
+    total = sum(int(squares[exponent]) << (2 * exponent) for exponent in squares.nonzero()[0].tolist())
+    # A mantissa's unit is 2^(e - 142).
+    norm = isqrt(total) >> (142 - NORM_BITS)
+    if norm > MAX_NORM:
+        raise PayloadFault("out_of_range", f"the norm is {norm / 2.0**NORM_BITS:g}, but it must be below 2^40")
+    return norm
+
+
+class EncoderInput(NamedTuple):
+    """The numbers to encode: ``vector`` - ``base`` + ``rest`` (float32[D] each). An empty ``base`` or ``rest`` is 0.
+
+    ``rest`` is the rounding error of the previous update. The codec replaces it by the new one.
+    """
+
+    vector: Float32s
+    base: Float32s
+    rest: Float32s
+
+    def cut(self, start: int, stop: int) -> EncoderInput:
+        """Return the part with the coordinates ``[start, stop)``."""
+        return EncoderInput(self.vector[start:stop], self.base[start:stop], self.rest[start:stop])
+
+    def compute(self) -> Float32s:
+        """Return the numbers as a new array; subnormal numbers become 0."""
+        with np.errstate(over="ignore", invalid="ignore"):
+            values = self.vector - self.base if len(self.base) else self.vector.copy()
+            if len(self.rest):
+                values += self.rest
+        values[np.abs(values) < SMALLEST] = 0
+        return values
+
+
+@dataclass(frozen=True)
+class BlockCodec:
+    """A codec in which the coordinates of a block share one unit.
+
+    An encoded chunk contains all mantissas, and then one exponent byte per block.
+
+    The codec encodes only the trained coordinates of a chunk. Each chunk is encoded independently of the others. One
+    call handles several chunks, because a thread waits for the interpreter's lock after each call of a kernel.
+
+    ``encode`` and ``decode`` both add the decoded numbers to ``decoded``, and their squares to ``squares``. So the
+    candidate and the norm can be computed without reading the update again. With ``error_feedback``, a sender by
+    default adds the rounding error of one update to its next update.
+    """
+
+    name: str
+    mantissa_bits: int
+    block: int
+    error_feedback: bool
+
+    def count_bytes(self, count: int) -> int:
+        """Return the size of ``count`` encoded coordinates in bytes, exponents included."""
+        return count * self.mantissa_bits // 8 + -(-count // self.block)
+
+    def encode(self, wanted: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
+        """Encode each range of the ``wanted`` numbers, and add the numbers that receivers will decode to ``decoded``.
+
+        **Raises** PayloadFault: ``non_finite`` or ``out_of_range``.
+        """
+        chunks = [allocate_bytes(self.count_bytes(stop - start)) for start, stop in ranges]
+        located = self._locate(chunks, ranges, (*wanted, decoded.out, decoded.model))
+        bad = _encode_chunks(wanted, located, decoded, squares, np.empty(self.block, np.float32))
+        if bad >= 0:
+            fault = find_fault(wanted.cut(*ranges[bad]).compute())
+            assert fault is not None
+            raise fault
+        return chunks
+
+    def decode(self, chunks: Sequence[bytes], ranges: Ranges, decoded: Sum, squares: Squares) -> None:
+        """Decode the start of each chunk, whose length the caller has checked, and add it to its range of ``decoded``.
+
+        **Raises** PayloadFault: ``bad_encoding``.
+        """
+        chunks = [bytes(data) for data in chunks]  # this copies only views, which may not be aligned
+        bad = _decode_chunks(self._locate(chunks, ranges, (decoded.out, decoded.model)), decoded, squares)
+        if bad >= 0:
+            block, exponent = divmod(bad, 256)
+            raise PayloadFault(
+                "bad_encoding",
+                f"block {block} of an {self.name} chunk, with exponent {exponent}, is not in shortest form; "
+                f"the exponent must be 0 or from {MIN_EXPONENT} to {LARGEST_EXPONENT}",
+            )
+
+    def _locate(self, chunks: Sequence[bytes], ranges: Ranges, vectors: Sequence[Float32s]) -> _Chunks:
+        """Return where kernels find the chunks.
+
+        **Raises** LocalProtocolError if a range exceeds its chunk or one of the ``vectors``. Kernels check no bounds.
+        """
+        size = min(filter(None, map(len, vectors)), default=0)
+        places = []
+        for data, (start, stop) in zip(chunks, ranges, strict=True):
+            if not 0 <= start <= stop <= size or len(data) < self.count_bytes(stop - start):
+                raise LocalProtocolError("AGG-10", f"coordinates {start} to {stop}", f"{size}, and {len(data)} bytes")
+            places.append((get_address(data), start, stop - start))
+        return _Chunks(np.array(places, np.int64).reshape(-1, 3), self.block, _MANTISSAS[self.mantissa_bits])
+
+
+INT16 = BlockCodec("int16", mantissa_bits=16, block=256, error_feedback=False)
+
+
+class _Chunks(NamedTuple):
+    """Encoded chunks as kernels see them. A row of ``places`` is an address, the first coordinate, and their number."""
+
+    places: Int64s
+    block: int
+    mantissas: npt.NDArray[Any]
+
+
+# The loops below compute with 32 bits, so that a vector register holds as many numbers as possible. Each result is
+# cast, because numba would otherwise widen int32 arithmetic to int64. All loops over a block start at 0, because
+# compilers can then vectorise them. A block stays in the first-level cache until it is encoded and decoded again.
+
+
+@kernel
+def _open_chunk(chunks: _Chunks, index: int) -> tuple[int, npt.NDArray[Any], npt.NDArray[np.uint8]]:
+    """Return the first coordinate of a chunk, its mantissas and its exponents."""
+    address = chunks.places[index, 0]
+    count = chunks.places[index, 2]
+    exponents = array_at(address + count * chunks.mantissas.itemsize, -(-count // chunks.block), np.uint8)
+    return chunks.places[index, 1], array_at(address, count, chunks.mantissas.dtype), exponents
+
+
+@kernel
+def _encode_chunks(wanted: EncoderInput, chunks: _Chunks, decoded: Sum, squares: Squares, memory: Float32s) -> int:
+    """Write the mantissas and exponents of ``wanted`` to ``chunks``. ``memory`` has the size of one block.
+
+    Return the first chunk with a value that is not allowed in an update, or -1.
+    """
+    block = chunks.block
+    bits = 8 * chunks.mantissas.itemsize - 1
+    limit = np.int32((1 << bits) - 1)
+    for index in range(len(chunks.places)):
+        first, mantissas, exponents = _open_chunk(chunks, index)
+        for b in range(len(exponents)):
+            start = first + b * block
+            length = min(block, len(mantissas) - b * block)
+            values = view_part(memory, 0, length)
+            into = view_part(mantissas, b * block, length)
+            peak = _load_block(wanted, start, values)
+            if peak >= _LARGEST_PATTERN:
+                return index
+            exponent = np.int32((peak >> 23) + 1 if peak >= _MIN_PATTERN else 0)
+            # The scale is 2^(bits + 127 - exponent). A float32 stores this power plus 127.
+            scale = np.int32((bits + 254 - exponent) << 23 if exponent else 0).view(np.float32)
+            for i in range(length):
+                # Rounding up may reach 2^bits, which does not fit. It is clamped, so the block keeps its exponent.
+                into[i] = min(max(np.int32(np.rint(values[i] * scale)), np.int32(-limit)), limit)
+            exponents[b] = exponent
+            squares[index, exponent] += _sum_squares(into)
+            unit = _get_unit(exponent, bits)
+            rest = view_part(wanted.rest, start, length)
+            _add_block(into, unit, decoded, start)
+            for i in range(len(rest)):
+                rest[i] = values[i] - np.float32(into[i]) * unit
+    return -1
+
+
+@kernel
+def _load_block(wanted: EncoderInput, start: int, values: Float32s) -> np.int32:
+    """Fill ``values`` with the wanted numbers from ``start`` on. Return the bits of their largest magnitude."""
+    length = len(values)
+    peak = np.int32(0)
+    vector = view_part(wanted.vector, start, length)
+    base = view_part(wanted.base, start, length)
+    rest = view_part(wanted.rest, start, length)
+    for i in range(length):  # the compiler makes one loop for each combination of the two conditions
+        value = vector[i] - base[i] if len(base) else vector[i]
+        values[i] = value = value + rest[i] if len(rest) else value
+        # Without their signs, the bits of floats are in the same order as the floats. NaN is above all numbers.
+        peak = max(peak, np.int32(np.float32(value).view(np.int32) & np.int32(0x7FFFFFFF)))
+    return peak
+
+
+@kernel
+def _decode_chunks(chunks: _Chunks, decoded: Sum, squares: Squares) -> int:
+    """Add the numbers of all chunks to ``decoded``.
+
+    Return -1, or 256 b + e for the first block b that is not in its shortest form, and its exponent e.
+    """
+    block = chunks.block
+    bits = 8 * chunks.mantissas.itemsize - 1
+    for index in range(len(chunks.places)):
+        first, mantissas, exponents = _open_chunk(chunks, index)
+        for b in range(len(exponents)):
+            values = view_part(mantissas, b * block, min(block, len(mantissas) - b * block))
+            exponent = np.int32(exponents[b])
+            joined = np.uint16(0)
+            for i in range(len(values)):
+                joined = np.uint16(joined | np.uint16(abs(np.int32(values[i]))))
+            is_allowed = MIN_EXPONENT <= exponent <= LARGEST_EXPONENT
+            if not (is_allowed and joined >> (bits - 1) == 1 if exponent else joined == 0):
+                return 256 * b + int(exponent)
+            squares[index, exponent] += _sum_squares(values)
+            _add_block(values, _get_unit(exponent, bits), decoded, first + b * block)
+    return -1
+
+
+@kernel
+def _sum_squares(mantissas: npt.NDArray[Any]) -> np.uint64:
+    """Return the sum of a block's squared mantissas, as if a mantissa had 15 bits.
+
+    Each mantissa is multiplied with its lower and its upper byte separately, so that 32 bits are enough for 256 values.
+    """
+    low = np.int32(0)
+    high = np.int32(0)
+    for i in range(len(mantissas)):
+        value = np.int32(mantissas[i])
+        low = np.int32(low + np.int32(value * np.int32(value & 255)))
+        high = np.int32(high + np.int32(value * np.int32(value >> 8)))
+    return np.uint64(((np.int64(high) << 8) + low) << (32 - 16 * mantissas.itemsize))
+
+
+@kernel
+def _get_unit(exponent: np.int32, bits: int) -> np.float32:
+    """Return the unit of a block's mantissas, 2^(exponent - 127 - bits), by setting the exponent's bits directly."""
+    shift = exponent - bits if exponent > 0 else 0
+    return np.int32(shift << 23).view(np.float32)
+
+
+@kernel
+def _add_block(mantissas: npt.NDArray[Any], unit: np.float32, decoded: Sum, start: int) -> None:
+    """Add the numbers of a block that begins at ``start`` to ``decoded``."""
+    out = view_part(decoded.out, start, len(mantissas))
+    model = view_part(decoded.model, start, len(mantissas))
+    for i in range(len(out)):
+        value = np.float32(mantissas[i]) * unit
+        out[i] = model[i] + value * decoded.scale if len(model) else value
+
+
+@dataclass(frozen=True)
+class Float32Codec:
+    """Four bytes per coordinate; exact, except that subnormal numbers become 0."""
+
+    name: str = "float32"
+    error_feedback: bool = False
+
+    def count_bytes(self, count: int) -> int:
+        """Return the size of ``count`` encoded coordinates in bytes."""
+        return 4 * count
+
+    def encode(self, wanted: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
+        """See ``BlockCodec``."""
+        chunks = []
+        for index, (start, stop) in enumerate(ranges):
+            values = wanted.cut(start, stop).compute()
+            chunks.append(encode_floats(values))
+            wanted.rest[start:stop] = 0
+            _add_as_int16(values, decoded.cut(start, stop), squares[index:])
+        return chunks
+
+    def decode(self, chunks: Sequence[bytes], ranges: Ranges, decoded: Sum, squares: Squares) -> None:
+        """See ``BlockCodec``. It adds the same numbers to ``squares`` as ``int16`` would for these values (AGG-8).
+
+        **Raises** PayloadFault: ``non_finite`` or ``out_of_range``.
+        """
+        for index, (start, stop) in enumerate(ranges):
+            values = decode_floats(memoryview(chunks[index])[: self.count_bytes(stop - start)])
+            _add_as_int16(values, decoded.cut(start, stop), squares[index:])
+
+
+def _add_as_int16(values: Float32s, decoded: Sum, squares: Squares) -> None:
+    decoded.add(values)
+    INT16.encode(EncoderInput(values, NO_MODEL, NOTHING), [(0, len(values))], NO_SUM, squares)
+
+
+def encode_floats(values: Float32s) -> bytes:
+    """Return float32 numbers as bytes. **Raises** PayloadFault: ``non_finite`` or ``out_of_range``."""
+    _require_update(values)
+    return values.astype("<f4", copy=False).tobytes()
+
+
+def decode_floats(data: memoryview) -> Float32s:
+    """Return the numbers in the result of ``encode_floats``.
+
+    **Raises** PayloadFault: ``non_finite`` or ``out_of_range``.
+    """
+    values = np.require(np.frombuffer(data, "<f4"), np.float32, ["C", "A"])
+    _require_update(values)
+    return values
+
+
+def _require_update(values: Float32s) -> None:
+    fault = find_fault(values)
+    if fault is not None:
+        raise fault
+
+
+Codec: TypeAlias = BlockCodec | Float32Codec
+
+_CODECS: dict[str, Codec] = {
+    codec.name: codec
+    for codec in (
+        Float32Codec(),
+        INT16,
+        BlockCodec("int8", mantissa_bits=8, block=64, error_feedback=True),
+    )
+}
+CODEC_NAMES = tuple(_CODECS)
+
+
+def get_codec(name: str) -> Codec:
+    """Return the codec with this name. **Raises** UsageError if there is none."""
+    if name not in _CODECS:
+        raise UsageError(f"There is no codec {name!r}; choose one of {', '.join(CODEC_NAMES)}.")
+    return _CODECS[name]

@@ -1,0 +1,83 @@
+"""Find updates that repeat the chain's last step or another update (JOINT-10).
+
+**Theory of operation.** Directions are compared by their cosine distance, 1 - cos, on a *sketch*: a fixed sample of the
+trained coordinates. In a convex problem, honest updates can all point the same way. So a distance is suspect only if it
+is both small and much smaller than the usual distance in the same round.
+
+Validators vote on the results, so they need not be exact. Whoever adds enough noise to an update is not found.
+"""
+
+from __future__ import annotations
+
+import functools
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.numerics.kernels import Float32s, Float64s
+
+SKETCH_SIZE = 16_384
+"""A cosine on so many coordinates differs from the true one by about 0.01, and by far less if it is near 1."""
+_REPLAY_DISTANCE = 0.02
+_REPLAY_PARTS = 4
+_COPY_DISTANCE = 0.001
+_COPY_PARTS = 64
+_MAX_PRODUCTS = 1 << 32
+"""With very many updates, copies are searched on fewer coordinates, so that it takes about so many multiplications."""
+_FEWEST_COORDINATES = 256
+_ROWS_AT_ONCE = 512
+
+
+@functools.lru_cache(maxsize=4)
+def _choose_coordinates(trained: int) -> npt.NDArray[np.int64]:
+    # A constant stride could hit the same column of a matrix again and again. Multiples of the golden ratio cannot, and
+    # each prefix of them is spread evenly too.
+    golden = (np.sqrt(5) - 1) / 2
+    if trained <= SKETCH_SIZE:
+        return np.argsort(np.arange(trained) * golden % 1)
+    return np.asarray(np.arange(SKETCH_SIZE) * golden % 1 * trained, np.int64)
+
+
+def take_sketch(vector: Float32s, trained: int) -> Float32s:
+    """Return a copy of up to ``SKETCH_SIZE`` of the first ``trained`` coordinates. **Shapes**: (D,) to (K,)."""
+    return vector[_choose_coordinates(trained)]
+
+
+def find_replays(sketches: Float32s, last_step: Float32s, shares: Float64s) -> npt.NDArray[np.bool_]:
+    """Return which updates have the direction of the last step.
+
+    ``shares`` are the updates' factors in the round's mean. A site that makes most of each step is naturally close to
+    the last one, so it must be closer to be suspect.
+
+    **Shapes**: ``sketches`` (n, K), ``last_step`` (K,), ``shares`` and the result (n,).
+    """
+    lengths = shares * np.linalg.norm(sketches.astype(np.float64), axis=1)
+    distances = 1 - _normalise(sketches) @ _normalise(last_step[None])[0]
+    others = 1 - lengths / (lengths.sum() or 1)
+    usual = np.sort(distances)[len(distances) // 2]
+    is_unusual = (_REPLAY_PARTS * distances < usual * others**2) & (usual > _COPY_DISTANCE)
+    return np.asarray(is_unusual & (distances <= _REPLAY_DISTANCE), np.bool_)
+
+
+def find_copies(sketches: Float32s) -> npt.NDArray[np.bool_]:
+    """Return which updates have nearly the direction of an earlier one. **Shapes**: (n, K) to (n,)."""
+    count = len(sketches)
+    directions = _normalise(sketches[:, : max(_FEWEST_COORDINATES, _MAX_PRODUCTS // count**2)])
+    to_earlier = np.empty(count)
+    to_any = np.empty(count)
+    for start in range(0, count, _ROWS_AT_ONCE):
+        rows = np.arange(start, min(start + _ROWS_AT_ONCE, count))
+        distances = 1 - directions[rows] @ directions.T
+        to_any[rows] = np.where(np.arange(count) != rows[:, None], distances, 2).min(axis=1)
+        to_earlier[rows] = np.where(np.arange(count) < rows[:, None], distances, 2).min(axis=1)
+    usual = np.sort(to_any)[3 * count // 4]
+    is_unusual = (_COPY_PARTS * to_earlier < usual) & (usual > _COPY_DISTANCE)
+    return np.asarray(is_unusual & (to_earlier <= _COPY_DISTANCE), np.bool_)
+
+
+def _normalise(rows: Float32s) -> Float64s:
+    """Return the rows with the length 1. A row of zeros stays."""
+    wide = rows.astype(np.float64)
+    lengths = np.linalg.norm(wide, axis=1, keepdims=True)
+    np.divide(wide, lengths, out=wide, where=lengths > 0)
+    return wide

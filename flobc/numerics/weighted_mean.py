@@ -1,0 +1,132 @@
+"""The exact weighted mean. It is an aggregation rule itself, and the last step of several other rules (AGG-20).
+
+**Theory of operation.** For each coordinate, the updates' numbers are converted to integers in a common unit. The unit
+follows from the largest of these numbers. The products of integers and weights, and all their sums, stay below 2^50. So
+float64 holds them exactly, and the order of addition does not matter. The result is rounded only once, when it is added
+to the model.
+
+Each coordinate is computed independently of the others, so each thread can work on its own range of coordinates.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+import numpy as np
+
+from flobc.numerics.kernels import Float32s, Float64s, Int64s, checked, exact_kernel, kernel, row_at
+from flobc.numerics.vectors import LARGEST, SMALLEST, Addresses, Target, UpdateRows, find_units
+
+# Number of coordinates that are summed at a time. Their working memory (20 KiB) fits into the first-level cache.
+_TILE = 1024
+_HALF = 2.0**19
+_WEIGHT_UNIT = 2.0**-20
+_DISCOUNT_UNIT = 2.0**-16
+
+
+def mean_of_rows(model: Float32s, rows: UpdateRows) -> Float32s:
+    """Return ``model`` (float32[D]) plus the weighted mean of the updates, as a new array (AGG-20)."""
+    scales = (rows.weights.astype(np.float64), rows.discounts.astype(np.float64), rows.undiscounted)
+    return add_by_part(model, rows, lambda at, target: _add_weighted_mean(at, scales, target, make_tile(_TILE)))
+
+
+def add_by_part(model: Float32s, rows: UpdateRows, add: Callable[[Int64s, Target], None]) -> Float32s:
+    """Return a new model (float32[D]) that ``add`` computes part by part, on several threads.
+
+    ``add`` receives the addresses of the updates' rows and the range of coordinates that it must write. A range never
+    mixes trained parameters and running statistics.
+    """
+    layout = rows.layout
+    read_model = checked(model, np.float32, layout.size, "model")
+    result = np.empty(layout.size, np.float32)
+
+    def add_part(start: int, stop: int, addresses: Addresses) -> None:
+        border = layout.find_border(start, stop)
+        if border > start:
+            add(addresses.trained, Target(read_model, result, start, border))
+        if stop > border:
+            add(addresses.statistics, Target(read_model, result, border, stop))
+
+    rows.for_each_part(add_part)
+    np.maximum(result[layout.signed :], 0, out=result[layout.signed :])
+    return result
+
+
+class Tile(NamedTuple):
+    """Memory for some neighbouring coordinates. All arrays have the same length.
+
+    Each coordinate has a ``unit`` and its inverse, the ``factor``. ``sums`` may be used for anything.
+    """
+
+    peaks: Float32s
+    factors: Float32s
+    units: Float64s
+    sums: Float64s
+
+
+def make_tile(count: int) -> Tile:
+    """Return memory for ``count`` coordinates."""
+    floats = np.empty((2, count), np.float32)
+    doubles = np.empty((2, count), np.float64)
+    return Tile(floats[0], floats[1], doubles[0], doubles[1])
+
+
+@kernel
+def add_step(target: Target, at: int, step: float, unit: float) -> None:
+    """Write the new value of coordinate ``at``: the model's value plus ``step`` times ``unit``, rounded (AGG-20)."""
+    index = np.uint64(at)  # numba checks whether a signed index is negative, so its loops would not be vectorised
+    value = min(max(float(target.model[index]) + step * unit, -LARGEST), LARGEST)
+    target.out[index] = np.float32(value) if abs(value) >= SMALLEST else np.float32(0)
+
+
+@kernel
+def _add_weighted_mean(addresses: Int64s, scales: tuple[Float64s, Float64s, int], target: Target, tile: Tile) -> None:
+    """Add the weighted mean to the model."""
+    peaks, factors, units, sums = tile
+    for start in range(target.start, target.stop, _TILE):
+        count = min(_TILE, target.stop - start)
+        find_peaks(addresses, start, count, peaks)
+        find_units(peaks, factors, units)
+        for j in range(count):
+            sums[j] = _HALF
+        _add_rows(addresses, scales, start, factors, sums[:count])
+        for j in range(count):
+            add_step(target, start + j, np.floor(sums[j] * _WEIGHT_UNIT), units[j])
+
+
+@exact_kernel
+def _add_rows(
+    addresses: Int64s, scales: tuple[Float64s, Float64s, int], start: int, factors: Float32s, sums: Float64s
+) -> None:
+    """Add the weighted integers of all rows to ``sums``, for the coordinates from ``start`` on."""
+    (weights, discounts, undiscounted) = scales
+    count = len(sums)
+    for i in range(0, undiscounted, 2):  # two rows at a time, so that the sums are read and written half as often
+        other = min(i + 1, undiscounted - 1)
+        first = row_at(addresses[i], start, count)
+        second = row_at(addresses[other], start, count)
+        a = weights[i]
+        b = weights[other] if other > i else 0.0
+        for j in range(count):
+            sums[j] += a * np.float64(np.rint(first[j] * factors[j])) + b * np.float64(np.rint(second[j] * factors[j]))
+    for i in range(undiscounted, len(addresses)):
+        row = row_at(addresses[i], start, count)
+        weight = weights[i]
+        discount = discounts[i]
+        for j in range(count):
+            value = np.float64(np.rint(row[j] * factors[j]))
+            sums[j] += weight * np.floor((value * discount + 32768.0) * _DISCOUNT_UNIT)
+
+
+@kernel
+def find_peaks(addresses: Int64s, start: int, count: int, peaks: Float32s) -> None:
+    """Find the largest magnitude over all rows for each of ``count`` coordinates from ``start`` on."""
+    # Without their signs, the bits of floats are in the same order as the floats, and integers are compared faster.
+    largest = peaks.view(np.int32)
+    for j in range(len(largest)):
+        largest[j] = 0
+    for i in range(len(addresses)):
+        row = row_at(addresses[i], start, count).view(np.int32)
+        for j in range(count):
+            largest[j] = max(largest[j], np.int32(row[j] & np.int32(0x7FFFFFFF)))

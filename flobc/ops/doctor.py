@@ -1,0 +1,418 @@
+"""Diagnoses a chain and its servers for ``flobc doctor``: what is wrong and how to fix it. It changes nothing.
+
+Each ``check_`` function yields findings and does not stop at the first problem. ``examine`` runs the checks for
+everything that the user named: a directory, Kafka, Redis or ledgers.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import platform
+import sys
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
+from importlib.metadata import PackageNotFoundError, version
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Literal
+
+from flobc.adapters.filesystem.key_files import is_private, load_key_file
+from flobc.adapters.grpc import LedgerClient, Timeouts, is_serving
+from flobc.adapters.kafka import check_topic, get_version, list_volumes
+from flobc.adapters.redis.client import RedisClient, check_server
+from flobc.adapters.redis.stores import get_prefix
+from flobc.chain.annotations import find_notes
+from flobc.chain.block_checks import read_certified_state
+from flobc.chain.notices import WINDOW, list_sentences, read_notices
+from flobc.chain.readers.directory import open_archive
+from flobc.chain.run_directory import is_run_directory, load_genesis
+from flobc.chain.system_directory import is_system_directory, list_processes, load_plan
+from flobc.errors import FlobcError, UsageError
+from flobc.node.retention import compute_updates_window_s
+from flobc.ports.peers import LedgerPeer
+from flobc.ports.stores import Usage
+from flobc.ports.topics import get_topic_names
+from flobc.protocol.blocks import Block, compute_header_digest
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis
+from flobc.protocol.identity import short_id
+from flobc.protocol.roles.light_client import LightClient
+from flobc.runtime.disk_usage import SOON_DAYS, UsageRecord, find_records, measure_disk, measure_redis, show_record
+from flobc.runtime.event_loop import UPDATE_PARTITIONS
+from flobc.runtime.health import compute_quiet_span, read_health_issues
+from flobc.runtime.settings import find_kafka, find_redis, find_tls
+from flobc.version import __version__
+
+_PATIENCE = Timeouts(call_s=5.0, stream_s=10.0, retry_s=1.0)
+
+Level = Literal["ok", "warning", "problem"]
+
+
+@dataclass(frozen=True)
+class CheckResult:
+    """The result of one check; ``fix`` is a command that solves the problem, if there is one."""
+
+    level: Level
+    check: str
+    message: str
+    fix: str | None = None
+
+
+OLDEST_PYTHON = (3, 11)
+_LAST_BYTES = 4_096
+
+
+def check_versions(genesis: Genesis | None) -> Iterator[CheckResult]:
+    """Yield the installed versions, and whether they support the chain's protocol version."""
+    python_version = platform.python_version()
+    if sys.version_info >= OLDEST_PYTHON:
+        yield CheckResult("ok", "python", python_version)
+    else:
+        yield CheckResult("problem", "python", f"{python_version} is too old; install Python 3.11 or newer.")
+    yield CheckResult("ok", "flobc", f"{__version__}, protocol version {PROTOCOL_VERSION}")
+    try:
+        yield CheckResult("ok", "torch", version("torch"))
+    except PackageNotFoundError:
+        yield CheckResult("warning", "torch", "not installed: trainers and validators need it, ledgers do not.")
+    if find_spec("crc32c") is None:
+        yield CheckResult("warning", "crc32c", "not installed, so Kafka is read at a few MB/s only.")
+    if genesis is not None and genesis.version != PROTOCOL_VERSION:
+        yield CheckResult(
+            "problem",
+            "protocol",
+            f"this release supports version {PROTOCOL_VERSION}, not {genesis.version}; install the chain's release.",
+        )
+
+
+def check_store(usage: Usage, root: Path | None) -> CheckResult:
+    """Return whether a store has room, and for how many days. ``root`` has earlier measurements of a local system."""
+    past = {} if root is None else find_records(root)
+    record = past.get(usage.store, UsageRecord(usage)).take(usage)
+    days_left = record.days_left
+    check = f"space of {usage.store}"
+    if not usage.is_full and (days_left is None or days_left > SOON_DAYS):
+        return CheckResult("ok", check, show_record(record))
+    fixes = {"disk": f"du -sh {root}/*", "redis": f"redis-cli CONFIG SET maxmemory {2 * usage.limit_bytes}"}
+    todo = f"{show_record(record)}; delete files there or give it more space."
+    return CheckResult("problem" if usage.is_full else "warning", check, todo, fixes.get(usage.store))
+
+
+def check_keys(root: Path, genesis: Genesis | None) -> Iterator[CheckResult]:
+    """Yield which keys of a system's nodes are damaged, readable by other users, or missing in the genesis."""
+    paths = sorted((root / "nodes").glob("*/key"))
+    sound = 0
+    for path in paths:
+        check = f"key of {path.parent.name}"
+        try:
+            key = load_key_file(path).public_key
+        except UsageError as error:
+            yield CheckResult("problem", check, str(error))
+            continue
+        if not is_private(path):
+            yield CheckResult("problem", check, f"other users can read the secret key {path}.", f"chmod 600 {path}")
+        elif genesis is not None and path.parent.name.startswith("validator") and key not in genesis.validators:
+            yield CheckResult("problem", check, f"{path} is not a key of this chain's validators; replace it.")
+        else:
+            sound += 1
+    if sound:
+        yield CheckResult("ok", "keys", f"{sound} of {len(paths)} usable and private")
+
+
+def check_processes(root: Path) -> Iterator[CheckResult]:
+    """Yield which processes of a local system run."""
+    processes = list_processes(root)
+    for name, pid in processes.items():
+        if pid is None:
+            reason = read_exit_reason(root / "nodes" / name / "log")
+            yield CheckResult(
+                "problem", name, f"does not run{reason and f'; it ended with: {reason}'}.", f"flobc up --dir {root}"
+            )
+    running = sum(pid is not None for pid in processes.values())
+    if running:
+        yield CheckResult("ok", "processes", f"{running} of {len(processes)} run")
+
+
+def read_exit_reason(log: Path) -> str:
+    """Return the error with which a service ended, or an empty string when its log does not end with an error."""
+    try:
+        with log.open("rb") as file:
+            file.seek(max(0, log.stat().st_size - _LAST_BYTES))
+            last = (file.read().decode(errors="replace").splitlines() or [""])[-1]
+    except OSError:
+        return ""
+    program, _, sentence = last.partition(": ")
+    return sentence.rstrip(".") if program.startswith("flobc-") else ""
+
+
+SKEW_S = 2.0
+"""Smallest clock difference that is reported. TLS certificates and timestamps in logs depend on clocks."""
+LAG = 3
+"""How many blocks a ledger may lag behind another while the chain grows."""
+
+
+def check_kafka(address: str, genesis: Genesis | None, root: Path | None = None) -> Iterator[CheckResult]:
+    """Yield whether Kafka answers and has room, and whether the chain's topics have the required settings."""
+    try:
+        settings = dataclasses.replace(find_kafka(address, "doctor"), connect_timeout_s=5, request_timeout_s=5)
+        yield CheckResult("ok", "Kafka", f"answers at {address}, version {get_version(settings)} or newer")
+        yield from (check_store(usage, root) for usage in list_volumes(settings))
+    except FlobcError as error:
+        yield CheckResult("problem", "Kafka", str(error))
+        return
+    if genesis is None:
+        yield CheckResult("warning", "Kafka's topics", "not checked, because the genesis is missing; give --genesis.")
+        return
+    log, updates = get_topic_names(genesis)
+    window_s = compute_updates_window_s(genesis.params.sync)
+    for name, partitions, retention_s in ((log, 1, None), (updates, UPDATE_PARTITIONS, window_s)):
+        try:
+            is_there = check_topic(settings, name, partitions, retention_s)
+        except FlobcError as error:
+            yield CheckResult("problem", f"topic {name}", str(error))
+            continue
+        if is_there:
+            yield CheckResult("ok", f"topic {name}", "settings are correct")
+        else:
+            yield CheckResult(
+                "warning", f"topic {name}", "does not exist yet; the first validator that starts creates it."
+            )
+
+
+def check_redis(address: str, genesis: Genesis | None, root: Path | None = None) -> Iterator[CheckResult]:
+    """Yield whether Redis answers, persists its data, has free memory, and has the right time."""
+    try:
+        with closing(RedisClient(find_redis(address, "flobc" if genesis is None else get_prefix(genesis)))) as client:
+            info = client.get_info()
+            yield CheckResult("ok", "Redis", f"answers at {client.address}, version {info.get('redis_version')}")
+            yield from check_redis_settings(client)
+            yield check_store(measure_redis(info), root)
+            seconds, microseconds = client.call("TIME")
+            yield check_clock("Redis's clock", int(seconds) + int(microseconds) / 1e6 - time.time())
+    except FlobcError as error:
+        yield CheckResult("problem", "Redis", str(error))
+
+
+def check_redis_settings(client: RedisClient) -> Iterator[CheckResult]:
+    """Yield whether the server's settings prevent data loss. **Raises** TransientError."""
+    try:
+        check_server(client)
+    except FlobcError as error:
+        yield CheckResult("problem", "Redis's settings", str(error))
+    else:
+        yield CheckResult("ok", "Redis's settings", "appendonly yes, maxmemory-policy noeviction")
+
+
+def check_clock(name: str, ahead_s: float) -> CheckResult:
+    """Return whether a server's clock agrees with this machine's clock."""
+    if abs(ahead_s) > SKEW_S:
+        return CheckResult(
+            "warning",
+            name,
+            f"differs from this machine's clock by {ahead_s:+.1f} s; synchronise both with NTP.",
+            "timedatectl set-ntp true",
+        )
+    return CheckResult("ok", name, f"differs from this machine's clock by {ahead_s:+.1f} s")
+
+
+def check_serving(role: str, addresses: tuple[str, ...]) -> Iterator[CheckResult]:
+    """Yield which services are not serving. **Raises** UsageError when the TLS files cannot be read."""
+    tls = find_tls()
+    serving = [address for address in addresses if is_serving(address, tls)]
+    for address in addresses:
+        if address not in serving:
+            yield CheckResult(
+                "problem",
+                f"{role} {address}",
+                "is not serving: it has stopped, or still replays the chain; see its log.",
+            )
+    if serving:
+        yield CheckResult("ok", f"{role}s", f"{len(serving)} of {len(addresses)} serving")
+
+
+def check_heads(addresses: tuple[str, ...], genesis: Genesis | None) -> Iterator[CheckResult]:
+    """Yield whether all ledgers serve the same chain with a valid certificate, and up to which block.
+
+    **Raises** UsageError when the TLS files cannot be read.
+    """
+    tls = find_tls()
+    with ExitStack() as stack:
+        clients = {
+            address: stack.enter_context(closing(LedgerClient((address,), tls, _PATIENCE))) for address in addresses
+        }
+        heads: dict[str, Block | None] = {}
+        for address, client in clients.items():
+            try:
+                heads[address] = client.get_head()
+                _require_certified(heads[address], genesis)
+            except FlobcError as error:
+                heads.pop(address, None)
+                yield CheckResult("problem", f"ledger {address}", str(error))
+        if heads:
+            yield from compare_heads(heads, lambda address, height: clients[address].get_block(height))
+
+
+def compare_heads(
+    heads: dict[str, Block | None], get_block: Callable[[str, int], Block | None]
+) -> Iterator[CheckResult]:
+    """Yield whether all ledgers have the same block at the highest height that all of them have reached."""
+    heights = {address: 0 if block is None else block.height for address, block in heads.items()}
+    common = min(heights.values())
+    newest = max(heights.values())
+    head_digests = {}
+    for address in heads if common else ():
+        try:
+            block = get_block(address, common)
+        except FlobcError as error:
+            yield CheckResult("problem", f"ledger {address}", str(error))
+            continue
+        head_digests[address] = b"" if block is None else compute_header_digest(block.header)
+    if len(set(head_digests.values())) > 1:
+        told = ", ".join(f"{address} has {digest.hex()[:12] or 'none'}" for address, digest in head_digests.items())
+        yield CheckResult(
+            "problem",
+            "heads",
+            f"the ledgers disagree on block {common}: {told}; find the wrong store and rebuild it.",
+            "flobc ledger rebuild --help",
+        )
+        return
+    for address, height in heights.items():
+        if newest - height > LAG:
+            yield CheckResult(
+                "warning", f"ledger {address}", f"is at block {height}, but another ledger is at {newest}."
+            )
+    if len(head_digests) == len(heads) or not common:
+        yield CheckResult("ok", "heads", f"all ledgers agree on block {common}")
+
+
+def _require_certified(head: Block | None, genesis: Genesis | None) -> None:
+    if head is not None and genesis is not None:
+        LightClient(genesis).require_certified(head.header, head.certificate)
+
+
+HEARD_BLOCKS = 20
+"""How many blocks ``doctor`` searches for votes. A round can close before the slowest validator votes."""
+MAX_NAMED = 5
+
+
+def check_health_issues(root: Path) -> Iterator[CheckResult]:
+    """Yield which nodes of a local system do not take part in the chain, with the causes that they reported."""
+    for directory in sorted((root / "nodes").glob("*")):
+        for line in read_health_issues(directory):
+            node, _, cause = line.partition(": ")
+            yield CheckResult("problem", node, f"does not take part: {cause}")
+
+
+def check_participation(
+    addresses: tuple[str, ...], genesis: Genesis, root: Path | None = None
+) -> Iterator[CheckResult]:
+    """Yield which members have not contributed to recent blocks, and the chain's notices. **Raises** UsageError."""
+    with closing(LedgerClient(addresses, find_tls(), _PATIENCE)) as client:
+        try:
+            state = read_certified_state(genesis, client)
+            yield from compare_members(state, client)
+            names = {} if root is None else find_notes(root).names
+            yield from check_notices(genesis, client.get_block, state.height, names)
+        except FlobcError as error:
+            yield CheckResult("problem", "participation", str(error))
+
+
+def check_run(root: Path) -> Iterator[CheckResult]:
+    """Yield the notices of the run in a directory."""
+    try:
+        with closing(open_archive(root)) as archive:
+            yield from check_notices(archive.genesis, archive.block, archive.height, find_notes(root).names)
+    except FlobcError as error:
+        yield CheckResult("problem", "learning", str(error))
+
+
+def check_notices(
+    genesis: Genesis, get_block: Callable[[int], Block | None], height: int, names: Mapping[bytes, str]
+) -> Iterator[CheckResult]:
+    """Yield what keeps happening in the blocks up to ``height``. **Raises** like ``read_notices``."""
+    sentences = list_sentences(read_notices(genesis, get_block, height), names)
+    yield from (CheckResult("warning", "learning", sentence) for sentence in sentences)
+    if height and not sentences:
+        yield CheckResult("ok", "learning", f"the last {min(height, WINDOW)} blocks give no notice")
+
+
+def compare_members(state: ChainState, ledger: LedgerPeer) -> Iterator[CheckResult]:
+    """Yield how many trainers recently had an update accepted, and how many validators voted.
+
+    A trainer that was admitted recently is not missed yet, but it does not count as active either.
+    """
+    span = compute_quiet_span(state.params.sync)
+    trainers = state.core.trainers
+    start = state.height - span
+    active = {
+        key
+        for key, entry in trainers.items()
+        if entry.last_accepted_height is not None and entry.last_accepted_height > start
+    }
+    quiet = [key for key, entry in trainers.items() if key not in active and entry.admitted_height <= start]
+    yield _describe("trainers", len(active), len(trainers), f"had an update accepted in the last {span} blocks", quiet)
+    heard: set[bytes] = set()
+    for height in range(max(1, state.height - HEARD_BLOCKS + 1), state.height + 1):
+        block = ledger.get_block(height)
+        if block is not None:
+            heard.update(vote.validator for votes in block.body.votes for vote in votes.votes)
+            heard.update(seal.validator for seal in block.certificate)
+    validators = state.genesis.validators
+    silent = [key for key in validators if key not in heard]
+    voted = f"voted in the last {HEARD_BLOCKS} blocks"
+    yield _describe("validators", len(validators) - len(silent), len(validators), voted, silent if state.height else [])
+
+
+def _describe(role: str, active: int, count: int, what: str, missed: Sequence[bytes]) -> CheckResult:
+    """Return how many members did ``what``, with the names of those that should have done it."""
+    message = f"{active} of {count} {what}"
+    if not missed:
+        return CheckResult("ok", f"active {role}", message)
+    names = ", ".join(map(short_id, missed[:MAX_NAMED])) + (", ..." if len(missed) > MAX_NAMED else "")
+    return CheckResult("warning", f"active {role}", f"{message}; see the logs of {names}.")
+
+
+@dataclass(frozen=True)
+class DoctorTarget:
+    """What ``examine`` checks. Checks of a field that is not set are skipped."""
+
+    root: Path | None = None
+    genesis: Genesis | None = None
+    kafka: str | None = None
+    redis: str | None = None
+    ledgers: tuple[str, ...] = ()
+    validators: tuple[str, ...] = ()
+
+
+def find_subject(root: Path) -> DoctorTarget:
+    """Return what to examine for a chain's directory. **Raises** DataError when the directory holds no chain."""
+    genesis = load_genesis(root)
+    if not is_system_directory(root):
+        return DoctorTarget(root, genesis)
+    plan = load_plan(root)
+    return DoctorTarget(root, genesis, plan.kafka, plan.redis, plan.ledgers, plan.validators)
+
+
+def examine(subject: DoctorTarget) -> Iterator[CheckResult]:
+    """Run all checks that apply to a subject and yield their findings."""
+    yield from check_versions(subject.genesis)
+    if subject.root is not None:
+        yield check_store(measure_disk(subject.root), subject.root)
+        yield from check_keys(subject.root, subject.genesis)
+        if is_system_directory(subject.root):
+            yield from check_processes(subject.root)
+            yield from check_health_issues(subject.root)
+        elif is_run_directory(subject.root):
+            yield from check_run(subject.root)
+    if subject.kafka is not None:
+        yield from check_kafka(subject.kafka, subject.genesis, subject.root)
+    if subject.redis is not None:
+        yield from check_redis(subject.redis, subject.genesis, subject.root)
+    if subject.validators:
+        yield from check_serving("validator", subject.validators)
+    if subject.ledgers:
+        yield from check_serving("ledger", subject.ledgers)
+        yield from check_heads(subject.ledgers, subject.genesis)
+        if subject.genesis is not None:
+            yield from check_participation(subject.ledgers, subject.genesis, subject.root)

@@ -1,0 +1,48 @@
+"""``python -m flobc.ops.k8s_jobs JOB [ARGUMENT...]``: runs one Job of the Helm chart.
+
+The Job's environment contains the names of its ConfigMaps and Secrets. Every Job can run again, and then reuses the
+objects that are already stored.
+
+====  ==========================================================================
+code  meaning
+====  ==========================================================================
+0     done
+1     a server is not ready; Kubernetes retries the Job
+2     refused; stderr says what to change, and the Job is not retried
+====  ==========================================================================
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from pkgutil import resolve_name
+
+from flobc.errors import FlobcError, TransientError
+
+JOBS = {
+    "publish-genesis": "genesis:publish_genesis",
+    "build-first-model": "genesis:build_first_model",
+    "begin-reconfiguration": "reconfiguration:begin_reconfiguration",
+    "approve-reconfiguration": "reconfiguration:approve_reconfiguration",
+    "complete-reconfiguration": "reconfiguration:complete_reconfiguration",
+    "set-scale": "namespace:set_scale",
+    "try-servers": "checks:try_servers",
+    "verify-chain": "checks:verify_served_chain",
+}
+"""Only the Job's own module is imported, because a ledger's image has fewer packages than a validator's."""
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run a Job and return the exit code."""
+    job = resolve_name(f"flobc.ops.k8s_jobs.{JOBS[arguments[0]]}")
+    try:
+        job(arguments[1:])
+    except FlobcError as error:
+        print(error, file=sys.stderr)
+        return 1 if isinstance(error, TransientError) else 2
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

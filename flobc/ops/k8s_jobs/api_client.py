@@ -1,0 +1,144 @@
+"""A small client for the Kubernetes API, limited to one namespace.
+
+It uses only the standard library, because the images do not contain the ``kubernetes`` package.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import ssl
+import urllib.error
+import urllib.parse
+import urllib.request
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Literal
+
+from flobc.errors import TransientError, UsageError
+
+ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+DEFAULT_ADDRESS = "https://kubernetes.default.svc"
+KEEP = {"helm.sh/resource-policy": "keep"}
+MAX_OBJECT_BYTES = 1_000_000
+ANSWER_S = 30
+RETRY_S = 1.0
+
+Kind = Literal["configmaps", "secrets"]
+
+
+@dataclass(frozen=True)
+class StoredObject:
+    """The contents of a ConfigMap or Secret."""
+
+    entries: Mapping[str, bytes]
+    annotations: Mapping[str, str]
+
+
+class NamespaceClient:
+    """Reads, stores and scales objects in the namespace given by the environment.
+
+    Every method **raises** TransientError when Kubernetes does not answer or refuses the request.
+    """
+
+    def __init__(self) -> None:
+        self._namespace = os.environ["NAMESPACE"]
+        self._address = os.environ.get("KUBERNETES_API", DEFAULT_ADDRESS)
+        authority = ACCOUNT / "ca.crt"
+        self._tls = ssl.create_default_context(cafile=str(authority) if authority.exists() else None)
+
+    def find(self, kind: Kind, name: str) -> StoredObject | None:
+        """Return an object, or None when it does not exist."""
+        stored = self._ask("GET", f"api/v1/namespaces/{self._namespace}/{kind}/{name}", may_miss=True)
+        if stored is None:
+            return None
+        encoded = stored.get("binaryData" if kind == "configmaps" else "data") or {}
+        entries = {key: base64.b64decode(value) for key, value in encoded.items()}
+        if kind == "configmaps":
+            entries |= {key: value.encode() for key, value in (stored.get("data") or {}).items()}
+        return StoredObject(entries, stored["metadata"].get("annotations") or {})
+
+    def get(self, kind: Kind, name: str) -> StoredObject:
+        """Return an object. **Raises** UsageError when it does not exist."""
+        stored = self.find(kind, name)
+        if stored is None:
+            raise UsageError(f"There is no {name} among the {kind} of {self._namespace}; restore it and upgrade again.")
+        return stored
+
+    def create(
+        self, kind: Kind, name: str, entries: Mapping[str, bytes], annotations: Mapping[str, str] | None = None
+    ) -> None:
+        """Store a new, immutable object that Helm keeps when the release is uninstalled."""
+        labels = {"app.kubernetes.io/name": "flobc", "app.kubernetes.io/instance": os.environ["INSTANCE"]}
+        body = {
+            "apiVersion": "v1",
+            "kind": "ConfigMap" if kind == "configmaps" else "Secret",
+            "metadata": {"name": name, "labels": labels, "annotations": {**KEEP, **(annotations or {})}},
+            "binaryData" if kind == "configmaps" else "data": {
+                key: base64.b64encode(value).decode() for key, value in entries.items()
+            },
+            "immutable": True,
+        }
+        self._ask("POST", f"api/v1/namespaces/{self._namespace}/{kind}", body)
+        print(f"stored {kind[:-1]} {name}")
+
+    def set_replicas(self, resource: str, count: int) -> None:
+        """Set the number of pods of ``statefulsets/NAME`` or ``deployments/NAME``."""
+        path = f"apis/apps/v1/namespaces/{self._namespace}/{resource}/scale?fieldManager=flobc-scale"
+        self._ask("PATCH", path, {"spec": {"replicas": count}})
+        print(f"{resource} has {count} pods")
+
+    def delete_stateful_set(self, name: str) -> None:
+        """Delete a StatefulSet and its pods, if it exists. The volumes remain."""
+        path = f"apis/apps/v1/namespaces/{self._namespace}/statefulsets/{name}"
+        self._ask("DELETE", path, {"propagationPolicy": "Background"}, may_miss=True)
+
+    def count_pods(self, selector: str) -> int:
+        """Return the number of pods with these labels, including terminating pods."""
+        asked = urllib.parse.urlencode({"labelSelector": selector})
+        pods = self._ask("GET", f"api/v1/namespaces/{self._namespace}/pods?{asked}")
+        return len(pods["items"]) if pods else 0
+
+    def _ask(
+        self, method: str, path: str, body: Mapping[str, object] | None = None, *, may_miss: bool = False
+    ) -> dict[str, Any] | None:
+        kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        data = None if body is None else json.dumps(body).encode()
+        request = urllib.request.Request(f"{self._address}/{path}", data, {"Content-Type": kind}, method=method)
+        token = ACCOUNT / "token"
+        if token.exists():
+            request.add_header("Authorization", f"Bearer {token.read_text().strip()}")
+        try:
+            with urllib.request.urlopen(request, timeout=ANSWER_S, context=self._tls) as answer:
+                parsed: dict[str, Any] = json.load(answer)
+                return parsed
+        except OSError as error:
+            if may_miss and isinstance(error, urllib.error.HTTPError) and error.code == 404:
+                return None
+            raise TransientError(
+                f"Kubernetes did not accept the request ({error}); this Job tries again.", RETRY_S
+            ) from error
+
+
+def has_room(size_bytes: int) -> bool:
+    """Return whether a ConfigMap can hold this much data."""
+    return size_bytes * 4 // 3 <= MAX_OBJECT_BYTES  # as base64
+
+
+def require_room(size_bytes: int, advice: str) -> None:
+    """Check that a ConfigMap can hold this much data. **Raises** UsageError that contains ``advice``."""
+    if not has_room(size_bytes):
+        raise UsageError(
+            f"Genesis and first model need {size_bytes * 4 // 3} bytes, but a ConfigMap holds at most "
+            f"{MAX_OBJECT_BYTES}; {advice}."
+        )
+
+
+def set_scale(arguments: Sequence[str]) -> None:
+    """Set the initial numbers of pods for ``scaling: external``. Each argument is RESOURCE/NAME=COUNT."""
+    client = NamespaceClient()
+    for argument in arguments:
+        resource, _, count = argument.partition("=")
+        client.set_replicas(resource, int(count))

@@ -1,0 +1,210 @@
+"""Creates a chain's genesis and keys, and stores them in Kubernetes.
+
+Every step is idempotent and reuses stored keys. All pods wait for the ConfigMap with the genesis, so it is stored last.
+If OPERATOR_KEY is set, new trainers need an invitation to join, and the Job stores one.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Collection, Sequence
+from pathlib import Path
+
+from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
+from flobc.adapters.filesystem.stores import FileModels
+from flobc.chain.genesis import compute_first_model
+from flobc.chain.invitations import create_invitation, load_invitation
+from flobc.chain.run_directory import load_genesis, load_genesis_file
+from flobc.errors import RemoteProtocolError, TransientError, UsageError
+from flobc.learning.model_digest import compute_model_digest
+from flobc.learning.tasks import get_task
+from flobc.ops.k8s_jobs.api_client import RETRY_S, NamespaceClient, has_room
+from flobc.protocol.encoding import decode
+from flobc.protocol.genesis import Genesis, validate_genesis
+from flobc.protocol.identity import Identity
+
+ROLES = ("trainer", "validator")
+OPTIONS = "flobc/options"
+VALIDATORS = "flobc/validators"
+"""Name of the annotation from which the chart reads the number of validators."""
+
+
+def publish_genesis(options: Sequence[str]) -> None:
+    """Create and store the chain unless it exists. ``options`` are passed to ``flobc genesis new``.
+
+    **Raises** FlobcError.
+    """
+    client = NamespaceClient()
+    chain = os.environ["CHAIN"]
+    successor = os.environ["SUCCESSOR"]
+    if client.find("configmaps", successor) is not None:
+        raise UsageError(
+            "A rollback to this revision is not possible, because its chain has ended. Its successor is in ConfigMap "
+            f"{successor}. Nothing was changed. Run helm rollback to the newest deployed revision, then helm upgrade."
+        )
+    config_map = client.find("configmaps", chain)
+    if config_map is not None:
+        _require_same(chain, config_map.annotations.get(OPTIONS), options)
+        _require_supported(client, os.environ.get("NEWEST", chain))
+        print("the chain exists already")
+        return
+    _require_provided(client)
+    with tempfile.TemporaryDirectory() as folder:
+        root = Path(folder) / "chain"
+        missing = [role for role in ROLES if not _lay_out_keys(client, root, role, options)]
+        operator = _ensure_operator(client, Path(folder)) if "OPERATOR_KEY" in os.environ else None
+        _create_chain(root, [*options, *([] if operator is None else ["--operator", operator.public_key.hex()])])
+        files = [root / "genesis", *sorted((root / "initial").glob("*.model"))]
+        if not has_room(sum(path.stat().st_size for path in files)):
+            print("the first model does not fit into a ConfigMap, so each validator computes it from the seed")
+            files = files[:1]
+        for role in missing:
+            client.create("secrets", os.environ[f"{role.upper()}_KEYS"], _read_keys(root, role))
+        if operator is not None:
+            keep_invitation(client, load_genesis(root), operator, Path(folder))
+        annotations = {OPTIONS: " ".join(options), VALIDATORS: str(len(_read_keys(root, "validator")))}
+        client.create("configmaps", chain, {path.name: path.read_bytes() for path in files}, annotations)
+
+
+def _require_supported(client: NamespaceClient, chain: str) -> None:
+    """Check that this version of FLoBC can continue the chain. **Raises** UsageError, before any pod is replaced."""
+    try:
+        validate_genesis(decode(Genesis, client.get("configmaps", chain).entries["genesis"]))
+    except (UsageError, RemoteProtocolError) as error:
+        raise UsageError(
+            f"This version of FLoBC cannot continue the chain in ConfigMap {chain}, so nothing was changed. {error} "
+            "Keep the images (image.tag) of the version that runs now, or see charts/flobc/UPGRADING.md."
+        ) from error
+
+
+def _require_provided(client: NamespaceClient) -> None:
+    """Check that the Secrets exist that the Helm values name (PROVIDED), instead of creating others with their names.
+
+    **Raises** TransientError, because a store such as Vault may still deliver them. **Raises** UsageError for a missing
+    invitation.
+    """
+    missing = [name for name in os.environ.get("PROVIDED", "").split() if client.find("secrets", name) is None]
+    if os.environ.get("INVITATION") in missing:
+        raise UsageError(
+            f"The Secret {os.environ['INVITATION']} does not exist, and an invitation can be signed only for an "
+            "existing chain. Omit genesis.invitation.existingSecret, so that this Job signs one."
+        )
+    if missing:
+        raise TransientError(
+            f"The values name Secrets that do not exist yet: {', '.join(missing)}; create them.", RETRY_S
+        )
+
+
+def build_first_model(arguments: Sequence[str]) -> None:
+    """Compute a chain's first model again, as its creator did. The arguments are GENESIS, FOLDER and SEED.
+
+    Validators do this when the model is too large for the chain's ConfigMap. **Raises** UsageError if this machine
+    computes another model.
+    """
+    genesis = load_genesis_file(Path(arguments[0]))
+    models = FileModels(Path(arguments[1]))
+    if models.get(genesis.initial_model) is not None:
+        return
+    first = compute_first_model(get_task(genesis.task), genesis.model, int(arguments[2]))
+    if compute_model_digest(first, genesis.model.chunk_size) != genesis.initial_model:
+        raise UsageError(
+            f"With the seed {arguments[2]}, this machine computes another first model than the chain's; correct "
+            "chain.seed, or run validators on machines with the processor type on which the chain was created."
+        )
+    models.put(genesis.initial_model, first)
+
+
+def _create_chain(root: Path, options: Sequence[str]) -> None:
+    """Run ``flobc genesis new`` as a process; it parses the options and reports errors itself."""
+    command = [sys.executable, "-m", "flobc.cli.main", "genesis", "new", "--quiet", "--dir", str(root), *options]
+    done = subprocess.run(command, check=False, stdout=subprocess.DEVNULL)
+    if done.returncode:
+        raise SystemExit(done.returncode)
+
+
+def _require_same(chain: str, before: str | None, options: Sequence[str]) -> None:
+    """Check that the release's Helm values still describe the stored chain. **Raises** UsageError."""
+    now = " ".join(options)
+    if "SUCCEEDED" in os.environ:  # a successor may have a different number of validators
+        now, before = (re.sub(r"--validators \d+", "--validators", text or "") for text in (now, before))
+    if before and before != now:
+        raise UsageError(
+            f"The values say '{now}', but the chain in ConfigMap {chain} was created with '{before}', which cannot "
+            "change; restore the values, or install another release for a new chain."
+        )
+
+
+def _lay_out_keys(client: NamespaceClient, root: Path, role: str, options: Sequence[str]) -> bool:
+    """Write a role's stored keys into the folders in which ``flobc genesis new`` expects them.
+
+    Return whether there is a Secret with keys. **Raises** UsageError when the Secret lacks a key.
+    """
+    name = os.environ[f"{role.upper()}_KEYS"]
+    secret = client.find("secrets", name)
+    if secret is None:
+        return False
+    count = int(options[options.index(f"--{role}s") + 1])
+    require_keys(name, secret.entries, [f"{role}-{index}" for index in range(count)])
+    for node, key in secret.entries.items():
+        write_private(root / "nodes" / node / "key", key)
+    return True
+
+
+def _read_keys(root: Path, role: str) -> dict[str, bytes]:
+    return {path.parent.name: path.read_bytes() for path in sorted((root / "nodes").glob(f"{role}-*/key"))}
+
+
+def require_keys(secret: str, present: Collection[str], nodes: Sequence[str]) -> None:
+    """Check that a Secret has a key for each node. **Raises** UsageError."""
+    missing = [node for node in nodes if node not in present]
+    if missing:
+        raise UsageError(
+            f"The Secret {secret} lacks {', '.join(missing)}; create the keys with `flobc keys new` and add them."
+        )
+
+
+def write_private(path: Path, content: bytes) -> None:
+    """Write a file that only its owner can read."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.touch(0o600)
+    path.write_bytes(content)
+
+
+def load_operator(client: NamespaceClient, folder: Path) -> Identity:
+    """Return the operator's stored key. **Raises** UsageError when there is none."""
+    write_private(folder / "operator", client.get("secrets", os.environ["OPERATOR_KEY"]).entries["operator"])
+    return load_key_file(folder / "operator")
+
+
+def _ensure_operator(client: NamespaceClient, folder: Path) -> Identity:
+    if client.find("secrets", os.environ["OPERATOR_KEY"]) is None:
+        create_key_file(folder / "new-operator")
+        entries = {"operator": (folder / "new-operator").read_bytes()}
+        client.create("secrets", os.environ["OPERATOR_KEY"], entries)
+    return load_operator(client, folder)
+
+
+def keep_invitation(client: NamespaceClient, genesis: Genesis, operator: Identity, folder: Path) -> None:
+    """Sign and store an invitation to the chain, unless one exists.
+
+    **Raises** UsageError when the stored invitation is for another chain. This happens if an earlier Job failed before
+    it stored its chain.
+    """
+    name = os.environ["INVITATION"]
+    path = folder / "invitation"
+    stored = client.find("secrets", name)
+    if stored is None:
+        create_invitation(path, genesis, operator, int(os.environ["MAX_JOINS"]), int(os.environ["UNTIL_HEIGHT"]))
+        client.create("secrets", name, {"invitation": path.read_bytes()})
+        return
+    write_private(path, stored.entries["invitation"])
+    try:
+        load_invitation(path, genesis)
+    except UsageError as error:
+        raise UsageError(
+            f"The Secret {name} holds an invitation to another chain; delete it and try again. {error}"
+        ) from error

@@ -1,0 +1,110 @@
+"""The checks of ``helm test``: Kafka and Redis work with a ledger's access rights, and the chain is valid."""
+
+from __future__ import annotations
+
+import os
+import uuid
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+from flobc.adapters.kafka import KafkaSettings, KafkaTopic, delete_topic, ensure_topic
+from flobc.adapters.redis.client import RedisClient
+from flobc.adapters.redis.stores import get_prefix
+from flobc.chain.model_replay import verify_reconfiguration
+from flobc.chain.readers.remote import LedgerReader
+from flobc.chain.run_directory import load_genesis_file
+from flobc.chain.verification import verify_chain
+from flobc.errors import DataError, TransientError, VerificationError
+from flobc.ops.polling import wait_until
+from flobc.ports.topics import get_topic_names
+from flobc.protocol.genesis import get_chain_id
+from flobc.runtime.settings import LedgerSettings, find_tls, load_settings, split_addresses
+
+READY_S = 240
+READ_S = 5
+KEPT_S = 3600
+
+
+def try_servers(arguments: Sequence[str]) -> None:
+    """Check that Kafka and Redis work. ``--write`` also writes to a temporary Kafka topic. **Raises** FlobcError."""
+    settings = load_settings(LedgerSettings)
+    genesis = load_genesis_file(settings.genesis)
+    kafka = settings.build_kafka("test")
+
+    def ask_kafka() -> bool:
+        return _write_to_kafka(kafka) if "--write" in arguments else _read_log(kafka, get_topic_names(genesis)[0])
+
+    wait_until(ask_kafka, "Kafka", READY_S)
+    print(f"Kafka at {settings.kafka} answers")
+    if settings.redis:
+        wait_until(lambda: _ask_redis(settings, get_prefix(genesis)), "Redis", READY_S)
+        print("Redis answers")
+
+
+def _write_to_kafka(kafka: KafkaSettings) -> bool:
+    """Write a record to a temporary topic, and read it back. **Raises** DataError when the record is lost."""
+    name = f"flobc.test.{uuid.uuid4().hex}"
+    sent = uuid.uuid4().bytes
+    ensure_topic(kafka, name, 1, KEPT_S)
+    with ExitStack() as closing_all:
+        closing_all.callback(delete_topic, kafka, name)
+        topic = KafkaTopic(kafka, name)
+        closing_all.callback(topic.close, READ_S)
+        try:
+            topic.append(b"test", sent).result(READ_S)
+        except TimeoutError as error:
+            raise TransientError(f"Kafka did not acknowledge a record in {READ_S} s.", READ_S) from error
+        if [entry.value for entry in topic.read(READ_S)] != [sent]:
+            raise DataError(f"Kafka lost or changed a record that was written to {name}; see Kafka's log.")
+    return True
+
+
+def _read_log(kafka: KafkaSettings, log: str) -> bool:
+    """Check that the chain's log can be read. Ledgers may have no other rights on an external Kafka."""
+    topic = KafkaTopic(kafka, log)
+    try:
+        if not topic.read(READ_S):
+            raise TransientError(f"Kafka has no records in {log}; check that the validators are running.", READ_S)
+    finally:
+        topic.close(READ_S)
+    return True
+
+
+def _ask_redis(settings: LedgerSettings, prefix: str) -> bool:
+    """Write a temporary value, and read it back. **Raises** DataError when the value is lost."""
+    with closing(RedisClient(settings.build_redis(prefix))) as client:
+        key = client.key("test", uuid.uuid4().hex)
+        sent = uuid.uuid4().hex.encode()
+        client.call("SET", key, sent, "EX", 60)
+        stored = client.call("GET", key)
+        client.call("UNLINK", key)
+    if stored != sent:
+        raise DataError(f"Redis at {client.address} returned {stored!r} instead of {sent!r}.")
+    return True
+
+
+def verify_served_chain(arguments: Sequence[str]) -> None:
+    """Verify the chain that the ledgers at these addresses serve, and its link to the parent chain, if any.
+
+    **Raises** VerificationError when the chain is not valid, TransientError when no block arrives.
+    """
+    path = Path(os.environ.get("GENESIS", "/chain/genesis")).resolve()
+    parent = path.with_name("parent")
+    chain = get_chain_id(load_genesis_file(path))
+    ledgers = split_addresses(arguments[0])
+    tls = find_tls()
+
+    def has_block() -> bool:
+        with closing(LedgerReader(ledgers, tls)) as archive:
+            return archive.height > 0
+
+    wait_until(has_block, "the first block", READY_S)
+    with closing(LedgerReader(ledgers, tls)) as archive:
+        if get_chain_id(archive.genesis) != chain:
+            raise VerificationError(0, "CHAIN-1", f"{archive.name} serves another chain than {chain.hex()}")
+        report = verify_chain(archive, full=False)
+        print(f"verified chain {chain.hex()} up to block {report.height}, head {report.head.hex()}")
+        if parent.exists():
+            verify_reconfiguration(parent, archive.genesis)
+            print("verified reconfiguration: the parent's validators approved it")

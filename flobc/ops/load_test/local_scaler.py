@@ -1,0 +1,225 @@
+"""Scales a local system and measures its CPU usage: the ports Scaler and UsageMeter for processes."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import time
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+
+import psutil
+
+from flobc.adapters.grpc import is_serving
+from flobc.chain.run_directory import load_genesis, load_settings
+from flobc.chain.system_directory import SystemPlan, get_process, list_processes, load_plan, save_plan
+from flobc.errors import FlobcError, UsageError
+from flobc.ops.local.system import INVITATION, Say, ensure_key, save_names, start_node, stop_processes
+from flobc.ops.polling import wait_until
+from flobc.ports.scaler import SCALED_ROLES, ScaledRole, Scaler, Usage
+from flobc.protocol.genesis import get_quorum
+from flobc.report.tables import show_count
+
+
+class LocalScaler:
+    """A ``Scaler`` for the system that ``flobc up`` started in ``root``.
+
+    Trainers of the genesis can stop and restart at any time. Additional trainers get a new key, reuse a member's shard
+    and ask to join. The set of validators is fixed for a chain, so validators can only be stopped and restarted.
+    """
+
+    def __init__(self, root: Path, say: Say = lambda _: None) -> None:
+        self._root = root
+        self._say = say
+        self._genesis = load_genesis(root)
+        self._settings = load_settings(root, self._genesis.params)
+
+    def get_replicas(self, role: ScaledRole) -> int:
+        """Return the desired number of trainers, or the number of running validators."""
+        plan = load_plan(self._root)
+        if role == "trainer":
+            return plan.trainers
+        return sum(get_process(self._root, role, index).pid is not None for index in range(len(plan.validators)))
+
+    def validate_replicas(self, role: ScaledRole, replicas: int) -> None:
+        """Check that this number of nodes is possible. **Raises** UsageError."""
+        if role == "trainer":
+            self._validate_trainers(load_plan(self._root), replicas)
+        else:
+            self._validate_validators(replicas)
+
+    def set_replicas(self, role: ScaledRole, replicas: int) -> None:
+        """Start or stop processes. **Raises** UsageError."""
+        self.validate_replicas(role, replicas)
+        if role == "trainer":
+            self._set_trainers(replicas)
+        else:
+            self._set_validators(replicas)
+
+    def is_ready(self, role: ScaledRole) -> bool:
+        """Return whether all trainers run, or all validators serve. **Raises** FlobcError when a trainer has ended."""
+        plan = load_plan(self._root)
+        if role == "validator":
+            running = [
+                plan.validators[index]
+                for index in range(len(plan.validators))
+                if get_process(self._root, role, index).pid is not None
+            ]
+            return all(map(is_serving, running))
+        for index in _list_trainers(plan):
+            process = get_process(self._root, role, index)
+            if process.pid is None:
+                raise FlobcError(
+                    f"{process.name} ended right after its start; its log {process.log} ends with: "
+                    f"{process.read_last_lines()}"
+                )
+        return True
+
+    def _validate_trainers(self, plan: SystemPlan, replicas: int) -> None:
+        members = len(self._genesis.trainers)
+        admission = self._genesis.params.admission
+        if replicas < 0:
+            raise UsageError(f"The number of trainers cannot be {replicas}; give 0 or more.")
+        together = plan.trainers_per_process
+        if together > 1 and (replicas > members or (replicas % together and replicas != members)):
+            raise UsageError(
+                f"Each trainer process in {self._root} runs {together} trainers, so {replicas} are not possible; "
+                f"give a multiple of {together}, or all {members}, or start a system without --trainers-per-process."
+            )
+        if replicas <= members:
+            return
+        if admission.mode == "allowlist":
+            raise UsageError(
+                f"The chain in {self._root} admits only the {show_count(members, 'trainer')} of its genesis, not "
+                f"{replicas}; start a chain with more (flobc up --dir DIR --trainers {replicas}) and scale it down, or "
+                "one that trainers may join (flobc up --dir DIR --admission open)."
+            )
+        if admission.max_trainers < replicas:
+            raise UsageError(
+                f"The chain in {self._root} admits at most {show_count(admission.max_trainers, 'trainer')}, not "
+                f"{replicas}; this limit cannot be changed."
+            )
+        invitation = self._root / INVITATION
+        if admission.mode == "invite" and not invitation.is_file():
+            raise UsageError(
+                f"The chain in {self._root} has {show_count(members, 'trainer')} in its genesis, and more need an "
+                f"invitation; create it with: flobc invite --genesis {self._root} --key OPERATOR --max-joins "
+                f"{replicas - members} --until-height H --out {invitation}"
+            )
+
+    def _validate_validators(self, replicas: int) -> None:
+        members = len(self._genesis.validators)
+        quorum = get_quorum(members)
+        if replicas > members:
+            raise UsageError(
+                f"The chain in {self._root} has {show_count(members, 'validator')}, and this number is fixed; only a "
+                f"successor can have {replicas}: flobc scale --validators {replicas} --dir {self._root} --successor "
+                "NEW (docs/reconfiguration.md)."
+            )
+        if replicas < quorum:
+            raise UsageError(
+                f"Every block needs {quorum} of the {members} validators in {self._root}, so the chain would stall "
+                f"with {replicas}; keep at least {quorum}."
+            )
+
+    def _set_trainers(self, replicas: int) -> None:
+        plan = load_plan(self._root)
+        scaled = dataclasses.replace(plan, trainers=replicas)
+        wanted = set(_list_trainers(scaled))
+        # Save the larger plan first: after an interruption `flobc down` still finds every running process.
+        save_plan(self._root, plan if replicas < plan.trainers else scaled)
+        self._stop("trainer", [index for index in _list_trainers(plan) if index not in wanted])
+        save_plan(self._root, scaled)
+        for index in sorted(wanted):
+            if scaled.trainers_per_process == 1:
+                ensure_key(self._root, "trainer", index)
+            self._start(scaled, "trainer", index)
+        save_names(self._root, scaled)
+
+    def _set_validators(self, replicas: int) -> None:
+        plan = load_plan(self._root)
+        self._stop("validator", range(replicas, len(plan.validators)))
+        for index in range(replicas):
+            self._start(plan, "validator", index)
+
+    def _stop(self, role: ScaledRole, indexes: Iterable[int]) -> None:
+        processes = [get_process(self._root, role, index) for index in indexes]
+        running = [process for process in processes if process.pid is not None]
+        for process in running:
+            self._say(f"{process.name} stops")
+        stop_processes(running)
+
+    def _start(self, plan: SystemPlan, role: ScaledRole, index: int) -> None:
+        if get_process(self._root, role, index).pid is None:
+            self._say(f"{role}-{index} starts")
+            start_node(self._root, self._settings, plan, role, index)
+
+
+def _list_trainers(plan: SystemPlan) -> list[int]:
+    """Return the index of each trainer process in a system's plan."""
+    return [index for role, index in plan.list_nodes() if role == "trainer"]
+
+
+_NOT_BUSY = ("idle", "iowait", "guest", "guest_nice")
+"""Kinds of CPU time that do not count as usage. User time already includes the time of guests."""
+MACHINE = "this machine"
+LOAD = "load"
+"""The role of this process, which runs the load test."""
+
+
+class ProcessMeter:
+    """Reads the CPU seconds of a system's services, including their child processes, and of the machine."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+        self._cores = psutil.cpu_count() or 1
+
+    def read(self) -> Usage:
+        """Return the CPU seconds used so far. Processes that have ended are not included."""
+        times = psutil.cpu_times()._asdict().items()
+        machine_s = sum(seconds for name, seconds in times if name not in _NOT_BUSY)
+        used_s, children = _read_processes()
+        by_role: dict[str, float] = defaultdict(float)
+        for name, pid in list_processes(self._root).items():
+            if pid is not None:
+                by_role[name.partition("-")[0]] += sum(used_s.get(each, 0.0) for each in _list_family(pid, children))
+        by_role[LOAD] = used_s.get(os.getpid(), 0.0)
+        return Usage(time.monotonic(), dict(by_role), {MACHINE: machine_s}, {MACHINE: self._cores})
+
+
+def _read_processes() -> tuple[dict[int, float], dict[int, list[int]]]:
+    """Return CPU seconds and children of every process by its id, in a single pass."""
+    used_s: dict[int, float] = {}
+    children: dict[int, list[int]] = defaultdict(list)
+    for process in psutil.process_iter(["ppid", "cpu_times"]):
+        times = process.info["cpu_times"]
+        used_s[process.pid] = 0.0 if times is None else times.user + times.system  # None where access is denied
+        children[process.info["ppid"]].append(process.pid)
+    return used_s, children
+
+
+def _list_family(pid: int, children: dict[int, list[int]]) -> list[int]:
+    return [pid, *(item for child in children[pid] for item in _list_family(child, children))]
+
+
+READY_S = 300.0
+
+
+def scale(scaler: Scaler, wanted: Mapping[ScaledRole, int], timeout_s: float = READY_S) -> None:
+    """Set the number of nodes for each given role, and return when all nodes are ready.
+
+    **Raises** UsageError when a number is not possible; then nothing has changed. **Raises** TransientError when nodes
+    are not ready in time. They may still become ready later.
+    """
+    for role, replicas in wanted.items():
+        scaler.validate_replicas(role, replicas)
+    # Validators first, so that all of them score the updates of new trainers.
+    roles = [role for role in reversed(SCALED_ROLES) if role in wanted]
+    for role in roles:
+        scaler.set_replicas(role, wanted[role])
+    wait_until(
+        lambda: all(scaler.is_ready(role) for role in roles),
+        f"{' and '.join(show_count(wanted[role], role) for role in roles)} to come up",
+        timeout_s,
+    )

@@ -1,0 +1,345 @@
+"""Measures the steps of a load test, one after the other, on one site.
+
+Each step scales the system, waits until all trainers contribute, warms up, and measures for the planned time. Then it
+stops the trainers, waits until no more blocks arrive, and verifies that the chain is intact and no update was lost.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import itertools
+import json
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
+from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.kafka import KafkaTopic
+from flobc.chain.readers.remote import LedgerReader
+from flobc.chain.verification import verify_chain
+from flobc.errors import DataError, TransientError, UsageError, VerificationError
+from flobc.ops.load_test.delivery_check import AnnouncedBlock, BlockWatch, DecisionLog, DeliveryCheck, DeliveryStatus
+from flobc.ops.load_test.local_scaler import scale
+from flobc.ops.load_test.plan import LoadPlan, LoadStep, Window
+from flobc.ops.load_test.targets import LoadTarget
+from flobc.ops.local.system import Say
+from flobc.ops.polling import wait_until
+from flobc.ports.scaler import Usage
+from flobc.ports.topics import get_topic_names
+from flobc.protocol.blocks import compute_header_digest
+from flobc.protocol.genesis import Genesis
+from flobc.report.tables import show_count
+from flobc.runtime.settings import find_kafka, find_tls
+
+MEASUREMENTS = "measurements.jsonl"
+PLAN = "plan.json"
+SOURCE = "plan.yaml"
+"""A copy of the plan file, to repeat the load test."""
+_MAX_BYTES = 1 << 28
+
+
+@dataclass(frozen=True)
+class Measurement:
+    """The result of measuring a step once.
+
+    - ``decided``, ``accepted``: numbers of updates in the measured blocks.
+    - ``round_s``: seconds from each of these blocks to the next.
+    - ``cores``: number of processors that each role used on average.
+    - ``machine_share``: share of processors in use on the busiest machine, or None if unknown.
+    - ``others_share``: share of all machines' processors that processes outside the load test used, or None.
+    - ``checks``: descriptions of the invariants that were verified.
+    """
+
+    trainers: int
+    validators: int
+    repeat: int
+    seconds: float
+    decided: int
+    accepted: int
+    round_s: tuple[float, ...]
+    cores: Mapping[str, float] = field(default_factory=dict)
+    machine_share: float | None = None
+    checks: Mapping[str, str] = field(default_factory=dict)
+    others_share: float | None = None
+
+    @property
+    def step(self) -> LoadStep:
+        """The measured ratio of trainers to validators."""
+        return LoadStep(self.trainers, self.validators)
+
+    @property
+    def updates_per_s(self) -> float:
+        """Updates decided per second."""
+        return self.decided / self.seconds
+
+
+class MeasurementFile:
+    """Stores the measurements of one plan in a directory.
+
+    An incomplete last line is ignored, and its step is measured again.
+
+    **Raises** UsageError when the directory holds measurements of another plan.
+    """
+
+    def __init__(self, directory: Path, plan: LoadPlan, target: str) -> None:
+        directory.mkdir(parents=True, exist_ok=True)
+        self._path = directory / MEASUREMENTS
+        described = json.loads(json.dumps({"target": target, "plan": plan.describe()}))
+        stored = read_regular(directory / PLAN, _MAX_BYTES)
+        if stored is None:
+            if any(path.name != SOURCE for path in directory.iterdir()):
+                raise UsageError(
+                    f"The directory {directory} is not empty and does not hold a load test; choose another --output."
+                )
+            write_atomically(directory / SOURCE, [plan.source.encode()])
+            write_atomically(directory / PLAN, [json.dumps(described, indent=2).encode()])
+            return
+        changed = _find_change(stored, described)
+        if changed is not None:
+            raise UsageError(
+                f"The directory {directory} holds measurements of a plan with a different {changed}, which cannot be "
+                "compared; choose another --output, or continue with that plan."
+            )
+
+    def load(self) -> list[Measurement]:
+        """Return all complete measurements."""
+        measurements = []
+        text = (read_regular(self._path, _MAX_BYTES) or b"").decode(errors="replace")
+        for line in text.splitlines():
+            with suppress(ValueError, TypeError, KeyError):
+                data = json.loads(line)
+                measurements.append(Measurement(**{**data, "round_s": tuple(map(float, data["round_s"]))}))
+        return measurements
+
+    def append(self, measurement: Measurement) -> None:
+        """Save a measurement."""
+        whole = (read_regular(self._path, _MAX_BYTES) or b"").rpartition(b"\n")[0]
+        line = json.dumps(dataclasses.asdict(measurement), sort_keys=True).encode()
+        write_atomically(self._path, [whole + b"\n" if whole else b"", line + b"\n"])
+
+
+def _find_change(stored: bytes, described: Mapping[str, Any]) -> str | None:
+    """Return the name of the first field in which two plans differ, or None."""
+    try:
+        data = json.loads(stored)
+        now = described["plan"]
+        if data["target"] != described["target"]:
+            return f"target ({data['target']})"
+        return next((name for name in now if data["plan"].get(name) != now[name]), None)
+    except (ValueError, KeyError, TypeError, AttributeError):
+        return "form (its plan.json is damaged)"
+
+
+def compute_percentile(values: Sequence[float], share: float) -> float:
+    """Return a percentile by the nearest-rank method; ``share`` is 0.95 for p95."""
+    ordered = sorted(values)
+    return ordered[max(0, math.ceil(share * len(ordered)) - 1)]
+
+
+CAUGHT_UP_BLOCKS = 3
+"""Before a step is measured, this many new blocks together must contain updates of exactly the step's trainers."""
+MIN_ROUNDS = 2
+CENSUS_S = 60.0
+
+
+@contextmanager
+def open_bench(site: LoadTarget, plan: LoadPlan, say: Say) -> Iterator[StepRunner]:
+    """Context manager: connect to a site, follow its chain, and yield the ``StepRunner`` that measures steps.
+
+    **Raises** TransientError, DataError.
+    """
+    tls = find_tls()
+    with ExitStack() as stack:
+        ledger = stack.enter_context(closing(LedgerClient(site.ledgers, tls)))
+        genesis = ledger.get_genesis()
+        if genesis is None:
+            raise DataError(f"The ledgers at {', '.join(site.ledgers)} have no genesis; use other ledgers.")
+        watch = stack.enter_context(BlockWatch(LedgerClient(site.ledgers, tls)))
+        delivery = None
+        if site.kafka is not None:
+            topic = KafkaTopic(find_kafka(site.kafka, "load"), get_topic_names(genesis)[1])
+            delivery = stack.enter_context(DeliveryCheck(topic, lambda: watch.height, from_start=site.is_new))
+        yield StepRunner(site, plan, say, ledger, genesis, watch, delivery)
+
+
+class StepRunner:
+    """Measures steps on one site."""
+
+    def __init__(
+        self,
+        site: LoadTarget,
+        plan: LoadPlan,
+        say: Say,
+        ledger: LedgerClient,
+        genesis: Genesis,
+        watch: BlockWatch,
+        delivery: DeliveryCheck | None,
+    ) -> None:
+        self._site = site
+        self._plan = plan
+        self._say = say
+        self._ledger = ledger
+        self._watch = watch
+        self._census = delivery
+        self._book = DecisionLog(genesis)
+        self._silence_s = plan.ready_timeout_s + genesis.params.sync.period_ms / 1000
+
+    def measure(self, step: LoadStep, repeat: int) -> Measurement:
+        """Measure one step.
+
+        **Raises** VerificationError when an invariant is violated, TransientError when the chain stalls.
+        """
+        scale(self._site.scaler, {"trainer": step.trainers, "validator": step.validators}, self._plan.ready_timeout_s)
+        self._catch_up(step)
+        self._say(f"{step.name}: warming up ...")
+        self._pass(self._plan.warm_up)
+        self._say(f"{step.name}: measuring ...")
+        before = self._site.meter.read()
+        blocks = self._pass(self._plan.measure)
+        after = self._site.meter.read()
+        self._say(f"{step.name}: draining ...")
+        scale(self._site.scaler, {"trainer": 0}, self._plan.ready_timeout_s)
+        self._watch.wait_for_silence(self._plan.drain.quiet_s, self._plan.drain.timeout_s)
+        checks = self._check()
+        return self._summarise(step, repeat, blocks, (before, after), checks)
+
+    def _catch_up(self, step: LoadStep) -> None:
+        """Wait until the newest blocks contain updates of all trainers."""
+        self._say(f"{step.name}: waiting for all trainers to take part ...")
+
+        def is_so(blocks: Sequence[AnnouncedBlock]) -> bool:
+            if not blocks:
+                return False
+            self._read_blocks(blocks[-1].height)
+            return len(self._book.list_trainers(self._book.height - CAUGHT_UP_BLOCKS + 1, self._book.height)) == (
+                step.trainers
+            )
+
+        what = f"updates of exactly {show_count(step.trainers, 'trainer')}"
+        self._watch.wait(is_so, what, self._silence_s, self._plan.ready_timeout_s)
+
+    def _pass(self, window: Window) -> tuple[AnnouncedBlock, ...]:
+        """Wait until a phase of a step is over, and return its blocks. A phase starts and ends with a block."""
+        first = self._watch.height + 1
+        rounds = max(MIN_ROUNDS, window.rounds or 0)
+
+        def is_so(blocks: Sequence[AnnouncedBlock]) -> bool:
+            done = len(blocks) > rounds
+            return done and blocks[-1].at_s - blocks[0].at_s >= (window.seconds or 0)
+
+        self._watch.wait(is_so, "the rounds of a step", self._silence_s)
+        return self._watch.list_blocks(first)
+
+    def _read_blocks(self, last: int) -> None:
+        while self._book.height < last:
+            block = self._ledger.get_block(self._book.height + 1)
+            if block is None:
+                raise TransientError(f"No ledger has block {self._book.height + 1}; see the ledgers' logs.", 1.0)
+            self._book.add(block)
+
+    def _check(self) -> dict[str, str]:
+        """Verify all invariants after a step. **Raises** VerificationError."""
+        height = self._watch.height
+        self._read_blocks(height)
+        with closing(LedgerReader(self._site.ledgers, find_tls())) as archive:
+            report = verify_chain(archive, full=False)
+        return {
+            "chain": f"{show_count(report.blocks_checked, 'block')} verified by certificates and bodies",
+            "heights": self._check_heads(height),
+            "updates": self._check_updates(),
+        }
+
+    def _check_heads(self, height: int) -> str:
+        """Check that all ledgers reached the same head. **Raises** VerificationError."""
+        seen = {block.height: block.digest for block in self._watch.list_blocks(0)}
+        for address in self._site.ledgers:
+            wait_until(
+                functools.partial(_is_at, address, height, seen), f"{address} to be at height {height}", CENSUS_S
+            )
+        return f"no gap up to {height}, same head at {show_count(len(self._site.ledgers), 'ledger')}"
+
+    def _check_updates(self) -> str:
+        delivery = self._census
+        if delivery is None:
+            return "none decided twice; lost updates not checked, because Kafka is not reachable from here"
+        delivery.catch_up(CENSUS_S)
+        self._read_blocks(self._watch.height)
+        fates = delivery.count_statuses(self._book)
+        if fates[DeliveryStatus.LOST]:
+            raise VerificationError(
+                self._book.height,
+                "ROUND-12",
+                f"{fates[DeliveryStatus.LOST]} updates were published completely and in time, but no block decides them",
+            )
+        words = ", ".join(f"{fates[fate]} {fate.value}" for fate in DeliveryStatus)
+        return f"{sum(fates.values())} published: {words}; none decided twice"
+
+    def _summarise(
+        self,
+        step: LoadStep,
+        repeat: int,
+        blocks: Sequence[AnnouncedBlock],
+        usage: tuple[Usage, Usage],
+        checks: dict[str, str],
+    ) -> Measurement:
+        first = blocks[0]
+        last = blocks[-1]
+        return Measurement(
+            trainers=step.trainers,
+            validators=step.validators,
+            repeat=repeat,
+            seconds=last.at_s - first.at_s,
+            decided=sum(block.decided for block in blocks[1:]),
+            accepted=self._book.count_accepted(first.height + 1, last.height),
+            round_s=tuple(later.at_s - earlier.at_s for earlier, later in itertools.pairwise(blocks)),
+            cores=compute_cores(*usage),
+            machine_share=compute_machine_share(*usage),
+            others_share=compute_others_share(*usage),
+            checks=checks,
+        )
+
+
+def _is_at(address: str, height: int, seen: dict[int, bytes]) -> bool:
+    """Return whether a ledger has reached a height. **Raises** VerificationError when its head differs from ours."""
+    with closing(LedgerClient((address,), find_tls())) as client:
+        head = client.get_head()
+    if head is None or head.height < height:
+        return height == 0
+    digest = compute_header_digest(head.header)
+    if seen.get(head.height, digest) != digest:
+        raise VerificationError(head.height, "CHAIN-6", f"the ledger {address} has a different head than the others")
+    return True
+
+
+def compute_cores(before: Usage, after: Usage) -> dict[str, float]:
+    """Return the average number of processors that each role used between two readings."""
+    seconds = after.at_s - before.at_s
+    if seconds <= 0:
+        return {}
+    return {role: max(0.0, (used - before.cpu_s.get(role, 0.0)) / seconds) for role, used in after.cpu_s.items()}
+
+
+def compute_machine_share(before: Usage, after: Usage) -> float | None:
+    """Return the share of processors in use on the busiest machine, or None without readings."""
+    seconds = after.at_s - before.at_s
+    shares = [
+        (after.machine_s[name] - before.machine_s[name]) / (seconds * after.cores[name])
+        for name in after.machine_s
+        if name in before.machine_s and seconds > 0 and after.cores.get(name)
+    ]
+    return max(shares, default=None)
+
+
+def compute_others_share(before: Usage, after: Usage) -> float | None:
+    """Return the share of all processors that processes outside the load test used, or None without readings."""
+    seconds = after.at_s - before.at_s
+    cores = sum(after.cores.values())
+    if seconds <= 0 or not cores or set(before.machine_s) != set(after.machine_s):
+        return None
+    busy = sum(after.machine_s.values()) - sum(before.machine_s.values())
+    return max(0.0, busy / seconds - sum(compute_cores(before, after).values())) / cores

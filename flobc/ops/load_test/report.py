@@ -1,0 +1,381 @@
+"""Writes the report of a load test: throughput and round times as CSV, JSON, Markdown and a picture.
+
+A curve is fitted to the results. It shows how many trainers saturate the system.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import math
+import statistics
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.ops.load_test.measurement import SOURCE, Measurement, compute_percentile
+from flobc.ops.load_test.plan import MIN_FIT, LoadPlan, LoadStep, Window
+from flobc.report.plots import AxisLabels, Line, Panel, draw_lines
+from flobc.report.tables import (
+    INTERVALS,
+    NOT_NEGATIVE,
+    Estimate,
+    build_csv,
+    build_table,
+    describe_machine,
+    estimate_mean,
+    get_interval,
+    show_count,
+)
+
+
+@dataclass(frozen=True)
+class StepResult:
+    """The results of one step over all its repeats.
+
+    - ``round_p50_s``, ``round_p95_s``, ``round_p99_s``: percentiles of the round times of all repeats.
+    - ``efficiency``: throughput per trainer, relative to the step with the fewest trainers.
+    - ``machine_share``, ``others_share``: the highest values of all repeats, or None if unknown.
+    - ``marked``: whether ``machine_share`` exceeds the plan's limit. The fit then ignores this step.
+    """
+
+    step: LoadStep
+    repeats: int
+    rounds: int
+    updates_per_s: Estimate
+    accepted_share: float
+    round_p50_s: float
+    round_p95_s: float
+    round_p99_s: float
+    efficiency: float
+    cores: dict[str, float]
+    machine_share: float | None
+    others_share: float | None
+    marked: bool
+
+
+@dataclass(frozen=True)
+class Fit:
+    """The model behind the curve: a round with T trainers takes ``fixed_s`` + T * ``per_trainer_s`` seconds.
+
+    The first part runs in parallel and the second one sequentially, as in Amdahl's law. So throughput never exceeds 1 /
+    ``per_trainer_s``. At ``knee`` trainers, another trainer adds half as much throughput as the first one did. If the
+    system does not saturate, ``per_trainer_s`` is 0 and the knee is infinite. ``fixed_s`` and ``per_trainer_s`` are
+    fitted by least squares.
+    """
+
+    fixed_s: float
+    per_trainer_s: float
+
+    @property
+    def ceiling(self) -> float:
+        """The maximum throughput in updates per second."""
+        return math.inf if self.per_trainer_s <= 0 else 1 / self.per_trainer_s
+
+    @property
+    def knee(self) -> float:
+        """The number of trainers that saturates the system."""
+        return math.inf if self.per_trainer_s <= 0 else (math.sqrt(2) - 1) * self.fixed_s / self.per_trainer_s
+
+    def compute(self, trainers: float) -> float:
+        """Return the throughput that the curve predicts for this number of trainers, in updates per second."""
+        return trainers / (self.fixed_s + trainers * self.per_trainer_s)
+
+
+@dataclass(frozen=True)
+class LoadResults:
+    """All results in the order of the plan.
+
+    ``fit`` is the curve through the unmarked points, or None if there are too few.
+    """
+
+    points: tuple[StepResult, ...]
+    fit: Fit | None
+
+    @property
+    def roles(self) -> list[str]:
+        """All roles whose CPU usage was measured."""
+        return sorted({role for point in self.points for role in point.cores})
+
+    @property
+    def saturated(self) -> StepResult | None:
+        """The result with the fewest trainers that saturate the system."""
+        reached = [point for point in self.points if self.fit is not None and point.step.trainers >= self.fit.knee]
+        return min(reached, key=lambda point: point.step.trainers, default=None)
+
+    @property
+    def best(self) -> StepResult | None:
+        """The point with the highest throughput."""
+        return max(self.points, key=lambda point: point.updates_per_s.mean, default=None)
+
+
+def compute_figures(plan: LoadPlan, measurements: Sequence[Measurement]) -> LoadResults:
+    """Return the results of all steps that were measured at least once."""
+    by_step = {step: [each for each in measurements if each.step == step] for step in plan.steps}
+    measured = [step for step in plan.steps if by_step[step]]
+    if not measured:
+        return LoadResults((), None)
+    minimum = min(measured, key=lambda step: step.trainers)
+    alone = statistics.fmean(each.updates_per_s for each in by_step[minimum]) / minimum.trainers
+    points = tuple(_build_point(plan, step, by_step[step], alone) for step in measured)
+    return LoadResults(points, fit_curve([point for point in points if not point.marked]))
+
+
+def fit_curve(points: Sequence[StepResult]) -> Fit | None:
+    """Fit the curve, or return None if the points have fewer than three different numbers of trainers."""
+    usable = [point for point in points if point.updates_per_s.mean > 0]
+    if len({point.step.trainers for point in usable}) < MIN_FIT:
+        return None
+    trainers = [point.step.trainers for point in usable]
+    seconds = [point.step.trainers / point.updates_per_s.mean for point in usable]
+    slope, start = statistics.linear_regression(trainers, seconds)
+    if slope <= 0:
+        return Fit(statistics.fmean(seconds), 0.0)
+    return Fit(start, slope) if start > 0 else Fit(0.0, statistics.fmean(seconds) / statistics.fmean(trainers))
+
+
+def _build_point(plan: LoadPlan, step: LoadStep, repeats: Sequence[Measurement], alone: float) -> StepResult:
+    rate = estimate_mean([each.updates_per_s for each in repeats], NOT_NEGATIVE)
+    rounds = [seconds for each in repeats for seconds in each.round_s]
+    shares = [each.machine_share for each in repeats if each.machine_share is not None]
+    roles = sorted({role for each in repeats for role in each.cores})
+    decided = sum(each.decided for each in repeats)
+    share = max(shares, default=None)
+    return StepResult(
+        step=step,
+        repeats=len(repeats),
+        rounds=len(rounds),
+        updates_per_s=rate,
+        accepted_share=sum(each.accepted for each in repeats) / decided if decided else 0.0,
+        round_p50_s=compute_percentile(rounds, 0.5),
+        round_p95_s=compute_percentile(rounds, 0.95),
+        round_p99_s=compute_percentile(rounds, 0.99),
+        efficiency=rate.mean / step.trainers / alone if alone else 0.0,
+        cores={role: statistics.fmean(each.cores.get(role, 0.0) for each in repeats) for role in roles},
+        machine_share=share,
+        others_share=max((each.others_share for each in repeats if each.others_share is not None), default=None),
+        marked=share is not None and share > plan.max_machine_share,
+    )
+
+
+def draw(figures: LoadResults, output: Path) -> None:
+    """Draw throughput with its confidence intervals, and percentiles of round times, as PNG and SVG files."""
+    points = sorted(figures.points, key=lambda point: (point.step.trainers, point.step.validators))
+    indices = range(len(points))
+    names = tuple(point.step.name for point in points)
+    rates = []
+    for marked, name in ((False, "measured, 95 % interval"), (True, "machine too busy, excluded")):
+        drawn = [(index, point.updates_per_s) for index, point in enumerate(points) if point.marked is marked]
+        if drawn:
+            xs, estimates = zip(*drawn, strict=True)
+            intervals = list(map(get_interval, estimates))
+            rates.append(Line(name, xs, [each.mean for each in estimates], intervals, bars=True))
+    fit = figures.fit
+    if fit is not None:
+        rates.append(Line("fitted curve", indices, [fit.compute(point.step.trainers) for point in points]))
+        if math.isfinite(fit.ceiling):
+            rates.append(Line("its maximum", indices, [fit.ceiling] * len(points)))
+    rounds = [
+        Line(name, indices, [getattr(point, f"round_{name}_s") for point in points]) for name in ("p50", "p95", "p99")
+    ]
+    for name, title, unit, lines in (
+        (THROUGHPUT, "Throughput", "updates decided per second (1/s)", rates),
+        (ROUNDS, "Rounds", "time between blocks (s)", rounds),
+    ):
+        labels = AxisLabels(title, "trainers : validators", unit, names)
+        draw_lines(labels, [Panel("", tuple(lines))], output / name)
+
+
+QUIET_SHARE = 0.05
+"""Machines count as quiet if other processes use at most this share of their processors."""
+THROUGHPUT = "throughput"
+ROUNDS = "rounds"
+_TITLES = (
+    *("ratio", "trainers", "validators", "repeats", "rounds", "updates_per_s", "updates_per_s_low"),
+    *("updates_per_s_high", "accepted_share", "round_p50_s", "round_p95_s", "round_p99_s", "efficiency"),
+    *("machine_share", "others_share", "marked"),
+)
+
+
+def write_report(plan: LoadPlan, target: str, output: Path, measurements: Sequence[Measurement]) -> None:
+    """Write ``report.csv``, ``report.json``, ``report.md`` and pictures into ``output``."""
+    figures = compute_figures(plan, measurements)
+    texts = {
+        "report.csv": _build_csv(figures),
+        "report.json": json.dumps(describe(plan, target, figures), indent=2, allow_nan=False) + "\n",
+        "report.md": build_markdown(plan, target, figures, measurements),
+    }
+    for name, text in texts.items():
+        write_atomically(output / name, [text.encode()])
+    if figures.points:
+        draw(figures, output)
+
+
+def _build_csv(figures: LoadResults) -> str:
+    """Return one line per step, with the CPU usage of each role in the last columns."""
+    rows = []
+    for point in figures.points:
+        row = describe_point(point)
+        del row["cores"]
+        rows.append(row | {f"cores_{role}": cores for role, cores in point.cores.items()})
+    return build_csv([*_TITLES, *(f"cores_{role}" for role in figures.roles)], rows)
+
+
+def describe_point(point: StepResult) -> dict[str, object]:
+    """Return a point as JSON data."""
+    data = dataclasses.asdict(point)
+    rate = data.pop("updates_per_s")
+    data |= {"updates_per_s": rate["mean"], "updates_per_s_low": rate["low"], "updates_per_s_high": rate["high"]}
+    return {"ratio": point.step.name, **data.pop("step"), **data}
+
+
+def describe(plan: LoadPlan, target: str, figures: LoadResults) -> dict[str, object]:
+    """Return the whole report as JSON data."""
+    fit = figures.fit
+    best = figures.best
+    saturated = figures.saturated
+    return {
+        "plan": plan.describe(),
+        "target": target,
+        "points": [describe_point(point) for point in figures.points],
+        "fit": None
+        if fit is None
+        else {
+            "fixed_s": fit.fixed_s,
+            "per_trainer_s": fit.per_trainer_s,
+            "ceiling_updates_per_s": fit.ceiling if math.isfinite(fit.ceiling) else None,
+            "knee_trainers": fit.knee if math.isfinite(fit.knee) else None,
+        },
+        "best": None if best is None else best.step.name,
+        "saturated": None if saturated is None else saturated.step.name,
+    }
+
+
+def describe_finding(plan: LoadPlan, figures: LoadResults) -> str:
+    """Say in a few sentences which ratio saturates the system."""
+    best = figures.best
+    fit = figures.fit
+    marked = [point for point in figures.points if point.marked]
+    if best is None:
+        return "There are no measurements yet."
+    words = f"Highest throughput: {best.updates_per_s} updates/s at {best.step.name}."
+    if marked:
+        words += (
+            f" At {len(marked)} of {len(figures.points)} points, a machine used more than {plan.max_machine_share:.0%} "
+            "of its processors. These points are marked and excluded from the curve, because the machine limited them."
+        )
+    if fit is None:
+        return f"{words} Too few points to find the saturating ratio: it takes three different numbers of trainers."
+    if not math.isfinite(fit.knee):
+        return f"{words} No saturation: each trainer adds as much throughput as the first one."
+    bend = (
+        f"Beyond {fit.knee:.1f} trainers, each further trainer adds less than half as much throughput as the first "
+        f"one. Throughput cannot exceed {fit.ceiling:.3g} updates/s"
+    )
+    if figures.saturated is None:
+        return f"{words} {bend}. No ratio of this plan saturates the system."
+    if all(point.step.trainers >= fit.knee for point in figures.points):
+        return f"{words} {bend}. Every ratio of this plan has more trainers than that; try fewer."
+    return f"{words} {bend}. **{figures.saturated.step.name} saturates the system.**"
+
+
+def describe_quiet(figures: LoadResults) -> str:
+    """Say whether other processes worked on the measured machines, because they make the system slower."""
+    known = [(point.others_share, point.step.name) for point in figures.points if point.others_share is not None]
+    if not known:
+        return "It is unknown how busy the machines were with other processes."
+    share, name = max(known)
+    if share <= QUIET_SHARE:
+        return f"The machines were quiet: other processes used at most {share:.0%} of the processors."
+    return (
+        f"**The machines were not quiet:** other processes used up to {share:.0%} of the processors (at {name}). On an "
+        "idle machine, the throughput may be higher; repeat the test there."
+    )
+
+
+def build_markdown(plan: LoadPlan, target: str, figures: LoadResults, measurements: Sequence[Measurement]) -> str:
+    """Return the report for people."""
+    lines = [
+        f"# Load test: {plan.name}",
+        "",
+        describe_finding(plan, figures),
+        "",
+        describe_quiet(figures) if figures.points else "",
+        "",
+        *_build_table(figures),
+        "",
+        f"{INTERVALS} Each repeat gives one value. Percentiles cover the "
+        "rounds of all repeats. Efficiency is the throughput per trainer, relative to the step with the fewest "
+        "trainers. Machine is the highest CPU usage in any repeat, and others is the part of it that did not belong to "
+        "the load test; *marked* points are excluded from the curve.",
+        "",
+        f"![Throughput by ratio]({THROUGHPUT}.png) ![Round times by ratio]({ROUNDS}.png)" if figures.points else "",
+        "",
+        *_build_fit(figures),
+        "## Method",
+        "",
+        *_build_conditions(plan, target),
+        "",
+        "## Checks after each step",
+        "",
+        *(
+            f"- {measurement.step.name}, repeat {measurement.repeat}: {describe_checks(measurement)}"
+            for measurement in measurements
+        ),
+    ]
+    return "\n".join(lines) + "\n"
+
+
+def _build_table(figures: LoadResults) -> list[str]:
+    titles = [
+        *("trainers : validators", "updates/s", "accepted", "round p50 (s)", "p95 (s)", "p99 (s)", "efficiency"),
+        *("machine", "others", *(f"{role} (cores)" for role in figures.roles), "repeats (rounds)"),
+    ]
+    rows = [
+        [
+            point.step.name + (" *marked*" if point.marked else ""),
+            str(point.updates_per_s),
+            f"{point.accepted_share:.0%}",
+            *(f"{seconds:.3g}" for seconds in (point.round_p50_s, point.round_p95_s, point.round_p99_s)),
+            f"{point.efficiency:.0%}",
+            *("?" if each is None else f"{each:.0%}" for each in (point.machine_share, point.others_share)),
+            *(f"{point.cores.get(role, 0.0):.2g}" for role in figures.roles),
+            f"{point.repeats} ({point.rounds})",
+        ]
+        for point in figures.points
+    ]
+    return build_table(titles, rows)
+
+
+def _build_fit(figures: LoadResults) -> list[str]:
+    fit = figures.fit
+    if fit is None:
+        return []
+    return [
+        f"The curve: a round with T trainers takes {fit.fixed_s:.3g} s + T x {fit.per_trainer_s:.3g} s (least squares "
+        "over all unmarked points).",
+        "",
+    ]
+
+
+def _build_conditions(plan: LoadPlan, target: str) -> list[str]:
+    options = " ".join(f"--{name.replace('_', '-')} {value}" for name, value in plan.system)
+    return [
+        f"- on {target}" + (f", each with `{options}`" if options else ""),
+        f"- {show_count(plan.repeats, 'repeat')}; warm-up {describe_window(plan.warm_up)}, measured for "
+        f"{describe_window(plan.measure)}",
+        f"- drained until no block arrived for {plan.drain.quiet_s:g} s",
+        f"- repeat with: `flobc load {SOURCE} --output DIR`",
+        f"- run from: {describe_machine()}",
+    ]
+
+
+def describe_checks(measurement: Measurement) -> str:
+    """Return what was verified after a measurement."""
+    return "; ".join(f"{name}: {words}" for name, words in measurement.checks.items())
+
+
+def describe_window(window: Window) -> str:
+    """Return the length of a phase."""
+    return show_count(window.rounds, "round") if window.rounds is not None else f"{window.seconds:g} s"

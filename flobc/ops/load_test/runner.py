@@ -1,0 +1,85 @@
+"""Runs a load plan: measures all repeats of all steps that are still missing, then writes the report."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from flobc.ops.load_test.measurement import Measurement, MeasurementFile, open_bench
+from flobc.ops.load_test.plan import LoadPlan, LoadStep
+from flobc.ops.load_test.report import LoadResults, compute_figures, write_report
+from flobc.ops.load_test.targets import OwnSystems, Target
+from flobc.ops.local.system import Say
+from flobc.report.tables import show_count
+
+
+def run_load(plan: LoadPlan, target: Target, output: Path, say: Say) -> LoadResults:
+    """Run all measurements that are missing in ``output``, write the report there, and return its figures.
+
+    Every step is measured once before any step is repeated. So a machine that slows down over time affects all steps
+    equally. Each measurement is saved at once. After an interruption, the same call runs only the missing ones.
+
+    **Raises** UsageError when a step is not possible, VerificationError when an invariant is violated after a step,
+    TransientError when a chain stalls.
+    """
+    file = MeasurementFile(output, plan, target.name)
+    done = {(measurement.step, measurement.repeat) for measurement in file.load()}
+    missing = [
+        (repeat, step) for repeat in range(1, plan.repeats + 1) for step in plan.steps if (step, repeat) not in done
+    ]
+    if done:
+        say(f"{len(done)} measurements exist already, {len(missing)} are missing.")
+    target.validate([step for _, step in missing])
+    groups = _group(missing, target)
+    min_s = compute_min_s(plan, len(missing), len(groups) if isinstance(target, OwnSystems) else 0)
+    if missing:
+        say(f"{show_count(len(missing), 'measurement')} to make. This takes at least {show_minutes(min_s)}.")
+    start_s = time.monotonic()
+    made = 0
+    for repeat, steps in groups:
+        with target.open(steps[0]) as site, open_bench(site, plan, say) as bench:
+            for step in steps:
+                say(f"{step.name}, repeat {repeat} of {plan.repeats}")
+                measurement = bench.measure(step, repeat)
+                file.append(measurement)
+                made += 1
+                left_s = (time.monotonic() - start_s) / made * (len(missing) - made)
+                say(describe_measurement(measurement) + (f"; about {show_minutes(left_s)} left" if left_s else ""))
+        write_report(plan, target.name, output, file.load())
+    measurements = file.load()
+    write_report(plan, target.name, output, measurements)
+    return compute_figures(plan, measurements)
+
+
+START_S = 20.0
+"""Shortest time in which a system of its own starts and stops."""
+
+
+def compute_min_s(plan: LoadPlan, measurements: int, systems: int) -> float:
+    """Return how long the measurements take at least, in seconds. Phases whose length is given in rounds count as 0."""
+    phases_s = sum(window.seconds or 0.0 for window in (plan.warm_up, plan.measure))
+    return measurements * (phases_s + plan.drain.quiet_s) + systems * START_S
+
+
+def show_minutes(seconds: float) -> str:
+    """Return a duration for people."""
+    return show_count(round(seconds / 60), "minute") if seconds >= 90 else show_count(max(1, round(seconds)), "second")
+
+
+def describe_measurement(measurement: Measurement) -> str:
+    """Return a measurement as one line for people."""
+    machine = "" if measurement.machine_share is None else f", machine {measurement.machine_share:.0%} busy"
+    rounds = show_count(len(measurement.round_s), "round")
+    return f"{measurement.step.name}: {measurement.updates_per_s:.2f} updates/s over {rounds}{machine}"
+
+
+def _group(missing: Sequence[tuple[int, LoadStep]], target: Target) -> list[tuple[int, list[LoadStep]]]:
+    """Group the steps of each repeat by the site on which they are measured.
+
+    Within a group, steps keep the plan's order.
+    """
+    groups: dict[tuple[int, str], list[LoadStep]] = {}
+    for repeat, step in missing:
+        groups.setdefault((repeat, target.name_site(step)), []).append(step)
+    return [(repeat, steps) for (repeat, _), steps in groups.items()]

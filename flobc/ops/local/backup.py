@@ -1,0 +1,137 @@
+"""Back up and restore a system that ``flobc up`` started.
+
+**Theory of operation.** A backup is a tar file with the directory of a stopped system: keys, genesis, each validator's
+last seal, and the data of Kafka and Redis. Restored services therefore find the same log with the same offsets, and
+continue as after any other restart.
+
+A validator must never seal two blocks of the same height (ROUND-15), and only its own directory has its last seal. So a
+backup is valid only until the system is started again: then validators seal heights that the backup does not know.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+import tarfile
+import tempfile
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass
+from pathlib import Path, PurePath
+from typing import IO
+
+from flobc.adapters.filesystem.stores import FileSeals
+from flobc.chain.run_directory import load_genesis
+from flobc.chain.system_directory import list_processes
+from flobc.errors import DataError, UsageError
+from flobc.protocol.genesis import get_chain_id
+
+MANIFEST = "backup.json"
+END = "end"
+"""The names of the first and the last entry. All others begin with "./"."""
+FORMAT = "flobc-backup"
+VERSION = 1
+
+
+@dataclass(frozen=True)
+class Backup:
+    """What a backup contains: the chain's id, and the greatest height that a validator has sealed."""
+
+    chain: str
+    sealed: int
+    format: str = FORMAT
+    version: int = VERSION
+
+
+def back_up(root: Path, file: IO[bytes]) -> Backup:
+    """Write the directory of a stopped system to an open file. **Raises** UsageError if the system is running."""
+    running = [name for name, number in list_processes(root).items() if number is not None]
+    if running:
+        raise UsageError(
+            f"The system in {root} is running, so a backup would miss its validators' next seals; stop it first: "
+            f"flobc down --dir {root}"
+        )
+    genesis = load_genesis(root)
+    folders = sorted(root.glob("nodes/validator-*/seals"))
+    seals = [FileSeals(folder, _do_nothing).load(validator) for folder in folders for validator in genesis.validators]
+    backup = Backup(get_chain_id(genesis).hex(), max((seal.height for seal in seals if seal is not None), default=0))
+    with tarfile.open(fileobj=file, mode="w|") as target:
+        manifest = json.dumps(asdict(backup)).encode()
+        description = tarfile.TarInfo(MANIFEST)
+        description.size = len(manifest)
+        target.addfile(description, io.BytesIO(manifest))
+        target.add(root, arcname=".", filter=_select)
+        target.addfile(tarfile.TarInfo(END))
+    return backup
+
+
+def _do_nothing() -> None:
+    """Seals are only read here, so the log need not be flushed."""
+
+
+def _select(item: tarfile.TarInfo) -> tarfile.TarInfo | None:
+    """Leave out what a start writes again: process numbers, logs of programs, traces and the explorer's index."""
+    parts = PurePath(item.name).parts
+    if item.isdir() or len(parts) < 2:
+        return item
+    top = parts[0]
+    name = parts[-1]
+    is_program_log = {
+        "nodes": len(parts) == 3 and name.startswith("log"),
+        "kafka": len(parts) == 2 and ".log" in name,
+        "redis": len(parts) == 2 and ".log" in name,
+    }
+    is_written_again = name == "pid" or top == "traces" or parts[1].startswith("explorer-")
+    return None if is_written_again or is_program_log.get(top, False) else item
+
+
+def restore(file: IO[bytes], root: Path, *, is_latest: bool) -> Backup:
+    """Create the directory of a system from a backup.
+
+    ``is_latest``: whether the operator declares that the system was not started again after the backup.
+
+    **Raises** UsageError without this declaration, or if ``root`` contains anything. **Raises** DataError if the file
+    is not a backup or is damaged. After an error, there is no new directory.
+    """
+    if root.exists() and (not root.is_dir() or any(root.iterdir())):
+        raise UsageError(f"{root} exists already; restore into a new directory.")
+    root.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=root.parent, prefix=f".{root.name}.") as folder:
+        try:
+            with tarfile.open(fileobj=file, mode="r|") as source:
+                members = iter(source)
+                backup = _read_manifest(source, members)
+                if not is_latest:
+                    raise UsageError(
+                        f"This backup ends at height {backup.sealed}. If the system was started again after the "
+                        "backup, its validators have sealed later blocks, and must never seal these heights again: "
+                        "continue with a successor (docs/archive.md). If it was not started again, add --latest."
+                    )
+                source.extractall(Path(folder, "new"), _read_to_end(members), filter="data")
+        except (tarfile.TarError, EOFError) as error:
+            raise DataError(f"The backup is damaged ({error}); use another copy.") from error
+        Path(folder, "new").replace(root)
+    return backup
+
+
+def _read_to_end(members: Iterator[tarfile.TarInfo]) -> Iterator[tarfile.TarInfo]:
+    """Yield all members before the last entry. **Raises** ReadError if it is missing.
+
+    Python does not notice if a tar file was cut between two members. A validator's last seal could then be lost.
+    """
+    for member in members:
+        if member.name == END:
+            return
+        yield member
+    raise tarfile.ReadError("its end is missing")
+
+
+def _read_manifest(source: tarfile.TarFile, members: Iterator[tarfile.TarInfo]) -> Backup:
+    first = next(members, None)
+    content = source.extractfile(first) if first is not None and first.name == MANIFEST else None
+    try:
+        backup = Backup(**json.loads(content.read() if content is not None else b""))
+    except (ValueError, TypeError) as error:
+        raise DataError("This file is not a backup of flobc backup; use another file.") from error
+    if (backup.format, backup.version) != (FORMAT, VERSION):
+        raise DataError(f"This backup has version {backup.version}; use the flobc release that wrote it.")
+    return backup

@@ -1,0 +1,263 @@
+"""Starts and stops Kafka, Redis and every service of a chain on one machine (``flobc up``, ``flobc down``).
+
+::
+
+    DIR/settings.json, DIR/genesis     as in a run's directory     DIR/system.json   addresses
+    DIR/kafka/  DIR/redis/             the servers' data and logs  DIR/initial/      the first model
+    DIR/nodes/NAME/                    a node's key, data, log and process number
+    DIR/traces/NAME.jsonl              a node's spans, with --traces
+
+``DIR/system.json`` is written before the first process starts, so ``flobc down`` and the next ``flobc up`` find what an
+interrupted start left running.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import json
+import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+
+from flobc.adapters.detached_processes import DetachedProcess, is_port_open
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
+from flobc.adapters.filesystem.stores import FileModels
+from flobc.adapters.grpc import LedgerClient, is_serving
+from flobc.chain.genesis import build_federation, state_budget
+from flobc.chain.node_shards import build_shards
+from flobc.chain.readers.following import ASKING
+from flobc.chain.run_directory import load_genesis, load_settings, save_beginning
+from flobc.chain.system_directory import (
+    CHECKPOINT,
+    NAMES,
+    SystemPlan,
+    get_process,
+    get_server,
+    is_system_directory,
+    load_plan,
+    save_plan,
+)
+from flobc.config.run_settings import RunSettings, validate_settings
+from flobc.errors import FlobcError, UsageError
+from flobc.learning.task import ExplainedTask, PartitionedTask
+from flobc.learning.tasks import get_task
+from flobc.ops.local.free_ports import find_free_port
+from flobc.ops.local.kafka import start_kafka
+from flobc.ops.local.redis import start_redis
+from flobc.ops.local.traces import get_traces_file
+from flobc.protocol.encoding import encode
+from flobc.protocol.genesis import validate_admission
+from flobc.protocol.identity import Identity
+from flobc.report.tables import show_count
+from flobc.runtime.settings import KEY_INDEX
+
+HOST = "127.0.0.1"
+LEARNERS = ("trainer", "validator")
+START_S = 120.0
+STOP_S = 15.0
+INVITATION = "invitation"
+"""Name of the invitation in a system's directory (``flobc invite``). Trainers outside the genesis join with it."""
+
+Say = Callable[[str], None]
+
+
+def create_system(root: Path, settings: RunSettings, ledgers: int) -> None:
+    """Write keys, genesis and first model of a new chain. **Raises** UsageError for unusable settings."""
+    validate_settings(settings)
+    admission = settings.params.admission
+    if admission.mode == "invite" and admission.operator is None:
+        raise UsageError(
+            "Admission by invitation requires an operator who signs invitations; create the chain with "
+            "flobc genesis new --operator KEY."
+        )
+    validate_admission(settings.params, settings.trainers)
+    task = get_task(settings.task)
+    if isinstance(task, PartitionedTask | ExplainedTask):  # find mistakes in own data before anything is written
+        build_shards(settings, task)
+    trainers = tuple(ensure_key(root, "trainer", index) for index in range(settings.trainers))
+    validators = tuple(ensure_key(root, "validator", index) for index in range(settings.validators))
+    federation = build_federation(settings, task, (trainers, validators))
+    (root / "initial").mkdir(exist_ok=True)
+    FileModels(root / "initial").put(federation.genesis.initial_model, federation.initial_model)
+    for index in range(ledgers):
+        (root / "nodes" / f"ledger-{index}").mkdir(parents=True, exist_ok=True)
+    save_beginning(root, settings, state_budget(federation.genesis, settings.dp_epsilon))
+
+
+def ensure_key(root: Path, role: str, index: int) -> Identity:
+    """Return a node's key; create it if it does not exist. **Raises** UsageError when it cannot be read."""
+    path = root / "nodes" / f"{role}-{index}" / "key"
+    path.parent.mkdir(parents=True, exist_ok=True)
+    return load_key_file(path) if path.exists() else create_key_file(path)
+
+
+def start_system(
+    root: Path,
+    ledgers: int,
+    say: Say,
+    trainers_per_process: int = 1,
+    explorer: bool = False,
+    traces: bool = False,
+    *,
+    keep_updates: bool = True,
+    keep_blocks: int = 0,
+    rounds: int | None = None,
+) -> SystemPlan:
+    """Start all processes that do not run yet, and return when every service is ready.
+
+    ``ledgers``, ``trainers_per_process``, ``keep_updates`` and ``keep_blocks`` apply to the first start only.
+    ``rounds`` is the height at which training ends. If it changes, all services that know it are restarted.
+
+    **Raises** UsageError when Kafka or Redis is not available here, FlobcError naming the service that did not start.
+    """
+    settings = load_settings(root, load_genesis(root).params)
+    if not is_system_directory(root):
+        plan = _draw_plan(ledgers, settings, trainers_per_process)
+        save_plan(root, dataclasses.replace(plan, keeps_updates=keep_updates, keep_blocks=keep_blocks))
+    plan = load_plan(root)
+    save_names(root, plan)
+    say("Kafka ...")
+    kafka = ensure_server(get_server(root, "kafka"), lambda port: start_kafka(root / "kafka", port).address, plan.kafka)
+    say("Redis ...")
+    redis = ensure_server(get_server(root, "redis"), lambda port: start_redis(root / "redis", port).address, plan.redis)
+    plan = dataclasses.replace(plan, kafka=kafka, redis=redis)
+    if explorer and not plan.explorer:
+        plan = dataclasses.replace(plan, explorer=f"{HOST}:{find_free_port(HOST)}")
+    if traces:
+        plan = dataclasses.replace(plan, traces=True)
+    if rounds not in (None, plan.rounds):
+        plan = dataclasses.replace(plan, rounds=rounds)
+        stop_processes([get_process(root, *node) for node in plan.list_nodes() if node[0] != "ledger"])
+    save_plan(root, plan)
+    say(
+        f"{show_count(len(plan.ledgers), 'ledger')}, {show_count(len(plan.validators), 'validator')}, "
+        f"{show_count(plan.trainers, 'trainer')} ..."
+    )
+    for role, index in plan.list_nodes():
+        if get_process(root, role, index).pid is None:
+            start_node(root, settings, plan, role, index)
+    _wait_until_ready(root, plan)
+    return plan
+
+
+def save_names(root: Path, plan: SystemPlan) -> None:
+    """Write the names of the trainers that have a key, for web pages and reports, which must not read secret keys."""
+    paths = {index: root / "nodes" / f"trainer-{index}" / "key" for index in range(plan.trainers)}
+    names = {load_key_file(path).public_key.hex(): f"trainer {at}" for at, path in paths.items() if path.exists()}
+    write_atomically(root / NAMES, [json.dumps(names, indent=2).encode()])
+
+
+def start_node(root: Path, settings: RunSettings, plan: SystemPlan, role: str, index: int) -> None:
+    """Start one service, but do not wait until it is ready. **Raises** UsageError when it is already running."""
+    command = [sys.executable, "-P", "-m", "services", role]
+    get_process(root, role, index).start(command, _build_environment(root, settings, plan, role, index))
+
+
+def stop_system(root: Path, say: Say) -> list[str]:
+    """Stop all services, then Redis and Kafka; return the names of processes that had to be killed."""
+    plan = load_plan(root)
+    if plan.keep_blocks:
+        keep_checkpoint(root, plan)
+    nodes = [get_process(root, role, index) for role, index in reversed(plan.list_nodes())]
+    say(f"{len(nodes)} services ...")
+    return stop_processes(nodes) + stop_servers(root)
+
+
+def keep_checkpoint(root: Path, plan: SystemPlan) -> None:
+    """Store where the log of a running system begins, because old records were deleted.
+
+    ``OfflineReader`` reads the chain from there. If no ledger answers, the last checkpoint is kept.
+    """
+    with closing(LedgerClient(plan.ledgers, None, ASKING)) as ledger, suppress(FlobcError):
+        checkpoint = ledger.get_checkpoint()
+        if checkpoint is not None:
+            write_atomically(root / CHECKPOINT, [encode(checkpoint)])
+
+
+def stop_servers(root: Path) -> list[str]:
+    """Stop a system's Redis and Kafka; return the names of those that had to be killed."""
+    return stop_processes([get_server(root, name) for name in ("redis", "kafka")])
+
+
+def stop_processes(processes: Sequence[DetachedProcess]) -> list[str]:
+    """Send SIGTERM to all processes, then wait for each; return the names of those that had to be killed."""
+    for process in processes:
+        process.ask_to_end()
+    return [process.name for process in processes if not process.stop(STOP_S)]
+
+
+def _draw_plan(ledgers: int, settings: RunSettings, together: int) -> SystemPlan:
+    addresses: dict[str, None] = {}
+    while len(addresses) < 2 + ledgers + settings.validators:
+        addresses[f"{HOST}:{find_free_port(HOST)}"] = None
+    kafka, redis, *services = addresses
+    return SystemPlan(kafka, redis, tuple(services[:ledgers]), tuple(services[ledgers:]), settings.trainers, together)
+
+
+def ensure_server(process: DetachedProcess, start: Callable[[int], str], address: str) -> str:
+    """Start a system's own Kafka or Redis unless it is running, and return its address.
+
+    If another program listens at ``address``, ``start`` fails.
+
+    **Raises** any exception of ``start``, and FlobcError when the server runs but does not listen in time.
+    """
+    host, _, port = address.rpartition(":")
+    if process.pid is None:
+        return start(int(port))
+    # An interrupted command may have started it a moment ago.
+    process.wait_until(lambda: is_port_open(host, int(port)), START_S)
+    return address
+
+
+def _build_environment(root: Path, settings: RunSettings, plan: SystemPlan, role: str, index: int) -> dict[str, str]:
+    node = root / "nodes" / f"{role}-{index}"
+    environment = {"GENESIS": str(root / "genesis"), "DATA": str(node), "KAFKA": plan.kafka}
+    validators = ",".join(plan.validators)
+    if role == "explorer":
+        environment |= {"LEDGERS": ",".join(plan.ledgers), "LISTEN": plan.explorer}
+        environment |= {"NAMES": str(root / NAMES), "ROUNDS": str(plan.rounds)}
+    elif role == "ledger":
+        environment |= {"REDIS": plan.redis, "VALIDATORS": validators, "LISTEN": plan.ledgers[index]}
+        environment["KEEP_BLOCKS"] = str(plan.keep_blocks)
+    if role in LEARNERS:
+        count = settings.trainers if role == "trainer" else settings.validators
+        environment |= {"KEY": str(node / "key"), "INDEX": str(index), "SHARDS": str(count)}
+        environment |= {"SHARDING": settings.sharding, "SEED": str(settings.seed)}
+        environment |= {"KEEP_UPDATES": str(plan.keeps_updates), "ROUNDS": str(plan.rounds)}
+        if settings.data_directory is not None:
+            environment["DATA_SETS"] = str(settings.data_directory)
+    if role == "validator":
+        others = ",".join(address for position, address in enumerate(plan.validators) if position != index)
+        environment |= {"LISTEN": plan.validators[index], "VALIDATORS": others, "INITIAL_MODEL": str(root / "initial")}
+        environment["VALIDATOR_SHARDING"] = settings.validator_sharding
+    if role == "trainer":
+        environment["LEDGERS"] = ",".join(plan.ledgers)
+        environment["DP_EPSILON"] = str(settings.dp_epsilon)
+        if index * plan.trainers_per_process >= settings.trainers:
+            # All shards belong to genesis members, so a trainer that joins later reuses a member's shard.
+            environment["REUSE_SHARDS"] = "true"
+        if (root / INVITATION).is_file():
+            environment["INVITATION"] = str(root / INVITATION)
+        if plan.trainers_per_process > 1:
+            environment["KEY"] = str(root / "nodes" / f"trainer-{KEY_INDEX}" / "key")
+            environment["TRAINERS_PER_PROCESS"] = str(plan.trainers_per_process)
+    if plan.traces and role != "explorer":
+        environment["TRACES_FILE"] = str(get_traces_file(root, f"{role}-{index}"))
+    # One thread per process, because many processes share this machine's cores.
+    return {f"FLOBC_{name}": value for name, value in environment.items()} | {"OMP_NUM_THREADS": "1"}
+
+
+def _wait_until_ready(root: Path, plan: SystemPlan) -> None:
+    until_s = time.monotonic() + START_S
+    for role, addresses in (("validator", plan.validators), ("ledger", plan.ledgers)):
+        for index, address in enumerate(addresses):
+            process = get_process(root, role, index)
+            process.wait_until(functools.partial(is_serving, address), max(1.0, until_s - time.monotonic()))
+    if plan.explorer:
+        host, _, port = plan.explorer.rpartition(":")
+        is_open = functools.partial(is_port_open, host, int(port))
+        get_process(root, "explorer", 0).wait_until(is_open, max(1.0, until_s - time.monotonic()))

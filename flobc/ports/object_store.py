@@ -1,0 +1,28 @@
+"""Port: a place that stores whole files by name, such as a folder or a bucket."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager
+from typing import IO, Protocol
+
+
+class ObjectStore(Protocol):
+    """A place for files. Several processes may use it at the same time.
+
+    Every method raises TransientError if the place is unreachable, and UsageError if access is refused.
+    """
+
+    name: str
+    """Where the place is, for messages."""
+
+    def list_names(self) -> list[str]:
+        """Return the names of all files, in ascending order; empty if the place does not exist yet."""
+
+    def open(self, name: str) -> IO[bytes]:
+        """Open a file for reading. The result can seek."""
+
+    def writing(self, name: str) -> AbstractContextManager[IO[bytes]]:
+        """Context manager: yield a file to write to. The file appears under ``name`` when the ``with`` block succeeds.
+
+        After an error or a crash, nothing appears. An existing file is replaced.
+        """

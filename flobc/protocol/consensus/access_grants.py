@@ -1,0 +1,41 @@
+"""Grants: who else may read the updates of some blocks (PRIV-11).
+
+The state contains only the newest approval of each validator, so it cannot grow. A grant is in force while the newest
+approvals of a quorum are equal. The log keeps all earlier ones.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from flobc.errors import RemoteProtocolError
+from flobc.protocol.consensus.key_rotation import require_encryption
+from flobc.protocol.consensus.state import ChainState, GrantEntry
+from flobc.protocol.identity import validate_public_key
+from flobc.protocol.messages import Grant
+
+
+def apply_grant(state: ChainState, record: Grant) -> ChainState:
+    """Replace a validator's newest approval (PRIV-11).
+
+    **Raises** RemoteProtocolError if updates are not encrypted, if the number is not the next one, if a block does not
+    exist, or if the auditor's key is not acceptable.
+    """
+    core = state.core
+    require_encryption(state, "PRIV-11")
+    last = core.grants.get(record.validator)
+    number = 1 if last is None else last.number + 1
+    if record.number != number:
+        raise RemoteProtocolError("PRIV-11", f"approval {number} of this validator", f"number {record.number}")
+    if not 1 <= record.first <= record.last <= core.height:
+        actual = f"blocks {record.first} to {record.last}"
+        raise RemoteProtocolError("PRIV-11", f"blocks from 1 to {core.height}", actual)
+    validate_public_key(record.auditor)
+    entry = GrantEntry(number, record.auditor, record.first, record.last)
+    return replace(state, core=replace(core, grants={**core.grants, record.validator: entry}))
+
+
+def count_approvals(state: ChainState, auditor: bytes, first: int, last: int) -> int:
+    """Return how many validators approve that the ``auditor`` reads the updates of these blocks."""
+    approved = (auditor, first, last)
+    return sum((entry.auditor, entry.first, entry.last) == approved for entry in state.core.grants.values())

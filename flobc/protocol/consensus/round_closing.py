@@ -1,0 +1,314 @@
+"""Close a round: one record of the log fixes the round's decisions, weights and trust (ROUND-9..ROUND-12).
+
+**Theory of operation.** After every record ``close_if_due`` asks the sync policy whether the open round is over. If so,
+every update on which a quorum has voted is decided, in this order:
+
+- The votes say whether its payload is faulty. If the chain scores updates alone, their median also accepts or rejects
+  it. An update with the same payload as another one is marked as a duplicate. Of each trainer's accepted updates, only
+  the newest stays.
+- The weights of accepted updates are computed from the trust *before* this round (``weighing.py``).
+- If the chain scores updates jointly, validators now assess them together (``assessing.py``). This takes more records.
+- The trust policy rewards and penalises trainers, which gives the trust for the next round.
+
+The results are the next core state and a header that commits to it. Everything is computed from the state alone, with
+integers and in the order of the log, so all validators get the same header. If fewer than a third of the validators
+lie, they cannot move a median outside the range of the honest votes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from flobc.protocol.blocks import (
+    NO_DIGEST,
+    Backstop,
+    Body,
+    Closing,
+    CountedVote,
+    CountedVotes,
+    Decision,
+    Header,
+    Reason,
+    compute_evidence_root,
+    compute_passes_root,
+)
+from flobc.protocol.consensus.key_rotation import forget_reading_keys
+from flobc.protocol.consensus.scoring_phase import end_pass_if_due, start_scoring
+from flobc.protocol.consensus.state import (
+    ChainState,
+    ClosedRound,
+    CoreState,
+    KnownHeader,
+    PendingUpdate,
+    is_decided,
+)
+from flobc.protocol.consensus.update_weights import clip, weigh
+from flobc.protocol.copying import replace
+from flobc.protocol.encoding import compute_digest
+from flobc.protocol.genesis import SCORE_ONE
+from flobc.protocol.individual_scoring import compute_tolerance
+from flobc.protocol.joint_scoring import GROSS_EVIDENCE
+from flobc.protocol.messages import Fault, Mark
+from flobc.protocol.parameter_fields import PPM, compute_lower_median
+from flobc.protocol.sync import compute_discount, decide, is_base_allowed
+from flobc.protocol.trust import Scored
+from flobc.protocol.trust_policies import RECOVERY_EVIDENCE, credit
+
+MAX_NORM = 2**64 - 1
+
+
+def close_if_due(state: ChainState) -> ChainState:
+    """Close the open round if the sync policy says that it is over (ROUND-12). This runs after every record."""
+    if state.closed is not None:
+        return state
+    if state.scoring is not None:
+        state, is_final = end_pass_if_due(state, state.scoring)
+        if not is_final or (scoring := state.scoring) is None:
+            return state
+        return _close(state, scoring.closing, scoring.body, scoring.evidence, scoring.current.backstop)
+    reason = decide(state.params.sync, state.round_view)
+    if reason is None:
+        return state
+    closing = Closing[reason.upper()]
+    body = _decide_updates(state)
+    mode = state.params.scoring.mode
+    if mode == "joint" and any(item.reason is Reason.ACCEPTED for item in body.decisions):
+        return replace(state, scoring=start_scoring(state, body, closing))
+    body = weigh(state, body)
+    return _close(state, closing, body if mode == "alone" else clip(state, body), {}, Backstop.NONE)
+
+
+def _judge(state: ChainState, update: PendingUpdate) -> tuple[Reason, Fault, int]:
+    """Return the reason, the fault and the score of a decided update. Only its votes determine them (ROUND-10)."""
+    score = compute_lower_median([vote.score for vote in update.votes.values()])
+    faults = [int(vote.fault) for vote in update.votes.values() if vote.fault is not Fault.NONE]
+    if 2 * len(faults) > len(update.votes):
+        return Reason.FAULT, Fault(compute_lower_median(faults)), -SCORE_ONE
+    if state.params.scoring.mode == "alone" and score < -compute_tolerance(state.genesis, update.header):
+        return Reason.LOW_SCORE, Fault.NONE, score
+    return Reason.ACCEPTED, Fault.NONE, score
+
+
+def _mark_copies(core: CoreState, decisions: list[Decision]) -> list[Decision]:
+    """Accept only one update per payload, and mark all other updates with this payload as duplicates (ROUND-11).
+
+    If an earlier block accepted an update with this payload, the payload belongs to that update. Otherwise, it belongs
+    to the first acceptable update in the log. A trainer cannot claim a payload by publishing only a header. Otherwise
+    an attacker could block an honest update at no cost, by copying its header without ever sending a payload.
+    """
+    owned = {known.payload_root for known in core.known.values() if known.accepted_height is not None}
+    marked = []
+    for item in decisions:
+        root = core.pending[item.update].header.payload_root
+        if item.reason is not Reason.ACCEPTED:
+            marked.append(item)
+            continue
+        marked.append(replace(item, reason=Reason.DUPLICATE) if root in owned else item)
+        owned.add(root)
+    return marked
+
+
+def _supersede(decisions: list[Decision]) -> list[Decision]:
+    """Keep only the accepted update with the highest (base, k) of each trainer.
+
+    Mark the trainer's other accepted updates as superseded (ROUND-11).
+    """
+    newest: dict[bytes, tuple[int, int]] = {}
+    for item in decisions:
+        if item.reason is Reason.ACCEPTED:
+            newest[item.trainer] = max(newest.get(item.trainer, (-1, -1)), (item.base_height, item.k))
+    return [
+        replace(item, reason=Reason.SUPERSEDED)
+        if item.reason is Reason.ACCEPTED and newest[item.trainer] != (item.base_height, item.k)
+        else item
+        for item in decisions
+    ]
+
+
+def _decide_updates(state: ChainState) -> Body:
+    """Judge all updates on which a quorum has voted, in log order (ROUND-9..ROUND-11).
+
+    The weights are still 0, and the body has no evidence yet.
+    """
+    core = state.core
+    decided = [(update, item) for update, item in core.pending.items() if is_decided(state, item)]
+    decisions = []
+    headers = []
+    votes = []
+    for update, item in sorted(decided, key=lambda pair: (pair[1].position, pair[1].place)):
+        header = item.header
+        staleness = core.height - item.header.base_height
+        reason, fault, score = _judge(state, item)
+        counted = [
+            CountedVote(key, vote.score, vote.fault, vote.elapsed_ms) for key, vote in sorted(item.votes.items())
+        ]
+        headers.append(header)
+        votes.append(CountedVotes(tuple(counted)))
+        decisions.append(
+            Decision(
+                update=update,
+                trainer=header.trainer,
+                base_height=header.base_height,
+                k=header.k,
+                reason=reason,
+                fault=fault,
+                score=score,
+                staleness=staleness,
+                discount=compute_discount(state.params.sync, staleness),
+                weight=0,
+                votes=compute_digest(votes[-1]),
+            )
+        )
+    return Body(tuple(_supersede(_mark_copies(core, decisions))), tuple(headers), tuple(votes), ())
+
+
+def _credit_trust(state: ChainState, decisions: Sequence[Decision], evidence: Mapping[int, int]) -> CoreState:
+    """Apply the trust policy (ROUND-12). A convicted trainer is treated as if it had sent only one faulty update.
+
+    With scoring alone, an update above the norm bound counts as rejected, not as a fault, because the bound depends on
+    other trainers' norms.
+
+    ``evidence`` is that of joint scoring, by position. Without it, only acceptance and rejection are evidence.
+    """
+    convicted = state.core.convicted
+    height = state.core.height + 1
+    results = [
+        Scored(
+            trainer=item.trainer,
+            base_height=item.base_height,
+            score=item.score,
+            discount=item.discount,
+            fault=item.reason is Reason.FAULT and item.fault is not Fault.NORM_BOUND,
+            accepted=not item.is_rejected,
+            used=item.weight > 0 or item.reason is Reason.BACKSTOP,
+            evidence=evidence.get(index, GROSS_EVIDENCE if item.is_rejected else RECOVERY_EVIDENCE),
+            is_severe=evidence.get(index, GROSS_EVIDENCE) == GROSS_EVIDENCE or item.mark is not Mark.NONE,
+        )
+        for index, item in enumerate(decisions)
+        if item.trainer not in convicted
+    ]
+    results += [
+        Scored(key, state.core.height, -SCORE_ONE, 0, fault=True, accepted=False, used=False) for key in convicted
+    ]
+    return replace(state.core, trust=credit(state.params.trust, state.core.trust, results, height))
+
+
+def _update_norm_bounds(state: ChainState, body: Body) -> dict[int, int]:
+    """Return the norm bound for each base height, including the height of the block that this round makes (ROUND-7).
+
+    A bound falls by at most half per block, and never to 0, which would mean "no bound". The new bound is also computed
+    from updates that exceeded the old bound. Otherwise a few fast trainers with tiny updates could exclude all others
+    permanently.
+    """
+    core = state.core
+    params = state.params
+    bound = core.norm_bounds[core.height]
+    factor = params.aggregation.norm_factor_ppm
+    norms = [
+        header.norm
+        for item, header in zip(body.decisions, body.headers, strict=True)
+        if item.reason is Reason.ACCEPTED or item.fault is Fault.NORM_BOUND
+    ]
+    if norms and factor and params.scoring.mode == "alone":
+        median = compute_lower_median(norms)
+        bound = min(max(median * factor // PPM, bound // 2, 1), MAX_NORM)
+    kept = {
+        height: value
+        for height, value in core.norm_bounds.items()
+        if is_base_allowed(params.sync, height, core.height + 1)
+    }
+    return {**kept, core.height + 1: bound}
+
+
+def _update_known(state: ChainState, decisions: Sequence[Decision]) -> dict[bytes, KnownHeader]:
+    """Return the known update headers whose base is still in the staleness window.
+
+    Updates that this block found acceptable are marked as the owners of their payload (ROUND-11).
+    """
+    height = state.core.height + 1
+    owners = {item.update for item in decisions if item.reason in (Reason.ACCEPTED, Reason.SUPERSEDED)}
+    return {
+        key: replace(known, accepted_height=height) if known.update in owners else known
+        for key, known in state.core.known.items()
+        if is_base_allowed(state.params.sync, known.base_height, height)
+    }
+
+
+def _open_next_round(state: ChainState, core: CoreState, body: Body) -> CoreState:
+    """Return the core state of the next round (ROUND-12).
+
+    Decided and stale updates are removed, and the counters of the round start at 0 again.
+    """
+    height = core.height + 1
+    decisions = body.decisions
+    trainers = dict(core.trainers)
+    for item, header in zip(decisions, body.headers, strict=True):
+        if item.is_scored:
+            entry = trainers[item.trainer]
+            scored_height = height if body.passes else entry.last_scored_height
+            trainers[item.trainer] = replace(entry, last_scored_height=scored_height, last_norm=header.norm)
+        if item.reason is Reason.ACCEPTED:
+            trainers[item.trainer] = replace(
+                trainers[item.trainer],
+                last_accepted_height=height,
+                last_used_base=item.base_height,
+                num_examples=header.num_examples,
+            )
+    decided = {item.update for item in decisions}
+    sync = state.params.sync
+    return replace(
+        core,
+        height=height,
+        trainers=trainers,
+        pending={
+            update: item
+            for update, item in core.pending.items()
+            if update not in decided
+            and is_base_allowed(sync, item.header.base_height, height)
+            and item.header.base_height > trainers[item.header.trainer].last_used_base
+        },
+        known=_update_known(state, decisions),
+        norm_bounds=_update_norm_bounds(state, body),
+        reports={},
+        timeouts=(),
+        step=0,
+        decided_at_step=0,
+        finished_at_step=0,
+        joins=0,
+        evidence=(),
+        convicted=(),
+        reading_keys=forget_reading_keys(sync, core),
+        previous_model=state.head.header.model,
+    )
+
+
+def _close(
+    state: ChainState, closing: Closing, body: Body, evidence: Mapping[int, int], backstop: Backstop
+) -> ChainState:
+    core = state.core
+    decisions = body.decisions
+    reports = [report for _, report in sorted(core.reports.items())]
+    loss = compute_lower_median([report.loss for report in reports]) if reports else None
+    next_core = _open_next_round(state, _credit_trust(state, decisions, evidence), body)
+    if core.initial_loss is None:
+        next_core = replace(next_core, initial_loss=loss)
+    template = Header(
+        chain=state.chain,
+        height=core.height + 1,
+        parent=state.head_digest,
+        closing_position=core.position,
+        log_digest=core.log_digest,
+        num_decisions=len(decisions),
+        decisions_root=NO_DIGEST,
+        evidence_root=compute_evidence_root(core.evidence),
+        state=compute_digest(next_core),
+        model=NO_DIGEST,
+        closing=closing,
+        step=core.step,
+        loss=loss,
+        accuracy=compute_lower_median([report.accuracy for report in reports]) if reports else None,
+        backstop=backstop,
+        passes_root=compute_passes_root(body.passes),
+    )
+    closed = ClosedRound(template, replace(body, evidence=core.evidence), {}, None, {})
+    return replace(state, core=next_core, closed=closed, scoring=None)

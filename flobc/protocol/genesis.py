@@ -1,0 +1,270 @@
+"""The genesis of a chain: its model, its members and the consensus params on which all nodes agree (CHAIN-1..CHAIN-4).
+
+Params never change within a chain. They are hashed into the chain id, so nodes with different params are on different
+chains by construction.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Sequence
+from math import prod
+from typing import Literal, Protocol, TypeVar
+
+from flobc.errors import RemoteProtocolError, UsageError
+from flobc.protocol.blocks import Header
+from flobc.protocol.encoding import U16, U32, U64, Digest, Key, compute_digest
+from flobc.protocol.identity import validate_public_key
+from flobc.protocol.messages import Approve, Ready, Seal
+from flobc.protocol.parameter_fields import validate_parameters
+from flobc.protocol.params import MAX_JOINT_TRAINERS, ChainParams
+
+PROTOCOL_VERSION = 2
+MAX_RANK = 16
+"""Largest number of dimensions of a tensor.
+
+A reader multiplies the sizes of all dimensions, and many dimensions would make this slow.
+"""
+MAX_CHUNKS = 65_536
+"""Largest number of chunks of a model. A reader starts one job per chunk."""
+SCORE_ONE = 1_000_000
+"""Scores, losses and accuracies are integers in units of 1e-6."""
+
+TensorKind = Literal["train", "buffer", "variance", "frozen"]
+"""How a tensor changes.
+
+- ``train``: by training.
+- ``buffer``: as a running statistic.
+- ``variance``: as a running statistic that is never negative.
+- ``frozen``: never.
+"""
+
+
+@dataclasses.dataclass(frozen=True)
+class TensorSpec:
+    """One tensor of the model (AGG-1).
+
+    Frozen tensors are neither sent nor aggregated. Their ``digest`` ensures that all nodes use the same values
+    (CHAIN-19). For other tensors, ``digest`` is empty.
+    """
+
+    name: str
+    shape: tuple[U32, ...]
+    dtype: str
+    kind: TensorKind
+    digest: bytes = b""
+
+
+class _Tensor(Protocol):
+    @property
+    def shape(self) -> tuple[int, ...]: ...
+
+    @property
+    def kind(self) -> TensorKind: ...
+
+
+Tensor = TypeVar("Tensor", bound=_Tensor)
+
+
+def place_tensors(tensors: Sequence[Tensor]) -> tuple[tuple[Tensor, int, int], ...]:
+    """Return the position of each tensor in the flat vector, as (tensor, start, stop).
+
+    Trained tensors come first, then running statistics, then variances. Tensors of one kind stay in order (AGG-1).
+    """
+    places = []
+    start = 0
+    for kind in ("train", "buffer", "variance"):
+        for tensor in tensors:
+            if tensor.kind == kind:
+                stop = start + prod(tensor.shape)
+                places.append((tensor, start, stop))
+                start = stop
+    return tuple(places)
+
+
+@dataclasses.dataclass(frozen=True)
+class ModelSpec:
+    """The model's tensors, its size, and the number of coordinates per chunk of a payload or a stored model."""
+
+    tensors: tuple[TensorSpec, ...]
+    size: U64
+    chunk_size: U32
+
+    @property
+    def num_chunks(self) -> int:
+        """The number of chunks of the flat vector."""
+        return -(-self.size // self.chunk_size)
+
+    def count(self, *kinds: TensorKind) -> int:
+        """Return how many coordinates the tensors of these kinds have together."""
+        return sum(prod(tensor.shape) for tensor in self.tensors if tensor.kind in kinds)
+
+
+@dataclasses.dataclass(frozen=True)
+class Plan:
+    """A plan for a successor of the chain with the id ``chain``: the successor's members and params (CHAIN-13).
+
+    The validators of the parent approve the plan. It does not name the block from which the successor starts, because
+    that follows from the approvals. Trainers of the parent stay members unless ``removed`` lists them.
+    """
+
+    chain: Digest
+    version: U16
+    validators: tuple[Key, ...]
+    admitted: tuple[Key, ...]
+    removed: tuple[Key, ...]
+    params: ChainParams
+
+
+@dataclasses.dataclass(frozen=True)
+class Parent:
+    """The block of the parent chain from which a successor starts, with the proof that this is allowed (CHAIN-15).
+
+    - ``header``: the header of this block.
+    - ``state``: the encoded core state to which the header commits.
+    - ``params``: the params of the parent chain.
+    - ``seals``, ``readys``: a quorum of seals, or else a quorum of readys, proves the header. Block 0 needs no proof,
+      so both are empty for it.
+    - ``approvals``: the approvals of the parent's validators.
+    """
+
+    header: Header
+    state: bytes
+    params: ChainParams
+    admitted: tuple[Key, ...]
+    removed: tuple[Key, ...]
+    seals: tuple[Seal, ...]
+    readys: tuple[Ready, ...]
+    approvals: tuple[Approve, ...]
+
+
+@dataclasses.dataclass(frozen=True)
+class Genesis:
+    """Block 0: the model, the members and the params. Its digest is the chain id (CHAIN-1).
+
+    ``task`` and ``training`` tell trainers what to train and with which settings; the protocol only hashes them.
+    ``salt`` distinguishes chains that are otherwise equal. ``parent`` is set if the chain is a successor (CHAIN-16).
+    """
+
+    version: U16
+    name: str
+    task: str
+    training: str
+    salt: Digest
+    model: ModelSpec
+    initial_model: Digest
+    validators: tuple[Key, ...]
+    trainers: tuple[Key, ...]
+    params: ChainParams
+    parent: Parent | None = None
+
+
+def get_chain_id(genesis: Genesis) -> bytes:
+    """Return the chain id: the genesis block's digest (CHAIN-1)."""
+    return compute_digest(genesis)
+
+
+def get_quorum(num_validators: int) -> int:
+    """Return the quorum, floor(2n/3) + 1. Any two quorums of n validators share more than n/3 of them (CHAIN-5)."""
+    return 2 * num_validators // 3 + 1
+
+
+def get_fault_tolerance(num_validators: int) -> int:
+    """Return how many validators may lie or be offline while the chain still makes blocks: n - quorum(n) (CHAIN-5)."""
+    return num_validators - get_quorum(num_validators)
+
+
+def validate_genesis(genesis: Genesis) -> None:
+    """Check that a chain can run with this genesis (CHAIN-2..CHAIN-4). The parent's approvals are not checked here.
+
+    **Raises** UsageError, which names the field, what was expected and what was found.
+    """
+    if genesis.version != PROTOCOL_VERSION:
+        raise UsageError(
+            f"This genesis has protocol version {genesis.version}, but this program supports version "
+            f"{PROTOCOL_VERSION}; use the release that made the genesis."
+        )
+    _validate_model(genesis.model)
+    _validate_members(genesis)
+    validate_admission(genesis.params, len(genesis.trainers))
+    validate_parameters(genesis.params)
+
+
+def _validate_model(model: ModelSpec) -> None:
+    if model.size < 1 or model.chunk_size < 1:
+        raise UsageError("The model's size or its chunk size is 0. Give the model at least one trainable tensor.")
+    if model.num_chunks > MAX_CHUNKS:
+        raise UsageError(f"The model has {model.num_chunks} chunks, but the limit is {MAX_CHUNKS}; use larger chunks.")
+    for tensor in model.tensors:
+        if len(tensor.shape) > MAX_RANK:
+            raise UsageError(
+                f"Tensor {tensor.name!r} has {len(tensor.shape)} dimensions, but at most {MAX_RANK} are allowed; "
+                "flatten some of them."
+            )
+        if len(tensor.digest) != (32 if tensor.kind == "frozen" else 0):
+            raise UsageError(
+                f"The {tensor.kind} tensor {tensor.name!r} has a digest of {len(tensor.digest)} bytes. A frozen tensor "
+                "needs a digest of 32 bytes, and any other tensor an empty digest. Create the genesis again."
+            )
+    if not model.count("train"):
+        raise UsageError("The model has no parameter to learn; give it at least one.")
+    held = model.count("train", "buffer", "variance")
+    if held != model.size:
+        raise UsageError(
+            f"The model's tensors have {held} coordinates, but the genesis states {model.size}; create a new genesis."
+        )
+
+
+def _validate_members(genesis: Genesis) -> None:
+    if not genesis.validators:
+        raise UsageError("A chain needs at least one validator; add one to the genesis.")
+    for role, keys in (("validators", genesis.validators), ("trainers", genesis.trainers)):
+        if list(keys) != sorted(set(keys)):
+            raise UsageError(
+                f"The genesis {role} must be distinct keys in ascending order; sort them and remove duplicates."
+            )
+        for key in keys:
+            _validate_key(role, key)
+    if set(genesis.validators) & set(genesis.trainers):
+        raise UsageError("A key is both validator and trainer; give every node its own key.")
+
+
+def validate_admission(params: ChainParams, members: int) -> None:
+    """Check that a chain can begin with ``members`` trainers. **Raises** UsageError."""
+    admission = params.admission
+    sync = params.sync
+    if admission.mode == "invite" and admission.operator is None:
+        raise UsageError(
+            "Admission by invitation needs the operator's key in the genesis; add the key or choose 'open'."
+        )
+    if admission.operator is not None:
+        _validate_key("operator", admission.operator)
+    if params.scoring.mode == "joint" and admission.max_trainers > MAX_JOINT_TRAINERS:
+        raise UsageError(
+            f"Joint scoring works for at most {MAX_JOINT_TRAINERS} trainers, but max_trainers is "
+            f"{admission.max_trainers}; lower it, or choose --scoring alone."
+        )
+    if members > admission.max_trainers:
+        raise UsageError(
+            f"The genesis names {members} trainers, but the limit is {admission.max_trainers}; raise max_trainers."
+        )
+    if admission.mode != "allowlist":
+        return
+    if not members:
+        raise UsageError("An allowlist without trainers would admit nobody; name at least one trainer.")
+    maximum = members * (1 if sync.scheme == "bsp" else sync.quota)
+    if sync.min_updates > maximum:
+        raise UsageError(
+            f"No round would ever close: sync.min_updates is {sync.min_updates}, but {members} trainers publish at "
+            f"most {maximum} updates from one base. Lower sync.min_updates."
+        )
+
+
+def _validate_key(role: str, key: bytes) -> None:
+    try:
+        validate_public_key(key)
+    except RemoteProtocolError as error:
+        raise UsageError(
+            f"The genesis names an invalid key under '{role}': expected {error.expected}, found {error.found}. "
+            "Replace it with a key made by this program."
+        ) from error

@@ -1,0 +1,87 @@
+"""Compute a validator's score of an update, by comparing the model without and with the update (ROUND-6)."""
+
+from __future__ import annotations
+
+from math import isqrt
+
+from flobc.protocol.genesis import SCORE_ONE, Genesis
+from flobc.protocol.messages import UpdateHeader
+from flobc.protocol.parameter_fields import PPM
+from flobc.protocol.params import ScoringParams
+
+LOSS_LIMIT = 9 * 10**18
+"""The largest loss that counts, in 1e-6 units, and minus the smallest one.
+
+Losses outside of these limits are replaced by the limit, and losses that are not finite by the largest loss.
+"""
+
+_SCORED_SQUARE = 1 << 30
+"""Mean square of the numbers in a private update when it is scored, in 2^-48. So their size is about 2^-9."""
+_MIN_TOLERANCE = 500
+_NOISY_TOLERANCE = 1_350
+_TOLERANCE_PER_EXAMPLE = 65
+"""Fitted to the scores of honest updates (docs/adr/0025-differential-privacy.md)."""
+
+
+def find_probe_shift(genesis: Genesis, norm: int) -> int:
+    """Return how many times an update with this norm is halved before it is scored (ROUND-6, PRIV-18).
+
+    The harm of noise grows with the square of the noise, but the benefit of an update grows linearly. So the effect of
+    a private update can only be seen if it is scored at a small size.
+    """
+    shift = genesis.params.scoring.probe_shift
+    if genesis.params.privacy.noise:
+        while (norm >> shift) ** 2 > _SCORED_SQUARE * genesis.model.count("train"):
+            shift += 1
+    return shift
+
+
+def compute_tolerance(genesis: Genesis, header: UpdateHeader) -> int:
+    """Return how far below 0 the score of an acceptable update may lie, in 1e-6 units (ROUND-10, PRIV-18).
+
+    If the noise is large compared with the number of examples, many honest updates increase the loss a little.
+    """
+    noise = genesis.params.privacy.noise
+    if not noise:
+        return genesis.params.scoring.accept_tolerance
+    scored = header.norm >> find_probe_shift(genesis, header.norm)
+    length = isqrt(scored**2 * PPM**2 // (_SCORED_SQUARE * genesis.model.count("train")))
+    noisy = _NOISY_TOLERANCE - _TOLERANCE_PER_EXAMPLE * header.num_examples * PPM // noise
+    return max(_MIN_TOLERANCE, noisy) * length // PPM
+
+
+def compute_score(params: ScoringParams, unit_loss: int, base: tuple[int, int], candidate: tuple[int, int]) -> int:
+    """Return a validator's score of an update in 1e-6 units. It is positive if the update improves the model.
+
+    ``base`` and ``candidate`` are (loss, accuracy) of the model without and with the update. Both are in 1e-6 units and
+    measured on the validator's own shard. ``unit_loss`` is the loss of the untrained model.
+
+    - Metric ``accuracy``: the score is the difference of the accuracies.
+    - Metric ``loss``: the score is the decrease of the loss, divided by the largest of ``loss_floor`` and the absolute
+      values of ``unit_loss`` and the base's loss. The negative logarithm of a density can be negative.
+
+    Scores are clipped to +-1,000,000. They are rounded to the nearest multiple of ``score_step``, so that they reveal
+    less about a validator's shard. Halves are rounded away from zero.
+
+    The divisor is never below ``unit_loss``, because the base's own loss becomes tiny as the model improves. If scores
+    were divided by such a small loss, every honest update that overfits slightly would look like an attack.
+    """
+    if params.metric == "accuracy":
+        raw = candidate[1] - base[1]
+    else:
+        loss = _limit(base[0])
+        unit = max(abs(loss), abs(_limit(unit_loss)), params.loss_floor)
+        raw = _round_ratio(SCORE_ONE * (loss - _limit(candidate[0])), unit)
+    step = params.score_step
+    limit = SCORE_ONE // step * step
+    return max(-limit, min(limit, _round_ratio(raw, step) * step))
+
+
+def _limit(loss: int) -> int:
+    return max(-LOSS_LIMIT, min(loss, LOSS_LIMIT))
+
+
+def _round_ratio(numerator: int, denominator: int) -> int:
+    """Return the ratio rounded to the nearest integer, halves away from zero; ``denominator`` must be positive."""
+    magnitude = (2 * abs(numerator) + denominator) // (2 * denominator)
+    return magnitude if numerator >= 0 else -magnitude

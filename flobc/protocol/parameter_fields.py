@@ -1,0 +1,126 @@
+"""Parameters as dataclass fields. Each field declares the meaning and the range of its parameter."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping, Sequence
+from dataclasses import Field, dataclass, field, fields, is_dataclass
+from typing import Any, Literal, get_args
+
+from flobc.errors import UsageError
+
+PPM = 1_000_000
+CodecName = Literal["float32", "int16", "int8"]
+CODECS: tuple[CodecName, ...] = get_args(CodecName)
+
+
+@dataclass(frozen=True)
+class Declaration:
+    """The meaning and the range of one parameter. The default value is the default of the dataclass field.
+
+    - ``description``: a short explanation, shown to users.
+    - ``name``: the name shown to users. If it is empty, they see the field's name without the unit.
+    - ``minimum``, ``maximum``: the smallest and the largest allowed value. If ``above`` is set, ``minimum`` itself is not
+      allowed.
+    - ``unit``: the unit of the value. ``share`` means that the value is in 1e-6 of a whole. ``heights`` means that the
+      value is a number of blocks and can be unlimited. ``micro`` and ``pico`` mean that users write a decimal number,
+      and that the value is in units of 1e-6 or 1e-12. Leave it empty for fields that end in ``_ppm`` or ``_ms``.
+    """
+
+    description: str
+    name: str = ""
+    minimum: float = 0
+    maximum: float = 10**9
+    above: bool = False
+    choices: tuple[str, ...] = ()
+    unit: Literal["", "share", "heights", "micro", "pico"] = ""
+
+    def describe(self, of: type) -> str:
+        """Return a text that says which values are allowed. ``of`` is the parameter's type."""
+        if self.choices:
+            return f"one of {', '.join(self.choices)}"
+        if of is bool:
+            return "true or false"
+        if of is float:
+            return f"a number {'above' if self.above else 'of at least'} {self.minimum:g}"
+        if of is tuple:
+            return "a list of texts"
+        return f"a whole number from {self.minimum} to {show_bound(int(self.maximum))}" if of is int else "a text"
+
+    def allows(self, value: object, of: type) -> bool:
+        """Return whether a value has the type ``of`` and is within the range."""
+        if self.choices:
+            return value in self.choices
+        # Compare types exactly: isinstance() accepts a bool as an int, but the two have different encodings.
+        if of is not object and type(value) not in ((int, float) if of is float else (of,)):
+            return False
+        maximum = sys.float_info.max if of is float else self.maximum  # the default of ``maximum`` is for integers only
+        return not isinstance(value, (int, float)) or (
+            self.minimum <= value <= maximum and not (self.above and value == self.minimum)
+        )
+
+
+def declare(default: Any, description: str, *, notes: Mapping[str, Any] | None = None, **declared: Any) -> Any:
+    """Return a dataclass field that declares a parameter.
+
+    Everything else is derived from this declaration: command-line options, keys of scenarios, range checks and
+    docs/parameters.md (see flobc/config/parameters.py). ``notes`` is added to the field's metadata.
+    """
+    return field(default=default, metadata={"declared": Declaration(description, **declared), **(notes or {})})
+
+
+def get_type(item: Field[Any]) -> type:
+    """Return the type of a declared field's values, or ``object`` if any type is allowed."""
+    if item.default is None:
+        return int if "int" in str(item.type) else object
+    return type(item.default)
+
+
+def convert_parameters(holder: Any) -> None:
+    """Replace numpy numbers by Python numbers, and lists by tuples, in the fields of a new frozen dataclass.
+
+    Users compute settings with numpy, for example in a sweep over learning rates.
+    """
+    for item in fields(holder):
+        value = getattr(holder, item.name)
+        if hasattr(value, "dtype") and getattr(value, "ndim", None) == 0:
+            object.__setattr__(holder, item.name, value.item())
+        elif isinstance(value, list) and isinstance(item.default, tuple):
+            object.__setattr__(holder, item.name, tuple(value))
+
+
+def validate_parameters(holder: Any, path: str = "") -> None:
+    """Check that all declared fields have allowed values, also in nested dataclasses.
+
+    **Raises** UsageError naming the field, its range and its value. **Source**: CHAIN-4, SYNC-1, TRUST-1, AGG-W1.
+    """
+    for item in fields(holder):
+        value = getattr(holder, item.name)
+        declared = item.metadata.get("declared")
+        if is_dataclass(value):
+            validate_parameters(value, f"{path}{item.name}.")
+        elif declared is not None and not (value is None and "None" in str(item.type)):
+            of = get_type(item)
+            if not declared.allows(value, of):
+                raise UsageError(f"{path}{item.name} must be {declared.describe(of)}, not {value!r}.")
+
+
+def show_bound(number: int) -> str:
+    """Return a number as text. Large numbers of the form 2^n - 1 are written as a power, such as ``2^32 - 1``."""
+    bits = number.bit_length()
+    return f"2^{bits} - 1" if bits > 30 and number == 2**bits - 1 else str(number)
+
+
+def compute_lower_median(values: Sequence[int]) -> int:
+    """Return the median of ``values``, which must not be empty.
+
+    If there are two middle values, the lower one is the median.
+
+    **Source**: ROUND-10, TRUST-14.
+    """
+    return sorted(values)[(len(values) - 1) // 2]
+
+
+def count_keys_bytes(validators: int) -> int:
+    """Return the size of an encrypted update's keys: a point, a count, and a box for each validator (PRIV-2)."""
+    return 32 + 4 + 32 * validators

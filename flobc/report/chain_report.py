@@ -1,0 +1,451 @@
+"""Write a report about one chain: a page with pictures, and the same data as CSV and JSON."""
+
+from __future__ import annotations
+
+import dataclasses
+import itertools
+import json
+import re
+import statistics
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
+from flobc.chain import contribution
+from flobc.chain.annotations import Annotations, find_notes
+from flobc.chain.callbacks import BACKSTOPS, describe_mark, describe_outcome, explain_outcome, get_trust_shares
+from flobc.chain.notices import NoticeWatch, list_sentences
+from flobc.chain.privacy_budget import compute_spending
+from flobc.errors import DataError
+from flobc.ports.peers import ChainReader
+from flobc.protocol.blocks import Backstop, Block
+from flobc.protocol.consensus.machine import fold_log
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.genesis import SCORE_ONE, get_chain_id
+from flobc.protocol.identity import short_id
+from flobc.protocol.trust import WEIGHT_ONE
+from flobc.report.html import build_html
+from flobc.report.plots import AxisLabels, Line, Panel, draw_bars, draw_lines
+from flobc.report.tables import build_block_csv, build_csv, build_table, describe_machine
+
+SIMULATED = "results.json"
+"""Name of the file in which a simulation stores its results, in the same directory as the chain."""
+_MAX_BYTES = 1 << 28
+_S_MS = 1000
+Progress = Callable[[int, int], None]
+
+
+@dataclass(frozen=True)
+class BlockRow:
+    """One block. Accuracies are shares from 0 to 1; values that were not measured are None.
+
+    ``test``: loss and metrics of the block's model on the test set, by name.
+    ``validators_accuracy``: the validators' median for the model that the round started from. ``decided_s``: seconds
+    from the start of the round until validators had voted on all updates (median of the validators). ``virtual_s``: in
+    a simulation, the virtual time at which the block was certified.
+    """
+
+    height: int
+    closing: str
+    test: dict[str, float]
+    validators_accuracy: float | None
+    validators_loss: float | None
+    accepted: int
+    rejected: dict[str, int]
+    unused: int
+    payload_bytes: int
+    log_bytes: int
+    decided_s: float | None
+    virtual_s: float | None
+    backstop: str = "none"
+
+
+@dataclass(frozen=True)
+class TrainerStory:
+    """One trainer: its trust after each block (None before it joined), and counts of its updates.
+
+    ``attack``: the attack that this trainer was told to make; empty if it is honest or nothing is known.
+    ``epsilon``: the epsilon that it has spent, or None without differential privacy.
+    """
+
+    name: str
+    key: str
+    attack: str
+    trust: tuple[float | None, ...]
+    accepted: int
+    rejected: int
+    mean_weight: float
+    epsilon: float | None = None
+
+
+@dataclass(frozen=True)
+class ChainSummary:
+    """All data of the report.
+
+    ``outcomes`` and ``marks`` count the updates. ``statement`` is a sentence if the chain can have no statement.
+    """
+
+    chain: str
+    head: str
+    task: str
+    validators: int
+    scheme: str
+    policy: str
+    rule: str
+    blocks: tuple[BlockRow, ...]
+    trainers: tuple[TrainerStory, ...]
+    outcomes: dict[str, int]
+    marks: dict[str, int]
+    notices: tuple[str, ...]
+    statement: contribution.Statement | str
+
+
+def read_story(archive: ChainReader, path: Path, progress: Progress | None = None) -> ChainSummary:
+    """Read a chain's log and return the data of its report.
+
+    ``progress`` is called after each block with the number of finished blocks and of all blocks.
+
+    **Raises** DataError if the archive is damaged, or if its log lacks the records of the newest blocks.
+    """
+    genesis = archive.genesis
+    state = archive.begin()
+    tests = archive.tests()
+    times = _load_virtual_times(path)
+    rows: list[BlockRow] = []
+    trust: list[dict[bytes, float]] = []
+    counts: dict[str, Counter[bytes]] = {name: Counter() for name in ("accepted", "rejected", "weight")}
+    outcomes: Counter[str] = Counter()
+    marks: Counter[str] = Counter()
+    watch = NoticeWatch(genesis)
+    tally = contribution.Tally(genesis)
+    start = state.height
+    notes = find_notes(path)
+    log_bytes = 0
+    for step in fold_log(state, archive.records()):
+        log_bytes += len(step.record)
+        state = step.after
+        block = step.committed
+        if block is None:
+            continue
+        rows.append(_build_row(block, log_bytes, tests.get(block.height, {}), times.get(block.height)))
+        trust.append(get_trust_shares(state))
+        _count(block, counts)
+        outcomes.update(map(explain_outcome, block.body.decisions))
+        marks.update(filter(None, map(describe_mark, block.body.decisions)))
+        watch.add(block)
+        tally.add(contribution.estimate_block(genesis, block))
+        log_bytes = 0
+        if progress is not None:
+            progress(block.height, archive.height)
+    if state.height < archive.height:
+        raise DataError(
+            f"{archive.name} has {archive.height} blocks, but its log ends at height {state.height}; use a copy of "
+            "the chain with the whole log."
+        )
+    params = genesis.params
+    return ChainSummary(
+        chain=get_chain_id(genesis).hex(),
+        head=state.head_digest.hex(),
+        task=genesis.task,
+        validators=len(genesis.validators),
+        scheme=params.sync.scheme,
+        policy=params.trust.policy,
+        rule=params.aggregation.rule,
+        blocks=tuple(rows),
+        trainers=_build_trainers(state, trust, counts, notes),
+        outcomes=dict(outcomes.most_common()),
+        marks=dict(sorted(marks.items())),
+        notices=tuple(list_sentences(watch.list_notices(), notes.names)),
+        statement=contribution.find_obstacle(genesis) or tally.build_statement(1, state.height, range(1, start + 1)),
+    )
+
+
+def _load_virtual_times(path: Path) -> dict[int, float]:
+    """Return when each block of a simulation was certified, in virtual seconds; empty for other chains."""
+    data = read_regular(path / SIMULATED, _MAX_BYTES) if path.is_dir() else None
+    if data is None:
+        return {}
+    try:
+        return {int(row["height"]): row["virtual_ms"] / _S_MS for row in json.loads(data)["rounds"]}
+    except (ValueError, TypeError, KeyError) as error:
+        raise DataError(f"{path / SIMULATED} is damaged ({error}); delete it, or repeat the simulation.") from error
+
+
+def _build_row(block: Block, log_bytes: int, test: dict[str, float], virtual_s: float | None) -> BlockRow:
+    header = block.header
+    votes = [
+        statistics.median_low(vote.elapsed_ms for vote in counted.votes)
+        for counted in block.body.votes
+        if counted.votes
+    ]
+    return BlockRow(
+        height=block.height,
+        closing=header.closing.name.lower(),
+        test=test,
+        validators_accuracy=None if header.accuracy is None else header.accuracy / SCORE_ONE,
+        validators_loss=None if header.loss is None else header.loss / SCORE_ONE,
+        accepted=len(block.accepted),
+        rejected=dict(sorted(Counter(describe_outcome(decision) for decision in block.rejected).items())),
+        unused=len(block.body.decisions) - len(block.accepted) - len(block.rejected),
+        payload_bytes=sum(update.size_bytes for update in block.body.headers),
+        log_bytes=log_bytes,
+        decided_s=max(votes) / _S_MS if votes else None,
+        virtual_s=virtual_s,
+        backstop=header.backstop.name.lower(),
+    )
+
+
+def _count(block: Block, counts: dict[str, Counter[bytes]]) -> None:
+    for decision in block.accepted:
+        counts["accepted"][decision.trainer] += 1
+        counts["weight"][decision.trainer] += decision.share
+    for decision in block.rejected:
+        counts["rejected"][decision.trainer] += 1
+
+
+def _build_trainers(
+    state: ChainState, trust: list[dict[bytes, float]], counts: dict[str, Counter[bytes]], notes: Annotations
+) -> tuple[TrainerStory, ...]:
+    order = {key: index for index, key in enumerate(notes.names)}
+    spent = compute_spending(state)
+    keys = sorted(state.core.trainers, key=lambda key: (order.get(key, len(order)), key))
+    return tuple(
+        TrainerStory(
+            name=notes.names.get(key, short_id(key)),
+            key=key.hex(),
+            attack=notes.attacks.get(key, ""),
+            trust=tuple(shares.get(key) for shares in trust),
+            accepted=counts["accepted"][key],
+            rejected=counts["rejected"][key],
+            mean_weight=counts["weight"][key] / WEIGHT_ONE / max(1, state.height),
+            epsilon=spent.get(key),
+        )
+        for key in keys
+    )
+
+
+MAX_TRAINERS = 20
+"""Largest number of trainers in the table and in the picture. The CSV and JSON files list all trainers."""
+
+
+def write_chain_report(summary: ChainSummary, output: Path, command: str) -> None:
+    """Write the report into ``output``.
+
+    ``report.html`` is one page with everything. ``report.md`` is the same page with pictures in files. The data are in
+    ``blocks.csv``, ``trainers.csv`` and ``report.json``.
+    """
+    output.mkdir(parents=True, exist_ok=True)
+    reasons = sorted({reason for row in summary.blocks for reason in row.rejected})
+    pictures = list(_draw_all(summary, reasons, output))
+    trainers = [
+        dataclasses.asdict(trainer) | {"trust": trainer.trust[-1] if trainer.trust else None}
+        for trainer in summary.trainers
+    ]
+    page = _build_page(summary, pictures, command)
+    drawn = {
+        name: (output / f"{name}.svg").read_text()
+        for name in (*(name for _, name in pictures), *_draw_contributions(summary, output))
+    }
+    statement = None if isinstance(summary.statement, str) else contribution.describe_statement(summary.statement)
+    texts = {
+        "blocks.csv": build_block_csv(BlockRow, summary.blocks),
+        "trainers.csv": build_csv([item.name for item in dataclasses.fields(TrainerStory)], trainers),
+        "report.json": json.dumps(dataclasses.asdict(summary) | {"statement": statement}, indent=1) + "\n",
+        "report.md": page,
+        "report.html": build_html(f"Chain {summary.chain[:12]}", page, drawn),
+    }
+    for name, text in texts.items():
+        write_atomically(output / name, [text.encode()])
+
+
+def choose_trainers(summary: ChainSummary) -> list[TrainerStory]:
+    """Return the trainers to show. If there are too many, return those with the most and those with the least trust."""
+    if len(summary.trainers) <= MAX_TRAINERS:
+        return list(summary.trainers)
+    ranked = sorted(summary.trainers, key=lambda trainer: -(trainer.trust[-1] or 0.0) if trainer.trust else 0.0)
+    half = MAX_TRAINERS // 2
+    return [*ranked[:half], *ranked[-half:]]
+
+
+def _draw_all(summary: ChainSummary, reasons: Sequence[str], output: Path) -> Iterator[tuple[str, str]]:
+    """Write each picture that has data as PNG and SVG. Yield the picture's title and its file name without suffix."""
+    rows = summary.blocks
+    metric = choose_metric(rows)
+    is_share = metric == "accuracy"
+    quality = [("test set, after the block", [row.test.get(metric) for row in rows])]
+    if is_share:
+        quality.append(("validators' median, before it", [row.validators_accuracy for row in rows]))
+    updates = [("accepted", [row.accepted for row in rows])]
+    if any(row.unused for row in rows):
+        updates.append(("unused", [row.unused for row in rows]))
+    updates += [(_name(reason), [row.rejected.get(reason, 0) for row in rows]) for reason in reasons]
+    sizes = [
+        ("updates' payload", [row.payload_bytes / 1000 for row in rows]),
+        ("log", [row.log_bytes / 1000 for row in rows]),
+    ]
+    certified_s = itertools.pairwise([0.0, *(row.virtual_s for row in rows)])
+    times = [
+        ("until the last decided update had its median vote", [row.decided_s for row in rows]),
+        (
+            "between two certificates (virtual)",
+            [None if now is None else now - (last or 0) for last, now in certified_s],
+        ),
+    ]
+    trust = [(trainer.name, trainer.trust) for trainer in choose_trainers(summary)]
+    charts: tuple[tuple[str, str, str, Sequence[tuple[str, Sequence[float | None]]], int], ...] = (
+        (
+            re.sub(r"[^A-Za-z0-9_]+", "-", metric),  # a task can choose any name
+            f"{_name(metric).capitalize()} by block",
+            *(("accuracy (%)", quality, 100) if is_share else (_name(metric), quality, 1)),
+        ),
+        ("trust", "Trust by block", "share of all trust (%)", trust, 100),
+        ("updates", "Updates by outcome", "updates per block", updates, 1),
+        ("bytes", "Bytes by block", "kB per block", sizes, 1),
+        ("time", "Time by block", "s", times, 1),
+    )
+    for name, title, unit, curves, factor in charts:
+        lines = []
+        for curve, values in curves:
+            points = [(height, factor * value) for height, value in enumerate(values, 1) if value is not None]
+            if points:
+                lines.append(Line(curve, [x for x, _ in points], [y for _, y in points]))
+        if lines:
+            draw_lines(AxisLabels(title, "height", unit, whole_x=True), [Panel("", tuple(lines))], output / name)
+            yield title, name
+
+
+def _name_contributions(summary: ChainSummary) -> list[tuple[str, contribution.Contribution]]:
+    """Return the contributions to show, each with the name of its trainer."""
+    names = {trainer.key: trainer.name for trainer in summary.trainers}
+    shown = [] if isinstance(summary.statement, str) else contribution.choose_extremes(summary.statement.contributions)
+    return [(names[item.trainer.hex()], item) for item in shown]
+
+
+def _draw_contributions(summary: ChainSummary, output: Path) -> list[str]:
+    """Write the picture of the contributions if there are any. Return the names of the pictures that were written."""
+    shown = _name_contributions(summary)
+    if not shown:
+        return []
+    unit = "fall of the validators' loss, with one standard error"
+    labels = AxisLabels("Contribution by trainer", unit, "", tuple(name for name, _ in shown))
+    values = [item.value for _, item in shown]
+    errors = [item.error or 0.0 for _, item in shown]
+    draw_bars(labels, values, errors, output / "contribution")
+    return ["contribution"]
+
+
+def _describe_contributions(summary: ChainSummary) -> list[str]:
+    if isinstance(summary.statement, str):
+        return [summary.statement]
+    shown = _name_contributions(summary)
+    lines = [contribution.describe_range(summary.statement)]
+    if shown:
+        rows = [contribution.list_cells(item, name) for name, item in shown]
+        lines += ["", contribution.MEANING, "", *build_table(contribution.TITLES, rows)]
+        lines += ["", "![Contribution by trainer](contribution.png)"]
+    hidden = len(summary.statement.contributions) - len(shown)
+    return [*lines, "", f"{hidden} more trainers are in `report.json`."] if hidden else lines
+
+
+def _build_page(summary: ChainSummary, pictures: Sequence[tuple[str, str]], command: str) -> str:
+    lines = [f"# Chain {summary.chain[:12]}", "", *_build_summary(summary), ""]
+    if summary.notices:
+        lines += ["## Notices", "", *(f"- {sentence}" for sentence in summary.notices), ""]
+    lines += [*_build_outcomes(summary), *_build_rounds(summary)]
+    lines += ["## Trainers", "", *_describe_trainers(summary), ""]
+    lines += ["## Contributions", "", *_describe_contributions(summary), ""]
+    for title, name in pictures:
+        lines += [f"## {title}", "", f"![{title}]({name}.png)", "", f"[as SVG]({name}.svg)", ""]
+    lines += [
+        "## How this page was made",
+        "",
+        f"- Command: `{command}`. It replays the log. To verify the chain itself, use `flobc verify --full`.",
+        "- Files: `blocks.csv` has one line per block, and `trainers.csv` has one line per trainer. `report.json` "
+        "contains the data of both files, and each trainer's trust after each block.",
+        f"- Machine: {describe_machine()}",
+    ]
+    return "\n".join(lines) + "\n"
+
+
+def choose_metric(rows: Sequence[BlockRow]) -> str:
+    """Return the metric that the report shows: the accuracy, or the first metric of a task that has other metrics."""
+    names = dict.fromkeys(name for row in rows for name in row.test)
+    return next((name for name in names if name != "loss"), "loss") if names and "accuracy" not in names else "accuracy"
+
+
+def _build_summary(summary: ChainSummary) -> list[str]:
+    metric = choose_metric(summary.blocks)
+    tests = [(row.test[metric], row.height) for row in summary.blocks if metric in row.test]
+    value, height = (min if metric in ("loss", "perplexity") else max)(
+        tests, key=lambda test: test[0], default=(0.0, 0)
+    )
+    form = ".2%" if metric == "accuracy" else ".4f"
+    rows = [
+        ("task", summary.task),
+        ("trainers, validators", f"{len(summary.trainers)}, {summary.validators}"),
+        ("synchronisation, trust, rule", f"{summary.scheme}, {summary.policy}, {summary.rule}"),
+        ("blocks", str(len(summary.blocks))),
+        ("head", f"`{summary.head}`"),
+        (f"test {_name(metric)} of the last model", f"{tests[-1][0]:{form}}" if tests else "not measured"),
+        ("best", f"{value:{form}} after block {height}" if tests else "-"),
+        ("updates accepted", str(sum(row.accepted for row in summary.blocks))),
+        ("payload in all", f"{sum(row.payload_bytes for row in summary.blocks):,} bytes"),
+        ("log in all", f"{sum(row.log_bytes for row in summary.blocks):,} bytes"),
+    ]
+    if summary.blocks and summary.blocks[-1].virtual_s is not None:
+        rows.append(("virtual time", f"{summary.blocks[-1].virtual_s:.1f} s"))
+    return build_table(("what", "found"), rows)
+
+
+def _build_outcomes(summary: ChainSummary) -> list[str]:
+    rows = [*summary.outcomes.items(), *((f"also marked as a {mark}", count) for mark, count in summary.marks.items())]
+    lines = ["## What happened to the updates", ""]
+    lines += [*build_table(("outcome", "updates"), [(name, str(count)) for name, count in rows]), ""]
+    levels = Counter(Backstop[row.backstop.upper()] for row in summary.blocks)
+    if set(levels) - {Backstop.NONE}:
+        backstop_rows = [(BACKSTOPS[level], str(count)) for level, count in sorted(levels.items())]
+        lines += [*build_table(("backstop", "blocks"), backstop_rows), ""]
+    return lines
+
+
+def _build_rounds(summary: ChainSummary) -> list[str]:
+    closings = Counter(row.closing for row in summary.blocks)
+    refused: Counter[str] = Counter()
+    for row in summary.blocks:
+        refused.update(row.rejected)
+    lines = ["## How rounds closed", ""]
+    lines += build_table(
+        ("closed by", "blocks"), [(_name(name), str(count)) for name, count in sorted(closings.items())]
+    )
+    lines += ["", "## Why updates were rejected", ""]
+    if not refused:
+        return [*lines, "No update was rejected.", ""]
+    rows = [(_name(reason), str(count)) for reason, count in sorted(refused.items())]
+    return [*lines, *build_table(("reason", "updates"), rows), ""]
+
+
+def _name(word: str) -> str:
+    return word.replace("_", " ")
+
+
+def _describe_trainers(summary: ChainSummary) -> list[str]:
+    rows = [
+        (
+            f"{trainer.name} ({trainer.attack})" if trainer.attack else trainer.name,
+            f"`{trainer.key[:16]}`",
+            "-" if not trainer.trust or trainer.trust[-1] is None else f"{trainer.trust[-1]:.2%}",
+            f"{trainer.mean_weight:.2%}",
+            str(trainer.accepted),
+            str(trainer.rejected),
+            *([f"{trainer.epsilon:.4g}"] if trainer.epsilon is not None else []),
+        )
+        for trainer in choose_trainers(summary)
+    ]
+    titles = ("trainer", "key", "trust at the end", "mean weight", "accepted", "rejected", "spent epsilon")
+    lines = build_table(titles[: len(rows[0])] if rows else titles, rows)
+    hidden = len(summary.trainers) - len(rows)
+    if hidden > 0:
+        lines += ["", f"{hidden} more, between the most and the least trusted, are in `trainers.csv`."]
+    return lines

@@ -1,0 +1,247 @@
+"""Draw the pictures of reports, as PNG and SVG: lines with confidence intervals, and heat maps.
+
+The same data always give the same bytes.
+"""
+
+from __future__ import annotations
+
+import io
+import itertools
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import matplotlib as mpl
+import numpy as np
+import numpy.typing as npt
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
+from matplotlib.ticker import MaxNLocator
+
+from flobc.adapters.filesystem.atomic_files import write_atomically
+
+_DOTS_PER_INCH = 130
+INK = "#18202b"
+BACKGROUND = "#ffffff"
+"""Colours of text and axes, and of the background. No line or cell uses them, so web pages can replace them."""
+_STYLE: dict[Any, Any] = {
+    **dict.fromkeys(("text.color", "axes.labelcolor", "axes.edgecolor", "xtick.color", "ytick.color"), INK),
+    "font.size": 9,
+    "axes.grid": True,
+    "grid.alpha": 0.3,
+    "svg.hashsalt": "flobc",
+    "svg.fonttype": "none",
+}
+_MARKERS = ("o", "s", "^", "D", "v", "P", "X", "*", "<", ">")
+_DASHES = ("-", "--", ":", "-.")
+_FEW = 40
+"""Lines with more points than this get no markers."""
+_MAX_COLUMNS = 3
+_PANEL_INCHES = (5.5, 4.2)
+_CELL_INCHES = (0.75, 0.34)
+_GALLERY_INCHES = (5.5, 0.5)
+_FRAME = ((0, 0), (1, 0), (1, 0), (0, 0))
+"""Width of the white lines between images, in pixels."""
+_DARK_BELOW = 0.45
+"""Cells below this share of the colour scale (viridis) get white text, because they are too dark for black text."""
+
+
+@dataclass(frozen=True)
+class AxisLabels:
+    """Title and axis labels, with units.
+
+    ``names``: the texts at the ticks, if an axis has no numbers. ``whole_x``: whether x is a count, so that its ticks
+    are whole numbers.
+    """
+
+    title: str
+    x: str
+    y: str
+    names: tuple[str, ...] = ()
+    whole_x: bool = False
+    log_x: bool = False
+    log_y: bool = False
+
+
+@dataclass(frozen=True)
+class Line:
+    """One line of a panel. ``intervals`` has the ends of each point's confidence interval, or None.
+
+    With ``bars``, each point has its own error bar. Otherwise the intervals form a band along the line.
+    """
+
+    name: str
+    xs: Sequence[float]
+    ys: Sequence[float]
+    intervals: Sequence[tuple[float, float] | None] = ()
+    bars: bool = False
+
+
+@dataclass(frozen=True)
+class Panel:
+    """One of several charts side by side."""
+
+    title: str
+    lines: tuple[Line, ...]
+
+
+@dataclass(frozen=True)
+class HeatPanel:
+    """A table with coloured cells. ``values``: a number for each row and column, or None if it is missing."""
+
+    title: str
+    rows: tuple[str, ...]
+    columns: tuple[str, ...]
+    values: tuple[tuple[float | None, ...], ...]
+
+
+@dataclass(frozen=True)
+class Gallery:
+    """Rows of equally large images. **Shapes**: ``rows`` (N, H, W) or (N, H, W, 3) each, with values from 0 to 255."""
+
+    title: str
+    rows: Mapping[str, npt.NDArray[np.uint8]]
+
+
+@contextmanager
+def drawing(width: float, height: float) -> Iterator[Figure]:
+    """Yield an empty figure in the style of all reports; the size is in inches."""
+    with mpl.rc_context(_STYLE):
+        yield Figure(figsize=(width, height), layout="constrained")
+
+
+def save(figure: Figure, kind: str) -> bytes:
+    """Return a figure as the bytes of a file; call this within ``drawing``."""
+    data = io.BytesIO()
+    metadata = {"Date": None} if kind == "svg" else {"Software": None}
+    figure.savefig(data, format=kind, dpi=_DOTS_PER_INCH, metadata=metadata)
+    return data.getvalue()
+
+
+def _write(figure: Figure, path: Path) -> None:
+    for kind in ("png", "svg"):
+        write_atomically(path.with_name(f"{path.name}.{kind}"), [save(figure, kind)])
+
+
+def draw_lines(labels: AxisLabels, panels: Sequence[Panel], path: Path) -> None:
+    """Write line charts side by side to ``path`` with the suffixes .png and .svg. All have the same y scale."""
+    columns = min(len(panels), _MAX_COLUMNS)
+    rows = math.ceil(len(panels) / columns)
+    with drawing(_PANEL_INCHES[0] * columns, _PANEL_INCHES[1] * rows) as figure:
+        figure.suptitle(labels.title)
+        places = figure.subplots(rows, columns, squeeze=False, sharey=True)
+        for axes, panel in itertools.zip_longest(places.flat, panels):
+            if panel is None:
+                axes.set_visible(False)
+            else:
+                _draw_panel(axes, labels, panel)
+        _write(figure, path)
+
+
+def _draw_panel(axes: Axes, labels: AxisLabels, panel: Panel) -> None:
+    if labels.log_x:
+        axes.set_xscale("log")
+        places = sorted({x for line in panel.lines for x in line.xs})
+        axes.set_xticks(places, [f"{tick:g}" for tick in places])
+        axes.minorticks_off()
+    if labels.log_y:
+        axes.set_yscale("log")
+    for tick, line in enumerate(panel.lines):
+        _draw_line(axes, line, tick)
+    axes.set_title(panel.title)
+    axes.set_xlabel(labels.x)
+    axes.set_ylabel(labels.y)
+    axes.yaxis.set_tick_params(labelleft=True)
+    if labels.whole_x:
+        axes.xaxis.set_major_locator(MaxNLocator(integer=True))
+    if labels.names:
+        axes.set_xticks(range(len(labels.names)), labels.names, rotation=30 if len(labels.names) > 4 else 0)
+    if any(line.name for line in panel.lines):
+        axes.legend(fontsize=8)
+
+
+def _draw_line(axes: Axes, line: Line, index: int) -> None:
+    colour = f"C{index % 10}"
+    dash = _DASHES[index // 10 % len(_DASHES)]
+    marker = _MARKERS[index % len(_MARKERS)]
+    ends = [end or (y, y) for end, y in zip(line.intervals or [None] * len(line.xs), line.ys, strict=True)]
+    if line.bars:
+        style = f"{marker}{dash}"
+        # rounding must not make a length negative
+        lengths = [[max(0.0, y - low) for (low, _), y in zip(ends, line.ys, strict=True)]]
+        lengths += [[max(0.0, high - y) for (_, high), y in zip(ends, line.ys, strict=True)]]
+        axes.errorbar(line.xs, line.ys, lengths, fmt=style, capsize=4, color=colour, label=line.name, markersize=5)
+        return
+    few = marker if len(line.xs) <= _FEW else ""
+    axes.plot(line.xs, line.ys, dash, marker=few, markersize=3, color=colour, label=line.name)
+    if any(low < high for low, high in ends):
+        low, high = zip(*ends, strict=True)
+        axes.fill_between(line.xs, low, high, color=colour, alpha=0.15, linewidth=0)
+
+
+def draw_bars(labels: AxisLabels, values: Sequence[float], errors: Sequence[float], path: Path) -> None:
+    """Write horizontal bars with error lines to ``path`` with the suffixes .png and .svg; ``labels`` names them."""
+    with drawing(_PANEL_INCHES[0], _CELL_INCHES[1] * len(values) + 1) as figure:
+        axes = figure.subplots()
+        axes.barh(
+            range(len(values)), values, xerr=errors, color=["C1" if value < 0 else "C0" for value in values], ecolor=INK
+        )
+        axes.set_yticks(range(len(values)), labels.names, parse_math=False)
+        axes.invert_yaxis()
+        axes.set(title=labels.title, xlabel=labels.x, ylabel=labels.y)
+        _write(figure, path)
+
+
+def draw_heat(labels: AxisLabels, panels: Sequence[HeatPanel], path: Path) -> None:
+    """Write heat maps side by side to ``path`` with the suffixes .png and .svg. All have the same colour scale."""
+    all_values = [value for panel in panels for row in panel.values for value in row if value is not None]
+    low, high = (min(all_values), max(all_values)) if all_values else (0.0, 1.0)
+    max_columns, max_rows = (max(len(getattr(panel, name)) for panel in panels) for name in ("columns", "rows"))
+    width = (_CELL_INCHES[0] * max_columns + 2) * len(panels)
+    with drawing(max(width, 6), max(_CELL_INCHES[1] * max_rows + 2, 3)) as figure:
+        figure.suptitle(labels.title)
+        places = figure.subplots(1, len(panels), squeeze=False)
+        image = None
+        for axes, panel in zip(places.flat, panels, strict=True):
+            values = [[math.nan if value is None else value for value in row] for row in panel.values]
+            image = axes.imshow(values, aspect="auto", cmap="viridis", vmin=low, vmax=high)
+            _write_cells(axes, panel, low, high)
+            axes.set_title(panel.title)
+            axes.set_xlabel(labels.x)
+        places.flat[0].set_ylabel(labels.y)
+        if image is not None:
+            figure.colorbar(image, ax=places.ravel().tolist(), label=labels.title)
+        _write(figure, path)
+
+
+def draw_images(title: str, galleries: Sequence[Gallery], path: Path) -> None:
+    """Write galleries side by side to ``path`` with the suffixes .png and .svg."""
+    maximum = max(len(gallery.rows) for gallery in galleries)
+    with drawing(_GALLERY_INCHES[0] * len(galleries) + 1, _GALLERY_INCHES[1] * maximum + 1) as figure:
+        figure.suptitle(title)
+        for axes, gallery in zip(figure.subplots(1, len(galleries), squeeze=False).flat, galleries, strict=True):
+            framed = [np.pad(images, _FRAME[: images.ndim], constant_values=255) for images in gallery.rows.values()]
+            height = framed[0].shape[1]
+            axes.imshow(np.concatenate([np.concatenate(list(images), axis=1) for images in framed]), cmap="gray")
+            axes.set_yticks([height * (index + 0.5) for index in range(len(framed))], list(gallery.rows))
+            axes.set_xticks([])
+            axes.grid(visible=False)
+            axes.set_title(gallery.title)
+        _write(figure, path)
+
+
+def _write_cells(axes: Axes, panel: HeatPanel, low: float, high: float) -> None:
+    axes.grid(visible=False)
+    axes.set_xticks(range(len(panel.columns)), panel.columns, rotation=40, ha="right", rotation_mode="anchor")
+    axes.set_yticks(range(len(panel.rows)), panel.rows)
+    for index, row in enumerate(panel.values):
+        for column, value in enumerate(row):
+            if value is None:
+                axes.text(column, index, "none", ha="center", va="center", fontsize=7, color="tab:red")
+                continue
+            share = (value - low) / (high - low) if high > low else 1.0
+            colour = "white" if share < _DARK_BELOW else "black"
+            axes.text(column, index, f"{value:.3g}", ha="center", va="center", fontsize=7, color=colour)

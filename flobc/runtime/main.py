@@ -1,0 +1,199 @@
+"""The main function of every service: help, settings, logging, signals and exit codes."""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import logging
+import os
+import signal
+import stat
+import sys
+import threading
+import time
+from argparse import ArgumentParser, RawDescriptionHelpFormatter
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TextIO, TypeVar
+
+from pydantic.fields import FieldInfo
+
+from flobc.adapters.kafka import TASK_LOGGER
+from flobc.errors import FlobcError, UsageError, describe_origin, find_own_code
+from flobc.memory import RELEASE_S, keep_freed_memory, release_freed_memory
+from flobc.ports.telemetry import get_current_trace, get_span_id, get_trace_id
+from flobc.report.tables import describe_machine
+from flobc.runtime.credentials import ACCESS_FIELDS
+from flobc.runtime.event_loop import EventLoop
+from flobc.runtime.settings import FILE_OPTION, FILE_VARIABLE, ProgramSettings, load_settings
+from flobc.version import __version__
+
+S = TypeVar("S", bound=ProgramSettings)
+
+EXIT_USAGE = 2
+EXIT_STOPPED = 4
+DRAIN_S = 10.0
+"""How long a service may take to stop after a signal. Then the process is killed, which is as safe as a crash."""
+EXTRA_FIELDS = ("chain", "height", "update", "linked_trace_ids")
+
+logger = logging.getLogger("flobc")
+
+
+class JsonFormatter(logging.Formatter):
+    """Formats a log record as one line of JSON, with chain, height, update and trace if they are known."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        """Return the line."""
+        line = {
+            "time": time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created)) + f".{int(record.msecs):03d}Z",
+            "level": record.levelname.lower(),
+            "logger": record.name,
+            "message": record.getMessage(),
+        }
+        line |= {name: getattr(record, name) for name in EXTRA_FIELDS if hasattr(record, name)}
+        trace = getattr(record, "trace", "") or get_current_trace()
+        if trace:
+            line |= {"trace_id": get_trace_id(trace), "span_id": get_span_id(trace)}
+        if record.exc_info:
+            line["error"] = self.formatException(record.exc_info)
+        return json.dumps(line)
+
+
+def serve(
+    program: str,
+    description: str,
+    kind: type[S],
+    run: Callable[[S, EventLoop], None],
+    prepare_worker: Callable[[], None] = lambda: None,
+    arguments: Sequence[str] | None = None,
+    workers: int | None = None,
+) -> int:
+    """Run a service until SIGTERM or SIGINT. Return the exit code: 0 after a signal, 2 for wrong settings.
+
+    ``workers``: number of worker threads (default: one per core).
+    """
+    parser = ArgumentParser(
+        program, description=describe_settings(description, kind), formatter_class=RawDescriptionHelpFormatter
+    )
+    default = os.environ.get(FILE_VARIABLE) or None
+    parser.add_argument(FILE_OPTION, type=Path, default=default, metavar="PATH", help="a file with settings")
+    file = parser.parse_args(arguments).settings
+    try:
+        settings = load_settings(kind, file)
+        set_up_logging(settings.log_level)
+        keep_freed_memory()
+        loop = EventLoop(prepare_worker, workers)
+        pause_ms = round(1000 * RELEASE_S)
+        loop.scheduler.call_later(pause_ms, lambda: loop.repeat(release_freed_memory, pause_ms))
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, lambda *_: _end(program, loop))
+        logger.info("%s starts on %s", program, describe_machine())
+        loop.metrics.set("flobc_build_info", 1, version=__version__, role=program.removeprefix("flobc-"))
+        if settings.metrics:
+            logger.info("serving metrics on %s", loop.metrics.serve(settings.metrics))
+        try:
+            run(settings, loop)
+        finally:
+            loop.metrics.close()
+    except UsageError as error:
+        print(f"{program}: {error}", file=sys.stderr, flush=True)
+        return EXIT_USAGE
+    except FlobcError as error:
+        print(f"{program}: {error}", file=sys.stderr, flush=True)
+        return EXIT_STOPPED
+    except Exception as error:
+        if find_own_code(error) is None:  # a bug in flobc: show the traceback
+            raise
+        print(f"{program}: The task's own code failed ({describe_origin(error)}).", file=sys.stderr, flush=True)
+        return EXIT_USAGE
+    logger.info("%s ends", program)
+    return 0
+
+
+def _end(program: str, loop: EventLoop) -> None:
+    """Stop the loop, and end the process if that takes too long."""
+    if loop.stopping.is_set():
+        return
+    loop.stop()
+
+    def give_up() -> None:
+        logger.warning("%s did not stop within %.0f s and is now ended", program, DRAIN_S)
+        logging.shutdown()
+        os._exit(0)
+
+    timer = threading.Timer(DRAIN_S, give_up)
+    timer.daemon = True
+    timer.start()
+
+
+MAX_LOG_BYTES = 16 * 1024 * 1024
+"""If stderr is a file, as under ``flobc up``, the file keeps its newest half when it reaches this size."""
+_LINES_PER_CHECK = 1_000
+
+
+class BoundedHandler(logging.StreamHandler[TextIO]):
+    """Writes log lines to stderr. If that is a file, the handler limits its size."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._lines = 0
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Write a line."""
+        super().emit(record)
+        self._lines += 1
+        if self._lines % _LINES_PER_CHECK == 0:
+            with suppress(OSError, ValueError):  # stderr is closed, or is no file
+                cut_log(self.stream.fileno())
+
+
+def cut_log(file: int) -> None:
+    """Keep only the newest half of a log file above ``MAX_LOG_BYTES``. Do nothing if ``file`` is not open to append."""
+    is_appended = fcntl.fcntl(file, fcntl.F_GETFL) & os.O_APPEND
+    if not is_appended or not stat.S_ISREG(os.fstat(file).st_mode) or os.fstat(file).st_size < MAX_LOG_BYTES:
+        return
+    with open(f"/dev/fd/{file}", "rb") as old:
+        old.seek(-MAX_LOG_BYTES // 2, os.SEEK_END)
+        old.readline()  # the rest of a line
+        kept = old.read()
+    os.ftruncate(file, 0)
+    os.write(file, kept)
+
+
+def set_up_logging(level: str) -> None:
+    """Write the log as JSON lines to stderr. Libraries log only warnings and errors.
+
+    Kafka's client logs only failures of its own tasks. Otherwise it would log many times a second that a broker is
+    missing, which the services report anyway.
+    """
+    handler = BoundedHandler()
+    handler.setFormatter(JsonFormatter())
+    logging.basicConfig(level=logging.WARNING, handlers=[handler], force=True)
+    logging.getLogger("kafka").setLevel(logging.CRITICAL)
+    logging.getLogger(TASK_LOGGER).setLevel(logging.ERROR)
+    if level not in logging.getLevelNamesMapping():
+        raise UsageError(f"FLOBC_LOG_LEVEL {level!r} is not a log level; choose DEBUG, INFO, WARNING or ERROR.")
+    logger.setLevel(level)
+
+
+def describe_settings(description: str, kind: type[ProgramSettings]) -> str:
+    """Return a service's help text, with the name, meaning and default of every variable."""
+    fields = kind.model_fields
+    lines = [
+        description,
+        "",
+        f"Settings, from the environment or from lines NAME=VALUE in the file PATH or {FILE_VARIABLE}:",
+        *(_describe_setting(name, fields[name]) for name in fields if name not in ACCESS_FIELDS),
+        "",
+        "Authentication to Kafka, Redis and gRPC (default: no TLS, no passwords):",
+        *(_describe_setting(name, fields[name]) for name in fields if name in ACCESS_FIELDS),
+    ]
+    return "\n".join(lines) + "\n"
+
+
+def _describe_setting(name: str, field: FieldInfo) -> str:
+    description = f"  FLOBC_{name.upper():<19} {field.description}"
+    if field.default is None:
+        return description
+    return f"{description} (required)" if field.is_required() else f"{description} (default {field.default!r})"

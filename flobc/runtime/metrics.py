@@ -1,0 +1,389 @@
+"""Metrics that every service derives from the chain's log."""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import time
+from collections import deque
+from collections.abc import Iterable, Sequence
+
+from flobc.chain.contribution import Account, ContributionTotals, estimate_block
+from flobc.chain.notices import KINDS, Kind, Notice, NoticeWatch
+from flobc.chain.privacy_budget import compute_spending
+from flobc.ports.telemetry import Meter
+from flobc.protocol.blocks import Backstop, Block, Decision, Reason
+from flobc.protocol.consensus.machine import Step
+from flobc.protocol.consensus.state import ChainState, get_active_trainers
+from flobc.protocol.genesis import SCORE_ONE, Genesis, get_chain_id, get_quorum
+from flobc.protocol.messages import (
+    Assessment,
+    BaseReport,
+    Evidence,
+    Mark,
+    Ready,
+    RoundResult,
+    Seal,
+    UpdateHeader,
+    decode_record,
+    read_record,
+)
+from flobc.protocol.trust_policies import compute_trust_shares
+
+logger = logging.getLogger(__name__)
+
+MAX_VALIDATORS = 64
+MAX_TRAINERS = 32
+"""Limit for the number of trainers with their own time series. Quantiles describe the other trainers."""
+OTHER = "other"
+_DIGITS = 8
+
+
+def build_validator_names(keys: Sequence[bytes]) -> dict[bytes, str]:
+    """Return each validator's name for metrics, which is its position in the genesis.
+
+    Positions from ``MAX_VALIDATORS`` on share one name.
+    """
+    return {key: str(index) if index < MAX_VALIDATORS else OTHER for index, key in enumerate(keys)}
+
+
+QUANTILES = (0.0, 0.25, 0.5, 0.75, 1.0)
+TOPS = (1, 3, 10)
+CONTRIBUTION_BLOCKS = 50
+"""The metric of contributions covers so many of the newest blocks. A service that has just started knows fewer."""
+
+
+def name_outcome(decision: Decision) -> str:
+    """Return an update's outcome as a label: accepted, rejected, left_out or unused."""
+    if decision.is_left_out:
+        return "left_out"
+    if decision.is_rejected:
+        return "rejected"
+    return "accepted" if decision.reason is Reason.ACCEPTED else "unused"
+
+
+def count_notices(meter: Meter, notices: Sequence[Notice]) -> None:
+    """Set the number of notices of each kind."""
+    for kind in KINDS:
+        meter.set("flobc_notices", sum(notice.kind == kind for notice in notices), kind=kind)
+
+
+class TrustGauges:
+    """Sets metrics of learning and trust after each block."""
+
+    def __init__(self, meter: Meter, validators: dict[bytes, str]) -> None:
+        self._meter = meter
+        self._validators = validators
+        self._trainers: dict[bytes, str] = {}
+        self._accounts: deque[list[tuple[bytes, Account]]] = deque(maxlen=CONTRIBUTION_BLOCKS)
+
+    def on_reports(self, reports: dict[bytes, BaseReport]) -> None:
+        """Record the loss and accuracy that each validator reports for the newest model."""
+        for key, report in reports.items():
+            name = self._validators[key]
+            if name != OTHER:
+                self._meter.set("flobc_validator_loss", report.loss / SCORE_ONE, validator=name)
+                self._meter.set("flobc_validator_accuracy_ratio", report.accuracy / SCORE_ONE, validator=name)
+
+    def on_block(self, state: ChainState, *, live: bool) -> None:
+        """Record the newest certified block, and the trainers' trust after it.
+
+        Count the block's updates only if ``live``.
+        """
+        header = state.head.header
+        decisions = state.head.body.decisions
+        if header.loss is not None:
+            self._meter.set("flobc_model_loss", header.loss / SCORE_ONE)
+        if header.accuracy is not None:
+            self._meter.set("flobc_model_accuracy_ratio", header.accuracy / SCORE_ONE)
+        if decisions:
+            scores = sorted(decision.score for decision in decisions)
+            self._set_quantiles("flobc_score_ratio", [score / SCORE_ONE for score in scores])
+        self._set_tops("flobc_weight_top_share_ratio", divide_whole(decision.share for decision in decisions))
+        self._set_trust(state)
+        if state.params.scoring.mode == "joint":
+            self._set_contributions(state)
+        if live:
+            self._count(state.head)
+
+    def _set_trust(self, state: ChainState) -> None:
+        by_trainer = compute_trust_shares(state.params.trust, state.core.trust)
+        shares = sorted(by_trainer.values())
+        if not shares:
+            return
+        self._set_quantiles("flobc_trust_share_ratio", shares)
+        self._set_tops("flobc_trust_top_share_ratio", shares)
+        self._meter.set("flobc_trust_gini_ratio", compute_gini(shares))
+        for key, share in by_trainer.items():
+            name = self._name(key)
+            if name != OTHER:
+                self._meter.set("flobc_trainer_trust_share_ratio", share, trainer=name)
+        for key, epsilon in compute_spending(state).items():
+            name = self._name(key)
+            if name != OTHER:
+                self._meter.set("flobc_trainer_epsilon", epsilon, trainer=name)
+
+    def _set_contributions(self, state: ChainState) -> None:
+        estimates = estimate_block(state.genesis, state.head)
+        self._accounts.append([(key, account) for key, account in estimates if self._name(key) != OTHER])
+        tally = ContributionTotals(state.genesis)
+        tally.add(itertools.chain.from_iterable(self._accounts))
+        values = {item.trainer: item.value for item in tally.rank()}
+        for key, name in itertools.islice(self._trainers.items(), MAX_TRAINERS):
+            self._meter.set("flobc_trainer_contribution", values.get(key, 0.0), trainer=name)
+
+    def _count(self, block: Block) -> None:
+        for decision in block.body.decisions:
+            name = self._name(decision.trainer)
+            self._meter.add("flobc_trainer_updates_total", trainer=name, outcome=name_outcome(decision))
+            # This is rare, and ``increase()`` would miss the first one if the counter did not start at 0.
+            self._meter.add("flobc_trainer_updates_total", 0, trainer=name, outcome="left_out")
+
+    def _name(self, key: bytes) -> str:
+        """Return a trainer's name for metrics: the beginning of its key. Trainers after ``MAX_TRAINERS`` share a name.
+
+        The name does not change when other trainers join. A number in a sorted list would change.
+        """
+        return self._trainers.setdefault(key, key.hex()[:_DIGITS] if len(self._trainers) < MAX_TRAINERS else OTHER)
+
+    def _set_quantiles(self, name: str, ordered: Sequence[float]) -> None:
+        for quantile in QUANTILES:
+            self._meter.set(name, get_quantile(ordered, quantile), quantile=f"{quantile:g}")
+
+    def _set_tops(self, name: str, shares: Sequence[float]) -> None:
+        for top in TOPS:
+            if shares:
+                self._meter.set(name, sum(shares[-top:]), top=str(top))
+
+
+def divide_whole(amounts: Iterable[int]) -> list[float]:
+    """Return each amount's share of the sum, in ascending order. Return an empty list if the sum is 0."""
+    ordered = sorted(amounts)
+    whole = sum(ordered)
+    return [amount / whole for amount in ordered] if whole > 0 else []
+
+
+def get_quantile(ordered: Sequence[float], quantile: float) -> float:
+    """Return the value at a quantile. If the quantile lies between two values, return the lower one."""
+    return ordered[int(quantile * (len(ordered) - 1))]
+
+
+def compute_gini(ordered: Sequence[float]) -> float:
+    """Return the Gini coefficient of shares in ascending order: 0 if all are equal, near 1 if one trainer has all."""
+    count = len(ordered)
+    weighted = sum(index * share for index, share in enumerate(ordered, 1))
+    return max(0.0, (2 * weighted - (count + 1) * sum(ordered)) / (count * sum(ordered)))
+
+
+SHOWN_DIGITS = 16
+"""Number of hexadecimal digits that a log line shows of a head's digest. They are enough to distinguish two heads."""
+HEARD_ROUNDS = 5
+"""A validator counts as heard if it sent a message in the last rounds. This is the number of these rounds."""
+_LATE_RULES = ("ROUND-13", "ROUND-14", "ROUND-15", "JOINT-5")
+"""Rules that a correct ready, seal or assessment breaks if it arrives after a quorum has gone on. This is normal."""
+_LATE_TYPES = (3, 4, 11)
+"""First bytes of readys, seals and assessments (WIRE-10). Of the refused records, only these are decoded again."""
+
+
+def describe_chain(meter: Meter, genesis: Genesis) -> None:
+    """Set metrics that describe the genesis. Queries can join these metrics with others."""
+    params = genesis.params
+    meter.set(
+        "flobc_config_info",
+        1,
+        chain=get_chain_id(genesis).hex()[:SHOWN_DIGITS],
+        task=genesis.task,
+        ratio=f"{len(genesis.trainers)}:{len(genesis.validators)}",
+        sync=params.sync.scheme,
+        trust=params.trust.policy,
+        rule=params.aggregation.rule,
+        codec=params.codec,
+    )
+    meter.set("flobc_round_period_seconds", params.sync.period_ms / 1000)
+    meter.set("flobc_validators", len(genesis.validators))
+    meter.set("flobc_quorum", get_quorum(len(genesis.validators)))
+
+
+def note_height(meter: Meter, height: int) -> None:
+    """Set the metrics for the newest certified block: its height, and the time when it became known."""
+    meter.set("flobc_height", height)
+    meter.set("flobc_last_block_timestamp_seconds", time.time())
+
+
+def announce_chain(meter: Meter, genesis: Genesis, height: int) -> None:
+    """Describe the chain and its last known block before the log can be read.
+
+    A service that waits for Kafka or Redis would otherwise export no block, and so the alert ChainStalled would be
+    silent if all services restarted during an outage.
+    """
+    describe_chain(meter, genesis)
+    note_height(meter, height)
+
+
+class StopHeight:
+    """The height at which a trainer or validator stops its work (``FLOBC_ROUNDS``); 0 means that it never stops.
+
+    Without the validators of a quorum, no later block can be certified. The finished chain is still served.
+    """
+
+    def __init__(self, meter: Meter, rounds: int = 0) -> None:
+        self._meter = meter
+        self._rounds = rounds
+        self._is_reached = False
+        meter.set("flobc_finished", 0)
+
+    def is_reached(self, height: int) -> bool:
+        """Return whether the chain has all planned blocks. The first time, this is logged and becomes a metric."""
+        if not self._is_reached and 0 < self._rounds <= height:
+            self._is_reached = True
+            self._meter.set("flobc_finished", 1)
+            logger.info("finished: the chain has the %d planned blocks", self._rounds)
+        return self._is_reached
+
+
+class ChainMetrics:
+    """Turns each step of the chain into metrics. Its methods run on the loop.
+
+    After a restart, a service reads some records again that it has already counted. Until ``live`` is set, records
+    therefore change gauges but no counters. If a ledger's store was wiped, the ledger reads the whole log again.
+    Records that it reads for the second time change no metric. The block of the initial ``state`` counts as new,
+    because its age is unknown.
+    """
+
+    def __init__(self, meter: Meter, state: ChainState) -> None:
+        self._meter = meter
+        self._names = build_validator_names(state.genesis.validators)
+        self._standing = TrustGauges(meter, self._names)
+        self._watch = NoticeWatch(state.genesis)
+        self._told: set[Kind] = set()
+        self._heard: deque[set[bytes]] = deque([set()], maxlen=HEARD_ROUNDS)
+        self._passed_s: float | None = None
+        self._last_s: float | None = None
+        self._newest = state.height
+        self.live = False
+        announce_chain(meter, state.genesis, state.height)
+        self._begin_counters()
+
+    def _begin_counters(self) -> None:
+        """Start counters at 0. Otherwise ``increase()`` in Prometheus's alerts would miss the first increase."""
+        for name in self._names.values():
+            self._meter.add("flobc_ready_mismatches_total", 0, validator=name)
+        for role in ("trainer", "validator"):
+            self._meter.add("flobc_evidence_total", 0, role=role)
+        for reason in Reason:
+            self._meter.add("flobc_updates_decided_total", 0, reason=reason.name.lower())
+        for level in list(Backstop)[1:]:
+            self._meter.add("flobc_backstops_total", 0, level=level.name.lower())
+        for mark in list(Mark)[1:]:
+            self._meter.add("flobc_updates_marked_total", 0, mark=mark.name.lower())
+
+    def on_record(self, step: Step) -> None:
+        """Update metrics after a record that changed the chain's state. Ignore records that are read again."""
+        before = step.before
+        after = step.after
+        has_block = step.committed is not None
+        if after.height < self._newest + has_block:
+            return
+        if after.core.reports is not before.core.reports:
+            self._standing.on_reports(after.core.reports)
+        if has_block:
+            self._end_stage("seal")
+            self._on_block(after)
+        if after.scoring is not None and before.scoring is None:
+            self._end_stage("collect")
+        closed = after.closed
+        if closed is None:
+            return
+        if step.closed is not None:
+            self._end_stage("collect" if before.scoring is None else "score")
+        elif closed.locked is not None and before.closed is not None and before.closed.locked is None:
+            self._end_stage("aggregate")
+            for key, proposal in closed.readys.items():
+                self._compare(key, proposal.result, closed.locked.result)
+            self._heard[-1].update(closed.readys)
+
+    def on_refused(self, step: Step) -> None:
+        """Update metrics after a record that the chain refused."""
+        if step.broken is None or not self.live or step.after.height < self._newest:
+            return
+        self._meter.add("flobc_records_refused_total", rule=step.broken.rule)
+        if step.broken.rule in _LATE_RULES and step.record[0] in _LATE_TYPES:
+            self._on_late(step.after, step.record)
+
+    def _on_late(self, state: ChainState, record: bytes) -> None:
+        """Count a validator as heard even if it is slower than the quorum, and check its result too."""
+        message = read_record(record)
+        if not isinstance(message, Ready | Seal | Assessment) or message.height < state.height:
+            return
+        self._heard[-1].add(message.validator)
+        if isinstance(message, Ready):
+            if state.closed is not None and message.height == state.closed.height:
+                if state.closed.locked is not None:
+                    self._compare(message.validator, message.result, state.closed.locked.result)
+            elif message.height == state.height:
+                self._compare(message.validator, message.result, state.head.result)
+
+    def _compare(self, validator: bytes, result: RoundResult, agreed: RoundResult) -> None:
+        if self.live and result != agreed:
+            self._meter.add("flobc_ready_mismatches_total", validator=self._names[validator])
+
+    def _end_stage(self, stage: str) -> None:
+        now_s = time.monotonic()
+        if self.live and self._passed_s is not None:
+            self._meter.observe("flobc_round_stage_seconds", now_s - self._passed_s, stage=stage)
+        self._passed_s = now_s
+
+    def _on_block(self, state: ChainState) -> None:
+        block = state.head
+        meter = self._meter
+        self._newest = block.height
+        note_height(meter, block.height)
+        meter.set("flobc_updates_pending", len(state.core.pending))
+        meter.set("flobc_trainers", len(state.core.trainers), standing="admitted")
+        meter.set("flobc_trainers", len(get_active_trainers(state)), standing="active")
+        self._heard[-1].update(vote.validator for votes in block.body.votes for vote in votes.votes)
+        self._heard[-1].update(seal.validator for seal in block.certificate)
+        meter.set("flobc_validators_heard", len(set().union(*self._heard)))
+        self._heard.append(set())
+        meter.set("flobc_validators_absent", len(state.core.absent))
+        self._review(block)
+        self._standing.on_block(state, live=self.live)
+        if self.live:
+            self._count(block)
+
+    def _review(self, block: Block) -> None:
+        """Count the chain's notices. Log each new one about the whole chain; trainers log their own."""
+        self._watch.add(block)
+        notices = self._watch.list_notices()
+        count_notices(self._meter, notices)
+        if not self.live:
+            return
+        general = {notice.kind: notice for notice in notices if notice.kind in ("backstop", "validators_differ")}
+        for kind in sorted(general.keys() - self._told):
+            names = {key: f"validator {name}" for key, name in self._names.items() if name != OTHER}
+            logger.warning("%s", general[kind].describe(names))
+        self._told = set(general)
+
+    def _count(self, block: Block) -> None:
+        now_s = time.monotonic()
+        meter = self._meter
+        if self._last_s is not None:
+            meter.observe("flobc_round_seconds", now_s - self._last_s)
+        self._last_s = now_s
+        meter.add("flobc_rounds_closed_total", closing=block.header.closing.name.lower())
+        if block.header.backstop is not Backstop.NONE:
+            meter.add("flobc_backstops_total", level=block.header.backstop.name.lower())
+        for decision in block.body.decisions:
+            meter.add("flobc_updates_decided_total", reason=decision.reason.name.lower())
+            if decision.mark is not Mark.NONE:
+                meter.add("flobc_updates_marked_total", mark=decision.mark.name.lower())
+            meter.observe("flobc_update_staleness_rounds", decision.staleness)
+        for seal in block.certificate:
+            meter.add("flobc_seals_total", validator=self._names[seal.validator])
+        for evidence in block.body.evidence:
+            meter.add("flobc_evidence_total", role=get_convicted_role(evidence))
+
+
+def get_convicted_role(evidence: Evidence) -> str:
+    """Return the role of the node that the evidence convicts: trainer for two update headers, otherwise validator."""
+    return "trainer" if isinstance(decode_record(evidence.first), UpdateHeader) else "validator"

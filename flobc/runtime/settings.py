@@ -1,0 +1,257 @@
+"""The settings of services: variables ``FLOBC_...`` from the environment or a file, read once at the start."""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+from collections.abc import Collection
+from pathlib import Path
+from typing import Any, Literal, TypeVar
+
+from pydantic import BaseModel, Field, ValidationError
+from pydantic_settings import BaseSettings, SettingsConfigDict
+
+from flobc.adapters.grpc import TlsSettings
+from flobc.adapters.kafka import KafkaSettings
+from flobc.adapters.redis.client import RedisSettings
+from flobc.chain.node_shards import ShardAssignment
+from flobc.did_you_mean import suggest
+from flobc.errors import UsageError
+from flobc.runtime.credentials import File, GrpcAccess, KafkaAccess, RedisAccess, validate_access
+
+FILE_OPTION = "--settings"
+FILE_VARIABLE = "FLOBC_SETTINGS"
+_LINE = re.compile(r"(?:export\s+)?([A-Za-z_][A-Za-z0-9_]*)\s*=")
+
+
+def validate_settings_file(path: Path, known: Collection[str]) -> None:
+    """Check that every line sets a ``known`` variable, to find typing errors.
+
+    **Raises** UsageError that names the line but does not quote it, because it may contain a password.
+    """
+    try:
+        lines = path.read_text().splitlines()
+    except (OSError, UnicodeDecodeError) as error:
+        reason = error.strerror if isinstance(error, OSError) else "it is not text"
+        raise UsageError(f"The settings file {path} cannot be read ({reason}); correct its path.") from error
+    for number, line in enumerate(lines, 1):
+        if not line.strip() or line.lstrip().startswith("#"):
+            continue
+        match = _LINE.match(line.strip())
+        if match is None:
+            raise UsageError(f"Line {number} of {path} does not have the form NAME=VALUE; correct it.")
+        if match[1].upper() not in known:
+            near = suggest(match[1].upper(), sorted(known))
+            raise UsageError(f"Line {number} of {path} sets {match[1]}, which is not a setting of any service{near}")
+
+
+KEY_INDEX = "{index}"
+"""Placeholder in FLOBC_KEY. It stands for the trainer's number if a process runs several trainers."""
+
+S = TypeVar("S", bound=BaseSettings)
+_FROM_ENVIRONMENT = SettingsConfigDict(env_prefix="FLOBC_", frozen=True, extra="ignore")
+
+
+class ProgramSettings(GrpcAccess, BaseSettings):
+    """Settings of every service, including the explorer."""
+
+    model_config = _FROM_ENVIRONMENT
+
+    genesis: Path = Field(description="file with the chain's genesis, the same for every node")
+    metrics: str = Field(default="", description="address to serve Prometheus metrics on, HOST:PORT; none if empty")
+    log_level: str = Field(default="INFO", description="DEBUG, INFO, WARNING or ERROR")
+
+
+class ServerSettings(BaseModel):
+    """Settings of services that other services call over gRPC."""
+
+    listen: str = Field(default="127.0.0.1:0", description="address to serve gRPC on")
+
+
+class ServiceSettings(KafkaAccess, ProgramSettings):
+    """Settings of every service that takes part in a chain."""
+
+    data: Path = Field(description="this node's own directory, which must survive restarts")
+    traces_file: Path | None = Field(default=None, description="file to append spans to, one JSON object per line")
+
+
+class LearnerSettings(ServiceSettings):
+    """Settings of trainers and validators: their key and their private shard."""
+
+    key: Path = Field(description="file with this node's secret key (flobc keys new)")
+    index: int = Field(description="number of this node's shard, from 0", ge=0)
+    shards: int = Field(description="number of shards that the data is split into", ge=1)
+    sharding: str = Field(default="iid", description="how the training data is split; see --sharding of flobc run")
+    seed: int = Field(default=0, description="seed of the shards and of this node's training")
+    data_sets: Path | None = Field(default=None, description="directory of the data sets")
+    device: Literal["auto", "cpu", "cuda"] = Field(
+        default="cpu", description="device for training and scoring; auto uses a GPU if there is one"
+    )
+    rounds: int = Field(default=0, description="stop training and voting at the block of this height; 0: never", ge=0)
+    keep_updates: bool = Field(
+        default=False, description="let Kafka keep settled updates, so that old models can be recomputed"
+    )
+
+    def get_place(self) -> ShardAssignment:
+        """Return this node's shard of the data. **Raises** UsageError if there is no such shard."""
+        if self.index >= self.shards:
+            raise UsageError(
+                f"FLOBC_INDEX is {self.index}, but the last shard is {self.shards - 1}; choose a lower index."
+            )
+        return ShardAssignment(self.index, self.shards, self.sharding, self.seed, self.data_sets)
+
+
+class TrainerSettings(LearnerSettings):
+    """A trainer's settings."""
+
+    ledgers: str = Field(description="gRPC addresses of ledgers, HOST:PORT,HOST:PORT")
+    invitation: Path | None = Field(default=None, description="file with the invitation to the chain (flobc invite)")
+    trainers_per_process: int = Field(
+        default=1, description="number N of trainers in this process; the first one uses shard INDEX*N", ge=1
+    )
+    dp_epsilon: float = Field(
+        default=0.0,
+        description="privacy budget; a trainer that has spent it publishes no more updates; 0: the chain's; inf: none",
+        ge=0,
+    )
+    reuse_shards: bool = Field(default=False, description="reuse the first shards for trainers beyond the last shard")
+
+    def list_indices(self) -> range:
+        """Return the numbers of this process's trainers. Each trainer uses the shard with its number.
+
+        With ``reuse_shards``, numbers beyond the last shard start again at shard 0.
+
+        **Raises** UsageError if there are no such shards.
+        """
+        first = self.index * self.trainers_per_process
+        if self.reuse_shards:
+            return range(first, first + self.trainers_per_process)
+        if first >= self.shards:
+            raise UsageError(
+                f"FLOBC_INDEX {self.index} with {self.trainers_per_process} trainers per process starts at shard "
+                f"{first}, but there are only {self.shards} shards; lower FLOBC_INDEX or set more FLOBC_SHARDS."
+            )
+        return range(first, min(first + self.trainers_per_process, self.shards))
+
+    def get_place(self) -> ShardAssignment:
+        """Return the first trainer's shard of the data. **Raises** UsageError if there is no such shard."""
+        first = self.list_indices()[0] % self.shards
+        return ShardAssignment(first, self.shards, self.sharding, self.seed, self.data_sets)
+
+    def get_key_path(self, index: int) -> Path:
+        """Return one trainer's key file. **Raises** UsageError if several trainers would share one key."""
+        text = str(self.key)
+        if self.trainers_per_process > 1 and KEY_INDEX not in text:
+            raise UsageError(
+                f"FLOBC_KEY {text} is a single key, but this process runs {self.trainers_per_process} trainers; give a "
+                f"pattern such as keys/trainer-{KEY_INDEX}."
+            )
+        return Path(text.replace(KEY_INDEX, str(index)))
+
+
+class ValidatorSettings(ServerSettings, LearnerSettings):
+    """A validator's settings."""
+
+    initial_model: Path | None = Field(default=None, description="directory with the chain's first model")
+    validators: str = Field(default="", description="gRPC addresses of other validators, to fetch models from")
+    scorers: int = Field(default=1, description="number of processes that score updates", ge=1)
+    keep_payloads: bool = Field(default=False, description="also keep settled updates on this node's disk")
+    validator_sharding: str = Field(
+        default="iid", description="how the validation data is split; see --validator-sharding of flobc run"
+    )
+
+    def get_place(self) -> ShardAssignment:
+        """Return this validator's shard of the data. **Raises** UsageError if there is no such shard."""
+        return dataclasses.replace(super().get_place(), validator_sharding=self.validator_sharding)
+
+
+class LedgerSettings(ServerSettings, RedisAccess, ServiceSettings):
+    """A ledger's settings."""
+
+    validators: str = Field(description="gRPC addresses of validators, to fetch models from")
+    keep_blocks: int = Field(
+        default=0, description="how many of the newest blocks to keep, in Redis and in Kafka's log; 0 keeps all", ge=0
+    )
+
+
+class ExplorerSettings(ProgramSettings):
+    """An explorer's settings."""
+
+    ledgers: str = Field(description="gRPC addresses of ledgers, HOST:PORT,HOST:PORT")
+    listen: str = Field(default="127.0.0.1:8080", description="address to serve web pages on")
+    data: File = Field(default=None, description="directory of the index; default: a temporary one, deleted at the end")
+    names: File = Field(default=None, description='JSON file with names of trainers: {"PUBLIC KEY": "NAME"}')
+    rounds: int = Field(default=0, description="height at which training ends, to show it; 0: it has no end", ge=0)
+    web_certificate: File = Field(default=None, description="PEM file of the certificate for HTTPS; default: HTTP")
+    web_key: File = Field(default=None, description="PEM file of that certificate's key")
+
+    def get_web_files(self) -> tuple[Path, Path] | None:
+        """Return certificate and key for HTTPS, or None for HTTP. **Raises** UsageError if one is missing."""
+        if (self.web_certificate is None) != (self.web_key is None):
+            raise UsageError("FLOBC_WEB_CERTIFICATE and FLOBC_WEB_KEY require each other; set both, or neither.")
+        return None if self.web_certificate is None or self.web_key is None else (self.web_certificate, self.web_key)
+
+
+class KafkaCommand(KafkaAccess, BaseSettings):
+    """How a command authenticates to Kafka. It reads the same variables as services do, but not the address."""
+
+    model_config = _FROM_ENVIRONMENT
+
+
+class RedisCommand(RedisAccess, BaseSettings):
+    """Like ``KafkaCommand``, for Redis."""
+
+    model_config = _FROM_ENVIRONMENT
+
+
+class GrpcCommand(GrpcAccess, BaseSettings):
+    """Like ``KafkaCommand``, for ledgers and validators."""
+
+    model_config = _FROM_ENVIRONMENT
+
+
+def split_addresses(text: str) -> tuple[str, ...]:
+    """Return the addresses in a comma-separated list."""
+    return tuple(item.strip() for item in text.split(",") if item.strip())
+
+
+def load_settings(kind: type[S], file: Path | None = None) -> S:
+    """Read a service's settings from the environment and from ``file``. The environment has priority.
+
+    **Raises** UsageError that names the first wrong variable, or the variables that contradict each other.
+    """
+    known = (TrainerSettings, ValidatorSettings, LedgerSettings, ExplorerSettings, kind)
+    if file is not None:
+        validate_settings_file(file, {f"FLOBC_{name.upper()}" for each in known for name in each.model_fields})
+    return read_settings(kind, _env_file=file)
+
+
+def read_settings(kind: type[S], **given: Any) -> S:
+    """Return validated settings from the environment and ``given``. **Raises** UsageError, like ``load_settings``."""
+    try:
+        settings = kind(**given)
+    except ValidationError as error:
+        first = error.errors()[0]
+        name = str(first["loc"][0]) if first["loc"] else "?"
+        field = kind.model_fields.get(name)
+        description = f" ({field.description})" if field is not None else ""
+        raise UsageError(
+            f"FLOBC_{name.upper()}{description}: {first['msg'].lower()}; set it and start again."
+        ) from error
+    validate_access(settings)
+    return settings
+
+
+def find_kafka(address: str, client_id: str) -> KafkaSettings:
+    """Return a command's connection settings for Kafka at ``address``, from the environment. **Raises** UsageError."""
+    return read_settings(KafkaCommand, kafka=address).build_kafka(client_id)
+
+
+def find_redis(address: str, prefix: str) -> RedisSettings:
+    """Return a command's connection settings for Redis at ``address``, from the environment. **Raises** UsageError."""
+    return read_settings(RedisCommand, redis=address).build_redis(prefix)
+
+
+def find_tls() -> TlsSettings | None:
+    """Return the files that a command uses for mutual TLS with ledgers and validators. **Raises** UsageError."""
+    return read_settings(GrpcCommand).build_tls()

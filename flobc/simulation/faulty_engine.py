@@ -1,0 +1,275 @@
+"""A simulation: the nodes of :mod:`flobc.simulation.engine`, with a simulated network and faults.
+
+Theory of operation: messages take time, and may be lost, duplicated or reordered. Nodes join, leave, crash and lie, and
+their clocks are wrong. All of this follows from the scenario and its seed, on a virtual clock, so the same scenario
+gives the same chain. Nodes run the same code as in the services and do not know that they are simulated. The simulation
+decides only when messages arrive and which nodes run.
+"""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+from concurrent.futures import Future
+
+from flobc.chain.genesis import derive_identity, derive_operator
+from flobc.errors import FlobcError
+from flobc.memory import sparing_collector
+from flobc.node.chain_followers import Appender, Environment, LiveFollower
+from flobc.node.scorer import Scorer
+from flobc.node.validator import ValidatorNode
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.identity import Identity
+from flobc.protocol.messages import Invitation, Join, UpdateHeader, compute_update_id, countersigning_bytes, sign
+from flobc.simulation.byzantine_validators import choose_accomplices
+from flobc.simulation.churn import list_cuts, plan_churn
+from flobc.simulation.clocks import NodeClock
+from flobc.simulation.distributions import choose_share, draw_share
+from flobc.simulation.engine import EngineDeps, SimulationEngine
+from flobc.simulation.network import Network, Node
+from flobc.simulation.scenario_loader import SimulationSpec, list_joiners
+from flobc.simulation.validators import BatchScorer, VirtualValidator
+
+HEADER_BYTES = 400
+"""Size of an update in the log beyond its payload: its header and the frames of its records."""
+ACK_BYTES = 64
+FLOAT_BYTES = 4
+"""Bytes per value of a model that is sent to a trainer."""
+
+_LAST_HEIGHT = 2**63
+
+
+class FaultyEngine(SimulationEngine):
+    """A simulation with a simulated network, faults and attacks.
+
+    It cannot be resumed, because the state of the network and of the faults is not stored.
+    """
+
+    lags = True
+
+    def __init__(self, simulation: SimulationSpec, deps: EngineDeps) -> None:
+        settings = simulation.settings
+        scenario = simulation.scenario
+        self.network = Network(scenario.network, settings.seed, list_cuts(scenario, settings))
+        self._late = list_joiners(scenario, settings)
+        self._running = {Node("trainer", index) for index in range(settings.trainers) if index not in self._late}
+        self._running |= {Node("validator", index) for index in range(settings.validators)}
+        self._validators: dict[int, VirtualValidator] = {}
+        self._passed: dict[int, ChainState] = {}
+        self._is_over = False
+        super().__init__(settings, deps, scenario)
+        self._accomplices = choose_accomplices(
+            scenario.attacks.validators, settings, deps.federation, self.attacks, self.clock, lambda: self.log.state
+        )
+        self.log.on_append = self._on_append
+        self._awake = self._choose_awake(0)
+
+    def run(self, rounds: int) -> None:
+        """Like ``SimulationEngine.run``. **Raises** FlobcError if the chain stops, or at the scenario's time limit."""
+        with sparing_collector():
+            super().run(rounds)
+
+    def _build_join(self, index: int) -> Join | None:
+        run = self._scenario.run
+        if run.admission == "allowlist" or index not in self._late:
+            return None
+        invited = None if run.admission != "invite" else run.invited or len(self._late)
+        return build_join(self.state.chain, self._deps.federation.trainers[index], self._settings.seed, invited)
+
+    def _start_nodes(self) -> None:
+        plan_churn(self._scenario, self._settings, self.clock, self._start, self._end)
+        self.clock.call_later(self._scenario.run.time_limit, self._give_up)
+        for index in range(self._settings.validators):
+            if Node("validator", index) in self._running:
+                self._validators[index] = self._build_virtual(index)
+
+    def _give_up(self) -> None:
+        self._is_over = True
+
+    def _is_finished(self) -> bool:
+        if self._is_over:
+            raise FlobcError(self._explain_stop())
+        return self._rounds in self.census.tests
+
+    def _explain_stop(self) -> str:
+        reason = super()._explain_stop()
+        if reason.endswith("lower the learning rate."):
+            return reason
+        when = f"after {self.clock.now_ms / 1000:g} s of virtual time"
+        return f"{reason} ({when}; the scenario shows which nodes were cut off, crashed or silent.)"
+
+    def _start(self, node: Node) -> None:
+        if node in self._running:
+            return
+        self._running.add(node)
+        size_bytes = FLOAT_BYTES * self.state.genesis.model.size
+        now_ms = self.clock.now_ms
+        at_ms = self.network.receive(node, now_ms, size_bytes, "heads", "start", now_ms)
+        begin = self._start_trainer if node.role == "trainer" else self._start_validator
+        self.clock.call_later(at_ms - now_ms, lambda: begin(node))
+
+    def _start_trainer(self, node: Node) -> None:
+        self._on_head(node, self.state)
+
+    def _start_validator(self, node: Node) -> None:
+        """Start a validator with the newest state, and send it all open updates.
+
+        A real validator gets the state from a ledger.
+        """
+        if node not in self._running or node.index in self._validators:
+            return
+        self._validators[node.index] = self._build_virtual(node.index)
+        for header in list(self._open.values()):
+            self._carry_to(node.index, header)
+
+    def _end(self, node: Node) -> None:
+        self._running.discard(node)
+        self.network.forget(node)
+        if node.role == "trainer":
+            self._trainers.stop(node.index)
+        elif node.index in self._validators:
+            self._validators.pop(node.index).stop()
+
+    def _build_virtual(self, index: int) -> VirtualValidator:
+        clocks = self._scenario.clocks
+        seed = self._settings.seed
+        deps = self._deps
+        federation = deps.federation
+        scorer: Scorer = BatchScorer(self._engine, deps.shards.validators[index], federation.genesis)
+        log: Appender = Uplink(self, Node("validator", index))
+        if index in self._accomplices:
+            attack, who = self._accomplices[index]
+            scorer = attack.wrap_scorer(scorer, who)
+            log = attack.wrap_log(log, who)
+        drift_ppm = round(clocks.drift * (2 * draw_share(seed, "drift", index) - 1))
+        offset_ms = round(clocks.offset * (2 * draw_share(seed, "offset", index) - 1))
+        clock = NodeClock(self.clock, lambda: node.step(), drift_ppm, offset_ms)  # noqa: PLW0108 - built below
+        follower = LiveFollower(log, self.state, clock, self.log.offset, self.log.recall)
+        environment = Environment(follower, clock, self.speeds.durations)
+        node = ValidatorNode(environment, federation.validators[index], scorer, deps.stores.seals)
+        return VirtualValidator(node, follower, clock, self.clock, self._scenario.network.poll)
+
+    def _send(self, index: int, header: UpdateHeader) -> int:
+        node = Node("trainer", index)
+        now_ms = self.clock.now_ms
+        update = compute_update_id(header).hex()
+        size_bytes = header.size_bytes + HEADER_BYTES
+        at_ms = self.network.send(node, now_ms, size_bytes, "updates", "update", update)
+        if self.network.is_doubled("update", update):
+            again_ms = self.network.send(node, now_ms, size_bytes, "updates", "update again", update)
+            self.clock.call_later(again_ms - now_ms, lambda: self._arrive(header))
+        return at_ms - now_ms
+
+    def _deliver(self, header: UpdateHeader) -> None:
+        for validator in self._validators:
+            self._carry_to(validator, header)
+
+    def _carry_to(self, validator: int, header: UpdateHeader) -> None:
+        now_ms = self.clock.now_ms
+        size_bytes = header.size_bytes + HEADER_BYTES
+        labels = (compute_update_id(header).hex(), now_ms)
+        at_ms = self.network.receive(Node("validator", validator), now_ms, size_bytes, header.trainer, *labels)
+        self._validators[validator].take_payload(at_ms, header)
+
+    def _ask_to_join(self, index: int, record: bytes) -> None:
+        """Send a trainer's request to join to a validator. The validator writes it to the log."""
+        now_ms = self.clock.now_ms
+        at_ms = self.network.send(Node("trainer", index), now_ms, len(record), "updates", "join", now_ms)
+
+        def relay() -> None:
+            if self._validators:
+                Uplink(self, Node("validator", min(self._validators))).append(b"", record)
+
+        self.clock.call_later(at_ms - now_ms, relay)
+
+    def _on_append(self, offset: int, record: bytes) -> None:
+        now_ms = self.clock.now_ms
+        for index, validator in self._validators.items():
+            node = Node("validator", index)
+            validator.take_record(self.network.receive(node, now_ms, len(record), "log", "log", offset), offset, record)
+
+    def _on_commit(self, state: ChainState) -> None:
+        awake = self._awake
+        self._awake = self._choose_awake(state.height)
+        for index in sorted(awake - self._awake):
+            self._trainers.let_sleep(index)
+        super()._on_commit(state)
+
+    def _spread_head(self, state: ChainState) -> None:
+        """Send the new head to every awake trainer. The simulated network determines when the head arrives."""
+        now_ms = self.clock.now_ms
+        size_bytes = FLOAT_BYTES * state.genesis.model.size
+        for index in sorted(self._awake):
+            node = Node("trainer", index)
+            if node in self._running:
+                at_ms = self.network.receive(node, now_ms, size_bytes, "heads", "head", state.height)
+                self.clock.call_later(at_ms - now_ms, functools.partial(self._on_head, node, state))
+
+    def _on_head(self, node: Node, state: ChainState) -> None:
+        if node in self._running and node.index in self._awake:
+            self._trainers.on_head(node.index, state)
+
+    def _choose_awake(self, height: int) -> frozenset[int]:
+        settings = self._settings
+        return frozenset(
+            choose_share(self._scenario.run.participation, settings.trainers, settings.seed, "awake", height)
+        )
+
+    def _forget_old(self, state: ChainState) -> None:
+        """Evict models, payloads and states that no running validator needs.
+
+        This is called only when a block was certified, because only then every stored model belongs to a block.
+        """
+        self._passed[state.height] = state
+        if not self._validators:
+            return
+        lowest = min(validator.height for validator in self._validators.values())
+        for height in sorted(self._passed):
+            if height <= lowest:
+                self._retention.on_commit(self._passed.pop(height))
+        self.log.forget(min(validator.offset for validator in self._validators.values()))
+
+
+class Uplink:
+    """A validator's connection to the log; records arrive in the order in which they were sent."""
+
+    def __init__(self, simulation: FaultyEngine, node: Node) -> None:
+        self._simulation = simulation
+        self._node = node
+
+    def append(self, key: bytes, value: bytes) -> Future[None]:
+        """Send a record to the log. The returned future completes when the acknowledgement arrives."""
+        network = self._simulation.network
+        clock = self._simulation.clock
+        labels = ("record", clock.now_ms, hashlib.sha256(value).hexdigest())
+        answer: Future[None] = Future()
+
+        def arrive() -> None:
+            self._append(value)
+            back_ms = network.receive(self._node, clock.now_ms, ACK_BYTES, "answers", *labels)
+            clock.call_later(back_ms - clock.now_ms, functools.partial(answer.set_result, None))
+
+        at_ms = network.send(self._node, clock.now_ms, len(value), "log", *labels)
+        clock.call_later(at_ms - clock.now_ms, arrive)
+        if network.is_doubled(*labels):
+            again_ms = network.send(self._node, clock.now_ms, len(value), "log", "again", *labels)
+            clock.call_later(again_ms - clock.now_ms, functools.partial(self._append, value))
+        return answer
+
+    def _append(self, value: bytes) -> None:
+        self._simulation.log.append(value)
+
+
+def build_join(chain: bytes, trainer: Identity, seed: int, invited: int | None) -> Join:
+    """Return a trainer's unsigned request to join.
+
+    ``invited`` is the number of joins that the invitation allows; None means that no invitation is needed. All joining
+    trainers use the same invitation.
+    """
+    if invited is None:
+        return Join(chain, trainer.public_key, None)
+    operator = derive_operator(seed)
+    secret = derive_identity(seed, "invitation", 0)
+    unsigned = Invitation(chain, operator.public_key, secret.public_key, invited, _LAST_HEIGHT)
+    message = countersigning_bytes(chain, trainer.public_key, secret.public_key)
+    return Join(chain, trainer.public_key, sign(unsigned, operator), secret.sign(message))

@@ -1,0 +1,88 @@
+"""Runs of models that would need too much memory: updates are kept in files, and fewer trainers train at once."""
+
+from __future__ import annotations
+
+import dataclasses
+import logging
+import mmap
+import shutil
+import tempfile
+import weakref
+from pathlib import Path
+
+import numpy as np
+
+from flobc.adapters.filesystem.stores import FileModels, FilePayloads
+from flobc.chain.run_directory import Stores
+from flobc.learning.task import Vector
+from flobc.memory import measure_free_bytes
+from flobc.numerics.thread_pool import available_cores
+from flobc.protocol.genesis import Genesis
+
+HELD_BYTES = 1 << 28
+"""The updates of a round stay in memory if they need at most this much."""
+
+AHEAD_BYTES = 1 << 20
+"""Candidates of at least this size are evaluated at once, so that the next training can reuse their memory."""
+
+TRAINING_COPIES = 6
+"""A training needs about as much memory as this many copies of the model: for its weights, their gradient, the state of
+the optimizer, and intermediate results."""
+
+logger = logging.getLogger(__name__)
+
+
+def count_workers(genesis: Genesis) -> int:
+    """Return how many threads can train at once: one per core, or fewer if there is too little memory."""
+    cores = available_cores()
+    training_bytes = TRAINING_COPIES * 4 * genesis.model.size
+    affordable = max(1, measure_free_bytes() // training_bytes)
+    if affordable < cores:
+        logger.warning(
+            "Only %d of %d cores are used, because each training needs about %.1f GB; change that with --workers.",
+            affordable,
+            cores,
+            training_bytes / 1e9,
+        )
+    return min(affordable, cores)
+
+
+def has_room(genesis: Genesis, trainers: int) -> bool:
+    """Return whether the updates of one round should stay in memory."""
+    return 4 * genesis.model.size * trainers <= HELD_BYTES
+
+
+def scores_ahead(genesis: Genesis, *, is_virtual: bool, in_processes: bool, lags: bool) -> bool:
+    """Return whether all validators should evaluate the candidate of an update directly after its training.
+
+    A large candidate is then neither kept nor decoded again. But the work would be lost if the round did not wait for
+    the update, and a real clock would count it as training.
+
+    Worker processes (``in_processes``) always gain. Updates arrive one by one, so if validators scored them only then,
+    most processes would have nothing to do. A simulated network (``lags``) never gains, because it may lose updates.
+    """
+    is_awaited = is_virtual and genesis.params.sync.scheme == "bsp"
+    is_possible = genesis.params.scoring.mode == "alone" and not lags
+    return is_possible and (in_processes or (is_awaited and 4 * genesis.model.size >= AHEAD_BYTES))
+
+
+def move_to_file(vector: Vector) -> Vector:
+    """Return a read-only copy of a vector in a temporary file, which exists as long as the copy."""
+    with tempfile.TemporaryFile(prefix="flobc-") as file:
+        file.write(vector.data)
+        file.flush()
+        return np.memmap(file, np.float32, "r")
+
+
+def release(vector: Vector) -> None:
+    """Free the memory in which a vector of ``move_to_file`` was read. It can be read again."""
+    if isinstance(vector.base, mmap.mmap):
+        vector.base.madvise(mmap.MADV_DONTNEED)
+
+
+def move_to_disk(stores: Stores) -> Stores:
+    """Return ``stores`` with temporary files for updates and models. They are deleted when they are no longer used."""
+    folder = Path(tempfile.mkdtemp(prefix="flobc-"))
+    payloads = FilePayloads(folder / "payloads", flush=False)
+    weakref.finalize(payloads, shutil.rmtree, folder, ignore_errors=True)
+    return dataclasses.replace(stores, payloads=payloads, models=FileModels(folder / "models"))

@@ -1,0 +1,213 @@
+"""The result of a run: its history and updates as rows for a table, its model, and its verification."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from flobc.chain.callbacks import TestReport, describe_mark, describe_outcome, explain_outcome, get_trust_shares
+from flobc.chain.contribution import describe_contribution, describe_range, read_statement
+from flobc.chain.genesis import Federation
+from flobc.chain.notices import WINDOW, Notice, NoticeWatch, describe_notice
+from flobc.chain.readers.directory import open_archive
+from flobc.chain.run_directory import Stores, StoresReader
+from flobc.chain.verification import VerifyReport, verify_chain
+from flobc.errors import NotFoundError, UsageError
+from flobc.learning.task import ExportableTask, Vector
+from flobc.ports.peers import ChainReader
+from flobc.protocol.blocks import Block
+from flobc.protocol.consensus.machine import fold_log
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.genesis import SCORE_ONE
+from flobc.protocol.trust import WEIGHT_ONE
+from flobc.report.tables import show_count
+
+Row = dict[str, Any]
+"""One row of a table. ``pandas.DataFrame`` accepts a list of rows."""
+Callback = Callable[[Row], object]
+"""A function that gets the row of each finished round. If it returns True, the run ends."""
+
+
+def build_round_row(test: TestReport | None, height: int, accepted: int, rejected: int, seconds: float | None) -> Row:
+    """Return a round as a row: its model's results on the test set, the numbers of updates, and its duration."""
+    values = {} if test is None else test.values
+    return {"height": height, **values, "accepted": accepted, "rejected": rejected, "seconds": seconds}
+
+
+@dataclass(frozen=True, eq=False, repr=False)
+class RunResult:
+    """The result of a run: the chain's last state, its blocks, and the test reports by height.
+
+    Height 0 is the untrained model. ``seconds``: duration of each round that this process computed. ``attacks``: names
+    of the attacks by trainer.
+    """
+
+    state: ChainState
+    blocks: tuple[Block, ...]
+    tests: dict[int, TestReport]
+    directory: Path | None
+    federation: Federation
+    stores: Stores
+    seconds: Mapping[int, float]
+    attacks: Mapping[int, str]
+
+    def __repr__(self) -> str:
+        last = self.tests[max(self.tests)]
+        shown = "".join(f", test {name} {value:.4f}" for name, value in (last.metrics or last.values).items())
+        rounds = show_count(self.state.height, "round")
+        return f"<RunResult of {self.federation.task.name}: {rounds}{shown}, head {self.state.head_digest.hex()[:12]}>"
+
+    @property
+    def test_accuracy(self) -> float | None:
+        """The last model's accuracy on the test set. It is None if the task has other metrics."""
+        return self.tests[max(self.tests)].accuracy
+
+    @property
+    def trust(self) -> dict[int, float]:
+        """Each trainer's share of all trust, by the trainer's number."""
+        shares = get_trust_shares(self.state)
+        return {number: shares[key] for key, number in self._numbers.items() if key in shares}
+
+    @cached_property
+    def history(self) -> list[Row]:
+        """One row per round: height, loss and metrics on the test set, accepted and rejected updates, seconds."""
+        return [
+            build_round_row(
+                self.tests.get(block.height),
+                block.height,
+                len(block.accepted),
+                len(block.rejected),
+                self.seconds.get(block.height),
+            )
+            for block in self.blocks
+        ]
+
+    @cached_property
+    def updates(self) -> list[Row]:
+        """One row per decided update.
+
+        ``weight`` is the update's real share of the round's aggregate, from which the server optimiser computes the new
+        model. ``trust`` is the trainer's share of all trust after the round. The outcome is ``accepted``, or the reason
+        why the update was not used. ``treatment`` says what the aggregation rule ``rule`` did with the update (AGG-32).
+        ``explanation`` says both in plain words. ``mark`` is ``replay``, ``copy`` or None, and ``backstop`` is the
+        level of the block's backstop.
+        """
+        rows = []
+        archive = self.open_archive()
+        for step in fold_log(archive.begin(), archive.records()):
+            if step.committed is None:
+                continue
+            shares = get_trust_shares(step.after)
+            for decision in step.committed.body.decisions:
+                number = self._numbers.get(decision.trainer)
+                rows.append(
+                    {
+                        "height": step.committed.height,
+                        "trainer": number,
+                        "score": decision.score / SCORE_ONE,
+                        "weight": decision.share / WEIGHT_ONE,
+                        "trust": shares.get(decision.trainer),
+                        "outcome": describe_outcome(decision),
+                        "treatment": decision.treatment.name.lower(),
+                        "explanation": explain_outcome(decision),
+                        "mark": describe_mark(decision),
+                        "backstop": step.committed.header.backstop.name.lower(),
+                        "rule": step.committed.header.rule or None,
+                        "staleness": decision.staleness,
+                        "attack": None if number is None else self.attacks.get(number),
+                    }
+                )
+        return rows
+
+    @cached_property
+    def contribution(self) -> list[Row]:
+        """The contribution statement of the whole run: one row per trainer, by rank (docs/contribution.md).
+
+        **Raises** UsageError if the chain does not score updates jointly.
+        """
+        return self.compute_contribution()
+
+    def compute_contribution(self, first: int = 1, last: int | None = None) -> list[Row]:
+        """Return ``contribution`` for the blocks ``first`` to ``last`` (default: the newest).
+
+        **Raises** UsageError if the run does not have these blocks, and NotFoundError if some of them were deleted.
+        """
+        last = self.state.height if last is None else last
+        if not 1 <= first <= last <= self.state.height:
+            raise UsageError(f"The run has the blocks 1 to {self.state.height}; {first} to {last} is no range of them.")
+        statement = read_statement(self.open_archive(), first, last)
+        if statement.missing:
+            raise NotFoundError(describe_range(statement))
+        numbers = [self._numbers.get(item.trainer) for item in statement.contributions]
+        return [
+            {
+                "trainer": number,
+                **describe_contribution(item),
+                "attack": self.attacks.get(number) if number is not None else None,
+            }
+            for number, item in zip(numbers, statement.contributions, strict=True)
+        ]
+
+    @cached_property
+    def notices(self) -> list[Row]:
+        """What kept happening in the last rounds: rows with ``kind``, ``cause``, ``keys`` and ``message``.
+
+        They name trainers that are left out, a backstop that acts repeatedly, and validators that differ
+        (docs/notices.md).
+        """
+        return [describe_notice(notice, self.names) for notice in self.list_notices()]
+
+    def list_notices(self) -> list[Notice]:
+        """Return ``notices`` as objects."""
+        return NoticeWatch(self.state.genesis, self.blocks[-WINDOW:]).list_notices()
+
+    @cached_property
+    def names(self) -> dict[bytes, str]:
+        """The names of trainers and validators by their public keys, such as ``trainer 0``."""
+        validators = {item.public_key: f"validator {number}" for number, item in enumerate(self.federation.validators)}
+        return validators | {key: f"trainer {number}" for key, number in self._numbers.items()}
+
+    @cached_property
+    def vector(self) -> Vector:
+        """The last model as one float32 vector, as the chain stores it. **Shapes**: (D,)."""
+        model = self.stores.models.get(self.state.head.header.model)
+        if model is None:
+            raise NotFoundError(f"The last model of the run in {self.directory} was deleted; export it from a copy.")
+        return model
+
+    @cached_property
+    def model(self) -> Any:
+        """The last model as the task's own object, ready to predict: for a torch task, a module in evaluation mode.
+
+        **Raises** UsageError if the task has no such object.
+        """
+        task = self.federation.task
+        if not isinstance(task, ExportableTask):
+            raise UsageError(
+                f"The task {task.name} describes its model only as a vector of numbers; use result.vector instead."
+            )
+        return task.restore_model(self.vector, self.state.genesis.model)
+
+    def verify(self, *, full: bool = True) -> VerifyReport:
+        """Verify the whole chain. With ``full``, also recompute every model from its updates.
+
+        The report's ``complete`` is False if something could not be checked; ``warnings`` say what and why.
+
+        **Raises** VerificationError if the chain is invalid.
+        """
+        return verify_chain(self.open_archive(), full=full)
+
+    def open_archive(self) -> ChainReader:
+        """Return the stored chain, for the functions of ``flobc.chain``."""
+        if self.directory is None:
+            archive = StoresReader(self.state.genesis, self.stores)
+            archive.keys = self.federation.validators
+            return archive
+        return open_archive(self.directory)
+
+    @cached_property
+    def _numbers(self) -> dict[bytes, int]:
+        return {identity.public_key: number for number, identity in enumerate(self.federation.trainers)}

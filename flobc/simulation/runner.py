@@ -1,0 +1,259 @@
+"""Start or resume a run in one process: the function behind ``flobc run`` and ``from flobc import run``."""
+
+from __future__ import annotations
+
+import dataclasses
+import secrets
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from flobc.adapters.experiment_trackers import Tracker, open_tracker
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.adapters.filesystem.stores import FilePayloads
+from flobc.chain.callbacks import Observer, RoundReport, TestReport
+from flobc.chain.genesis import Federation, build_federation, validate_same_model
+from flobc.chain.node_shards import build_shards
+from flobc.chain.run_directory import (
+    SCENARIO,
+    Stores,
+    build_memory_stores,
+    create_run_directory,
+    is_run_directory,
+    load_genesis,
+    load_settings,
+    load_tests,
+    lock_directory,
+    open_file_stores,
+    open_noise_key,
+    record_machine,
+    save_settings,
+    validate_no_simulation,
+)
+from flobc.config.directories import get_data_directory
+from flobc.config.parameters import PARAMETERS, build_settings, change_settings, read_values
+from flobc.config.privacy_defaults import validate_budget
+from flobc.config.run_settings import RunSettings, end_schedule, validate_settings
+from flobc.errors import UsageError
+from flobc.learning.batched_task import SerialTask
+from flobc.learning.pytorch.device import can_fork, set_device
+from flobc.learning.task import Task
+from flobc.learning.tasks import get_task
+from flobc.node.task_workers import TaskInProcesses
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.genesis import get_chain_id
+from flobc.protocol.identity import SEED_BYTES, Identity
+from flobc.report.tables import describe_machine
+from flobc.simulation.engine import EngineDeps, SimulationEngine
+from flobc.simulation.memory_budget import count_workers, has_room, move_to_disk, move_to_file
+from flobc.simulation.run_result import Callback, RunResult, build_round_row
+
+KEPT_BYTES = 2**30
+"""A run in memory keeps its updates if they need at most about this much. Its models can then be recomputed."""
+MAX_TRACKED = 50
+"""Trackers get the trust of at most this many trainers."""
+
+
+class Recorder(Observer):
+    """Forwards all events to ``observer``, and gives the row of each round to ``callbacks`` and ``trackers``."""
+
+    def __init__(self, observer: Observer, callbacks: Sequence[Callback], trackers: Sequence[Tracker]) -> None:
+        self._observer = observer
+        self._callbacks = callbacks
+        self._trackers = trackers
+        self._rounds: dict[int, RoundReport] = {}
+
+    @property
+    def seconds(self) -> dict[int, float]:
+        """The duration of each round."""
+        return {height: report.seconds for height, report in self._rounds.items()}
+
+    def on_start(self, state: ChainState, rounds: int, warning: str | None) -> None:
+        """Forward the start of the run."""
+        self._observer.on_start(state, rounds, warning)
+
+    def on_update(self, height: int, received: int, decided: int, expected: int) -> None:
+        """Forward the progress of the open round."""
+        self._observer.on_update(height, received, decided, expected)
+
+    def on_round(self, report: RoundReport) -> None:
+        """Keep the round until its model is tested."""
+        self._rounds[report.height] = report
+        self._observer.on_round(report)
+
+    def on_test(self, report: TestReport) -> bool:
+        """Call the callbacks with the row of the round. Return True if one of them ends the run."""
+        ends = [self._observer.on_test(report)]
+        round_row = self._rounds.get(report.height)
+        if round_row is not None:  # the first test is of a model that this run did not train
+            row = build_round_row(report, round_row.height, round_row.accepted, round_row.rejected, round_row.seconds)
+            ends += [is_true(callback(dict(row))) for callback in self._callbacks]
+            del row["height"]
+            row |= {f"trust/trainer_{item.index}": item.trust_share for item in round_row.trainers[:MAX_TRACKED]}
+            for tracker in self._trackers:
+                tracker.log(report.height, row)
+            self._rounds[report.height] = dataclasses.replace(round_row, trainers=())
+        return any(ends)
+
+
+def is_true(answer: object) -> bool:
+    """Return whether a callback returned True, also as numpy's bool. Other answers are accidents."""
+    return isinstance(answer, bool | np.bool_) and bool(answer)
+
+
+def run(
+    settings: RunSettings | None = None,
+    *,
+    task: Task | str | None = None,
+    directory: Path | str | None = None,
+    callbacks: Callback | Sequence[Callback] = (),
+    observer: Observer | None = None,
+    **parameters: Any,
+) -> RunResult:
+    """Train a model on a verified chain in this process and return the result.
+
+    ``parameters`` are the options of ``flobc run`` with underscores, such as ``sync="ssp"`` or ``learning_rate=0.01``.
+    They change the preset named by ``preset``, or the ``settings`` of a program that computed them. ``task`` is a name
+    or an object.
+
+    With ``directory`` the run is stored there, and a killed run resumes where it stopped. Without ``directory`` the run
+    exists only in memory. Each of ``callbacks`` is called with the row of ``result.history`` after each round. If it
+    returns True, the run ends. An ``observer`` is also told what happens within a round.
+
+    **Raises** UsageError if a name or value is invalid, DataError if data is missing.
+    """
+    settings, task = choose_settings(settings, task, parameters)
+    validate_settings(settings)
+    validate_budget(settings)
+    set_device(settings.device)
+    shards = build_shards(settings, task)  # before the model, because some tasks build it from examples
+    observer = observer or Observer()
+    observer.on_data(shards.describe(task))
+    federation = build_federation(settings, task)
+    if not has_room(federation.genesis, settings.trainers):
+        federation = dataclasses.replace(federation, initial_model=move_to_file(federation.initial_model))
+    workers = settings.workers or count_workers(federation.genesis)
+    root = None if directory is None else Path(directory)
+    trackers = [open_tracker(name, root) for name in settings.track]
+    recorder = Recorder(observer, [callbacks] if callable(callbacks) else callbacks, trackers)
+    with (
+        open_stores(root, settings, federation) as stores,
+        tracking(trackers, settings, federation) as results,
+        open_processes(settings.task, task, workers) as computing,
+    ):
+        simulation = SimulationEngine(settings, EngineDeps(federation, shards, stores, recorder, workers, computing))
+        try:
+            simulation.run(settings.rounds)
+        finally:
+            simulation.close()
+        if root is not None and simulation.state.height < settings.rounds:  # it ended early, and is finished
+            save_settings(root, dataclasses.replace(settings, rounds=simulation.state.height))
+        results["head"] = simulation.state.head_digest.hex()
+        blocks = map(stores.blocks.get, range(1, simulation.state.height + 1))
+        return RunResult(
+            state=simulation.state,
+            blocks=tuple(block for block in blocks if block is not None),
+            tests=dict(sorted({**({} if root is None else load_tests(root)), **simulation.census.tests}.items())),
+            directory=root,
+            federation=federation,
+            stores=stores,
+            seconds=recorder.seconds,
+            attacks={index: attack.name for index, attack in simulation.attacks.items()},
+        )
+
+
+@contextmanager
+def open_processes(name: str, task: Task, workers: int) -> Iterator[Task | None]:
+    """Yield a task that computes in worker processes, or None if threads are enough."""
+    if workers == 1 or not (isinstance(task, SerialTask) and task.is_serial) or not can_fork():
+        yield None
+        return
+    task.warm_up()
+    with closing(TaskInProcesses(task, name, workers)) as lent:
+        yield lent
+
+
+@contextmanager
+def tracking(trackers: Sequence[Tracker], settings: RunSettings, federation: Federation) -> Iterator[dict[str, str]]:
+    """Context manager: tell the trackers about the run, and at its end about the results that the caller enters."""
+    chain = {"chain": get_chain_id(federation.genesis).hex()}
+    facts = {name: item.show(item.get(settings)) for name, item in PARAMETERS.items()}
+    for tracker in trackers:
+        tracker.start(federation.task.name, facts | dataclasses.asdict(federation.training) | chain)
+    try:
+        yield chain
+    finally:
+        for tracker in trackers:
+            tracker.end(chain)
+
+
+def choose_settings(
+    settings: RunSettings | None, task: Task | str | None, parameters: Mapping[str, Any]
+) -> tuple[RunSettings, Task]:
+    """Return the settings and the task that the arguments of :func:`run` describe. **Raises** UsageError."""
+    given = dict(read_values(parameters, ("task", "directory", "callbacks")))
+    if isinstance(task, str):
+        given["task"] = task
+    if settings is None:
+        settings = end_schedule(build_settings(given, None if isinstance(task, str) else task))
+        if task is not None and not isinstance(task, str):
+            settings = dataclasses.replace(settings, task=task.name)
+    elif "preset" in given:
+        raise UsageError("Give either settings or a preset, because each sets every parameter.")
+    else:
+        settings = change_settings(settings, given)
+    if settings.data_directory is None:
+        settings = dataclasses.replace(settings, data_directory=get_data_directory())
+    return settings, get_task(settings.task) if task is None or isinstance(task, str) else task
+
+
+def validate_same_run(root: Path, federation: Federation) -> None:
+    """Check that a directory contains this run. **Raises** UsageError if it contains a simulation or another chain."""
+    validate_no_simulation(root)
+    genesis = load_genesis(root)
+    if genesis != federation.genesis:
+        validate_same_model(federation.task, genesis)
+        raise UsageError(
+            f"The run in {root} was started with other settings, seed or model; "
+            "resume it with its own settings, start a new run with --new, or choose another --dir."
+        )
+
+
+@contextmanager
+def open_stores(
+    root: Path | None, settings: RunSettings, federation: Federation, scenario: str | None = None
+) -> Iterator[Stores]:
+    """Open the stores of a run in the directory ``root``, or in memory if ``root`` is None.
+
+    A new directory is created. An existing one must hold the same run. A simulation passes the text of its
+    ``scenario``, and always requires a new directory.
+
+    **Raises** UsageError if the directory holds a run with another genesis, or is in use.
+    """
+    is_secret = scenario is None and (federation.genesis.params.privacy.noise > 0 or settings.task_noise == "secret")
+    if root is None:
+        updates_bytes = 4 * federation.genesis.model.size * settings.trainers * settings.rounds
+        keeps = scenario is None and updates_bytes <= KEPT_BYTES
+        noise_key = Identity.from_seed(secrets.token_bytes(SEED_BYTES)) if is_secret else None
+        stores = dataclasses.replace(build_memory_stores(federation.genesis, keeps_payloads=keeps), noise_key=noise_key)
+        yield stores if has_room(federation.genesis, settings.trainers) else move_to_disk(stores)
+        return
+    root.mkdir(parents=True, exist_ok=True)
+    with lock_directory(root):
+        if scenario is not None or not is_run_directory(root):
+            create_run_directory(root, settings, federation.genesis)
+        else:
+            validate_same_run(root, federation)
+            if load_settings(root, settings.params) != settings:
+                save_settings(root, settings)
+        record_machine(root, describe_machine())
+        if scenario:
+            write_atomically(root / SCENARIO, [scenario.encode()])
+        with open_file_stores(root, federation.genesis) as stores:
+            if scenario is None:
+                yield dataclasses.replace(stores, noise_key=open_noise_key(root) if is_secret else None)
+            else:  # simulations are not resumed, so payloads need not survive a power failure
+                yield dataclasses.replace(stores, payloads=FilePayloads(root / "payloads", flush=False))

@@ -1,0 +1,219 @@
+"""Load a scenario from a file and check it. Every error names file, line and key."""
+
+from __future__ import annotations
+
+import dataclasses
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from flobc.chain.genesis import derive_operator
+from flobc.config import yaml_loader
+from flobc.config.parameters import PARAMETERS, build_settings
+from flobc.config.run_settings import RunSettings, validate_settings
+from flobc.config.yaml_fields import read_record
+from flobc.config.yaml_loader import SourceFile, load_text, parse_document
+from flobc.errors import UsageError
+from flobc.learning.attacks import choose_attackers
+from flobc.learning.tasks import get_task
+from flobc.protocol.parameter_fields import PPM
+from flobc.report.tables import show_count
+from flobc.simulation.attackers import build_attacks
+from flobc.simulation.byzantine_validators import parse_validator_attack
+from flobc.simulation.network import Node
+from flobc.simulation.scenario import EventScenario, PartitionScenario, RateScenario, Scenario
+
+_READ_BY = (
+    ("majority_ratio", "sync", ("bap", "adaptive")),
+    ("max_staleness", "sync", ("ssp", "bap", "adaptive")),
+    ("quota", "sync", ("ssp", "bap", "adaptive")),
+    ("max_trainers", "admission", ("open", "invite")),
+    ("max_joins", "admission", ("open", "invite")),
+    ("invited", "admission", ("invite",)),
+    ("byzantine_share", "aggregator", ("krum", "multi_krum")),
+    ("trim_share", "aggregator", ("trimmed_mean",)),
+)
+"""Keys of ``run`` that have an effect only for some values of another key."""
+
+
+def check_scenario(scenario: Scenario, settings: RunSettings, source: SourceFile) -> None:
+    """Check that the values of different keys fit together. **Raises** UsageError that names line and key."""
+    _check_run(scenario, settings, source)
+    _check_attacks(scenario, settings, source)
+    total = sum(group.share for group in scenario.speeds.stragglers)
+    sentence = f"have shares that add up to {total / PPM:.0%}; lower them to 100% or less."
+    source.require(total <= PPM, "speeds.stragglers", sentence)
+    _check_nodes(scenario, settings, source)
+    _check_events(scenario, settings, source)
+
+
+def _check_run(scenario: Scenario, settings: RunSettings, source: SourceFile) -> None:
+    given = {**scenario.run.given, "invited": scenario.run.invited}
+    training = scenario.training
+    try:
+        get_task(settings.task)
+    except UsageError as error:
+        raise source.build_error("run.task", f"cannot be {settings.task!r}: {error}") from error
+    for name, by, values in _READ_BY:
+        actual = PARAMETERS[by].get(settings)
+        sentence = f"has no effect while run.{by} is {actual}; leave it out, or use {' or '.join(values)}."
+        source.require(given.get(name) is None or actual in values, f"run.{name}", sentence)
+    is_one = not {"epochs", "steps"} <= set(training)
+    source.require(is_one, "training.steps", "contradicts training.epochs; give only one of them.")
+    optimizer = training.get("optimizer", "sgd")
+    sentence = f"has no effect on {optimizer}; leave it out, or use sgd."
+    source.require("momentum" not in training or optimizer == "sgd", "training.momentum", sentence)
+    admission = scenario.run.admission
+    if admission != "allowlist":
+        joiners = list_joiners(scenario, settings)
+        sentence = f"is {admission}, but churn.events has no event of the kind join; add one."
+        source.require(joiners, "run.admission", sentence)
+        members = settings.trainers - len(joiners)
+        sentence = f"is less than the {show_count(members, 'trainer')} of the genesis; raise it."
+        source.require(members <= settings.params.admission.max_trainers, "run.max_trainers", sentence)
+
+
+def _check_attacks(scenario: Scenario, settings: RunSettings, source: SourceFile) -> None:
+    key = "attacks.trainers"
+    try:
+        build_attacks(settings)
+        key = "attacks.validators"
+        choose_attackers(map(parse_validator_attack, scenario.attacks.validators), settings.validators, "validator")
+    except UsageError as error:
+        raise source.build_error(key, f"cannot be: {error}") from error
+
+
+def _check_nodes(scenario: Scenario, settings: RunSettings, source: SourceFile) -> None:
+    """Check that the nodes named in events, rates and partitions exist."""
+    counts = {"trainers": settings.trainers, "validators": settings.validators}
+    churn = scenario.churn
+    partitions = scenario.partitions
+    groups: dict[str, tuple[Any, ...]] = {
+        "churn.events": churn.events,
+        "churn.rates": churn.rates,
+        "partitions": partitions,
+    }
+    for path, part in ((f"{name}.{index}", part) for name, parts in groups.items() for index, part in enumerate(parts)):
+        source.require(part.trainers or part.validators, path, "names no node; add the key trainers or validators.")
+        for role, count in counts.items():
+            maximum = max(getattr(part, role).numbers, default=0)
+            sentence = f"names number {maximum}, but there are {count} {role}, numbered 0 to {count - 1}."
+            source.require(maximum < count, f"{path}.{role}", sentence)
+    for index, partition in enumerate(partitions):
+        is_later = partition.to > partition.from_
+        source.require(is_later, f"partitions.{index}.to", "must be later than the partition's from.")
+
+
+def _check_events(scenario: Scenario, settings: RunSettings, source: SourceFile) -> None:
+    """Check that each node's events are possible in this order. For example, only a stopped node can return."""
+    runs: dict[Node, tuple[bool, int]] = {}
+    events = sorted(enumerate(scenario.churn.events), key=lambda item: (item[1].at, item[0]))
+    for index, event in events:
+        path = f"churn.events.{index}"
+        is_in_time = event.at <= scenario.run.time_limit
+        source.require(is_in_time, f"{path}.at", "is after run.time_limit, when the simulation ends; lower it.")
+        sentence = "cannot be join for validators, because all validators are in the genesis; use crash and return."
+        source.require(event.what != "join" or not event.validators, f"{path}.what", sentence)
+        for node in list_nodes(event, settings, "event", index):
+            is_late = event.what == "join" and node in runs  # a node that joins must not have run before
+            running, since = runs.get(node, (event.what != "join", -1))
+            begins = event.what in ("join", "return")
+            is_now = "runs" if running else "does not run"
+            sentence = f"cannot be {event.what} for {node}, which {is_now} at that time."
+            source.require(not is_late and since != event.at and running is not begins, f"{path}.what", sentence)
+            runs[node] = (begins, event.at)
+
+
+def list_joiners(scenario: Scenario, settings: RunSettings) -> frozenset[int]:
+    """Return the numbers of the trainers that join by an event. They do not run at the beginning."""
+    joining = [(index, event) for index, event in enumerate(scenario.churn.events) if event.what == "join"]
+    return frozenset(node.index for index, event in joining for node in list_nodes(event, settings, "event", index))
+
+
+def list_nodes(
+    part: EventScenario | RateScenario | PartitionScenario, settings: RunSettings, kind: str, index: int
+) -> list[Node]:
+    """Return the nodes that an event, rate or partition affects.
+
+    The seed for a random choice contains ``kind`` and ``index``.
+    """
+    plural = "s" if kind == "event" else ""  # never change these labels: the random choice depends on them
+    trainers = part.trainers.choose(settings.trainers, settings.seed, kind, index, f"trainer{plural}")
+    validators = part.validators.choose(settings.validators, settings.seed, kind, index, f"validator{plural}")
+    return [Node("trainer", number) for number in trainers] + [Node("validator", number) for number in validators]
+
+
+@dataclass(frozen=True)
+class SimulationSpec:
+    """A checked scenario with the run settings derived from it. ``text`` is the scenario's YAML, if it was loaded."""
+
+    scenario: Scenario
+    settings: RunSettings
+    text: str = ""
+
+
+def load_simulation(
+    path: Path, changes: dict[str, Any] | None = None, data_directory: Path | None = None
+) -> SimulationSpec:
+    """Return the simulation that a file describes.
+
+    ``changes`` override parameters in its section ``run``. ``data_directory`` is used if the scenario names no
+    directory for data sets.
+
+    **Raises** DataError if the file cannot be read, UsageError that names file, line and key.
+    """
+    return read_simulation(path.name, load_text(path), changes, data_directory)
+
+
+def read_simulation(
+    name: str, text: str, changes: dict[str, Any] | None = None, data_directory: Path | None = None
+) -> SimulationSpec:
+    """Like ``load_simulation``, but parse ``text``. **Raises** UsageError that names the file ``name``, line and key."""
+    source, root = parse_document(name, text)
+    return dataclasses.replace(check_simulation(source, root, changes, data_directory), text=text)
+
+
+def check_simulation(
+    source: SourceFile,
+    root: yaml_loader.Node,
+    changes: dict[str, Any] | None = None,
+    data_directory: Path | None = None,
+) -> SimulationSpec:
+    """Like ``read_simulation``, but start from the root node of a parsed file.
+
+    **Raises** UsageError that names file, line and key.
+    """
+    scenario = read_record(source, "", root, Scenario)
+    scenario = dataclasses.replace(
+        scenario,
+        run=dataclasses.replace(scenario.run, given={**scenario.run.given, **(changes or {})}),
+        data=dataclasses.replace(scenario.data, directory=scenario.data.directory or data_directory),
+    )
+    settings = build_simulation_settings(scenario)
+    check_scenario(scenario, settings, source)
+    return SimulationSpec(scenario, settings)
+
+
+def build_simulation_settings(scenario: Scenario) -> RunSettings:
+    """Return a scenario's run settings: the values of its preset, changed by the scenario's own values.
+
+    By default, updates are not encrypted, because that would take most of the time with a thousand trainers.
+
+    **Raises** UsageError.
+    """
+    settings = build_settings({"payloads": "open", **scenario.run.given, **scenario.training})
+    settings = dataclasses.replace(
+        settings,
+        sharding=scenario.data.sharding or settings.sharding,
+        validator_sharding=scenario.data.validator_sharding or settings.validator_sharding,
+        data_directory=scenario.data.directory,
+        attacks=scenario.attacks.trainers,
+    )
+    admission = settings.params.admission
+    if "max_trainers" not in scenario.run.given:
+        admission = dataclasses.replace(admission, max_trainers=max(settings.trainers, admission.max_trainers))
+    if admission.mode == "invite":
+        admission = dataclasses.replace(admission, operator=derive_operator(settings.seed).public_key)
+    settings = dataclasses.replace(settings, params=dataclasses.replace(settings.params, admission=admission))
+    validate_settings(settings)
+    return settings

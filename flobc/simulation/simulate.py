@@ -1,0 +1,133 @@
+"""Simulate a scenario: the function behind ``flobc simulate``."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, nullcontext
+from dataclasses import dataclass
+from pathlib import Path
+
+from flobc.chain.callbacks import Observer
+from flobc.chain.genesis import Federation, build_genesis, derive_identities
+from flobc.chain.node_shards import Shards, build_shards, find_source
+from flobc.chain.run_directory import StoresReader, settings_to_json
+from flobc.chain.verification import VerifyReport, verify_chain
+from flobc.config.run_settings import build_train_settings
+from flobc.learning.batched_task import prefers_many
+from flobc.learning.pytorch.device import get_device, set_device
+from flobc.learning.task import Task
+from flobc.learning.tasks import get_task
+from flobc.node.task_workers import TaskInProcesses
+from flobc.numerics.thread_pool import available_cores
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.parameter_fields import PPM
+from flobc.simulation.engine import EngineDeps
+from flobc.simulation.faulty_engine import FaultyEngine
+from flobc.simulation.results import Results, save_results
+from flobc.simulation.runner import open_stores
+from flobc.simulation.scenario_loader import SimulationSpec, list_joiners
+
+MIN_FOR_PROCESSES = 200
+"""With fewer trainers per round, no worker processes are used, because starting them takes longer than they save."""
+
+
+@dataclass(frozen=True)
+class SimulationResult:
+    """The result of a simulation: its measured results, the chain's last state, and the verification report."""
+
+    results: Results
+    state: ChainState
+    verified: VerifyReport
+
+
+def simulate(
+    simulation: SimulationSpec,
+    *,
+    task: Task | None = None,
+    directory: Path | None = None,
+    out: Path | None = None,
+    observer: Observer | None = None,
+    workers: int = 0,
+) -> SimulationResult:
+    """Run a simulation until its last round, and verify its chain.
+
+    The chain is stored in ``directory``, in the format of ``flobc run``. The directory must be new. Without
+    ``directory``, the chain exists only in memory. Results are written to ``directory`` and ``out``, even if the
+    simulation is interrupted. ``task`` replaces the task that the scenario names.
+
+    **Raises** UsageError for invalid input, DataError if data is missing, FlobcError if the chain stops,
+    VerificationError if the chain is invalid.
+    """
+    settings = simulation.settings
+    set_device(settings.device)
+    workers = workers or available_cores()
+    named = task is None
+    task = task or get_task(settings.task)
+    observer = observer or Observer()
+    shards = build_shards(settings, task)  # before the model, because some tasks build it from examples
+    observer.on_data(shards.describe(task))
+    federation = build_federation(simulation, task)
+    processes = open_processes(simulation, task, shards, workers) if named else nullcontext(None)
+    with open_stores(directory, settings, federation, simulation.text) as stores, processes as computing:
+        deps = EngineDeps(federation, shards, stores, observer, workers, computing)
+        simulated = FaultyEngine(simulation, deps)
+        try:
+            simulated.run(settings.rounds)
+        finally:
+            simulated.close()
+            results = build_results(simulation, simulated, shards)
+            for path in (directory, out):
+                if path is not None:
+                    save_results(path, results)
+        verified = verify_chain(StoresReader(federation.genesis, stores), full=False)
+        return SimulationResult(results, simulated.state, verified)
+
+
+@contextmanager
+def open_processes(simulation: SimulationSpec, task: Task, shards: Shards, workers: int) -> Iterator[Task | None]:
+    """Yield a task that computes in worker processes, or None if worker processes would not be faster."""
+    settings = simulation.settings
+    source = find_source(settings.data_directory, settings.seed)
+    awake = simulation.settings.trainers * simulation.scenario.run.participation // PPM
+    pays = workers > 1 and awake >= MIN_FOR_PROCESSES and get_device().type == "cpu"
+    if not pays or not prefers_many(task, shards.test):
+        yield None
+        return
+    with closing(TaskInProcesses(task, settings.task, workers, source)) as lent:
+        yield lent
+
+
+def build_federation(simulation: SimulationSpec, task: Task) -> Federation:
+    """Return the keys, the genesis and the first model. The genesis lacks the trainers that must ask to join."""
+    settings = simulation.settings
+    trainers, validators = derive_identities(settings)
+    late = (
+        list_joiners(simulation.scenario, settings) if simulation.scenario.run.admission != "allowlist" else frozenset()
+    )
+    members = [key.public_key for index, key in enumerate(trainers) if index not in late]
+    genesis, initial = build_genesis(settings, task, members, [key.public_key for key in validators])
+    training = build_train_settings(task.default_settings, settings.training)
+    return Federation(task, training, genesis, initial, trainers, validators)
+
+
+def build_results(simulation: SimulationSpec, simulated: FaultyEngine, shards: Shards) -> Results:
+    """Return the results of the rounds that are finished."""
+    settings = simulation.settings
+    state = simulated.state
+    asked = settings_to_json(settings)
+    for name in ("data_directory", "workers", "device"):  # specific to the machine
+        del asked[name]
+    params = dataclasses.asdict(settings.params)
+    operator = settings.params.admission.operator
+    params["admission"]["operator"] = operator and operator.hex()
+    return Results(
+        scenario=simulation.text,
+        settings=asked | {"params": params},
+        head=state.head_digest.hex(),
+        height=state.height,
+        virtual_ms=simulated.clock.now_ms,
+        rounds=simulated.census.rows,
+        trainers=simulated.census.build_trainer_rows(state, shards, simulated.speeds),
+        network_bytes=dict(sorted(simulated.network.bytes.items())),
+    )

@@ -1,0 +1,1 @@
+"""The ledger: records certified blocks in Redis and serves them over gRPC."""

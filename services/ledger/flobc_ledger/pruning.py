@@ -1,0 +1,187 @@
+"""Which part of the chain a ledger's store and the log keep, and where a ledger starts to read.
+
+Theory of operation: a ledger stores a checkpoint every few blocks. If it keeps only the newest blocks, the oldest
+checkpoint marks the beginning. Blocks and states below it are deleted from the store, and the records before it from
+the log. Each step is idempotent, and several ledgers may take it at the same time. Whoever reads the log from its
+beginning starts from that checkpoint.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+
+from flobc.adapters.redis.stores import KEPT_MODELS, LedgerStores
+from flobc.errors import DataError, TransientError, UsageError
+from flobc.ports.topics import Topic
+from flobc.protocol.blocks import Block
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.roles.checkpoint import Checkpoint
+from flobc.runtime.bootstrap import Ask, Start, find_start
+
+STEPS = 8
+"""A ledger deletes an eighth of the kept blocks at a time."""
+SPACING = 128
+"""Blocks between two checkpoints of a ledger that keeps all blocks. After a restart, it reads at most twice as many."""
+MIN_AGE_S = 60.0
+"""A ledger deletes no block or record that is younger.
+
+Validators save a checkpoint every ten seconds. If all of them restart at once, the log must still contain the records
+after these checkpoints.
+"""
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class LedgerStart:
+    """Where a ledger starts to read, and the newest blocks that its store has then."""
+
+    start: Start
+    past: tuple[Block, ...]
+
+
+class Pruner:
+    """Bounds the blocks in a ledger's stores and the records in the log.
+
+    ``keep_blocks`` is how many of the newest blocks are kept; 0 keeps all. ``find_start`` must run on the thread that
+    reads ``log``. Any thread may call the other methods.
+    """
+
+    def __init__(self, genesis: Genesis, stores: LedgerStores, log: Topic, ask: Ask, keep_blocks: int = 0) -> None:
+        self._genesis = genesis
+        self._stores = stores
+        self._log = log
+        self._ask = ask
+        self._keep_blocks = keep_blocks
+        self._spacing = max(1, keep_blocks // STEPS) if keep_blocks else SPACING
+        self._lock = threading.Lock()
+        self._begun_s = time.monotonic()
+        self._stored_s: dict[int, float] = {}
+
+    def find_start(self) -> LedgerStart:
+        """Return where to read the log, so that no block is missing in the store.
+
+        If the log no longer has the block after the store's newest one, the store begins again after the gap.
+
+        **Raises** TransientError, DataError.
+        """
+        blocks = self._stores.blocks
+        start = find_start(self._genesis, self._log, self._find_own(blocks.height), self._ask)
+        if start.state.height > blocks.height:
+            head = start.state.head.header
+            if blocks.height and not self._keep_blocks:
+                raise DataError(
+                    f"The log no longer has the records after this ledger's newest block, {blocks.height}. Rebuild its "
+                    "store from another ledger (flobc ledger rebuild), or archive its blocks and wipe it."
+                )
+            logger.warning(
+                "The log no longer has blocks %d to %d; the store lacks them.", blocks.height + 1, head.height
+            )
+            self._drop_blocks(blocks.height + 1)
+            for height in self._stores.checkpoints.list_heights():
+                self._stores.checkpoints.drop(height)
+            blocks.begin(head)
+        past = []
+        for height in range(max(blocks.first, start.state.height - KEPT_MODELS + 1), start.state.height + 1):
+            with suppress(DataError):  # only the digests of the models are needed
+                past.append(blocks.get(height))
+        return LedgerStart(start, tuple(block for block in past if block is not None))
+
+    def wants(self, height: int) -> bool:
+        """Return whether to store the checkpoint at this height."""
+        return height % self._spacing == 0
+
+    def take(self, checkpoint: Checkpoint) -> None:
+        """Store a checkpoint, and delete what is older than ``keep_blocks``. **Raises** FlobcError."""
+        with self._lock:
+            self._stores.checkpoints.put(checkpoint)
+            self._stored_s[checkpoint.height] = time.monotonic()
+            heights = self._stores.checkpoints.list_heights()
+            if not self._keep_blocks:
+                for height in heights[:-2]:
+                    self._stores.checkpoints.drop(height)
+                    self._stored_s.pop(height, None)
+                return
+            limit = checkpoint.height - self._keep_blocks
+            old = [height for height in heights if height <= limit and self._is_old(height)]
+            if old:
+                self._begin_at(old[-1])
+
+    def make_room(self) -> bool:
+        """Delete the oldest blocks because the store is full. Return False if no more may be deleted."""
+        with self._lock:
+            heights = self._stores.checkpoints.list_heights() if self._keep_blocks else []
+            if len(heights) < 2 or not self._is_old(heights[1]):
+                return False
+            logger.warning("The store is full; deleting the blocks before %d.", heights[1])
+            self._begin_at(heights[1])
+            return True
+
+    def _is_old(self, height: int) -> bool:
+        return time.monotonic() - self._stored_s.get(height, self._begun_s) >= MIN_AGE_S
+
+    def _find_own(self, newest: int) -> Checkpoint | None:
+        """Return the newest checkpoint up to the store's newest block."""
+        for height in reversed(self._stores.checkpoints.list_heights()):
+            with suppress(DataError):
+                checkpoint = self._stores.checkpoints.get(height) if height <= newest else None
+                if checkpoint is not None:
+                    return checkpoint
+        return None
+
+    def _begin_at(self, height: int) -> None:
+        """Delete everything before the checkpoint at this height.
+
+        The log comes last. So if its beginning is missing, ``get_readers_checkpoint`` returns the checkpoint.
+        """
+        stores = self._stores
+        checkpoint = self._stores.checkpoints.get(height)
+        if checkpoint is None:  # another ledger has deleted it
+            return
+        for old in stores.checkpoints.list_heights():
+            if old < height:
+                stores.checkpoints.drop(old)
+                self._stored_s.pop(old, None)
+        self._drop_blocks(height)
+        self._forget_records(checkpoint.offset)
+
+    def _drop_blocks(self, height: int) -> None:
+        """Delete all blocks below this height, with their states."""
+        stores = self._stores
+        for number in range(stores.blocks.first, height):
+            block = None
+            with suppress(DataError):
+                block = stores.blocks.get(number)
+            if block is not None:
+                stores.states.drop(block.header.state)
+            stores.blocks.drop(number)
+
+    def _forget_records(self, offset: int) -> None:
+        """Delete the log's records before ``offset``, if a validator can start after them.
+
+        After an upgrade, validators may have no checkpoint yet. They then need the whole log.
+        """
+        newest = None
+        with suppress(TransientError):
+            newest = self._ask()
+        if newest is None or newest.offset < offset:
+            logger.warning("The log keeps its old records, because no validator has a newer checkpoint yet.")
+            return
+        try:
+            self._log.forget({0: offset})
+        except UsageError as error:
+            logger.warning("This ledger cannot delete old records of the log: %s", error)
+
+
+READERS_MARGIN = 2
+"""How many of the oldest checkpoints readers do not get, because they may be deleted while somebody reads."""
+
+
+def get_readers_checkpoint(stores: LedgerStores) -> Checkpoint | None:
+    """Return the checkpoint from which to read the chain, or None if the store has all blocks since the genesis."""
+    heights = stores.checkpoints.list_heights() if stores.blocks.first > 1 else []
+    return stores.checkpoints.get(heights[min(READERS_MARGIN, len(heights) - 1)]) if heights else None

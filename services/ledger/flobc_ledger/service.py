@@ -1,0 +1,211 @@
+"""The ledger service: writes certified blocks, their states and models to Redis, and serves them over gRPC.
+
+Theory of operation:
+- *In*: the records of the chain's log (Kafka), and models from validators (gRPC).
+- *State*: the chain's state, computed from the log.
+- *Out*: blocks, states and models to Redis, and over gRPC to trainers, explorers and commands.
+- *Why it is safe*: a ledger signs nothing, and every write is idempotent, so several ledgers can share one Redis and
+  any write can be retried. After a restart, or if Redis has lost blocks, the ledger continues from a checkpoint in
+  Redis (``history.py``).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from functools import partial
+
+from flobc.adapters.grpc import BlobClient, LedgerServer
+from flobc.adapters.kafka import list_volumes
+from flobc.adapters.redis.client import RedisClient, check_server
+from flobc.adapters.redis.stores import build_stores, get_prefix
+from flobc.chain.run_directory import load_genesis_file
+from flobc.errors import FlobcError
+from flobc.node.chain_followers import LiveFollower
+from flobc.node.topic_threads import TopicReader
+from flobc.ports.telemetry import NO_SPAN, Span, within
+from flobc.ports.topics import Entry, Topic
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.encoding import encode
+from flobc.protocol.roles.checkpoint import Checkpoint, CheckpointKeeper
+from flobc.runtime.disk_usage import DiskUsageMonitor, measure_redis
+from flobc.runtime.event_loop import EventLoop, open_log
+from flobc.runtime.metrics import SHOWN_DIGITS, ChainMetrics, announce_chain
+from flobc.runtime.settings import LedgerSettings, split_addresses
+from flobc.runtime.tracing import LedgerTraces, list_trace_ids
+from flobc_ledger.pruning import LedgerStart, Pruner, get_readers_checkpoint
+from flobc_ledger.recorder import Recorder, watch_redis
+
+STOP_S = 2.0
+MEASURE_S = 2.0
+"""How long the ledger waits for Kafka's free space. A stopping ledger waits for this too."""
+
+logger = logging.getLogger(__name__)
+
+
+def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
+    """Run a ledger until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
+    genesis = load_genesis_file(settings.genesis)
+    loop.metrics.set("flobc_ready", 0)
+    redis = RedisClient(settings.build_redis(get_prefix(genesis)), loop.metrics)
+    stores = build_stores(redis, genesis)
+    announce_chain(loop.metrics, genesis, 0)
+    settings.data.mkdir(parents=True, exist_ok=True)
+    capacity = DiskUsageMonitor(loop.metrics, settings.data)
+    kafka = settings.build_kafka("ledger")
+
+    def check_redis() -> None:
+        loop.metrics.set("flobc_redis_up", 0)  # Redis's own statistics are read only after the start
+        check_server(redis)
+        loop.metrics.set("flobc_redis_up", 1)
+
+    parts = (genesis, stores.blocks, stores.states, stores.models)
+    get_checkpoint = partial(get_readers_checkpoint, stores)
+    server = LedgerServer(*parts, settings.build_tls(), loop.metrics, loop.tracer, get_checkpoint)
+    server.set_serving(False)
+    peers = BlobClient(split_addresses(settings.validators), settings.build_tls())
+    log = None
+    try:
+        logger.info("serving the chain on %s", server.start(settings.listen))
+        if not loop.wait_for("Redis", check_redis):
+            return
+        log = open_log(kafka, genesis, loop)
+        if log is None:
+            return
+
+        def ask() -> Checkpoint | None:
+            checkpoint = peers.get_checkpoint()
+            peers.distrust()  # ask another validator next time, because this one may lie
+            return checkpoint
+
+        history = Pruner(genesis, stores, log, ask, settings.keep_blocks)
+        checkpoint: list[LedgerStart] = []
+        if loop.wait_for("The log", lambda: checkpoint.append(history.find_start())):
+            watch_redis(redis, loop)
+            hasty = replace(kafka, connect_timeout_s=MEASURE_S, request_timeout_s=MEASURE_S)
+            capacity.watch(loop, lambda: [measure_redis(redis.get_info())], lambda: list_volumes(hasty))
+            recorder = Recorder(genesis, stores, peers.get_model, loop, server.notify)
+            recorder.make_room = history.make_room
+            loop.on_stop.append(peers.close)
+            service = LedgerService(log, recorder, loop, history, checkpoint[0])
+
+            def have_caught_up() -> None:
+                server.set_serving(True)
+                loop.metrics.set("flobc_ready", 1)
+
+            service.start(have_caught_up)
+            loop.run()
+            service.stop()
+    finally:
+        server.stop(1.0)
+        peers.close()
+        if log is not None:
+            log.close(STOP_S)
+
+
+class LedgerService:
+    """Follows the log from ``found`` on, and passes certified blocks to the recorder. Its methods run on the loop."""
+
+    def __init__(self, log: Topic, recorder: Recorder, loop: EventLoop, history: Pruner, start: LedgerStart) -> None:
+        self._recorder = recorder
+        self._recorder.on_behind = self._start_again
+        self._recorder.remember(start.start.state.height, start.past)
+        self._history = history
+        self._scheduler = loop.scheduler
+        self._start = start.start
+        self._follower = LiveFollower(log, self._start.state, loop.scheduler, self._start.offset)
+        self._topic = log
+        self._log_id = log.topic_id
+        self._is_proved = False
+        self._checkpoints = CheckpointKeeper(self._log_id)
+        self._follower.on_record.append(lambda step: self._checkpoints.take(step, self._follower.offset))
+        self._follower.on_closed.append(self._on_closed)
+        self._follower.on_commit.append(self._on_commit)
+        self._log = TopicReader(log, loop.scheduler, self._on_log, loop.fail)
+        self._progress = ChainMetrics(loop.metrics, self._start.state)
+        self._traces = LedgerTraces(loop.tracer)
+        self._follower.on_record.append(self._progress.on_record)
+        self._follower.on_refused.append(self._progress.on_refused)
+        self._closed_state = encode(self._start.state.core)
+        self._on_caught_up: Callable[[], None] | None = None
+
+    def start(self, on_caught_up: Callable[[], None]) -> None:
+        """Start to read the log. Call ``on_caught_up`` when all records that exist now have been read."""
+        self._on_caught_up = on_caught_up
+        self._recorder.start()
+        self._log.start({0: self._start.offset}, self._on_ends)
+
+    def stop(self) -> None:
+        """Stop reading."""
+        self._log.stop(STOP_S)
+
+    def _start_again(self) -> None:
+        """Read the log again from an earlier checkpoint, because the store has lost blocks."""
+
+        def seek() -> Mapping[int, int]:
+            start = self._history.find_start()
+            ends = self._topic.ends()
+            self._scheduler.post(lambda: self._begin(start, ends))
+            return {0: start.start.offset}
+
+        self._log.rewind(seek)
+
+    def _begin(self, start: LedgerStart, ends: Mapping[int, int]) -> None:
+        self._start = start.start
+        self._is_proved = False
+        self._follower.start_again(start.start.state, start.start.offset)
+        self._follower.expect(ends)
+        self._checkpoints = CheckpointKeeper(self._log_id)
+        self._closed_state = encode(start.start.state.core)
+        self._recorder.remember(start.start.state.height, start.past)
+
+    def _on_ends(self, ends: Mapping[int, int]) -> None:
+        self._follower.expect(ends)
+        self._on_log([])
+
+    def _on_log(self, entries: list[Entry]) -> None:
+        if self._on_caught_up is None:
+            self._traces.take(entries)
+        self._follower.take(entries)
+        if not self._is_proved and self._follower.caught_up:
+            self._start.require_proof(self._follower.state)
+            self._is_proved = True
+            if self._start.given is not None:  # readers need it at once
+                self._submit_checkpoint(self._start.given)
+        if self._on_caught_up is not None and self._follower.caught_up:
+            self._progress.live = True
+            self._on_caught_up()
+            self._on_caught_up = None
+
+    def _on_closed(self, state: ChainState) -> None:
+        """Encode the core state when a round is closed.
+
+        The round's block commits to this state, and later records change it.
+        """
+        self._closed_state = encode(state.core)
+
+    def _on_commit(self, state: ChainState) -> None:
+        head = state.head_digest.hex()[:SHOWN_DIGITS]
+        span = self._traces.start_record(state.head) if self._on_caught_up is None else NO_SPAN
+        linked = list_trace_ids(self._traces.updates.list_accepted(state.head))
+        extra = {"height": state.height, "trace": span.trace, "linked_trace_ids": linked}
+        logger.info("block %d is certified, head %s", state.height, head, extra=extra)
+        checkpoint = self._checkpoints.newest
+        with within(span.trace):
+            self._recorder.add(state.head, self._closed_state, lambda: self._end(checkpoint, span))
+
+    def _end(self, checkpoint: Checkpoint | None, span: Span) -> None:
+        """Call this when the store contains every block up to the checkpoint's."""
+        span.end()
+        if checkpoint is not None and self._history.wants(checkpoint.height):
+            self._submit_checkpoint(checkpoint)
+
+    def _submit_checkpoint(self, checkpoint: Checkpoint) -> None:
+        self._scheduler.submit("history", lambda: self._keep(checkpoint), 0, lambda _: None)
+
+    def _keep(self, checkpoint: Checkpoint) -> None:
+        try:
+            self._history.take(checkpoint)
+        except FlobcError as error:
+            logger.warning("Old blocks are not deleted yet: %s", error)

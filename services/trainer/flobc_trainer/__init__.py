@@ -1,0 +1,1 @@
+"""The trainer: follows a chain, trains on its own shard and publishes signed updates."""

@@ -1,0 +1,362 @@
+"""The trainer service: one or several trainers that follow the chain and publish signed updates.
+
+Theory of operation:
+- *In*: certified blocks and models from ledgers (gRPC). Each certificate is checked, so ledgers need no trust.
+- *State*: the newest certified state in memory. On disk, per trainer: its last signed header, and a spool of updates
+  that the chain may still use.
+- *Out*: signed updates, and requests to join, to the updates topic (Kafka).
+- *Why it is safe*: an update is on disk before it is sent. After a crash, the same bytes are sent again, and validators
+  ignore duplicates. So a trainer never signs two different updates with the same base and number (ROUND-2). If its disk
+  is lost, it first reads its last header back from the topic.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+
+from flobc.adapters.filesystem.key_files import load_key_file
+from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.memory_stores import MemoryModels
+from flobc.chain.invitations import find_join
+from flobc.chain.run_directory import load_genesis_file
+from flobc.node.batched_training import BatchedTraining
+from flobc.node.chain_followers import Environment, LightFollower
+from flobc.node.payload_transfer import build_records
+from flobc.node.peer_fetching import FetchedModels
+from flobc.node.retention import compute_updates_window_s
+from flobc.node.seeds import Durations
+from flobc.node.topic_threads import UpdateSender
+from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec
+from flobc.ports.stores import Payload
+from flobc.ports.telemetry import NO_SPAN, Span, mark, within
+from flobc.ports.topics import Topic
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.messages import Join, UpdateHeader, compute_update_id, decode_record
+from flobc.protocol.roles.duties import Train
+from flobc.protocol.sync import is_base_allowed
+from flobc.runtime.disk_usage import open_data
+from flobc.runtime.event_loop import EventLoop, open_updates
+from flobc.runtime.health import FILE_NAME, HealthIssues, Participation, ShareReview, build_gap_finder
+from flobc.runtime.metrics import StopHeight, describe_chain, note_height
+from flobc.runtime.settings import TrainerSettings, split_addresses
+from flobc_trainer.spool import TrainerStorage, count_earlier, open_keep, recall_headers
+from flobc_trainer.task_setup import KEPT_MODELS, build_engine, build_joint, build_learning, load_task
+
+THREAD_STOP_S = 1.0
+"""How long a stopping trainer waits for its sender and its follower."""
+WRITER_STOP_S = 1.5
+"""How long a stopping trainer waits for Kafka to acknowledge its updates. The spool keeps them in any case."""
+RETRY_MS = 2_000
+REJOIN_MS = 5_000
+"""Delay before a request to join is sent again. Requests can get lost, because a validator relays one at a time."""
+
+SHORTEST_REPEAT_S = 30.0
+"""Updates are sent again if no new block has arrived for at least this long. Sending one update may take long."""
+
+logger = logging.getLogger(__name__)
+
+
+def run_trainer(settings: TrainerSettings, loop: EventLoop) -> None:
+    """Run one or several trainers until the loop stops.
+
+    **Raises** FlobcError after an error that a retry cannot fix.
+    """
+    genesis = load_genesis_file(settings.genesis)
+    loop.metrics.set("flobc_ready", 0)
+    indices = settings.list_indices()
+    identities = [load_key_file(settings.get_key_path(index)) for index in indices]
+    joins = [find_join(genesis, identity, settings.invitation) for identity in identities]
+    task, shards = load_task(genesis, settings, len(indices))
+    with contextlib.ExitStack() as closing:
+        closing.enter_context(open_data(settings.data, loop))
+        ledger = LedgerClient(split_addresses(settings.ledgers), settings.build_tls())
+        closing.callback(ledger.close)
+        follower = LightFollower(genesis, ledger, loop.scheduler)
+
+        def is_newest(model: bytes) -> bool:
+            """Return whether a model is the newest one. Older models may no longer exist, so they are not fetched."""
+            return model == follower.state.head.header.model
+
+        models = FetchedModels(MemoryModels(KEPT_MODELS), ledger.get_model, loop.stopping, is_newest)
+        kafka = settings.build_kafka(f"trainer-{settings.index}")
+        updates = open_updates(kafka, genesis, loop, keep_updates=settings.keep_updates)
+        if updates is None:
+            return
+        closing.callback(updates.close, WRITER_STOP_S)
+        who = zip(identities, indices, strict=True)
+        keeps = [open_keep(settings, follower.state.chain, identity, index) for identity, index in who]
+        if not recall_headers([keep.signed for keep in keeps], follower.state.chain, updates, loop):
+            return
+        engine = build_engine(task, genesis, models)
+        host = TrainerHost(updates, follower, loop, build_joint(engine, shards, loop))
+        host.stop_height = StopHeight(loop.metrics, settings.rounds)
+        host.watch(settings.data / FILE_NAME, build_gap_finder(task, settings.get_place(), indices[0]))
+        names = {identity.public_key: f"trainer {index}" for identity, index in zip(identities, indices, strict=True)}
+        host.review = ShareReview(genesis, names, ledger.get_block, loop.scheduler, loop.metrics)
+        models.on_fetch = host.on_fetch
+        learning = build_learning(engine, settings)
+        for index, identity, shard, keep, join in zip(indices, identities, shards, keeps, joins, strict=True):
+            earlier = count_earlier(settings.data, genesis, identity.public_key)
+            TrainerService(host, keep).start_node(
+                learning, TrainerSpec(index, identity, shard, join=join, earlier=earlier)
+            )
+        host.start(repeats=not settings.keep_updates)
+        try:
+            loop.run()
+        finally:
+            host.stop()
+            ledger.close()  # otherwise the follower would wait for the next block
+            follower.stop(THREAD_STOP_S)
+
+
+class TrainerHost:
+    """Holds what all trainers of a process share: a follower, a writer to the updates topic, and the loop."""
+
+    def __init__(
+        self, updates: Topic, follower: LightFollower, loop: EventLoop, joint: BatchedTraining | None = None
+    ) -> None:
+        self.follower = follower
+        self.loop = loop
+        self.joint = joint
+        self.sender = UpdateSender(updates, loop.scheduler, loop.fail)
+        self.stop_height = StopHeight(loop.metrics)
+        self.health_issues = HealthIssues(loop.metrics)
+        self.find_gap: Callable[[int], str | None] = lambda _: None
+        self.review: ShareReview | None = None
+        self._services: list[TrainerService] = []
+
+    def watch(self, path: Path, find_gap: Callable[[int], str | None]) -> None:
+        """Set the file that reports idle trainers, and the function that searches their data for invalid values.
+
+        Call this before ``add``.
+        """
+        self.health_issues = HealthIssues(self.loop.metrics, path)
+        self.find_gap = find_gap
+
+    def on_fetch(self, came: bool) -> None:
+        """Record that a model was requested (``came`` is False) or has arrived (True). Any thread may call this."""
+
+        def note() -> None:
+            for service in self._services:
+                service.on_fetch(came)
+
+        self.loop.scheduler.post(note)
+
+    def add(self, service: TrainerService) -> None:
+        """Add a trainer. Call this before the loop runs."""
+        self._services.append(service)
+
+    def start(self, *, repeats: bool = False) -> None:
+        """Start to follow the chain and to send updates. The loop then starts what each trainer has to do.
+
+        With ``repeats``, updates are sent again while the chain makes no progress, because Kafka deletes old ones.
+        """
+        self.follower.on_block = self._on_block
+        describe_chain(self.loop.metrics, self.follower.state.genesis)
+        self.follower.on_publish = self._ask_to_join
+        self.loop.step = self._step
+        self.sender.start()
+        self.follower.start()
+        window_s = compute_updates_window_s(self.follower.state.params.sync)
+        if repeats and window_s is not None:
+            self._repeat_updates(window_s)
+
+    def stop(self) -> None:
+        """Stop sending. The caller must stop the follower."""
+        self.sender.stop(THREAD_STOP_S)
+
+    def _repeat_updates(self, window_s: float) -> None:
+        """Send updates again while the chain makes no progress, because Kafka deletes them after ``window_s``.
+
+        Otherwise validators that return after a long outage would wait for them indefinitely.
+        """
+        delay_ms = int(1000 * max(SHORTEST_REPEAT_S, window_s / 2))
+
+        def repeat(last_height: int) -> None:
+            height = self.follower.state.height
+            if height == last_height and not self.stop_height.is_reached(height):
+                for service in self._services:
+                    service.send_again()
+            self.loop.scheduler.call_later(delay_ms, lambda: repeat(height))
+
+        repeat(-1)
+
+    def _on_block(self, state: ChainState) -> None:
+        note_height(self.loop.metrics, state.height)
+        if self.review is not None:
+            self.review.on_block(state.height)
+        for service in self._services:
+            service.on_block(state)
+
+    def _ask_to_join(self, record: bytes) -> None:
+        join = decode_record(record)
+        for service in self._services:
+            if isinstance(join, Join) and service.key == join.trainer:
+                service.ask_to_join(record, join)
+
+    def _step(self) -> None:
+        """Start what the trainers have to do, unless the chain is finished or the follower lags.
+
+        Updates of an old model would come too late.
+        """
+        if not self.follower.caught_up:
+            return
+        self.loop.metrics.set("flobc_ready", 1)
+        if self.stop_height.is_reached(self.follower.state.height):
+            return
+        for service in self._services:
+            service.step()
+        if self.joint is not None:
+            self.joint.start()
+
+
+class TrainerService:
+    """Connects one trainer with its stores and the updates topic. The methods run on the loop."""
+
+    def __init__(self, host: TrainerHost, keep: TrainerStorage) -> None:
+        self._host = host
+        self._keep = keep
+        self._follower = host.follower
+        self._loop = host.loop
+        self._is_asking = False
+        self._sending: set[bytes] = set()
+        self._training: Span = NO_SPAN
+        self.key = keep.signed.trainer
+        host.add(self)
+
+    def start_node(self, learning: TrainerContext, member: TrainerSpec) -> None:
+        """Build the trainer with the headers that it signed before a restart, and send the updates in its spool again.
+
+        The service cannot know which of them arrived before the restart. Validators ignore duplicates.
+        """
+        host = self._host
+        last = self._keep.signed.load()
+        payloads = [self._keep.spool.get(compute_update_id(header)) for header in self._keep.spool.list_headers()]
+        spooled = [payload for payload in payloads if payload is not None and self._is_own(payload.header)]
+        signed = [*([] if last is None else [last]), *(payload.header for payload in spooled)]
+        self._node = TrainerNode(
+            Environment(self._follower, self._loop.scheduler, Durations(learning.seed)),
+            learning,
+            replace(member, signed=signed),
+            self.publish,
+            joint=None if host.joint is None else host.joint.add,
+            starting=self.trace_training,
+        )
+        self._participation = Participation(
+            member.index, self.key, host.health_issues, self._loop.scheduler, host.find_gap
+        )
+        for payload in spooled:
+            self._send(payload)
+
+    @contextlib.contextmanager
+    def trace_training(self, duty: Train) -> Iterator[None]:
+        """Context manager: start the trace of an update and run the ``with`` block within it."""
+        self._training.end(error="given up")
+        self._training = self._loop.tracer.start("train", base_height=duty.base_height, k=duty.k)
+        with within(self._training.trace):
+            yield
+
+    def publish(self, payload: Payload) -> None:
+        """Store an update, then send it. After a crash, the same bytes are sent again."""
+        trace = self._training.trace
+        self._participation.on_trained()
+        self._training.end(update=compute_update_id(payload.header).hex(), trainer=self.key.hex())
+
+        self._store(payload, trace)
+
+    def _store(self, payload: Payload, trace: str) -> None:
+        """Store an update and send it. If the disk is full, try again while the update is useful."""
+
+        def finish(is_stored: bool) -> None:
+            if is_stored:
+                self._send(payload, trace)
+            elif self._is_of_use(payload.header):
+                self._loop.scheduler.call_later(RETRY_MS, lambda: self._store(payload, trace))
+
+        self._loop.scheduler.submit("spool", lambda: self._keep.store(payload), 0, finish)
+
+    def step(self) -> None:
+        """Start what the trainer has to do."""
+        self._node.step()
+        if self._node.has_diverged:
+            self._participation.on_useless_training()
+        elif self._node.has_spent_budget:
+            self._participation.on_spent_budget()
+
+    def on_fetch(self, came: bool) -> None:
+        """Record that a model for training was requested (``came`` is False) or has arrived (True)."""
+        self._participation.on_fetch(came)
+
+    def on_block(self, state: ChainState) -> None:
+        """Delete updates that are too old from the spool. Check whether the trainer takes part in the chain."""
+        self._participation.on_block(state)
+        old = [header for header in self._keep.spool.list_headers() if not self._is_of_use(header)]
+        self._keep.spool.drop([compute_update_id(header) for header in old])
+
+    def send_again(self) -> None:
+        """Send the updates in the spool that may still be decided, except those that are being sent."""
+        for header in self._keep.spool.list_headers():
+            update = compute_update_id(header)
+            if update in self._sending or not self._is_own(header) or not self._is_of_use(header):
+                continue
+            payload = self._keep.spool.get(update)
+            if payload is not None:
+                self._send(payload)
+
+    def ask_to_join(self, record: bytes, join: Join) -> None:
+        """Publish a request to join, and repeat it until a block admits the trainer."""
+        if self._is_asking:
+            return
+        self._is_asking = True
+        self._participation.on_join(self._follower.state, join)
+
+        def ask_again() -> None:
+            self._is_asking = False
+            if self.key not in self._follower.state.core.trainers:
+                self.ask_to_join(record, join)
+
+        def finish(sent: bool) -> None:
+            if sent:
+                logger.info("asked to join")
+            self._loop.scheduler.call_later(REJOIN_MS, ask_again)
+
+        self._host.sender.send(self.key, [record], finish)
+
+    def _send(self, payload: Payload, trace: str = "") -> None:
+        """Send an update, with retries while it is useful.
+
+        ``trace`` is the trace of the update's training, or "" after a restart.
+        """
+        identity = compute_update_id(payload.header)
+        update = identity.hex()
+        self._sending.add(identity)
+        span = self._loop.tracer.start("publish", trace, update=update, trainer=self.key.hex())
+
+        def finish(sent: bool) -> None:
+            header = payload.header
+            span.end(**({} if sent else {"error": "not taken"}))
+            if sent:
+                self._participation.on_published(header.base_height)
+                mark("published", header.base_height + 1)
+                self._loop.metrics.add("flobc_updates_published_total")
+                extra = {"trace": span.trace, "update": update}
+                logger.info("published an update from base %d", header.base_height, extra=extra)
+            elif self._is_of_use(header):
+                logger.warning("Kafka did not acknowledge an update from base %d; sending it again", header.base_height)
+                self._loop.scheduler.call_later(RETRY_MS, lambda: self._send(payload, trace))
+                return
+            self._sending.discard(identity)
+
+        self._host.sender.send(payload.header.trainer, build_records(payload), finish, span.trace)
+
+    def _is_own(self, header: UpdateHeader) -> bool:
+        return (header.chain, header.trainer) == (self._follower.state.chain, self.key)
+
+    def _is_of_use(self, header: UpdateHeader) -> bool:
+        """Return whether an update may still be decided. Its base may be newer than the state of a lagging follower."""
+        state = self._follower.state
+        return header.base_height > state.height or is_base_allowed(state.params.sync, header.base_height, state.height)

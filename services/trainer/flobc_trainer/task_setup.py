@@ -1,0 +1,78 @@
+"""What the trainers of one process learn with: the chain's task, their shards, and the settings of their training."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import inf
+
+from flobc.chain.genesis import read_training, validate_same_model
+from flobc.chain.node_shards import load_training_shards
+from flobc.config.privacy_defaults import count_affordable
+from flobc.errors import UsageError
+from flobc.learning.batched_task import prefers_many
+from flobc.learning.privacy.dp_sgd import require_gradients
+from flobc.learning.pytorch.device import set_device
+from flobc.learning.task import Examples, Task
+from flobc.learning.tasks import get_task
+from flobc.node.batched_training import BatchedTraining
+from flobc.node.learning_engine import LearningEngine
+from flobc.node.trainer import TrainerContext
+from flobc.ports.stores import ModelStore
+from flobc.protocol.genesis import Genesis
+from flobc.runtime.event_loop import EventLoop
+from flobc.runtime.settings import TrainerSettings
+
+KEPT_MODELS = 3
+"""How many models a trainer keeps in memory; it can always fetch them again."""
+
+
+def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> tuple[Task, list[Examples]]:
+    """Return the chain's task and the shards of ``count`` trainers.
+
+    **Raises** UsageError if the task's model differs from the chain's model. If the chain needs differential privacy,
+    the error is also raised if the task cannot train with it, or if trainers share examples (PRIV-15).
+    """
+    # A single shard is the data of one organisation, so only trainers of the same process share it.
+    repeats = count > 1 if settings.shards == 1 else settings.list_indices()[-1] >= settings.shards
+    if genesis.params.privacy.noise and (repeats or settings.sharding == "shared"):
+        raise UsageError(
+            f"This trainer would share its examples with another one, so both would reveal something about them. With "
+            f"differential privacy, raise FLOBC_SHARDS ({settings.shards}) to at least the number of trainers, and do "
+            "not use the sharding shared."
+        )
+    set_device(settings.device)
+    task = get_task(genesis.task)
+    # The data is loaded before the models are compared, because some tasks need examples to build their model.
+    shards = load_training_shards(task, settings.get_place(), count)
+    validate_same_model(task, genesis)
+    if genesis.params.privacy.noise:
+        require_gradients(task)
+    return task, shards
+
+
+def build_engine(task: Task, genesis: Genesis, models: ModelStore) -> LearningEngine:
+    """Return the engine of a trainer. It keeps no more models than the store, however small they are."""
+    return LearningEngine(task, genesis, models, lambda _: None, cache_bytes=4 * KEPT_MODELS * 4 * genesis.model.size)
+
+
+def build_learning(engine: LearningEngine, settings: TrainerSettings) -> TrainerContext:
+    """Return what the trainers of this process share. Their own privacy budget replaces the chain's (PRIV-17).
+
+    **Raises** UsageError if there is a budget, but the chain has no noise to keep it.
+    """
+    privacy = engine.genesis.params.privacy
+    training, stated = read_training(engine.genesis, engine.task)
+    budget = settings.dp_epsilon or stated
+    if 0 < budget < inf and not privacy.noise:
+        raise UsageError(
+            f"This trainer has the privacy budget {budget:g}, but the chain trains without differential privacy. Use "
+            "another chain, or set FLOBC_DP_EPSILON=inf to accept that its updates may reveal its data."
+        )
+    return TrainerContext(engine, training, settings.seed, max_updates=count_affordable(privacy, budget))
+
+
+def build_joint(engine: LearningEngine, shards: Sequence[Examples], loop: EventLoop) -> BatchedTraining | None:
+    """Return an object that trains all trainers' models together, or None if separate training is faster."""
+    if len(shards) == 1 or not prefers_many(engine.task, shards[0]):
+        return None
+    return BatchedTraining(engine, loop.scheduler)

@@ -1,0 +1,1 @@
+"""The validator: scores updates on its own shard, votes, aggregates and seals."""

@@ -1,0 +1,325 @@
+"""Runs a validator's computations in separate processes, so that the service's own process stays responsive."""
+
+from __future__ import annotations
+
+import functools
+import gc
+import logging
+import multiprocessing
+import os
+import signal
+import threading
+from collections import deque
+from collections.abc import Callable, Collection, Sequence
+from concurrent.futures import CancelledError, ProcessPoolExecutor
+from concurrent.futures.process import BrokenProcessPool
+from multiprocessing.connection import wait
+from typing import TypeVar
+
+import psutil
+
+from flobc.adapters.filesystem.key_files import load_key_file
+from flobc.adapters.filesystem.reading_keys import FileReadingKeys, FileSecrets
+from flobc.adapters.filesystem.stores import FileModels, FilePayloads
+from flobc.adapters.grpc import BlobClient
+from flobc.adapters.prometheus import Metrics
+from flobc.chain.genesis import validate_same_model
+from flobc.chain.node_shards import find_validation_gap, load_validation_shard
+from flobc.errors import DataError, FlobcError, TransientError, UsageError, describe_origin
+from flobc.learning.pytorch.device import set_device
+from flobc.learning.tasks import get_task
+from flobc.memory import RELEASE_S, keep_freed_memory, release_freed_memory
+from flobc.node.learning_engine import LearningEngine
+from flobc.node.payload_encryption import PayloadReader, ReadingStores
+from flobc.node.peer_fetching import FetchedModels, get_payload
+from flobc.node.scorer import LocalScorer
+from flobc.node.thread_limits import prepare_worker
+from flobc.ports.telemetry import get_current_trace, within
+from flobc.protocol.blocks import Header
+from flobc.protocol.consensus.state import ClosedRound
+from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.individual_scoring import LOSS_LIMIT
+from flobc.protocol.messages import Losses, RoundResult, Vote
+from flobc.protocol.roles.duties import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
+from flobc.runtime.event_loop import EventLoop
+from flobc.runtime.main import set_up_logging
+from flobc.runtime.settings import ValidatorSettings, split_addresses
+
+BATCH_SIZE = 8
+"""Limit for the number of updates that are scored together.
+
+Larger batches would delay votes, and other validators wait for them.
+"""
+CACHE_BYTES = 128 * 1024 * 1024
+RETRY_S = 1.0
+REMEMBERED_ROUNDS = 3
+"""Each job tells its worker which updates were settled recently. This is the number of rounds that the list covers.
+
+The worker evicts these updates from its caches. A worker that was idle for more rounds misses some of them, and evicts
+them when its caches are full.
+"""
+
+T = TypeVar("T")
+
+logger = logging.getLogger(__name__)
+
+
+class _NoLoss(FlobcError):
+    """The model cannot be evaluated on the validator's shard."""
+
+
+class ScoringProcesses:
+    """A ``Scorer`` that uses worker processes, each with its own task, shard and engine.
+
+    If a worker ends unexpectedly, a new one replaces it, and its job is repeated. When the service stops, the workers
+    are killed. This is safe, because each file that they write is either complete or ignored.
+    """
+
+    batch_size = BATCH_SIZE
+
+    def __init__(self, settings: ValidatorSettings, genesis: Genesis, metrics: Metrics) -> None:
+        self._metrics = metrics
+        self._settings = settings
+        self._genesis = genesis
+        self._models = FileModels(settings.data / "models")
+        self._lock = threading.Lock()
+        self._pool = self._build_pool()
+        self._closed = False
+        self._settled: deque[frozenset[bytes]] = deque(maxlen=REMEMBERED_ROUNDS)
+        self.max_jobs = settings.scorers + 1
+        self._is_blind: bool | None = False
+        self.on_blind: Callable[[str | None], None] = lambda _: None
+        """Function that is called with the cause when the validator's shard no longer gives a finite loss.
+
+        It is called with None when the loss is finite again. It runs on a worker thread.
+        """
+
+    def prepare(self) -> None:
+        """Wait until a worker has loaded its task and shard. **Raises** UsageError if that fails."""
+        self._call(_prepare)
+
+    def evaluate(self, duty: EvaluateBase) -> BaseEvaluation:
+        """Return loss and accuracy of a certified model. **Raises** NotFoundError, TransientError."""
+        try:
+            evaluation = self._call(_evaluate, duty)
+        except _NoLoss as error:
+            self._is_blind = None  # makes the next evaluation call ``on_blind``
+            self.on_blind(f"it cannot score updates on its shard: {error}")
+            raise TransientError(f"The shard gives no loss: {error}", RETRY_S) from error
+        is_blind = evaluation.report.loss >= LOSS_LIMIT
+        if is_blind != self._is_blind:
+            cause = self._call(_explain) if is_blind else None
+            self._is_blind = is_blind  # set after the call, so that the next evaluation repeats a failed call
+            self.on_blind(cause)
+        return evaluation
+
+    def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
+        """Return a vote for each update, or None if the model or payload is missing. **Raises** TransientError."""
+        return self._call(_score, tuple(duties), elapsed_ms, frozenset().union(*self._settled))
+
+    def assess(self, duty: Assess) -> Losses:
+        """Return the losses for a pass of joint scoring. **Raises** NotFoundError, TransientError."""
+        return self._call(_assess, duty)
+
+    def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
+        """Aggregate a closed round, and store its model and moments. **Raises** NotFoundError, TransientError."""
+        return self._call(_aggregate, closed, parent)
+
+    def keep_models(self, digests: frozenset[bytes]) -> None:
+        """Delete all models except these."""
+        self._models.keep_only(digests)
+
+    def drop_updates(self, updates: Collection[bytes]) -> None:
+        """Make the workers evict these updates from their caches."""
+        self._settled.append(frozenset(updates))
+
+    def list_workers(self) -> list[int]:
+        """Return the process ids of the workers."""
+        with self._lock:
+            return list(self._pool._processes or {})
+
+    def close(self) -> None:
+        """Kill the workers."""
+        with self._lock:
+            self._closed = True
+            _kill(self._pool)
+
+    def _call(self, work: Callable[..., T], *arguments: object) -> T:
+        with self._lock:
+            pool = self._pool
+            if self._closed:
+                raise TransientError("The scoring processes are closed.", RETRY_S)
+        try:
+            with self._metrics.time_job(work.__name__.strip("_")):
+                return pool.submit(_do, get_current_trace(), work, *arguments).result()
+        except (BrokenProcessPool, CancelledError) as error:
+            self._replace(pool)
+            raise TransientError("A scoring process ended unexpectedly; a new one replaces it.", RETRY_S) from error
+
+    def _replace(self, broken: ProcessPoolExecutor) -> None:
+        with self._lock:
+            if self._pool is broken and not self._closed:
+                _kill(broken)
+                self._pool = self._build_pool()
+
+    def _build_pool(self) -> ProcessPoolExecutor:
+        # Spawn, because a forked process would inherit locks that the clients' threads hold.
+        context = multiprocessing.get_context("spawn")
+        return ProcessPoolExecutor(
+            self._settings.scorers, context, initializer=_begin, initargs=(self._settings, self._genesis)
+        )
+
+
+def _kill(pool: ProcessPoolExecutor) -> None:
+    processes = list((pool._processes or {}).values())  # replace by pool.kill_workers() when Python 3.14 is required
+    pool.shutdown(wait=False, cancel_futures=True)
+    for process in processes:
+        process.kill()
+
+
+def watch_workers(list_workers: Callable[[], Sequence[int]], loop: EventLoop) -> None:
+    """Poll the CPU time and memory of a validator's scoring processes, because these processes serve no metrics."""
+    used_s: dict[int, float] = {}
+
+    def look() -> None:
+        resident_bytes = 0
+        for number in list_workers():
+            cpu_s, memory_bytes = read_usage(number)
+            loop.metrics.add("flobc_workers_cpu_seconds_total", max(0.0, cpu_s - used_s.get(number, 0.0)))
+            used_s[number] = cpu_s
+            resident_bytes += memory_bytes
+        loop.metrics.set("flobc_workers_resident_bytes", resident_bytes)
+
+    loop.repeat(look)
+
+
+def read_usage(number: int) -> tuple[float, int]:
+    """Return a process's CPU seconds and resident bytes; zeros if it has ended."""
+    try:
+        process = psutil.Process(number)
+        with process.oneshot():
+            times = process.cpu_times()
+            return times.user + times.system, process.memory_info().rss
+    except psutil.NoSuchProcess:
+        return 0.0, 0
+
+
+class _Worker:
+    """The global state of a worker process."""
+
+    engine: LearningEngine
+    scorer: LocalScorer
+    find_gap: Callable[[], str | None]
+    failure: UsageError | None = None
+
+
+def open_reading_stores(settings: ValidatorSettings, genesis: Genesis) -> ReadingStores | None:
+    """Return the stores of reading keys and secrets in the validator's directory, or None if updates are open.
+
+    Secrets are stored only if Kafka or this validator keeps settled updates, because they are of no use without them.
+    """
+    if genesis.params.payloads == "open":
+        return None
+    chain = get_chain_id(genesis)
+    keeps = settings.keep_payloads or settings.keep_updates
+    secrets = FileSecrets(settings.data / "secrets", chain) if keeps else None
+    payloads = FilePayloads(settings.data / "payloads", flush=False)
+    return ReadingStores(FileReadingKeys(settings.data / "reading", chain), secrets, payloads)
+
+
+def build_reader(settings: ValidatorSettings, genesis: Genesis) -> PayloadReader | None:
+    """Return the reader with which a worker decrypts updates, or None if they are open. **Raises** DataError."""
+    stores = open_reading_stores(settings, genesis)
+    return None if stores is None else PayloadReader(genesis, [load_key_file(settings.key)], stores=stores)
+
+
+def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
+    """Load the worker's task and shard.
+
+    An exception here would break the process pool without a message. So the failure is stored, and every job raises it.
+    """
+    threading.Thread(target=_end_with_parent, name="flobc-parent", daemon=True).start()
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the whole process group; the parent decides
+    set_up_logging(settings.log_level)
+    keep_freed_memory()
+    try:
+        set_device(settings.device)
+        task = get_task(genesis.task)
+        prepare_worker()  # after the task has loaded its library
+        peers = split_addresses(settings.validators)
+        client = BlobClient(peers, settings.build_tls()) if peers else None
+        payloads = FilePayloads(settings.data / "payloads", flush=False)
+        engine = LearningEngine(
+            task,
+            genesis,
+            FetchedModels(FileModels(settings.data / "models"), client.get_model if client else None),
+            functools.partial(get_payload, payloads, client.get_payload if client else None),
+            CACHE_BYTES,
+            reader=build_reader(settings, genesis),
+        )
+        shard = load_validation_shard(task, settings.get_place(), len(genesis.trainers))
+        validate_same_model(task, genesis)
+        _Worker.engine = engine
+        _Worker.scorer = LocalScorer(engine, shard, genesis)
+        _Worker.find_gap = lambda: find_validation_gap(task, settings.get_place(), len(genesis.trainers))
+        gc.freeze()  # the task's library is large and stays
+    except FlobcError as error:
+        _Worker.failure = UsageError(str(error))
+    except Exception as error:  # a user's task may raise any exception
+        _Worker.failure = UsageError(f"A scoring process cannot start ({describe_origin(error)}).")
+
+
+def _end_with_parent() -> None:
+    parent = multiprocessing.parent_process()
+    assert parent is not None
+    while not wait([parent.sentinel], RELEASE_S):
+        release_freed_memory()
+    os._exit(0)
+
+
+def _do(trace: str, work: Callable[..., T], *arguments: object) -> T:
+    """Run a job within a trace of the parent process. **Raises** UsageError if the worker could not start."""
+    if _Worker.failure is not None:
+        raise _Worker.failure
+    try:
+        with within(trace):
+            return work(*arguments)
+    except (TransientError, DataError, OSError) as error:
+        raise TransientError(f"A scoring process cannot continue now: {error}", RETRY_S) from error
+
+
+def _prepare() -> None:
+    """Do nothing. The caller learns whether a worker has started."""
+
+
+def _evaluate(duty: EvaluateBase) -> BaseEvaluation:
+    """Evaluate a certified model. **Raises** _NoLoss if that is impossible on this shard."""
+    try:
+        return _Worker.scorer.evaluate(duty)
+    except DataError as error:
+        _Worker.engine.get_model(duty.model)  # raises DataError again if another validator's answer was the cause
+        raise _NoLoss(str(error)) from error
+
+
+def _explain() -> str:
+    """Return why the newest model has no finite loss on the shard."""
+    try:
+        gap = _Worker.find_gap()
+    except (FlobcError, OSError) as error:  # a retry would delay the evaluation, and with it all votes
+        return f"its scores are all 0. The cause is unknown, because its data cannot be read ({error})."
+    if gap is not None:
+        return f"its scores are all 0, because {gap}; fill in that value, or remove the example."
+    return "its scores are all 0, because the model has no finite loss on its shard, although all its data is finite."
+
+
+def _score(duties: tuple[ScoreUpdate, ...], elapsed_ms: int, settled: frozenset[bytes]) -> list[Vote | None]:
+    _Worker.engine.drop_updates(settled)
+    return _Worker.scorer.score(duties, elapsed_ms)
+
+
+def _assess(duty: Assess) -> Losses:
+    return _Worker.scorer.assess(duty)
+
+
+def _aggregate(closed: ClosedRound, parent: Header) -> RoundResult:
+    return _Worker.scorer.aggregate(closed, parent)

@@ -1,0 +1,366 @@
+"""The validator service: receives updates, scores them on its own shard, votes, aggregates and seals.
+
+Theory of operation:
+- *In*: records of the chain's log and updates from the updates topic (Kafka); missing models and payloads from other
+  validators (gRPC).
+- *State*: the chain's state, computed from the log. On disk: payloads, models, its last seal, and a snapshot with the
+  offsets of both topics.
+- *Out*: votes, readys, seals and other signed records to the log. Payloads and models over gRPC.
+- *Why it is safe*: what a validator has to do follows from the log alone. After a restart it first reads the log to its
+  end, so it does not repeat messages that the log already contains. Its seal is on disk before it is sent, so it never
+  seals two blocks of one height (ROUND-15). A lost snapshot costs only time (``starting.py``).
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import dataclass
+
+from flobc.adapters.filesystem.atomic_files import remove_unfinished
+from flobc.adapters.filesystem.key_files import load_key_file
+from flobc.adapters.filesystem.reading_keys import FileReadingKeys, FileSecrets
+from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals
+from flobc.adapters.grpc import BlobClient, BlobServer
+from flobc.chain.run_directory import load_genesis_file
+from flobc.errors import UsageError
+from flobc.node.aggregation import is_genuine
+from flobc.node.chain_followers import Environment, LiveFollower
+from flobc.node.payload_encryption import ReadingStores
+from flobc.node.payload_transfer import Receiver
+from flobc.node.peer_fetching import get_sound
+from flobc.node.retention import Prunable, Retention
+from flobc.node.scorer import Scorer
+from flobc.node.seeds import Durations
+from flobc.node.topic_threads import Outbox, TopicReader
+from flobc.node.validator import ValidatorNode
+from flobc.ports.stores import PayloadStore, SealStore
+from flobc.ports.telemetry import mark
+from flobc.protocol.consensus.machine import take_record
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.identity import Identity
+from flobc.protocol.messages import Request, UpdateHeader, compute_update_id, encode_record
+from flobc.protocol.roles.checkpoint import Checkpoint, CheckpointKeeper
+from flobc.protocol.roles.validator import is_wanted
+from flobc.runtime.bootstrap import Snapshot, Snapshots, Start, find_validator_start
+from flobc.runtime.disk_usage import open_data
+from flobc.runtime.event_loop import EventLoop, Topics, open_topics
+from flobc.runtime.health import FILE_NAME, HealthIssues
+from flobc.runtime.metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, announce_chain
+from flobc.runtime.settings import ValidatorSettings, split_addresses
+from flobc.runtime.tracing import TracedLog, TracedScorer, ValidatorTraces, list_trace_ids
+from flobc_validator.scoring_pool import ScoringProcesses, open_reading_stores, watch_workers
+
+STOP_S = 2.0
+_UPDATES_PAUSE_S = 0.02
+"""Pause between two reads of the updates topic. It saves a tenth of a round's CPU time."""
+
+logger = logging.getLogger(__name__)
+
+
+def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
+    """Run a validator until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
+    genesis = load_genesis_file(settings.genesis)
+    loop.metrics.set("flobc_ready", 0)
+    identity = load_key_file(settings.key)
+    if identity.public_key not in genesis.validators:
+        raise UsageError(
+            f"The key in {settings.key} is not one of this chain's validators; correct FLOBC_KEY or FLOBC_GENESIS."
+        )
+    lock = open_data(settings.data, loop)
+    models, payloads, seals, reading = open_stores(settings, genesis)
+    snapshots = Snapshots(settings.data / "snapshot", loop)
+    snapshot = snapshots.load(get_chain_id(genesis))
+    announce_chain(loop.metrics, genesis, 0 if snapshot is None else snapshot.checkpoint.height)
+    scorer = ScoringProcesses(settings, genesis, loop.metrics)
+    loop.on_stop.append(scorer.close)
+    scorer.on_blind = build_watch(loop, HealthIssues(loop.metrics, settings.data / FILE_NAME), settings.index)
+    tls = settings.build_tls()
+    server = BlobServer(genesis, payloads, models, tls, loop.metrics, loop.tracer, snapshots.get_checkpoint)
+    server.set_serving(False)
+    topics = None
+    try:
+        logger.info("serving payloads and models on %s", server.start(settings.listen))
+        kafka = settings.build_kafka(f"validator-{settings.index}")
+        topics = open_topics(kafka, genesis, loop, keep_updates=settings.keep_updates)
+        start = None if topics is None else wait_for_start(settings, genesis, topics, snapshot, loop)
+        if topics is not None and start is not None:
+            parts = ServiceParts(
+                genesis,
+                identity,
+                scorer,
+                payloads,
+                seals,
+                held=scorer,
+                topics=topics,
+                snapshots=snapshots,
+                start=start,
+                keep_payloads=settings.keep_payloads,
+                rounds=settings.rounds,
+                reading=reading,
+            )
+            service = ValidatorService(parts, loop)
+            missing = {"log", "scorer"}
+            drop_unused_secrets(settings, genesis, reading)
+
+            def have(what: str) -> None:
+                missing.discard(what)
+                server.set_serving(not missing)
+                loop.metrics.set("flobc_ready", not missing)
+
+            service.start(lambda: have("log"))
+            watch_workers(scorer.list_workers, loop)
+            loop.scheduler.submit("prepare", scorer.prepare, 0, lambda _: have("scorer"))
+            loop.run()
+            service.stop()
+    finally:
+        scorer.close()
+        server.stop(1.0)
+        if topics is not None:
+            topics.close(STOP_S)
+        lock.close()
+
+
+def wait_for_start(
+    settings: ValidatorSettings, genesis: Genesis, topics: Topics, snapshot: Snapshot | None, loop: EventLoop
+) -> Start | None:
+    """Return where the validator starts to read, or None if the loop stops first."""
+    addresses = list(split_addresses(settings.validators))
+    starts: list[Start] = []
+
+    def ask() -> Checkpoint | None:
+        random.shuffle(addresses)  # the first one may be this validator itself, or one that lies
+        with closing(BlobClient(addresses, settings.build_tls())) as peers:
+            return peers.get_checkpoint()
+
+    def attempt() -> None:
+        starts.append(find_validator_start(genesis, topics, snapshot, ask if addresses else lambda: None))
+
+    return starts[0] if loop.wait_for("The log", attempt) else None
+
+
+def build_watch(loop: EventLoop, health_issues: HealthIssues, index: int) -> Callable[[str | None], None]:
+    """Return the function for ``ScoringProcesses.on_blind``. It passes the cause to ``health_issues``, on the loop."""
+    name = f"validator {index}"
+
+    def take(cause: str | None) -> None:
+        loop.scheduler.post(lambda: health_issues.clear(name) if cause is None else health_issues.tell(name, cause))
+
+    return take
+
+
+def open_stores(
+    settings: ValidatorSettings, genesis: Genesis
+) -> tuple[FileModels, FilePayloads, FileSeals, ReadingStores | None]:
+    """Open the stores in the validator's directory, and copy the chain's first model there.
+
+    The caller must have locked the directory, because unfinished files of a killed process are deleted. **Raises**
+    UsageError if the first model is missing.
+    """
+    for name in ("payloads", "models", "seals", "reading", "secrets"):
+        (settings.data / name).mkdir(exist_ok=True)
+        remove_unfinished(settings.data / name)
+    models = FileModels(settings.data / "models")
+    if settings.initial_model is not None and models.get(genesis.initial_model) is None:
+        first = FileModels(settings.initial_model).get(genesis.initial_model)
+        if first is None:
+            raise UsageError(
+                f"The chain's first model is not in {settings.initial_model}; correct FLOBC_INITIAL_MODEL."
+            )
+        models.put(genesis.initial_model, first)
+    # No flush is needed for the log or for payloads: Kafka has already acknowledged everything that was read from it.
+    payloads = FilePayloads(settings.data / "payloads", flush=False)
+    reading = open_reading_stores(settings, genesis)
+    # Before a validator seals a block, the secrets of its updates are on disk. So a certified block can be audited.
+    flush = _nothing if reading is None or reading.secrets is None else reading.secrets.flush
+    return models, payloads, FileSeals(settings.data / "seals", flush), reading
+
+
+def drop_unused_secrets(settings: ValidatorSettings, genesis: Genesis, reading: ReadingStores | None) -> None:
+    """Delete the reading keys of other chains, and all secrets if settled updates are not kept any more.
+
+    Call this only when the validator has accepted the genesis. A wrong genesis would otherwise cost it its keys.
+    """
+    FileReadingKeys(settings.data / "reading", get_chain_id(genesis)).drop_others()
+    if reading is None or reading.secrets is None:
+        FileSecrets(settings.data / "secrets", get_chain_id(genesis)).drop_all()
+
+
+def compute_vote_delay_ms(period_ms: int) -> int:
+    """Return how long a validator may hold its votes (ROUND-5).
+
+    A longer delay saves records of the log, which every validator and ledger must read. Rounds seldom wait for it,
+    because all validators read their updates from the same topic.
+    """
+    return min(max(50, period_ms // 100), 500)
+
+
+def _nothing() -> None:
+    pass
+
+
+@dataclass(frozen=True)
+class ServiceParts:
+    """The parts of a validator service.
+
+    ``held``: caches from which old models and updates are evicted. ``rounds``: the height at which the validator stops
+    its work; 0 means never. ``reading``: stores for reading keys that change; None if updates are not encrypted.
+    """
+
+    genesis: Genesis
+    identity: Identity
+    scorer: Scorer
+    payloads: PayloadStore
+    seals: SealStore
+    held: Prunable
+    topics: Topics
+    snapshots: Snapshots
+    start: Start
+    keep_payloads: bool
+    rounds: int = 0
+    reading: ReadingStores | None = None
+
+
+class ValidatorService:
+    """Connects one validator with its topics and its stores. The methods run on the loop."""
+
+    def __init__(self, parts: ServiceParts, loop: EventLoop) -> None:
+        self._loop = loop
+        self._payloads = parts.payloads
+        self._keeps_payloads = parts.keep_payloads
+        self._snapshots = parts.snapshots
+        self._from = parts.start
+        self._updates_id = parts.topics.updates.topic_id
+        self._retention = Retention(
+            parts.held, None if parts.keep_payloads else parts.payloads, parts.genesis.initial_model
+        )
+        self._traces = ValidatorTraces(loop.tracer)
+        self._outbox = Outbox(parts.topics.log)
+        log = TracedLog(self._outbox, self._traces)
+        scorer = TracedScorer(parts.scorer, self._traces)
+        self._follower = LiveFollower(log, self._from.state, loop.scheduler, self._from.offset)
+        self._follower.vote_delay_ms = compute_vote_delay_ms(parts.genesis.params.sync.period_ms)
+        self._checkpoints = CheckpointKeeper(parts.topics.log.topic_id)
+        self._follower.on_record.append(lambda step: self._checkpoints.take(step, self._follower.offset))
+        environment = Environment(self._follower, loop.scheduler, Durations(0))
+        self._node = ValidatorNode(environment, parts.identity, scorer, parts.seals, parts.reading)
+        self._follower.on_commit.append(self._on_commit)
+        self._follower.on_closed.append(lambda state: mark("closed", state.core.height))
+        self._follower.on_failure = loop.fail
+        self._receiver = Receiver(
+            parts.payloads, loop.scheduler, self._wants, self._deliver, self._relay, self._traces.on_begun
+        )
+        self._log = TopicReader(parts.topics.log, loop.scheduler, self._follower.take, loop.fail)
+        self._updates = TopicReader(
+            parts.topics.updates, loop.scheduler, self._receiver.take, loop.fail, pause_s=_UPDATES_PAUSE_S
+        )
+        self._progress = ChainMetrics(loop.metrics, self._from.state)
+        self._stop_height = StopHeight(loop.metrics, parts.rounds)
+        self._follower.on_record.append(self._progress.on_record)
+        self._follower.on_refused.append(self._progress.on_refused)
+        self._on_caught_up = _nothing
+        self._is_caught_up = False
+        self._is_looked_over = False
+
+    def start(self, on_caught_up: Callable[[], None]) -> None:
+        """Start to read the log. When all of its current records are read, start to read the updates topic too."""
+        self._on_caught_up = on_caught_up
+        self._loop.step = self._step
+        self._retention.on_block(self._from.state.head.header)
+        self._log.start({0: self._from.offset}, self._follower.expect)
+
+    def stop(self) -> None:
+        """Stop reading."""
+        self._log.stop(STOP_S)
+        self._outbox.stop(STOP_S)
+        if self._is_caught_up:
+            self._updates.stop(STOP_S)
+
+    def _step(self) -> None:
+        """Start what the validator has to do.
+
+        Do nothing before the log is read, because the log may show that the work is done.
+        """
+        if not self._follower.caught_up:
+            return
+        if not self._is_caught_up:
+            self._from.require_proof(self._follower.state)
+            self._is_caught_up = self._progress.live = True
+            self._loop.scheduler.submit("look over", self._list_sound, 0, self._deliver_all)
+            self._updates.start(self._from.updates)
+            self._on_caught_up()
+            logger.info("caught up at height %d", self._follower.state.height)
+        if self._is_looked_over and not self._stop_height.is_reached(self._follower.state.height):
+            self._node.step()
+
+    def _wants(self, header: UpdateHeader) -> bool:
+        """Return whether an update may still be voted on, or is part of a round that waits for its certificate."""
+        state = self._follower.state
+        if (last := state.closed or state.scoring) is not None:
+            update = compute_update_id(header)
+            if any(decision.update == update for decision in last.body.decisions):
+                return True
+        return is_wanted(state, header)
+
+    def _relay(self, request: Request) -> None:
+        """Append to the log a request to join the chain or to forget updates.
+
+        Duplicates from several validators are harmless.
+
+        Requests that the chain would refuse are dropped. Otherwise anyone could fill the log with them.
+        """
+        if self._follower.is_waiting(type(request)):
+            return
+        step = take_record(self._follower.state, encode_record(request))
+        if step.broken is None:
+            self._follower.publish(step.record)
+        else:
+            logger.info("dropped a request that the chain would refuse: %s", step.broken)
+
+    def _list_sound(self) -> list[UpdateHeader]:
+        """Return the headers of stored payloads that may still be voted on or aggregated.
+
+        Delete damaged payloads: a power failure may have damaged the newest ones. Also delete payloads of settled
+        updates, unless they must be kept. After a restart, the class ``Retention`` does not know these updates.
+        """
+        sound = []
+        for header in self._payloads.list_headers():
+            if not self._wants(header):
+                if not self._keeps_payloads:
+                    self._payloads.drop([compute_update_id(header)])
+                continue
+            payload = get_sound(self._payloads.get, compute_update_id(header))
+            if payload is not None and is_genuine(payload):
+                sound.append(header)
+            else:
+                self._payloads.drop([compute_update_id(header)])
+        return sound
+
+    def _deliver_all(self, headers: list[UpdateHeader]) -> None:
+        self._is_looked_over = True
+        for header in headers:
+            self._deliver(header)
+
+    def _deliver(self, header: UpdateHeader) -> None:
+        mark("received", header.base_height + 1)
+        self._loop.metrics.add("flobc_updates_received_total")
+        self._loop.metrics.add("flobc_update_received_bytes_total", header.size_bytes)
+        self._traces.on_received(compute_update_id(header), header.size_bytes)
+        self._retention.on_update(header)
+        self._node.on_payloads([header])
+
+    def _on_commit(self, state: ChainState) -> None:
+        self._retention.on_block(state.head.header)
+        if self._is_caught_up:
+            self._retention.on_commit(state)
+            self._receiver.forget_unwanted()
+            shown = (state.height, len(state.head.accepted), state.head_digest.hex()[:SHOWN_DIGITS])
+            linked = list_trace_ids(self._traces.updates.list_accepted(state.head))
+            extra = {"height": state.height, "trace": self._traces.blocks.get(state.height), "linked_trace_ids": linked}
+            logger.info("block %d: %d accepted, head %s", *shown, extra=extra)
+            if self._checkpoints.newest is not None:
+                positions = self._receiver.get_positions()
+                self._snapshots.save(Snapshot(self._checkpoints.newest, positions, self._updates_id))

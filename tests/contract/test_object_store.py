@@ -1,0 +1,108 @@
+"""Places for files: a folder and a bucket behave the same."""
+
+from __future__ import annotations
+
+import io
+import os
+from pathlib import Path
+
+import pytest
+
+from flobc.adapters import s3
+from flobc.adapters.filesystem.object_store import FolderStore
+from flobc.chain.archive import open_object_store
+from flobc.errors import FlobcError, TransientError, UsageError
+from flobc.ports.object_store import ObjectStore
+from tests.support.s3_server import bucket, s3_address
+
+__all__ = ["bucket", "s3_address"]
+
+
+@pytest.fixture(params=["folder", "bucket", "prefix"])
+def place(request: pytest.FixtureRequest, tmp_path: Path) -> ObjectStore:
+    if request.param == "folder":
+        return open_object_store(str(tmp_path / "new" / "archive"))
+    address = request.getfixturevalue("bucket")
+    return open_object_store(address if request.param == "bucket" else f"{address}/some/chain/")
+
+
+def write(place: ObjectStore, name: str, data: bytes) -> None:
+    with place.writing(name) as file:
+        file.write(data)
+
+
+def test_files_are_listed_and_read(place: ObjectStore) -> None:
+    assert place.list_names() == []
+    write(place, "b", b"second")
+    write(place, "a", b"first")
+    write(place, "b", b"changed")
+    assert place.list_names() == ["a", "b"]
+    with place.open("b") as file:
+        assert file.read() == b"changed"
+
+
+def test_a_file_can_be_read_from_anywhere(place: ObjectStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(s3, "BLOCK_BYTES", 100)
+    data = bytes(range(256)) * 20
+    write(place, "a", data)
+    with place.open("a") as file:
+        for start, whence, position in (
+            (5000, io.SEEK_SET, 5000),
+            (-7, io.SEEK_END, len(data) - 7),
+            (0, io.SEEK_SET, 0),
+        ):
+            assert file.seek(start, whence) == position
+            assert file.read(321) == data[position : position + 321]
+        assert file.read() == data[321:]
+
+
+def write_half(place: ObjectStore, name: str) -> None:
+    with place.writing(name) as file:
+        file.write(b"half")
+        raise KeyError
+
+
+def test_after_an_error_nothing_appears(place: ObjectStore) -> None:
+    write(place, "a", b"old")
+    for name in ("a", "b"):
+        with pytest.raises(KeyError):
+            write_half(place, name)
+    assert place.list_names() == ["a"]
+    with place.open("a") as file:
+        assert file.read() == b"old"
+
+
+def test_invalid_a_missing_file_is_refused(place: ObjectStore) -> None:
+    write(place, "a", b"old")
+    with pytest.raises(UsageError):
+        place.open("b")
+
+
+def test_invalid_a_missing_bucket_is_named(bucket: str) -> None:
+    with pytest.raises(UsageError, match=r"Cannot read s3://no-such-bucket.*NoSuchBucket"):
+        open_object_store("s3://no-such-bucket/chain").list_names()
+    with pytest.raises(UsageError, match="names no bucket"):
+        open_object_store("s3://")
+
+
+def test_an_unreachable_store_may_come_back(bucket: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:9")
+    monkeypatch.setenv("AWS_MAX_ATTEMPTS", "1")
+    with pytest.raises(TransientError, match="No S3 store answers"):
+        open_object_store(bucket).list_names()
+
+
+def test_a_file_cannot_be_a_place(tmp_path: Path) -> None:
+    (tmp_path / "file").write_text("")
+    with pytest.raises(FlobcError, match="Cannot read in"):
+        FolderStore(tmp_path / "file").list_names()
+
+
+def test_what_a_killed_process_left_is_removed_later(tmp_path: Path) -> None:
+    place = FolderStore(tmp_path)
+    for name, time_s in ((".old.1.2.part", 0.0), (".new.1.2.part", None)):
+        (tmp_path / name).write_bytes(b"half")
+        if time_s is not None:
+            os.utime(tmp_path / name, (time_s, time_s))
+    write(place, "a", b"data")
+    assert place.list_names() == [".new.1.2.part", "a"]

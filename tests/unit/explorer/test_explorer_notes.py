@@ -1,0 +1,93 @@
+"""What the pages add to the chain: the trainers' names, who attacks in a simulated attack, and where training ends."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import httpx
+import pytest
+
+from flobc.adapters.filesystem.key_files import create_key_file
+from flobc.chain.annotations import Annotations, find_notes, load_names
+from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.following import DirectorySource
+from flobc.chain.system_directory import NAMES
+from flobc.errors import DataError
+from flobc.explorer.server import WebServer
+from flobc.explorer.state import Explorer
+from flobc.ops.local.system import save_names
+from flobc.simulation.runner import run
+from tests.support.explored import HOSTILE, PATIENCE_S
+from tests.support.small_chain import build_task
+from tests.support.stopped_system import PLAN
+
+ROUNDS, TRAINERS = 3, 4
+
+
+@pytest.fixture(scope="module")
+def root(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    place = tmp_path_factory.mktemp("noted") / "run"
+    run(task=build_task(), directory=place, rounds=ROUNDS, trainers=TRAINERS, attack="nan@0.25", workers=1)
+    return place
+
+
+@contextmanager
+def viewing(root: Path, notes: Annotations) -> Iterator[httpx.Client]:
+    explorer = Explorer(DirectorySource(root), is_trusted=True, notes=notes)
+    server = WebServer(explorer)
+    try:
+        with httpx.Client(base_url=server.start("127.0.0.1:0"), timeout=PATIENCE_S) as client:
+            until_s = time.monotonic() + PATIENCE_S
+            while explorer.index.height < ROUNDS:
+                assert time.monotonic() < until_s
+                time.sleep(0.005)
+            yield client
+    finally:
+        server.stop()
+
+
+def test_trainers_have_names_counts_and_marks(root: Path) -> None:
+    archive = open_archive(root)
+    blocks = [block for height in range(1, ROUNDS + 1) if (block := archive.block(height)) is not None]
+    accepted = Counter(item.trainer.hex() for block in blocks for item in block.accepted)
+    rejected = Counter(item.trainer.hex() for block in blocks for item in block.rejected)
+    with viewing(root, find_notes(root)) as client:
+        rows = re.findall(r"<tr><td>(.*?)</tr>", client.get("/trainers").text, re.DOTALL)
+        assert len(rows) == TRAINERS
+        for row in rows:
+            key = re.findall(r"/trainers/(\w{64})", row)[0]
+            *_, taken, refused = re.findall(r'<td class="n">([^<]*)</td>', row)
+            assert (int(taken), int(refused)) == (accepted[key], rejected[key])
+            assert ('class="attack">nan<' in row) == (f">trainer {TRAINERS - 1} <" in row)
+        assert sum('class="attack"' in row for row in rows) == 1
+        assert f"of {ROUNDS}<" in client.get("/").text
+
+
+def test_names_are_shown_as_text(root: Path) -> None:
+    keys = open_archive(root).genesis.trainers
+    with viewing(root, Annotations({keys[0]: HOSTILE})) as client:
+        for path in ("/trainers", f"/trainers/{keys[0].hex()}", f"/blocks/{ROUNDS}"):
+            text = client.get(path).text
+            assert "&lt;script&gt;" in text
+            assert "<script>alert" not in text
+
+
+def test_a_system_names_its_trainers_without_their_secret_keys(tmp_path: Path) -> None:
+    made = []
+    for index in range(PLAN.trainers):
+        (tmp_path / "nodes" / f"trainer-{index}").mkdir(parents=True)
+        made.append(create_key_file(tmp_path / "nodes" / f"trainer-{index}" / "key").public_key)
+    save_names(tmp_path, PLAN)
+    assert load_names(tmp_path / NAMES) == {key: f"trainer {index}" for index, key in enumerate(made)}
+
+
+@pytest.mark.parametrize("text", ["[1]", "{", '{"xyz": "a"}'])
+def test_invalid_names(tmp_path: Path, text: str) -> None:
+    (tmp_path / NAMES).write_text(text)
+    with pytest.raises(DataError, match="write them as"):
+        load_names(tmp_path / NAMES)

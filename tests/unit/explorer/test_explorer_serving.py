@@ -1,0 +1,71 @@
+"""How an explorer is served: settings, HTTPS, mutual TLS with ledgers, and ports that cannot be had."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from pathlib import Path
+
+import httpx
+import pytest
+
+from flobc.adapters.grpc import LedgerServer
+from flobc.chain.readers.following import LedgerSource
+from flobc.errors import UsageError
+from flobc.explorer import server as serving
+from flobc.explorer.server import WebServer, open_listener
+from flobc.explorer.state import Explorer
+from flobc.runtime.settings import ExplorerSettings, load_settings
+from tests.support.certificates import build_authority, build_tls
+from tests.support.explored import ExploredChain, explored
+from tests.support.ports import wait_until
+
+
+def test_everything_goes_over_tls_when_it_is_told_to(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """And a certificate that is renewed under its name is shown to who connects from then on."""
+    monkeypatch.setattr(serving, "RENEW_S", 0.05)
+    simulation = ExploredChain()
+    simulation.grow(2)
+    ca = build_authority(tmp_path / "ca")
+    files = build_tls(ca, "localhost")
+    ledger = LedgerServer(simulation.chain.genesis, simulation.blocks, simulation.states, simulation.models, files)
+    address = ledger.start("localhost:0")
+    server = WebServer(
+        Explorer(LedgerSource([address], files, simulation.chain.genesis), True), (files.certificate, files.key)
+    )
+    try:
+        pages = server.start("localhost:0")
+        assert pages.startswith("https://")
+        with httpx.Client(verify=ssl.create_default_context(cafile=str(ca)), base_url=pages) as client:
+            while client.get("/readyz").status_code != 200:
+                pass
+            assert "BROKEN" not in client.get("/blocks/2").text
+            assert client.get("/models/2.json").json()["height"] == 2
+        place = ("localhost", int(pages.rstrip("/").rpartition(":")[2]))
+        shown = ssl.get_server_certificate(place)
+        build_tls(ca, "localhost")
+        wait_until(lambda: ssl.get_server_certificate(place) != shown)
+    finally:
+        server.stop()
+        ledger.stop(0)
+
+
+def test_what_cannot_be_served_is_one_sentence(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(UsageError, match="choose another HOST:PORT"):
+        open_listener(f"127.0.0.1:{taken.getsockname()[1]}")
+    for address in ("127.0.0.1", "127.0.0.1:web", "127.0.0.1:99999"):
+        with pytest.raises(UsageError, match="choose another HOST:PORT"):
+            open_listener(address)
+    with explored(0) as viewer, pytest.raises(UsageError, match="FLOBC_WEB_CERTIFICATE"):
+        WebServer(viewer.explorer, (tmp_path / "none.pem", tmp_path / "none.key")).start("127.0.0.1:0")
+
+
+def test_certificate_and_key_go_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("FLOBC_GENESIS", "genesis")
+    monkeypatch.setenv("FLOBC_LEDGERS", "ledger:7100")
+    assert load_settings(ExplorerSettings).get_web_files() is None
+    monkeypatch.setenv("FLOBC_WEB_CERTIFICATE", "web.pem")
+    with pytest.raises(UsageError, match="set both, or neither"):
+        load_settings(ExplorerSettings).get_web_files()
+    monkeypatch.setenv("FLOBC_WEB_KEY", "web.key")
+    assert load_settings(ExplorerSettings).get_web_files() == (Path("web.pem"), Path("web.key"))

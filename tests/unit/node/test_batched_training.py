@@ -1,0 +1,116 @@
+"""Trainings that start within one step of the loop are one job, and give what each would give alone."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+import pytest
+
+from examples.numpy_task import SoftmaxRegression
+from flobc.adapters.memory_stores import MemoryModels
+from flobc.chain.genesis import build_federation
+from flobc.config.run_settings import RunSettings
+from flobc.learning.batched_task import BatchedTask
+from flobc.learning.task import DataSource, Evaluation, Examples, TrainResult, TrainSettings, Vector
+from flobc.node.batched_training import BatchedTraining
+from flobc.node.learning_engine import LearningEngine
+from flobc.node.local_update import TrainedUpdate, Training
+from tests.support.hand_scheduler import HandScheduler
+
+TASK = "examples.numpy_task:task"
+SHARD = SoftmaxRegression().load(DataSource()).train
+HOW, OTHERWISE = TrainSettings(learning_rate=0.5), TrainSettings(learning_rate=0.1)
+
+
+class Together(SoftmaxRegression):
+    """Notes how many models each pass is over."""
+
+    def __init__(self) -> None:
+        self.passes: list[int] = []
+
+    def prefers_many(self, examples: Examples) -> bool:
+        return True
+
+    def train_many(
+        self, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
+    ) -> list[TrainResult]:
+        self.passes.append(len(vectors))
+        return [self.train(v, shard, settings, seed) for v, shard, seed in zip(vectors, shards, seeds, strict=True)]
+
+    def evaluate_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
+        return [self.evaluate(vector, examples) for vector in vectors]
+
+
+class Simulation:
+    def __init__(self) -> None:
+        self.task, self.scheduler = Together(), HandScheduler()
+        assert isinstance(self.task, BatchedTask)
+        federation = build_federation(RunSettings(task=TASK, chunk_size=4), self.task)
+        self.models = MemoryModels()
+        self.model = federation.genesis.initial_model
+        self.models.put(self.model, federation.initial_model)
+        self.engine = LearningEngine(self.task, federation.genesis, self.models, lambda _: None)
+        self.joint = BatchedTraining(self.engine, self.scheduler)
+        self.results: dict[str, Vector | None] = {}
+
+    def add(self, name: str, seed: int, start: Vector | None = None, how: TrainSettings = HOW) -> Training:
+        training = Training(self.model, start, SHARD[seed * 40 : seed * 40 + 50], how, seed)
+
+        def finish(base: Vector, trained: TrainedUpdate) -> Vector:
+            return trained.vector - base
+
+        self.joint.add(training, finish, lambda result: self.results.update({name: result}))
+        return training
+
+    def compute_alone(self, training: Training) -> Vector:
+        base = self.engine.get_model(training.model)
+        start = base if training.start is None else training.start
+        return self.task.train(start, training.shard, training.settings, training.seed).vector - base
+
+
+@pytest.fixture
+def simulation() -> Simulation:
+    return Simulation()
+
+
+def test_what_is_added_before_a_start_is_one_pass(simulation: Simulation) -> None:
+    start = np.full(simulation.engine.coding.layout.size, 0.25, np.float32)
+    added = {
+        "one": simulation.add("one", 1),
+        "two": simulation.add("two", 2, start),
+        "three": simulation.add("three", 3),
+    }
+    assert simulation.task.passes == []
+    simulation.joint.start()
+    simulation.scheduler.run()
+    assert simulation.task.passes == [3]
+    for name, training in added.items():
+        assert np.array_equal(simulation.results[name], simulation.compute_alone(training))  # type: ignore[arg-type]
+    simulation.joint.start()
+    simulation.scheduler.run()
+    assert simulation.task.passes == [3], "nothing is trained twice"
+    simulation.add("four", 4)
+    simulation.joint.start()
+    simulation.scheduler.run()
+    assert simulation.task.passes == [3, 1]
+
+
+def test_unlike_settings_or_models_are_passes_of_their_own(simulation: Simulation) -> None:
+    simulation.add("one", 1)
+    simulation.add("two", 2, how=OTHERWISE)
+    simulation.add("three", 3)
+    simulation.joint.start()
+    simulation.scheduler.run()
+    assert sorted(simulation.task.passes) == [1, 2]
+    assert len(simulation.results) == 3
+
+
+def test_a_model_that_is_gone_gives_everybody_nothing(simulation: Simulation) -> None:
+    simulation.model = b"\1" * 32
+    simulation.add("one", 1)
+    simulation.add("two", 2)
+    simulation.joint.start()
+    simulation.scheduler.run()
+    assert simulation.results == {"one": None, "two": None}
+    assert simulation.task.passes == []

@@ -1,0 +1,95 @@
+"""A load test's report: every form says the same, and marked points are told apart."""
+
+from __future__ import annotations
+
+import csv
+import io
+import json
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from tests.unit.operator.load.test_figures import PLAN, STEPS, measure
+
+from flobc.ops.load_test.measurement import Measurement
+from flobc.ops.load_test.plan import Drain, LoadPlan, Window
+from flobc.ops.load_test.report import compute_figures, describe_finding, write_report
+from flobc.ops.load_test.runner import START_S, compute_min_s, show_minutes
+
+BUSY = 9
+
+
+def write(output: Path, measurements: list[Measurement], plan: LoadPlan = PLAN) -> None:
+    write_report(plan, "this machine", output, measurements)
+
+
+def test_the_report_in_all_its_forms(tmp_path: Path) -> None:
+    write(tmp_path, [measure(step, share=0.95 if step.trainers == BUSY else 0.3) for step in STEPS])
+    rows = list(csv.DictReader(io.StringIO((tmp_path / "report.csv").read_text())))
+    data = json.loads((tmp_path / "report.json").read_text())
+    text = (tmp_path / "report.md").read_text()
+    assert [row["ratio"] for row in rows] == [point["ratio"] for point in data["points"]] == [s.name for s in STEPS]
+    for row, point in zip(rows, data["points"], strict=True):
+        assert float(row["updates_per_s"]) == point["updates_per_s"]
+        assert float(row["round_p99_s"]) == point["round_p99_s"]
+        assert float(row["cores_kafka"]) == point["cores"]["kafka"] == 0.5
+        assert row["marked"] == str(point["marked"]) == str(row["ratio"] == "9:1")
+    assert "| 9:1 *marked* |" in text
+    assert "| 7:3 |" in text
+    assert "At 1 of 5 points, a machine used more than 80% of its processors" in text
+    assert f"**{data['saturated']} saturates the system.**" in text
+    picture = (tmp_path / "throughput.png").read_bytes()
+    assert picture.startswith(b"\x89PNG\r\n\x1a\n")
+    assert len(picture) > 10_000
+
+
+@pytest.mark.parametrize(
+    ("share", "words"),
+    [
+        (None, "It is unknown how busy"),
+        (0.01, "at most 1% of the processors"),
+        (0.4, "up to 40% of the processors (at 7:3)"),
+    ],
+)
+def test_the_report_says_whether_the_machine_was_quiet(tmp_path: Path, share: float | None, words: str) -> None:
+    write(tmp_path, [measure(STEPS[0]), replace(measure(STEPS[1]), others_share=share)])
+    assert words in (tmp_path / "report.md").read_text()
+
+
+def test_the_least_duration_counts_every_measurement() -> None:
+    plan = replace(PLAN, warm_up=Window(rounds=9), measure=Window(seconds=30), drain=Drain(quiet_s=5))
+    assert compute_min_s(plan, measurements=4, systems=2) == 4 * 35 + 2 * START_S
+    assert [show_minutes(seconds) for seconds in (0.2, 60, 95, 3600)] == [
+        "1 second",
+        "60 seconds",
+        "2 minutes",
+        "60 minutes",
+    ]
+
+
+def test_a_report_of_nothing_says_so_and_draws_nothing(tmp_path: Path) -> None:
+    write(tmp_path, [])
+    assert "There are no measurements yet." in (tmp_path / "report.md").read_text()
+    assert not (tmp_path / "throughput.png").exists()
+
+
+def test_a_report_of_one_point_names_no_ratio_that_saturates(tmp_path: Path) -> None:
+    write(tmp_path, [measure(STEPS[1])])
+    data = json.loads((tmp_path / "report.json").read_text())
+    assert (data["best"], data["saturated"], data["fit"]) == ("7:3", None, None)
+    assert "Too few points" in (tmp_path / "report.md").read_text()
+
+
+@pytest.mark.parametrize(
+    ("per_trainer_s", "words"),
+    [
+        (0.0, "No saturation: each trainer adds as much throughput"),
+        (0.01, "No ratio of this plan saturates the system."),
+        (0.16, "**7:3 saturates the system.**"),
+        (3.0, "Every ratio of this plan has more trainers than that"),
+    ],
+)
+def test_the_finding_says_which_ratio_saturates(per_trainer_s: float, words: str) -> None:
+    """The knee is at 0.414 * 2 s / per_trainer_s trainers."""
+    measurements = [measure(step, round_s=2.0 + per_trainer_s * step.trainers) for step in STEPS]
+    assert words in describe_finding(PLAN, compute_figures(PLAN, measurements))

@@ -1,0 +1,105 @@
+"""What ledgers delete is in the archive, and archive and live rest are one chain."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from tests.unit.service.test_history import simulation
+
+from flobc.adapters.filesystem.object_store import FolderStore
+from flobc.adapters.redis.stores import LedgerStores
+from flobc.chain.archive import archive_chain, list_parts
+from flobc.chain.readers.remote import LedgerReader, RemoteReader
+from flobc.chain.verify_segments import Segment, verify_pieces
+from flobc.errors import TransientError
+from flobc.protocol.roles.checkpoint import Checkpoint
+from flobc_ledger.pruning import get_readers_checkpoint
+from tests.support.memory_peers import MemoryLedgerPeer
+from tests.support.memory_topics import MemoryTopic
+from tests.support.services import ServiceSimulation, wait_until
+
+__all__ = ["simulation"]
+KEPT, ARCHIVED = 48, 30
+
+
+class PrunedPeer(MemoryLedgerPeer):
+    """A ledger that has deleted its oldest blocks."""
+
+    def __init__(self, simulation: ServiceSimulation) -> None:
+        super().__init__(simulation.genesis, simulation.blocks, simulation.states, simulation.models)
+        self._simulation = simulation
+
+    def get_checkpoint(self) -> Checkpoint | None:  # type: ignore[override]
+        simulation = self._simulation
+        return get_readers_checkpoint(
+            LedgerStores(simulation.blocks, simulation.states, simulation.models, simulation.checkpoints)
+        )
+
+
+class SimulationArchive(RemoteReader):
+    """Reads the log from memory instead of Kafka, and everything else from a ledger's stores."""
+
+    def __init__(self, simulation: ServiceSimulation) -> None:
+        LedgerReader.__init__(self, ("memory",), genesis=simulation.genesis, ledger=PrunedPeer(simulation))
+        self._simulation, self._log_id, self._models = simulation, None, []
+
+    def _open_log(self) -> MemoryTopic:  # type: ignore[override]
+        return self._simulation.broker.open("log")
+
+    def close(self) -> None:
+        LedgerReader.close(self)
+
+
+def rest(simulation: ServiceSimulation) -> None:
+    """Stop the trainers, so that no block is added."""
+    for first in list(simulation.trainers):
+        simulation.stop_trainers(first)
+
+
+def test_nothing_is_lost_between_archive_and_ledgers(simulation: ServiceSimulation, tmp_path: Path) -> None:
+    simulation.keep_blocks = KEPT
+    place = FolderStore(tmp_path / "archive")
+    simulation.start()
+    simulation.wait_for_height(ARCHIVED)
+    first = archive_chain(SimulationArchive(simulation), place)
+    assert first.height >= ARCHIVED
+    wait_until(lambda: simulation.blocks.first > 1, "the deletion of old blocks")
+    rest(simulation)
+    live = SimulationArchive(simulation)
+    assert 1 < live.first <= first.height + 1
+    pieces = [*list_parts(place), Segment(live.first, live.height, lambda: live)]
+    report = verify_pieces(pieces, full=False)
+    assert (report.first, report.blocks_checked, report.unlogged) == (1, report.height, ())
+    assert not any("deleted" in warning for warning in report.warnings)
+
+    second = archive_chain(SimulationArchive(simulation), place)
+    assert (second.lost, second.blocks) == (range(0), second.height - first.height)
+    assert verify_pieces(list_parts(place), full=False).blocks_checked == second.height
+
+
+def test_blocks_before_the_readers_checkpoint_are_not_lost(simulation: ServiceSimulation, tmp_path: Path) -> None:
+    """Readers start a little after the oldest block, but the archive knows where it has to continue."""
+    simulation.keep_blocks = KEPT
+    place = FolderStore(tmp_path / "archive")
+    simulation.start()
+    wait_until(lambda: simulation.blocks.first > 1, "the deletion of old blocks")
+    rest(simulation)
+    late = SimulationArchive(simulation)
+    late.height = late.first
+    archive_chain(late, place)
+    later = SimulationArchive(simulation)
+    checkpoint = simulation.checkpoints.get(simulation.checkpoints.list_heights()[-1])
+    assert checkpoint is not None
+    assert checkpoint.height > late.height
+    later.checkpoint = checkpoint
+    report = archive_chain(later, place)
+    assert (report.lost, report.height) == (range(0), simulation.blocks.height)
+    assert verify_pieces(list_parts(place), full=False).first == late.height
+
+
+def test_records_that_are_deleted_while_they_are_read_can_be_read_later(simulation: ServiceSimulation) -> None:
+    simulation.start()
+    wait_until(lambda: simulation.broker.open("log").starts()[0] > 0, "the deletion of old records")
+    with pytest.raises(TransientError, match="just deleted"):
+        list(SimulationArchive(simulation).records_from(0))

@@ -1,0 +1,254 @@
+"""A trainer or validator that does not take part says why: once, in its log, a metric and a file, and to the doctor."""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from flobc.adapters.filesystem.stores import FileModels
+from flobc.adapters.memory_stores import MemoryModels, MemoryStates
+from flobc.adapters.prometheus import Metrics
+from flobc.chain.genesis import build_federation
+from flobc.chain.node_shards import ShardAssignment, find_training_gap, load_training_shards
+from flobc.config.run_settings import RunSettings
+from flobc.errors import DataError, TransientError
+from flobc.learning.tasks import get_task
+from flobc.ops.doctor import CheckResult, check_health_issues, compare_members
+from flobc.ports.telemetry import SILENCE
+from flobc.protocol.identity import short_id
+from flobc.protocol.roles.duties import EvaluateBase
+from flobc.runtime.event_loop import Topics
+from flobc.runtime.health import FILE_NAME, HealthIssues, Participation, compute_quiet_span
+from flobc.runtime.settings import ValidatorSettings
+from flobc_validator.scoring_pool import ScoringProcesses, _explain, _Worker
+from tests.support.dialogue import Chain, build_params
+from tests.support.gappy_task import TRAINING_PLACE
+from tests.support.hand_scheduler import HandScheduler
+from tests.support.memory_peers import MemoryLedgerPeer
+from tests.support.services import ServiceSimulation, SilentUpdates, wait_until
+
+TASK, MISFIT_TASK = "tests.support.gappy_task:task", "tests.support.misfit_task:task"
+ABSENT = 2
+
+
+@pytest.fixture
+def chain() -> Chain:
+    """A chain whose last trainer has had nothing accepted for as long as it takes to be asked why."""
+    chain = Chain()
+    span = compute_quiet_span(chain.state.params.sync)
+    chain.play_round()
+    for _ in range(span + 1):
+        chain.play_round(*range(ABSENT))
+    return chain
+
+
+def watch(chain: Chain, trainer: int, path: Path | None = None) -> tuple[Participation, HealthIssues, HandScheduler]:
+    health_issues, scheduler = HealthIssues(SILENCE, path), HandScheduler()
+    key = chain.trainers[trainer].public_key
+    actual = Participation(trainer, key, health_issues, scheduler, lambda _: "row 3 has nan")  # type: ignore[arg-type]
+    actual._begun = 0
+    return actual, health_issues, scheduler
+
+
+def test_a_cause_is_told_once_and_until_the_trainer_takes_part_again(
+    chain: Chain, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    path = tmp_path / "nodes" / "trainer-0" / FILE_NAME
+    path.parent.mkdir(parents=True)
+    participation, health_issues, scheduler = watch(chain, 0, path)
+    for _ in range(3):
+        participation.on_useless_training()
+        scheduler.advance(1)
+        participation.on_block(chain.state)
+    assert caplog.text.count("its training gives no finite numbers, because row 3 has nan") == 1
+    (finding,) = check_health_issues(tmp_path)
+    assert (finding.level, finding.check) == ("problem", "trainer 0")
+    assert "row 3 has nan" in finding.message
+    participation.on_trained()
+    participation.on_published(chain.state.height)
+    participation.on_block(chain.state)
+    assert not health_issues.is_told("trainer 0")
+    assert list(check_health_issues(tmp_path)) == []
+
+
+def test_a_spent_privacy_budget_is_told_for_good(
+    chain: Chain, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """PRIV-17"""
+    path = tmp_path / "nodes" / "trainer-0" / FILE_NAME
+    path.parent.mkdir(parents=True)
+    participation, health_issues, _ = watch(chain, 0, path)
+    for _ in range(2):
+        participation.on_spent_budget()
+        participation.on_block(chain.state)  # which still has its last updates
+    assert caplog.text.count("its privacy budget is spent") == 1
+    assert health_issues.is_told("trainer 0")
+    (finding,) = check_health_issues(tmp_path)
+    assert "FLOBC_DP_EPSILON" in finding.message
+
+
+@pytest.mark.parametrize(("publishes", "cause"), [(False, "rounds close before"), (True, "no update of trainer 2")])
+def test_a_trainer_of_which_nothing_is_accepted_says_what_it_knows(
+    chain: Chain, caplog: pytest.LogCaptureFixture, *, publishes: bool, cause: str
+) -> None:
+    participation, health_issues, _ = watch(chain, ABSENT)
+    if publishes:
+        participation.on_published(chain.state.height)
+    for _ in range(2):
+        participation.on_block(chain.state)
+    assert caplog.text.count(cause) == 1
+    assert health_issues.is_told(f"trainer {ABSENT}") is not publishes, "one that is refused takes part"
+    present, health_issues, _ = watch(chain, 0)
+    present.on_block(chain.state)
+    assert not health_issues.is_told("trainer 0")
+
+
+@pytest.mark.parametrize(
+    ("fault", "cause"), [("model", "no ledger has sent it the model"), ("Kafka", "Kafka has acknowledged none")]
+)
+def test_a_trainer_names_the_service_that_keeps_its_updates_back(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, fault: str, cause: str
+) -> None:
+    """Its own speed is not to blame, and what Kafka has not acknowledged is not published."""
+    params = build_params("bsp", period_ms=100, liveness_rounds=2, quota=2, majority_ratio_ppm=1_000_000)
+    simulation = ServiceSimulation(
+        RunSettings(task="examples.numpy_task:task", trainers=3, validators=1, params=params, chunk_size=4), tmp_path
+    )
+    try:
+        simulation.start_validator(0)
+        simulation.start_ledger()
+        simulation.start_trainers((0, 1))
+        simulation.wait_for_height(1)
+        if fault == "model":
+            simulation.models = MemoryModels()
+        else:
+            topics = Topics(simulation.open_topics().log, SilentUpdates())  # type: ignore[arg-type]
+            monkeypatch.setattr(simulation, "open_topics", lambda: topics)
+        simulation.start_trainer(ABSENT)
+        wait_until(lambda: f"trainer {ABSENT} does not take part" in caplog.text, "the trainer's word")
+    finally:
+        simulation.stop()
+    assert cause in caplog.text
+    assert "rounds close before" not in caplog.text
+    assert "see its scores" not in caplog.text
+
+
+def ask_doctor(chain: Chain) -> Iterator[CheckResult]:
+    blocks = {block.height: block for block in chain.blocks}
+    ledger = MemoryLedgerPeer(chain.genesis, blocks, MemoryStates(), MemoryModels())  # type: ignore[arg-type]
+    return compare_members(chain.state, ledger)
+
+
+def test_the_doctor_sees_in_the_chain_who_is_missing(chain: Chain) -> None:
+    trainers, validators = ask_doctor(chain)
+    assert trainers.level == "warning"
+    assert short_id(chain.trainers[ABSENT].public_key) in trainers.message
+    silent = short_id(chain.validators[3].public_key)
+    assert validators.message == f"3 of 4 voted in the last 20 blocks; see the logs of {silent}."
+
+
+def test_the_doctor_does_not_count_a_trainer_of_a_young_chain_that_sent_nothing() -> None:
+    """It is too early for a warning, but the trainer may already have reported that it cannot train."""
+    chain = Chain()
+    chain.play_round(*range(ABSENT))
+    trainers, _ = ask_doctor(chain)
+    assert trainers.level == "ok"
+    assert trainers.message.startswith(f"{ABSENT} of {len(chain.trainers)} had an update accepted")
+
+
+def test_a_gap_is_found_where_it_is_in_the_whole_data() -> None:
+    """A party knows its own table, not in which order it was dealt out."""
+    task = get_task(TASK)
+    place = ShardAssignment(0, 3, "iid", 0, None)
+    shards = load_training_shards(task, place, 3)
+    gaps = [find_training_gap(task, place, index) for index in range(3)]
+    assert [gap is not None for gap in gaps] == [not np.isfinite(shard.features).all() for shard in shards]
+    row, column = TRAINING_PLACE
+    assert [gap for gap in gaps if gap] == [
+        f"the training data's features have nan in row {row}, column {column} (counted from 0)"
+    ]
+
+
+def test_one_missing_value_is_told_by_its_trainer_and_the_others_go_on(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.ERROR)
+    simulation = ServiceSimulation(RunSettings(task=TASK, trainers=3, validators=4, chunk_size=4), tmp_path)
+    try:
+        simulation.start()
+        wait_until(lambda: "its training gives" in caplog.text, "the trainer's word")
+    finally:
+        simulation.stop()
+
+
+class EndingWorkers(Metrics):
+    """Kills the workers once, as they are asked why the shard gives no finite loss."""
+
+    processes: ScoringProcesses
+    has_killed = False
+
+    def time_job(self, job: str) -> AbstractContextManager[None]:
+        if job == "explain" and not self.has_killed:
+            self.has_killed = True
+            for worker in self.processes.list_workers():
+                os.kill(worker, signal.SIGKILL)
+        return super().time_job(job)
+
+
+@contextmanager
+def score_alone(
+    task: str, directory: Path, metrics: Metrics
+) -> Iterator[tuple[ScoringProcesses, EvaluateBase, list[str | None]]]:
+    """The processes of a chain's only validator, its first duty, and what they tell of its shard."""
+    federation = build_federation(RunSettings(task=task, trainers=2, validators=1), get_task(task))
+    FileModels(directory / "models").put(federation.genesis.initial_model, federation.initial_model)
+    settings = ValidatorSettings(genesis=directory, data=directory, kafka="nowhere:1", key=directory, index=0, shards=1)
+    told: list[str | None] = []
+    processes = ScoringProcesses(settings, federation.genesis, metrics)
+    processes.on_blind = told.append
+    try:
+        yield processes, EvaluateBase(0, federation.genesis.initial_model), told
+    finally:
+        processes.close()
+
+
+def test_a_validator_whose_shard_lacks_a_value_says_so(tmp_path: Path) -> None:
+    """Once, and also when the worker that was to find the place has ended."""
+    metrics = EndingWorkers()
+    with score_alone(TASK, tmp_path, metrics) as (processes, duty, told):
+        metrics.processes = processes
+        with pytest.raises(TransientError, match="ended unexpectedly"):
+            processes.evaluate(duty)
+        assert told == []
+        for _ in range(2):
+            processes.evaluate(duty)
+    (cause,) = told
+    assert cause is not None
+    assert "its shard's features have nan in row" in cause
+
+
+def test_a_validator_whose_shard_does_not_fit_the_model_says_so(tmp_path: Path) -> None:
+    """It gives no votes at all, and evaluates again in vain."""
+    with score_alone(MISFIT_TASK, tmp_path, Metrics()) as (processes, duty, told):
+        for _ in range(2):
+            with pytest.raises(TransientError, match="labels 0 to 5"):
+                processes.evaluate(duty)
+    assert told[0] is not None
+    assert told[0].startswith("it cannot score updates on its shard: ")
+    assert "labels 0 to 5" in told[0]
+    assert set(told) == {told[0]}, "one cause, so that it is logged once"
+
+
+def test_data_that_cannot_be_read_again_keeps_no_evaluation_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    def find_gap() -> str | None:
+        raise DataError("There is no file table.csv; check the path.")
+
+    monkeypatch.setattr(_Worker, "find_gap", find_gap, raising=False)
+    assert "because its data cannot be read (There is no file table.csv" in str(_explain())

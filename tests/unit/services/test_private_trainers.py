@@ -1,0 +1,146 @@
+"""Trainers spend no more of their examples' privacy than the chain counts and their budget allows."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from examples.numpy_task import task
+from flobc.adapters.filesystem.record_log import FileLastHeader
+from flobc.adapters.memory_stores import MemoryModels
+from flobc.chain.genesis import build_federation, read_training, state_budget
+from flobc.chain.privacy_budget import read_spending
+from flobc.config.run_settings import RunSettings
+from flobc.errors import UsageError
+from flobc.learning.privacy.accountant import compute_epsilon, count_updates
+from flobc.learning.privacy.secret_seed import get_public_seed
+from flobc.learning.task import DataSource
+from flobc.node.chain_followers import Environment, Follower
+from flobc.node.learning_engine import LearningEngine
+from flobc.node.local_update import TrainedUpdate, Training
+from flobc.node.schedulers import VirtualScheduler
+from flobc.node.seeds import Durations
+from flobc.node.trainer import TrainerNode, TrainerSpec
+from flobc.numerics.codecs.chunking import EncodedUpdate
+from flobc.ports.peers import ChainReader
+from flobc.ports.stores import Payload
+from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.params import ChainParams, PrivacyParams
+from flobc.runtime.settings import TrainerSettings
+from flobc_trainer.spool import count_earlier
+from flobc_trainer.task_setup import build_learning, load_task
+from tests.support.dialogue import Chain, build_genesis, build_params
+from tests.support.reconfiguration import succeed
+
+
+def build_private_params(noise: int = 4) -> ChainParams:
+    return replace(build_params("bsp"), privacy=PrivacyParams(noise=noise * 10**6))
+
+
+def build_settings(**changes: object) -> TrainerSettings:
+    given: dict[str, object] = {
+        "kafka": "kafka:9092",
+        "genesis": "genesis",
+        "data": "data",
+        "ledgers": "ledger:7000",
+        "key": "key-{index}",
+        "index": 0,
+        "shards": 4,
+        "reuse_shards": True,
+    }
+    return TrainerSettings(**{**given, **changes})  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize(("index", "together", "shards"), [(4, 1, 4), (2, 2, 4), (0, 5, 4), (0, 2, 1)])
+def test_invalid_examples_of_two_trainers(index: int, together: int, shards: int) -> None:
+    """PRIV-15: the epsilon of each trainer would say too little."""
+    settings = build_settings(index=index, trainers_per_process=together, shards=shards)
+    with pytest.raises(UsageError, match="share its examples"):
+        load_task(build_genesis(params=build_private_params()), settings, len(settings.list_indices()))
+
+
+def test_invalid_task_of_a_trainer() -> None:
+    """PRIV-12: another party may have created the chain with another version of the task."""
+    settings = RunSettings(task="examples.numpy_task:task", trainers=4)
+    genesis = build_federation(settings, task).genesis
+    assert load_task(genesis, build_settings(), 1)[0].name == task.name
+    with pytest.raises(UsageError, match="gradients of single examples"):
+        load_task(replace(genesis, params=build_private_params()), build_settings(), 1)
+
+
+def build_engine(genesis: Genesis) -> LearningEngine:
+    return LearningEngine(task, replace(genesis, training=genesis.training or "{}"), MemoryModels(), lambda _: None)
+
+
+@pytest.mark.parametrize(("own", "chosen"), [(0.0, 8.0), (3.0, 3.0)])
+def test_a_trainer_without_a_budget_uses_that_of_the_chain(own: float, chosen: float) -> None:
+    """PRIV-17: whoever creates a chain with --dp-epsilon need not tell each trainer's operator."""
+    genesis = state_budget(replace(build_genesis(params=build_private_params()), training='{"epochs":2}'), 8.0)
+    learning = build_learning(build_engine(genesis), build_settings(dp_epsilon=own))
+    assert learning.max_updates == count_updates(4.0, chosen, 1e-5)
+    assert read_training(genesis, task)[0].epochs == 2
+
+
+@pytest.mark.parametrize(("own", "stated"), [(3.0, 0.0), (0.0, 8.0)])
+def test_invalid_budgets_on_a_chain_without_noise(own: float, stated: float) -> None:
+    """PRIV-17: a quorum of validators could otherwise end the protection by a successor."""
+    genesis = state_budget(replace(build_genesis(), training="{}"), stated)
+    with pytest.raises(UsageError, match="without differential privacy"):
+        build_learning(build_engine(genesis), build_settings(dp_epsilon=own))
+    assert build_learning(build_engine(genesis), build_settings(dp_epsilon="inf")).max_updates is None
+
+
+def publish_one(genesis: Genesis, member: TrainerSpec) -> Payload:
+    """Return the first update that a trainer publishes on a chain."""
+    published: list[Payload] = []
+
+    def train(_: Training, finish: object, done: object) -> None:
+        made = EncodedUpdate((b"ab",), 5, None)
+        done(finish(np.zeros(4, np.float32), TrainedUpdate(None, made)))  # type: ignore[operator]
+
+    follower = Follower()
+    follower.state = build_initial_state(genesis)
+    environment = Environment(follower, VirtualScheduler(None), Durations(0))  # type: ignore[arg-type]
+    learning = build_learning(build_engine(genesis), build_settings())
+    TrainerNode(environment, learning, member, published.append, joint=train).step()
+    return published[0]
+
+
+def test_a_successor_counts_updates_that_its_parent_never_saw(tmp_path: Path) -> None:
+    """PRIV-16: the parent ended before the trainer's last update was in its log."""
+    chain = Chain(params=build_private_params(noise=2))
+    chain.play_round()
+    unseen, trainer = chain.update(0, updates=2), chain.trainers[0]
+    FileLastHeader(tmp_path / "signed", chain.state.chain, trainer.public_key).save(unseen)
+    genesis = succeed(chain, params=build_private_params(noise=4))
+    assert build_initial_state(genesis).core.trainers[trainer.public_key].updates == 4
+    archive = ChainReader()
+    archive.genesis, archive.height = genesis, 0
+    spent = read_spending(archive)
+    assert spent == dict.fromkeys(genesis.trainers, compute_epsilon(4, 4.0, 1e-5)), "before its first block"
+    earlier = count_earlier(tmp_path, genesis, trainer.public_key)
+    member = TrainerSpec(0, trainer, task.load(DataSource()).train, earlier=earlier)
+    assert publish_one(genesis, member).header.updates == 9
+    assert count_earlier(tmp_path, genesis, chain.trainers[1].public_key) == 0
+    assert count_earlier(tmp_path, chain.genesis, trainer.public_key) == 0
+
+
+def test_the_seed_of_a_tasks_own_noise_needs_the_trainers_key() -> None:
+    """PRIV-14: an attacker knows the genesis, FLOBC_SEED and the trainer's number, but has another key."""
+    genesis, shard = replace(build_genesis(), training="{}"), task.load(DataSource()).train
+    trainer, attacker = Chain().trainers[:2]
+    trainings: list[Training] = []
+    service = build_learning(build_engine(genesis), build_settings())
+    for learning in (service, replace(service, noise_key=trainer), replace(service, noise_key=attacker)):
+        follower = Follower()
+        follower.state = build_initial_state(genesis)
+        environment = Environment(follower, VirtualScheduler(None), Durations(0))  # type: ignore[arg-type]
+        member = TrainerSpec(0, trainer, shard)
+        TrainerNode(environment, learning, member, print, joint=lambda training, *_: trainings.append(training)).step()
+    own, with_key, guessed = (training.build_task_seed() for training in trainings)
+    assert own == with_key != guessed
+    assert get_public_seed(own) == get_public_seed(guessed)

@@ -1,0 +1,194 @@
+"""A chain whose ledgers keep only its newest blocks: whoever starts late or anew continues from a checkpoint."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryCheckpoints, MemoryPayloads, MemorySeals
+from flobc.adapters.redis.stores import LedgerStores
+from flobc.config.run_settings import RunSettings
+from flobc.errors import DataError, TransientError
+from flobc.protocol.consensus.machine import fold_log
+from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.encoding import encode
+from flobc.protocol.roles.checkpoint import Checkpoint, resume
+from flobc.runtime import bootstrap
+from flobc_ledger import pruning
+from tests.support.dialogue import build_joint_params
+from tests.support.services import TASK, ServiceSimulation, wait_until
+
+KEPT = 8
+ROUNDS = 3 * KEPT
+
+
+@pytest.fixture
+def simulation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServiceSimulation]:
+    monkeypatch.setattr(pruning, "MIN_AGE_S", 0.0)
+    monkeypatch.setattr(bootstrap, "INTERVAL_MS", 0)
+    params = build_joint_params("bsp", period_ms=4_000)
+    made = ServiceSimulation(
+        RunSettings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4, seed=3), tmp_path
+    )
+    made.keep_blocks = KEPT
+    yield made
+    made.stop()
+
+
+def get_start(simulation: ServiceSimulation) -> int:
+    """The offset of the log's first record."""
+    return simulation.broker.open("log").starts()[0]
+
+
+def wait_for_pruning(simulation: ServiceSimulation) -> None:
+    simulation.wait_for_height(ROUNDS)
+    wait_until(
+        lambda: get_start(simulation) > 0 and simulation.blocks.first > ROUNDS - 2 * KEPT, "the deletion of old blocks"
+    )
+
+
+def require_continuous(simulation: ServiceSimulation) -> None:
+    """What the ledger has follows from its oldest checkpoint and the rest of the log, without a gap; stops it first."""
+    simulation.stop_ledgers()
+    oldest = simulation.checkpoints.get(simulation.checkpoints.list_heights()[0])
+    assert isinstance(oldest, Checkpoint)
+    topic = simulation.broker.open("log")
+    topic.seek({0: oldest.offset})
+    records = [entry.value for entry in topic.read(0.0)]
+    certified = [step.committed for step in fold_log(resume(simulation.genesis, oldest), records) if step.committed]
+    assert [block.height for block in certified] == list(range(oldest.height, oldest.height + len(certified)))
+    assert simulation.blocks.first <= oldest.height <= simulation.blocks.height  # it may have stopped while it deleted
+    for block in certified[: simulation.blocks.height - oldest.height + 1]:
+        stored = simulation.blocks.get(block.height)
+        assert stored is not None
+        assert encode(stored) == encode(block)
+        assert simulation.states.get(block.header.state) is not None
+
+
+def test_old_blocks_states_and_records_are_deleted(simulation: ServiceSimulation) -> None:
+    simulation.start()
+    wait_for_pruning(simulation)
+    held = simulation.blocks.height - simulation.blocks.first + 1
+    assert held <= 2 * KEPT + 2
+    assert len(simulation.states._states) <= held + KEPT
+    assert simulation.blocks.get(1) is None
+    require_continuous(simulation)
+
+
+def test_a_validator_that_lost_its_disk_continues_from_a_checkpoint(simulation: ServiceSimulation) -> None:
+    """CHAIN-20: it is needed for the quorum, so the chain goes on only if it works."""
+    simulation.start()
+    wait_for_pruning(simulation)
+    simulation.stop_validator(3)
+    (simulation.directory / "snapshot-3").unlink()
+    simulation.snapshots.pop(3)
+    simulation.validator_seals[3], simulation.validator_payloads[3] = MemorySeals(), MemoryPayloads()
+    simulation.start_validator(3)
+    simulation.stop_validator(2)
+    height = simulation.blocks.height
+    simulation.wait_for_height(height + 2 * KEPT)
+    require_continuous(simulation)
+
+
+def test_a_ledger_that_lost_its_store_begins_at_a_checkpoint(simulation: ServiceSimulation) -> None:
+    simulation.start()
+    wait_for_pruning(simulation)
+    simulation.stop_ledgers()
+    for first in list(simulation.trainers):
+        simulation.stop_trainers(first)
+    simulation.wipe_ledger()
+    simulation.start_ledger()
+    wait_until(lambda: simulation.blocks.height > ROUNDS, "blocks in the new store")
+    wait_until(lambda: bool(simulation.checkpoints.list_heights()), "a checkpoint for readers")
+    assert simulation.blocks.first > 1
+    for index in range(3):
+        simulation.start_trainer(index)
+    simulation.wait_for_height(simulation.blocks.height + KEPT)
+    require_continuous(simulation)
+
+
+def test_a_ledger_that_was_stopped_leaves_no_gap(simulation: ServiceSimulation) -> None:
+    """It continues from its own checkpoint, and the log still has what follows, because nobody else deletes it."""
+    simulation.start()
+    wait_for_pruning(simulation)
+    simulation.stop_ledgers()
+    first, height = simulation.blocks.first, simulation.blocks.height
+    simulation.start_ledger()
+    simulation.wait_for_height(height + 2)
+    assert simulation.blocks.first >= first
+    require_continuous(simulation)
+
+
+def test_nobody_acts_on_a_wrong_offset(simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch) -> None:
+    """CHAIN-20: the one thing in a checkpoint that nothing proves."""
+    simulation.start()
+    wait_for_pruning(simulation)
+    simulation.stop_validator(3)
+    (simulation.directory / "snapshot-3").unlink()
+    simulation.snapshots.pop(3)
+    honest = simulation.ask
+
+    def lie() -> Checkpoint | None:
+        actual = honest()
+        assert actual is not None
+        topic = simulation.broker.open("log")
+        topic.seek({0: actual.offset})
+        steps = fold_log(resume(simulation.genesis, actual), (entry.value for entry in topic.read(0.0)))
+        refused = next(number for number, step in enumerate(steps) if step.broken is None)
+        return Checkpoint(
+            actual.block, actual.parent, actual.certificate, actual.core, actual.offset + refused + 1, actual.log_id
+        )
+
+    monkeypatch.setattr(simulation, "ask", lie)
+    with pytest.raises(DataError, match="The log does not continue at offset"):
+        simulation.start_validator(3)
+
+
+def test_without_a_checkpoint_a_late_node_waits(simulation: ServiceSimulation) -> None:
+    simulation.start()
+    wait_for_pruning(simulation)
+    simulation.stop_validator(3)
+    (simulation.directory / "snapshot-3").unlink()
+    simulation.snapshots.clear()
+    with pytest.raises(TransientError, match="no validator gives a checkpoint"):
+        simulation.start_validator(3)
+
+
+def test_the_log_stays_whole_while_no_validator_can_start_without_it(
+    simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After an upgrade, validators may not understand what the earlier release saved."""
+    monkeypatch.setattr(simulation, "ask", lambda: None)
+    simulation.start()
+    simulation.wait_for_height(ROUNDS)
+    wait_until(lambda: simulation.blocks.first > 1, "the deletion of old blocks")
+    assert get_start(simulation) == 0
+
+
+def test_a_ledger_that_keeps_all_blocks_deletes_none_after_a_gap(
+    simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its store may be the only copy."""
+    simulation.start()
+    wait_for_pruning(simulation)
+    simulation.stop_ledgers()
+    blocks = MemoryBlocks(build_initial_state(simulation.genesis).head_digest)
+    stores = LedgerStores(blocks, simulation.states, simulation.models, MemoryCheckpoints())
+    monkeypatch.setattr(MemoryBlocks, "height", property(lambda _: 1))
+    with pytest.raises(DataError, match="no longer has the records after this ledger's newest block, 1"):
+        pruning.History(simulation.genesis, stores, simulation.open_topics().log, simulation.ask).find_start()
+
+
+def test_a_log_that_lost_its_newest_records_is_told(simulation: ServiceSimulation) -> None:
+    """A validator that went on would act on a state that nobody else has."""
+    simulation.start()
+    simulation.wait_for_height(KEPT)
+    checkpoint = simulation.ask()
+    assert checkpoint is not None
+    log = simulation.broker.open("log")
+    beyond = replace(checkpoint, offset=log.ends()[0] + 10_000)
+    with pytest.raises(DataError, match="Kafka has lost its newest records"):
+        bootstrap.find_start(simulation.genesis, log, beyond, simulation.ask)

@@ -1,0 +1,104 @@
+"""Validators change their reading keys while the chain goes on; what they have deleted opens nothing any more."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Sequence
+
+import pytest
+
+from flobc.adapters.filesystem.reading_keys import StoredSecrets
+from flobc.errors import NotFoundError
+from flobc.node import trainer
+from flobc.node.payload_encryption import PayloadReader, ReadingStores, encrypt_chunks
+from flobc.ports.stores import Payload
+from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.identity import Identity
+from flobc.protocol.messages import Fault, ReadingKey, read_record
+from tests.support.services import ServiceSimulation, wait_until
+
+
+def list_payloads(simulation: ServiceSimulation, base: int) -> list[Payload]:
+    store = simulation.validator_payloads[0]
+    actual = [store.get(header.update_id) for header in store.list_headers() if header.base_height == base]
+    assert actual
+    return [payload for payload in actual if payload is not None]
+
+
+def test_a_stolen_key_does_not_open_old_updates(simulation: ServiceSimulation) -> None:
+    """PRIV-7: neither does anything else that the validator has, except the secrets that it keeps for checks."""
+    simulation.start()
+    simulation.wait_for_height(6)
+    for index in range(3):
+        simulation.stop_trainers(index)
+    for index in range(4):
+        simulation.stop_validator(index)
+    stores = simulation.open_reading_stores(0)
+    assert stores is not None
+    stolen = PayloadReader(simulation.genesis, [simulation.federation.validators[0]], stores=ReadingStores(stores.keys))
+    for base in (1, 2, 3):
+        for payload in list_payloads(simulation, base):
+            with pytest.raises(NotFoundError, match="there is no key for it"):
+                stolen.read(payload)
+    assert stolen.read(list_payloads(simulation, 0)[0]), "the first updates are encrypted for the signing keys"
+    secrets = StoredSecrets([simulation.directory / "validator-0"], build_initial_state(simulation.genesis).chain)
+    for payload in list_payloads(simulation, 1):
+        assert PayloadReader(simulation.genesis, secrets=secrets).read(payload)
+    assert len(stores.keys.load()) <= 3
+
+
+def test_a_trainer_with_old_keys_for_one_validator_is_named(
+    simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """PRIV-3, PRIV-6: all validators find the fault, also those that can read the update; the others' updates count."""
+    liar = simulation.federation.trainers[0].public_key
+
+    def encrypt(chunks: Sequence[bytes], who: Identity, context: bytes, recipients: Sequence[bytes]) -> object:
+        if who.public_key == liar:
+            recipients = (*recipients[:2], simulation.genesis.validators[2], *recipients[3:])
+        return encrypt_chunks(chunks, who, context, recipients)
+
+    monkeypatch.setattr(trainer, "encrypt_chunks", encrypt)
+    simulation.start()
+    simulation.wait_for_height(5)
+    decisions = [item for block in simulation.get_blocks() if block.height > 2 for item in block.body.decisions]
+    assert {item.fault for item in decisions if item.trainer == liar} == {Fault.BAD_KEYS}
+    assert {item.fault for item in decisions if item.trainer != liar} == {Fault.NONE}
+
+
+def test_a_validator_that_has_lost_its_keys_reads_again(
+    simulation: ServiceSimulation, caplog: pytest.LogCaptureFixture
+) -> None:
+    """PRIV-7: three of four go on without it, and it votes on updates from later blocks."""
+    simulation.start()
+    simulation.wait_for_height(2)
+    simulation.stop_validator(3)
+    shutil.rmtree(simulation.directory / "validator-3")
+    before = simulation.blocks.height
+    simulation.start_validator(3)
+    key = simulation.federation.validators[3].public_key
+
+    def has_voted() -> bool:
+        return any(
+            vote.validator == key
+            for block in simulation.get_blocks()
+            if block.height > before + 2
+            for counted in block.body.votes
+            for vote in counted.votes
+        )
+
+    wait_until(has_voted, "a vote of the validator that lost its keys")
+    assert caplog.text.count("is lost, so this validator cannot vote") == 1
+
+
+def test_a_key_that_was_stored_but_not_announced_is_used(simulation: ServiceSimulation) -> None:
+    """PRIV-7: a crash between the two steps leaves the key; a second one under its number would be lost at once."""
+    stores = simulation.open_reading_stores(0)
+    assert stores is not None
+    key = stores.keys.create(1)
+    simulation.start()
+    simulation.wait_for_height(2)
+    announced = [item for item in map(read_record, simulation.read_log()) if isinstance(item, ReadingKey)]
+    own = [item for item in announced if item.validator == simulation.federation.validators[0].public_key]
+    assert own[0].key == key
+    assert [item.number for item in own] == sorted({item.number for item in own})

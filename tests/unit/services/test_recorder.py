@@ -1,0 +1,455 @@
+"""Writing certified blocks: in order, after state and model, whatever fails and whoever else writes."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any
+
+import numpy as np
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from numpy.typing import NDArray
+
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryCheckpoints, MemoryModels, MemoryStates
+from flobc.adapters.redis.stores import LedgerStores
+from flobc.errors import StoreFullError, TransientError
+from flobc.ports.topics import Entry, Topic
+from flobc.protocol.blocks import Block
+from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.messages import OptimizerState
+from flobc.runtime.event_loop import EventLoop, Topics
+from flobc_ledger.pruning import Pruner
+from flobc_ledger.recorder import GROW_MS, KEPT_MODELS, RETRY_MS, Recorder
+from flobc_ledger.service import LedgerService
+from tests.support.dialogue import Chain, digest
+from tests.support.hand_scheduler import HandScheduler
+from tests.support.memory_topics import MemoryBroker
+
+ROUNDS = KEPT_MODELS + 4
+MODEL = np.arange(4, dtype=np.float32)
+
+
+def play(rounds: int) -> Chain:
+    chain = Chain()
+    for _ in range(rounds):
+        chain.play_round()
+    return chain
+
+
+SHORT, LONG = play(3), play(ROUNDS)
+INITIAL = SHORT.genesis.initial_model
+
+
+@dataclass
+class Simulation:
+    """Stores that note in which order they are written to, and fail when they are told to."""
+
+    chain: Chain = SHORT
+    writes: list[tuple[str, bytes]] = field(default_factory=list)
+    recorded: list[int] = field(default_factory=list)
+    calls: int = 0
+    fail_at: frozenset[int] = frozenset()
+    fetched: list[bytes] = field(default_factory=list)
+    everything_is_held: bool = True
+    missing: frozenset[bytes] = frozenset()
+
+    def __post_init__(self) -> None:
+        self.blocks = MemoryBlocks(build_initial_state(self.chain.genesis).head_digest)
+        self.states, self.models = MemoryStates(), MemoryModels()
+        self.checkpoints = MemoryCheckpoints()
+
+    @property
+    def stores(self) -> LedgerStores:
+        watched: Any = [Watched(self, store) for store in (self.blocks, self.states, self.models)]
+        return LedgerStores(*watched, self.checkpoints)
+
+    def open_history(self, log: Topic) -> Pruner:
+        """A ledger's history, whose own calls never fail."""
+        stores = LedgerStores(self.blocks, self.states, self.models, self.checkpoints)
+        return Pruner(self.chain.genesis, stores, log, lambda: None)
+
+    @property
+    def newest(self) -> list[Block]:
+        """The blocks whose models are nobody's past yet."""
+        return self.chain.blocks[-KEPT_MODELS:]
+
+    def fetch(self, model: bytes) -> NDArray[np.float32] | None:
+        self.count()
+        self.fetched.append(model)
+        return None if model in self.missing else MODEL
+
+    def count(self) -> None:
+        self.calls += 1
+        if self.calls in self.fail_at:
+            raise TransientError("the store is away", 0.1)
+
+    def require_complete(self) -> None:
+        """Every block is there, in its place, with its state; the newest ones with their models."""
+        assert self.blocks.height == len(self.chain.blocks)
+        for block in self.chain.blocks:
+            assert self.blocks.get(block.height) == block
+            assert self.states.get(block.header.state) is not None
+        for block in self.newest:
+            assert self.models.get(block.header.model) is not None
+        assert self.models.get(self.chain.genesis.initial_model) is not None
+
+
+class Watched:
+    """One store of a simulation, as its port shows it."""
+
+    def __init__(self, simulation: Simulation, store: Any) -> None:
+        self._simulation, self._store = simulation, store
+
+    def __getattr__(self, name: str) -> Any:
+        actual = getattr(self._store, name)
+        self._simulation.count()
+        if not callable(actual):
+            return actual
+
+        def call(*arguments: Any) -> Any:
+            result = actual(*arguments)
+            if name == "append" and result:
+                block = arguments[0]
+                self._simulation.writes.append(("block", block.header.state))
+                assert self._simulation.states.get(block.header.state) is not None, "a block stands before its state"
+                if block in self._simulation.newest and self._simulation.everything_is_held:
+                    assert self._simulation.models.get(block.header.model) is not None, (
+                        "a block stands before its model"
+                    )
+            return result
+
+        return call
+
+
+class HandLoop(EventLoop):
+    """A service's loop on a test's clock."""
+
+    scheduler: Any
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.scheduler = HandScheduler()
+
+
+@contextmanager
+def hand_loop() -> Iterator[HandLoop]:
+    loop = HandLoop()
+    yield loop
+    loop.stop()
+    loop._executor.shutdown()
+
+
+def build_service(simulation: Simulation, loop: HandLoop) -> tuple[LedgerService, Callable[[], None]]:
+    """A ledger at the beginning of its chain's log, and what lets it read all of it."""
+    broker = MemoryBroker()
+    topics = Topics(broker.open("log"), broker.open("updates"))
+    for record in simulation.chain.log:
+        topics.log.append(b"", record)
+    recorder = Recorder(simulation.chain.genesis, simulation.stores, simulation.fetch, loop, simulation.recorded.append)
+    history = simulation.open_history(topics.log)
+    service = LedgerService(topics.log, recorder, loop, history, history.find_start())
+    return service, lambda: service._on_log(topics.log.read(0.0))
+
+
+def record_all(simulation: Simulation, seconds: int = 60) -> None:
+    """One ledger's life, from the first record to the last."""
+    with hand_loop() as loop:
+        _, read = build_service(simulation, loop)
+        read()
+        loop.scheduler.advance(seconds * 1000)
+        assert loop._failure is None
+
+
+def test_blocks_stand_in_their_order_after_their_state_and_model() -> None:
+    simulation = Simulation(LONG)
+    record_all(simulation)
+    simulation.require_complete()
+    assert simulation.recorded == [block.height for block in LONG.blocks]
+    assert len(set(simulation.models._models)) == KEPT_MODELS + 1
+
+
+@pytest.mark.parametrize("is_held", [True, False])
+def test_moments_are_kept_with_their_models_but_no_block_waits_for_them(is_held: bool) -> None:
+    """AGG-44."""
+    chain, moments = Chain(), [digest("moment", height) for height in range(ROUNDS)]
+    for steps, moment in enumerate(moments, 1):
+        chain.close_round()
+        chain.commit(optimizer=OptimizerState(steps, (moment,)))
+    simulation = Simulation(chain, missing=frozenset(() if is_held else moments))
+    record_all(simulation)
+    simulation.require_complete()
+    assert [moment for moment in moments if simulation.models.has(moment)] == moments[-KEPT_MODELS:] * is_held
+
+
+def count_calls() -> int:
+    simulation = Simulation()
+    record_all(simulation)
+    return simulation.calls
+
+
+@pytest.mark.parametrize("call", range(1, count_calls() + 1))
+def test_any_call_may_fail(call: int) -> None:
+    simulation = Simulation(fail_at=frozenset({call}))
+    record_all(simulation)
+    simulation.require_complete()
+    assert simulation.recorded == [1, 2, 3]
+
+
+@given(st.frozensets(st.integers(1, 60), max_size=40))
+def test_any_calls_may_fail(calls: frozenset[int]) -> None:
+    simulation = Simulation(fail_at=calls)
+    record_all(simulation)
+    simulation.require_complete()
+    assert simulation.recorded == [1, 2, 3]
+
+
+class SmallModels(MemoryModels):
+    """A store with room for some models only; its server refuses any write beyond."""
+
+    room = 4
+
+    def put(self, digest: bytes, model: NDArray[np.int32]) -> None:
+        if not self.has(digest) and len(self._models) >= self.room:
+            raise StoreFullError("no room left", 0.1)
+        super().put(digest, model)
+
+
+def test_in_a_full_store_old_models_make_room(caplog: pytest.LogCaptureFixture) -> None:
+    simulation = Simulation(LONG, everything_is_held=False)
+    simulation.models = SmallModels()
+    with hand_loop() as loop:
+        service, _ = build_service(simulation, loop)
+        for record in LONG.log:  # block after block, as a ledger that runs sees them
+            service._on_log([Entry(0, service._follower.offset, record)])
+            loop.scheduler.advance(2 * RETRY_MS)
+        loop.scheduler.advance(10 * RETRY_MS)
+    assert simulation.recorded == [block.height for block in LONG.blocks]
+    assert set(simulation.models._models) >= {INITIAL, LONG.blocks[-1].header.model}
+    assert "it keeps only the newest" in caplog.text
+
+
+def test_a_store_with_room_again_keeps_as_many_models_as_before() -> None:
+    simulation = Simulation(LONG, everything_is_held=False)
+    simulation.models = SmallModels()
+    with hand_loop() as loop:
+        service, _ = build_service(simulation, loop)
+        for number, record in enumerate(LONG.log):
+            if number == len(LONG.log) // 2:
+                assert len(simulation.models._models) <= SmallModels.room
+                simulation.models.room = 100
+            service._on_log([Entry(0, service._follower.offset, record)])
+            loop.scheduler.advance(GROW_MS // 4)
+    assert len(simulation.models._models) > SmallModels.room + 2
+
+
+def test_a_store_that_is_full_of_blocks_says_so_and_goes_on_when_it_has_room(caplog: pytest.LogCaptureFixture) -> None:
+    simulation = Simulation(everything_is_held=False)
+    simulation.models = SmallModels()
+    simulation.models.room = 1
+    with hand_loop() as loop:
+        _, read = build_service(simulation, loop)
+        read()
+        loop.scheduler.advance(20 * RETRY_MS)
+        assert simulation.recorded == [1, 2]
+        assert "Blocks and trainers wait until Redis gets more memory" in caplog.text
+        simulation.models.room = 9
+        loop.scheduler.advance(2 * RETRY_MS)
+    assert simulation.recorded == [1, 2, 3]
+
+
+def test_waits_for_the_newest_model_alone() -> None:
+    """Whoever makes the next block builds on it; an older one that nobody holds any more is nobody's base."""
+    simulation, holds = Simulation(everything_is_held=False), {INITIAL}
+    fetch, simulation.fetch = simulation.fetch, lambda model: fetch(model) if model in holds else None  # type: ignore[method-assign]
+    with hand_loop() as loop:
+        _, read = build_service(simulation, loop)
+        read()
+        loop.scheduler.advance(10 * RETRY_MS)
+        assert simulation.recorded == [1, 2]
+        holds.add(simulation.chain.blocks[2].header.model)
+        loop.scheduler.advance(2 * RETRY_MS)
+    assert simulation.recorded == [1, 2, 3]
+    assert set(simulation.models._models) == holds
+
+
+def test_a_restart_writes_nothing_twice_and_forgets_no_model() -> None:
+    """The log is read from its beginning, and what is at its beginning is old: newer models must stay."""
+    simulation = Simulation(LONG)
+    record_all(simulation)
+    held, writes, fetched = set(simulation.models._models), list(simulation.writes), len(simulation.fetched)
+    record_all(simulation)
+    simulation.require_complete()
+    assert set(simulation.models._models) == held
+    assert simulation.writes == writes
+    assert len(simulation.fetched) == fetched
+
+
+def test_a_restart_brings_back_the_head_models_that_was_lost() -> None:
+    simulation = Simulation()
+    record_all(simulation)
+    simulation.models.keep_only(frozenset())
+    record_all(simulation)
+    assert set(simulation.models._models) == {INITIAL, simulation.chain.blocks[-1].header.model}
+
+
+def test_a_store_that_lost_blocks_gets_all_of_them_again() -> None:
+    """Redis may forget its last second: going on would leave a gap that nobody ever fills."""
+    simulation, told = Simulation(), []
+    first, second, third = simulation.chain.blocks
+    with hand_loop() as loop:
+        recorder = Recorder(
+            simulation.chain.genesis, simulation.stores, simulation.fetch, loop, simulation.recorded.append
+        )
+        recorder.on_behind = lambda: told.append("behind")
+        for block in (first, second):
+            recorder.add(block, _find_state(block))
+        loop.scheduler.run()
+        simulation.blocks._blocks.pop(2)
+        simulation.blocks._head = second.header.parent
+        recorder.add(third, _find_state(third))
+        loop.scheduler.advance(RETRY_MS)
+        assert told == ["behind"]
+        assert simulation.recorded == [1, 2]
+        for block in (first, second, third):
+            recorder.add(block, _find_state(block))
+        loop.scheduler.advance(RETRY_MS)
+    simulation.require_complete()
+
+
+@given(st.lists(st.booleans(), max_size=60), st.frozensets(st.integers(1, 80), max_size=30))
+def test_two_ledgers_on_one_store(turns: list[bool], calls: frozenset[int]) -> None:
+    """Either may be first at any block, lag behind or meet a store that is away."""
+    simulation, other = Simulation(fail_at=calls), []
+    with hand_loop() as first, hand_loop() as second:
+        _, read = build_service(simulation, first)
+        recorder = Recorder(simulation.chain.genesis, simulation.stores, simulation.fetch, second, other.append)
+        read()
+        blocks: list[tuple[Block, bytes]] = [(block, b"") for block in simulation.chain.blocks]
+        for is_first in turns:
+            if is_first:
+                first.scheduler.advance(RETRY_MS)
+            elif blocks:
+                block, _ = blocks.pop(0)
+                recorder.add(block, _find_state(block))
+                second.scheduler.advance(RETRY_MS)
+        for block, _ in blocks:
+            recorder.add(block, _find_state(block))
+        for loop in (first, second, first):
+            loop.scheduler.advance(100 * RETRY_MS)
+        assert first._failure is second._failure is None
+    simulation.require_complete()
+    assert simulation.recorded == other == [1, 2, 3]
+
+
+def _build_states() -> dict[bytes, bytes]:
+    simulation = Simulation()
+    record_all(simulation)
+    return simulation.states._states
+
+
+STATES = _build_states()
+
+
+def _find_state(block: Block) -> bytes:
+    return STATES[block.header.state]
+
+
+class LingeringBlocks(MemoryBlocks):
+    """The other ledger is first at every block, between this one's look at the height and its append."""
+
+    def append(self, block: Block) -> bool:
+        super().append(block)
+        return False
+
+
+def test_a_block_that_another_ledger_wrote_in_between_is_recorded_too() -> None:
+    simulation = Simulation()
+    simulation.blocks = LingeringBlocks(build_initial_state(simulation.chain.genesis).head_digest)
+    record_all(simulation)
+    assert simulation.recorded == [1, 2, 3]
+    simulation.require_complete()
+
+
+def test_real_threads_write_one_chain() -> None:
+    """Two ledgers on loops of their own; nothing is lost and nothing stands twice."""
+    simulation = Simulation(LONG)
+    done = [threading.Event(), threading.Event()]
+
+    def live(number: int) -> None:
+        loop = EventLoop()
+        broker = MemoryBroker()
+        topics = Topics(broker.open("log"), broker.open("updates"))
+        heights: list[int] = []
+
+        def on_recorded(height: int) -> None:
+            heights.append(height)
+            if height == ROUNDS:
+                loop.stop()
+
+        recorder = Recorder(LONG.genesis, stores, lambda _: MODEL, loop, on_recorded)
+        history = simulation.open_history(topics.log)
+        service = LedgerService(topics.log, recorder, loop, history, history.find_start())
+        service.start(lambda: None)
+        for record in LONG.log:
+            topics.log.append(b"", record)
+        loop.run()
+        service.stop()
+        assert heights == list(range(1, ROUNDS + 1))
+        done[number].set()
+
+    stores = LedgerStores(_Locked(simulation.blocks), simulation.states, simulation.models, simulation.checkpoints)  # type: ignore[arg-type]
+    threads = [threading.Thread(target=live, args=(number,), daemon=True) for number in range(2)]
+    for thread in threads:
+        thread.start()
+    assert all(event.wait(60) for event in done)
+    assert [simulation.blocks.get(height) for height in range(1, ROUNDS + 1)] == LONG.blocks
+    assert simulation.models.get(LONG.blocks[-1].header.model) is not None
+
+
+class _Locked:
+    """A block store whose append is atomic, as the port asks."""
+
+    def __init__(self, blocks: MemoryBlocks) -> None:
+        self._blocks, self._lock = blocks, threading.Lock()
+
+    def append(self, block: Block) -> bool:
+        with self._lock:
+            return self._blocks.append(block)
+
+    def get(self, height: int) -> Block | None:
+        return self._blocks.get(height)
+
+    @property
+    def height(self) -> int:
+        return self._blocks.height
+
+
+def test_says_when_it_has_read_all_that_was_there() -> None:
+    simulation = Simulation()
+    told: list[str] = []
+    with hand_loop() as loop:
+        service, read = build_service(simulation, loop)
+        service._on_caught_up = lambda: told.append("caught up")
+        service._on_ends({0: 1})
+        assert told == []
+        read()
+        service._on_log([])
+    assert told == ["caught up"]
+    assert digest("model", 1) == simulation.chain.blocks[0].header.model
+
+
+def test_a_store_that_is_away_is_asked_no_more_often_the_longer_it_is_away() -> None:
+    simulation = Simulation(SHORT, fail_at=frozenset(range(1, 10_000)))
+    with hand_loop() as loop:
+        service, read = build_service(simulation, loop)
+        service._recorder.start()
+        read()
+        loop.scheduler.advance(20_000)
+        assert simulation.calls <= 20_000 // RETRY_MS + 2
+        simulation.fail_at = frozenset()
+        loop.scheduler.advance(RETRY_MS)
+    assert simulation.recorded == [1, 2, 3]

@@ -1,0 +1,72 @@
+"""A validator's arithmetic in worker processes: the same results, and no worker is indispensable."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from flobc.adapters.filesystem.key_files import create_key_file
+from flobc.adapters.filesystem.stores import FileModels
+from flobc.adapters.prometheus import Metrics
+from flobc.chain.genesis import build_federation
+from flobc.chain.node_shards import build_shards
+from flobc.config.run_settings import RunSettings
+from flobc.errors import NotFoundError, TransientError, UsageError
+from flobc.learning.tasks import get_task
+from flobc.node.learning_engine import LearningEngine
+from flobc.node.scorer import LocalScorer
+from flobc.protocol.roles.duties import EvaluateBase
+from flobc.runtime.settings import ValidatorSettings
+from flobc_validator.scoring_pool import ScoringProcesses
+from tests.support.dialogue import digest
+
+RUN = RunSettings(task="examples.numpy_task:task", trainers=2, validators=4)
+TASK = get_task(RUN.task)
+FEDERATION = build_federation(RUN, TASK)
+DUTY = EvaluateBase(0, FEDERATION.genesis.initial_model)
+
+
+def build_settings(data: Path, shards: int = 4) -> ValidatorSettings:
+    key = data / "key"
+    if not key.exists():
+        create_key_file(key)
+    return ValidatorSettings(genesis=data, data=data, kafka="nowhere:1", key=key, index=1, shards=shards)
+
+
+@pytest.fixture
+def processes(tmp_path: Path) -> Iterator[ScoringProcesses]:
+    FileModels(tmp_path / "models").put(FEDERATION.genesis.initial_model, FEDERATION.initial_model)
+    made = ScoringProcesses(build_settings(tmp_path), FEDERATION.genesis, Metrics())
+    yield made
+    made.close()
+
+
+def test_a_worker_finds_what_this_process_finds_and_a_killed_one_is_replaced(
+    processes: ScoringProcesses, tmp_path: Path
+) -> None:
+    engine = LearningEngine(TASK, FEDERATION.genesis, FileModels(tmp_path / "models"), lambda _: None)
+    expected = LocalScorer(engine, build_shards(RUN, TASK).validators[1], FEDERATION.genesis).evaluate(DUTY)
+    processes.prepare()
+    assert processes.evaluate(DUTY) == expected
+    for worker in list(processes._pool._processes.values()):
+        worker.kill()
+        worker.join()
+    with pytest.raises(TransientError, match="a new one replaces it"):
+        processes.evaluate(DUTY)
+    assert processes.evaluate(DUTY) == expected
+    with pytest.raises(NotFoundError):
+        processes.evaluate(EvaluateBase(9, digest("no such model")))
+    processes.close()
+    with pytest.raises(TransientError, match="closed"):
+        processes.evaluate(DUTY)
+
+
+def test_a_worker_that_cannot_have_its_shard_says_why(tmp_path: Path) -> None:
+    processes = ScoringProcesses(build_settings(tmp_path, shards=1), FEDERATION.genesis, Metrics())
+    try:
+        with pytest.raises(UsageError, match="FLOBC_INDEX is 1"):
+            processes.prepare()
+    finally:
+        processes.close()

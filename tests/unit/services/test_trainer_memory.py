@@ -1,0 +1,25 @@
+"""A trainer that runs for months keeps a few models only, however small they are."""
+
+from __future__ import annotations
+
+import weakref
+
+import numpy as np
+
+from examples.numpy_task import task
+from flobc.adapters.memory_stores import MemoryModels
+from flobc.chain.genesis import build_federation
+from flobc.config.run_settings import get_preset
+from flobc_trainer.task_setup import KEPT_MODELS, build_engine
+
+
+def test_old_models_are_forgotten() -> None:
+    genesis = build_federation(get_preset("default"), task).genesis
+    models = MemoryModels(KEPT_MODELS)
+    engine = build_engine(task, genesis, models)
+    seen = []
+    for number in range(20):
+        digest = bytes([number]) * 32
+        models.put(digest, np.full(genesis.model.size, number, np.float32))
+        seen.append(weakref.ref(engine.get_model(digest)))
+    assert sum(model() is not None for model in seen) == KEPT_MODELS

@@ -1,0 +1,164 @@
+"""Several trainers in one process, and what a trainer signs after it lost its memory or its ledger lost its own."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from flobc.config.run_settings import RunSettings
+from flobc.errors import RemoteProtocolError
+from flobc.node.chain_followers import LightFollower
+from flobc.protocol.messages import UpdateHeader, decode_record
+from flobc.runtime.event_loop import UPDATE_PARTITIONS, Topics
+from flobc_trainer.service import TrainerHost
+from flobc_trainer.spool import recall_headers
+from tests.support.dialogue import build_joint_params
+from tests.support.memory_peers import MemoryLedgerPeer
+from tests.support.services import TASK, Service, ServiceSimulation, SilentUpdates, wait_until
+
+TRAINERS = (0, 1, 2)
+OTHER_SEED = 77
+SHORT_MS, ENDLESS_MS = 2_000, 600_000
+STOP_S = 5.0
+
+
+@pytest.fixture
+def simulation(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ServiceSimulation]:
+    scheme, period_ms = getattr(request, "param", ("bsp", SHORT_MS))
+    params = build_joint_params(scheme, period_ms=period_ms, quota=2, majority_ratio_ppm=1_000_000)
+    made = ServiceSimulation(
+        RunSettings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4, seed=3), tmp_path
+    )
+    for index in range(4):
+        made.start_validator(index)
+    made.start_ledger()
+    yield made
+    made.stop()
+
+
+def list_headers(simulation: ServiceSimulation) -> list[UpdateHeader]:
+    """Every update header of the updates topic."""
+    topic = simulation.open_topics().updates
+    topic.seek(dict.fromkeys(range(UPDATE_PARTITIONS), 0))
+    actual = []
+    for entry in topic.read(0.0):
+        try:
+            record = decode_record(entry.value)
+        except RemoteProtocolError:
+            continue
+        if isinstance(record, UpdateHeader):
+            actual.append(record)
+    return actual
+
+
+def require_no_conflict(simulation: ServiceSimulation) -> None:
+    """ROUND-2: nobody signed two headers of one identity, and no block convicts anybody."""
+    signed: dict[tuple[bytes, int, int], UpdateHeader] = {}
+    for header in list_headers(simulation):
+        assert signed.setdefault((header.trainer, header.base_height, header.k), header) == header
+    assert not any(block.body.evidence for block in simulation.get_blocks())
+
+
+@pytest.mark.parametrize("joint", [False, True])
+@pytest.mark.parametrize("simulation", [("bsp", SHORT_MS), ("bap", SHORT_MS)], indirect=True)
+def test_three_trainers_of_one_process_make_a_chain(simulation: ServiceSimulation, joint: bool) -> None:
+    simulation.start_trainers(TRAINERS, joint=joint)
+    simulation.wait_for_height(2)
+    keys = {identity.public_key for identity in simulation.federation.trainers}
+    assert {header.trainer for header in list_headers(simulation) if header.base_height == 0} == keys
+    require_no_conflict(simulation)
+    assert read_metrics(simulation)["flobc_ready"] == 1
+
+
+def read_metrics(simulation: ServiceSimulation) -> dict[str, float]:
+    """What the first process of trainers serves to Prometheus."""
+    metrics = simulation.trainers[0].loop.metrics
+    address = metrics.serve("127.0.0.1:0")
+    with contextlib.closing(metrics), urllib.request.urlopen(f"http://{address}/metrics") as answer:
+        lines = answer.read().decode().splitlines()
+    return {name: float(value) for name, _, value in (line.rpartition(" ") for line in lines if line[0] != "#")}
+
+
+def restart_trainers(simulation: ServiceSimulation, indices: tuple[int, ...], *, has_volume: bool) -> None:
+    """Start the stopped trainers with another seed, so that what they train again differs, and let them begin."""
+    if not has_volume:
+        for index in indices:
+            simulation.lose_volume(index)
+    simulation.start_trainers(indices, seed=OTHER_SEED)
+    wait_until(lambda: 0 in simulation.followers and simulation.followers[0].caught_up, "the trainers' start")
+    steps: list[int] = []
+    for _ in range(2):  # the second one is handled after a step
+        simulation.trainers[0].loop.scheduler.post(lambda: steps.append(1))
+    wait_until(lambda: len(steps) == 2, "a step of the trainers")
+
+
+@pytest.mark.parametrize("simulation", [("bsp", ENDLESS_MS), ("bap", ENDLESS_MS)], indirect=True)
+@pytest.mark.parametrize("has_volume", [True, False])
+def test_a_restart_goes_on_and_signs_nothing_twice(simulation: ServiceSimulation, has_volume: bool) -> None:
+    """The round waits for a third trainer, so what the two signed last is still the head's when they are back."""
+    two = TRAINERS[:2]
+    simulation.start_trainers(two)
+    keys = {simulation.federation.trainers[index].public_key for index in two}
+    wait_until(lambda: {header.trainer for header in list_headers(simulation)} == keys, "two updates")
+    simulation.stop_trainers(0)
+    restart_trainers(simulation, two, has_volume=has_volume)
+    simulation.start_trainer(2)
+    simulation.wait_for_height(2)
+    require_no_conflict(simulation)
+
+
+@pytest.mark.parametrize("has_volume", [True, False])
+def test_a_wiped_ledger_makes_nobody_sign_an_old_base_again(simulation: ServiceSimulation, has_volume: bool) -> None:
+    """The trainers come back before the ledger does: they are shown height 0."""
+    simulation.start_trainers(TRAINERS)
+    simulation.wait_for_height(2)
+    simulation.stop_trainers(0)
+    simulation.stop_ledgers()
+    simulation.wipe_ledger()
+    height, before = simulation.get_height(0), list_headers(simulation)
+    restart_trainers(simulation, TRAINERS, has_volume=has_volume)
+    simulation.start_ledger()
+    simulation.wait_for_height(height + 2)
+    assert len(list_headers(simulation)) > len(before)
+    require_no_conflict(simulation)
+
+
+def test_trainers_end_in_time_although_kafka_never_answers(
+    simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    updates = SilentUpdates()
+    topics = Topics(simulation.open_topics().log, updates)  # type: ignore[arg-type]
+    monkeypatch.setattr(simulation, "open_topics", lambda: topics)
+    simulation.start_trainers(TRAINERS)
+    assert updates.taken.wait(30)
+    start_s = time.monotonic()
+    simulation.stop_trainers(0)
+    assert time.monotonic() - start_s < STOP_S
+
+
+def test_trainers_that_are_told_to_end_before_kafka_comes_end(
+    simulation: ServiceSimulation, caplog: pytest.LogCaptureFixture
+) -> None:
+    ended: list[bool] = []
+    caplog.set_level(logging.WARNING)
+    simulation.broker.set_away(True)
+
+    def build(loop):  # type: ignore[no-untyped-def]
+        ledger = MemoryLedgerPeer(simulation.genesis, simulation.blocks, simulation.states, simulation.models)
+        follower = LightFollower(simulation.genesis, ledger, loop.scheduler)
+        TrainerHost(simulation.open_topics().updates, follower, loop)
+        keeps = [simulation.open_keep(index).signed for index in TRAINERS]
+        ended.append(not recall_headers(keeps, follower.state.chain, simulation.open_topics().updates, loop))
+        return ledger.close
+
+    service = Service(build)
+    wait_until(lambda: "Kafka is not ready" in caplog.text, "waiting for Kafka")
+    service.stop()
+    assert ended == [True]
+    simulation.broker.set_away(False)
