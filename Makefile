@@ -96,7 +96,7 @@ dashboards: $(READY) ## Grafana's boards, made by tools/dashboards
 	@$(BIN)/python -m tools.dashboards
 
 images: ## the services' images, in the Docker engine here: make images TAG=0.1.0
-	@for role in ledger explorer validator trainer; do docker build -f services/$$role/Dockerfile -t flobc-$$role:$(TAG) $(ARGS) . || exit 1; done
+	@for role in ledger explorer validator trainer; do docker build -f services/Dockerfile --target $$role -t flobc-$$role:$(TAG) $(ARGS) . || exit 1; done
 
 kind-up: ## a Kubernetes cluster of Docker containers, with the images in it; builds missing images
 	@for program in docker kind kubectl helm; do command -v $$program >/dev/null || { echo "make kind-up needs $$program, and there is none on the PATH: install it and try again." >&2; exit 1; }; done

@@ -20,7 +20,8 @@ x-validator: &validator
   image: flobc-validator:${TAG:-local}
   build: &learner
     context: .
-    dockerfile: services/validator/Dockerfile
+    dockerfile: services/Dockerfile
+    target: validator
     args: &build
       BASE: ${BASE:-python:3.11-slim}
       TORCH: ${TORCH:-cpu}
@@ -85,7 +86,8 @@ services:
     image: flobc-ledger:${TAG:-local}
     build:
       context: .
-      dockerfile: services/ledger/Dockerfile
+      dockerfile: services/Dockerfile
+      target: ledger
       args:
         BASE: ${BASE:-python:3.11-slim}
     entrypoint: [sh, /compose/reader.sh, ledger]
@@ -104,7 +106,8 @@ services:
     image: flobc-explorer:${TAG:-local}
     build:
       context: .
-      dockerfile: services/explorer/Dockerfile
+      dockerfile: services/Dockerfile
+      target: explorer
       args:
         BASE: ${BASE:-python:3.11-slim}
     entrypoint: [sh, /compose/reader.sh, explorer]
@@ -124,7 +127,8 @@ services:
     image: flobc-trainer:${TAG:-local}
     build:
       context: .
-      dockerfile: services/trainer/Dockerfile
+      dockerfile: services/Dockerfile
+      target: trainer
       args: *build
     entrypoint: [sh, /compose/node.sh, trainer]
     environment:

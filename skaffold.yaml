@@ -9,13 +9,13 @@ build:
     inputDigest: {}
   artifacts:
     - image: flobc-ledger
-      docker: {dockerfile: services/ledger/Dockerfile}
+      docker: {dockerfile: services/Dockerfile, target: ledger}
     - image: flobc-validator
-      docker: {dockerfile: services/validator/Dockerfile}
+      docker: {dockerfile: services/Dockerfile, target: validator}
     - image: flobc-trainer
-      docker: {dockerfile: services/trainer/Dockerfile}
+      docker: {dockerfile: services/Dockerfile, target: trainer}
     - image: flobc-explorer
-      docker: {dockerfile: services/explorer/Dockerfile}
+      docker: {dockerfile: services/Dockerfile, target: explorer}
   local: {push: false, useBuildkit: true}
 manifests:
   rawYaml: [k8s/namespace.yaml]

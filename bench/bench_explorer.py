@@ -87,7 +87,7 @@ def explored(folder: Path, blocks: int) -> Iterator[tuple[str, int, float, float
             "FLOBC_DATA": str(folder / "index"),
             "OMP_NUM_THREADS": "1",
         }
-        explorer = [sys.executable, "-m", "services", "explorer"]
+        explorer = [sys.executable, "-m", "flobc_explorer"]
         times = []
         for is_last in (False, True):
             start_s = time.monotonic()

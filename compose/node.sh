@@ -28,4 +28,4 @@ mv "/chain/public/.$name" "/chain/public/$name"
 until [ -e /chain/sealed ]; do sleep 0.2; done
 echo "$name starts" >&2
 export FLOBC_DATA="$data" FLOBC_KEY="$data/key" FLOBC_INDEX=$((number % FLOBC_SHARDS))
-exec python -m services "$role"
+exec python -m "flobc_$role"

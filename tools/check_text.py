@@ -1,7 +1,7 @@
 """Check rules that no linter covers: forbidden words, and the length of functions.
 
 The forbidden words are hosts of package registries, and absolute paths that exist only on one machine. Registries are
-forbidden because users may have their own mirrors. In flobc/ and tools/, functions have at most 60 lines.
+forbidden because users may have their own mirrors. In flobc/, services/ and tools/, functions have at most 60 lines.
 
 Usage: python tools/check_text.py
 """
@@ -14,7 +14,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 MAX_FUNCTION_LINES = 60
-SIZED_FOLDERS = ("flobc", "tools")
+SIZED_FOLDERS = ("flobc", "services", "tools")
 GENERATED = Path("flobc/adapters/grpc/generated")
 # joined from parts, because this file would otherwise contain the forbidden words
 REGISTRY_HOSTS = [

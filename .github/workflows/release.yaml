@@ -49,7 +49,8 @@ jobs:
         uses: docker/build-push-action@v6
         with:
           context: .
-          file: services/${{ matrix.role }}/Dockerfile
+          file: services/Dockerfile
+          target: ${{ matrix.role }}
           platforms: ${{ matrix.suffix && 'linux/amd64' || 'linux/amd64,linux/arm64' }}
           build-args: |
             TORCH=${{ matrix.suffix && 'locked' || 'cpu' }}

@@ -143,8 +143,8 @@ def _require_continued(before: ChainReader, source: ChainReader, store: ObjectSt
     chain = get_chain_id(source.genesis)
     if actual != chain:
         raise UsageError(
-            f"The archive in {store.name} belongs to chain {actual.hex()[:12]}, not to chain {chain.hex()[:12]}; choose "
-            "another place."
+            f"The archive in {store.name} belongs to chain {actual.hex()[:12]}, not to chain {chain.hex()[:12]}; "
+            "choose another place."
         )
     height = min(before.height, source.height)
     if height < max(before.first, source.first) - 1:

@@ -35,7 +35,10 @@ BACKSTOPS = {
     Backstop.SHORT_STEP: "a quarter of the step",
     Backstop.NO_STEP: "no step",
 }
-"""What each level of the backstop means. ``flobc/explorer/static/chain.js`` has the same words as these three tables."""
+"""What each level of the backstop means.
+
+``flobc/explorer/static/chain.js`` has the same words as these three tables.
+"""
 
 
 @dataclass(frozen=True)

@@ -280,8 +280,8 @@ def export_chain(
     With ``readable``, the file also contains the secrets of encrypted updates, so that its owner can read them.
     ``progress`` is called with (entries written, total number of entries).
 
-    **Raises** UsageError if ``out`` cannot be written, or if it exists and ``force`` is not set. **Raises** NotFoundError if
-    the secrets are wanted but none is known. **Raises** DataError if the archive is damaged.
+    **Raises** UsageError if ``out`` cannot be written, or if it exists and ``force`` is not set. **Raises**
+    NotFoundError if the secrets are wanted but none is known. **Raises** DataError if the archive is damaged.
 
     After an error, ``out`` is unchanged.
     """

@@ -162,8 +162,8 @@ def resume(root: Path, given: Given, talk: Talk) -> RunSettings:
     if conflict:
         flag, stored_value, asked = conflict
         raise UsageError(
-            f"The run in {root} has {flag} {stored_value}, but you asked for {flag} {asked}; leave {flag} out to resume it, "
-            "choose another --dir, or start a new run with --new."
+            f"The run in {root} has {flag} {stored_value}, but you asked for {flag} {asked}; leave {flag} out to "
+            "resume it, choose another --dir, or start a new run with --new."
         )
     settings = change_settings(stored, given)
     height = load_height(root)

@@ -122,7 +122,10 @@ def heights() -> ValueType:
 
 
 def number(minimum: float = 0.0, maximum: float = math.inf, *, above: bool = False) -> ValueType:
-    """Return the kind for decimal numbers from ``minimum`` to ``maximum``. If ``above`` is True, ``minimum`` is excluded."""
+    """Return the kind for decimal numbers from ``minimum`` to ``maximum``.
+
+    If ``above`` is True, ``minimum`` is excluded.
+    """
     up_to = "" if maximum == math.inf else f" and up to {maximum:g}"
 
     def parse(given: str) -> float:

@@ -260,7 +260,8 @@ LEAKAGE_MEASURES = ("found", "guessed", "advantage")
 def measure(text: str, centralised: str | None, leakage: str | None, data_directory: Path | None) -> Record:
     """Run a cell and return its record. ``leakage`` names a privacy attack on the finished chain.
 
-    **Raises** UsageError for an invalid simulation, DataError if data is missing, VerificationError if the chain is invalid.
+    **Raises** UsageError for an invalid simulation, DataError if data is missing, VerificationError if the chain is
+    invalid.
     """
     simulation = read_simulation("cell.yaml", text, data_directory=data_directory)
     task = get_task(simulation.settings.task)

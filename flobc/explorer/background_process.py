@@ -1,8 +1,7 @@
-"""Run the explorer as a service, or as a process beside a run."""
+"""Run the explorer as a background process beside a run (``flobc run --web``)."""
 
 from __future__ import annotations
 
-import logging
 import multiprocessing
 import os
 import signal
@@ -11,14 +10,11 @@ import threading
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
 
-from flobc.chain.annotations import Annotations, find_notes, load_names
-from flobc.chain.readers.following import DirectorySource, LedgerSource
-from flobc.chain.run_directory import is_run_directory, load_genesis_file
+from flobc.chain.annotations import find_notes
+from flobc.chain.readers.following import DirectorySource
+from flobc.chain.run_directory import is_run_directory
 from flobc.explorer.server import WebServer, describe_listener, open_listener
 from flobc.explorer.state import Explorer
-from flobc.runtime.disk_usage import DiskUsageMonitor
-from flobc.runtime.event_loop import EventLoop
-from flobc.runtime.settings import ExplorerSettings, split_addresses
 
 HOST = "127.0.0.1"
 NICENESS = 10
@@ -96,22 +92,3 @@ def _watch(ending: Connection, is_over: threading.Event) -> None:
     """Wait until the run's process closes the pipe or ends, then set ``is_over``."""
     wait([ending])
     is_over.set()
-
-
-logger = logging.getLogger(__name__)
-
-
-def run_explorer(settings: ExplorerSettings, loop: EventLoop) -> None:
-    """Run an explorer until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
-    files = settings.get_web_files()
-    genesis = load_genesis_file(settings.genesis)
-    source = LedgerSource(split_addresses(settings.ledgers), settings.build_tls(), genesis)
-    notes = Annotations({} if settings.names is None else load_names(settings.names), rounds=settings.rounds or None)
-    server = WebServer(Explorer(source, True, settings.data, loop.metrics, notes), files)
-    try:
-        logger.info("serving the explorer on %s", server.start(settings.listen))
-        if settings.data is not None:
-            DiskUsageMonitor(loop.metrics, settings.data).watch(loop)
-        loop.run()
-    finally:
-        server.stop()

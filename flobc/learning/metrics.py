@@ -18,7 +18,7 @@ from torch import Tensor
 
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
-from flobc.learning.pytorch.objectives import IGNORED, Answers, Objective, find_scores
+from flobc.learning.objectives import IGNORED, Answers, Objective, find_scores
 from flobc.learning.task import Evaluation
 
 Array = npt.NDArray[Any]

@@ -12,7 +12,7 @@ import numpy.typing as npt
 import torch
 from sklearn.base import BaseEstimator, ClassifierMixin, RegressorMixin
 
-from flobc.learning.pytorch.objectives import Answers
+from flobc.learning.objectives import Answers
 
 Array = npt.NDArray[Any]
 

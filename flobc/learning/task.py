@@ -176,9 +176,7 @@ def _as_array(values: Any, name: str) -> npt.NDArray[Any]:
         if isinstance(values, Mapping):
             hint = "Put all targets into one array, and let an Objective read it (docs/tasks.md#losses)."
         elif not isinstance(values, Sequence | np.ndarray):
-            hint = (
-                "Convert a dataset of another library with collect_examples from flobc.learning.data.dataset_adapters."
-            )
+            hint = "Convert a dataset of another library with collect_examples from flobc.learning.pytorch.dataset_adapters."
         raise DataError(
             f"The {name} should be an array with one row per example, but this {type(values).__name__} cannot become "
             f"one. {hint}"
@@ -209,7 +207,7 @@ class Splits:
             if not isinstance(part, Examples):
                 raise DataError(
                     f"The {name} data should be Examples, but is a {type(part).__name__}. Convert a dataset of torch "
-                    "or another library with collect_examples from flobc.learning.data.dataset_adapters."
+                    "or another library with collect_examples from flobc.learning.pytorch.dataset_adapters."
                 )
         self._convert_groups("groups", "training", len(self.train))
         self._convert_groups("validation_groups", "validation", len(self.validation))
@@ -345,8 +343,8 @@ class Task(Protocol):
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
         """Train from ``vector`` on ``examples``, and draw all random numbers from ``seed``.
 
-        A trainer passes a :class:`~flobc.learning.privacy.secret_seed.SecretSeed`, so that others cannot compute the noise
-        that the task adds. ``get_public_seed(seed)`` is the same in every run with the same seed.
+        A trainer passes a :class:`~flobc.learning.privacy.secret_seed.SecretSeed`, so that others cannot compute the
+        noise that the task adds. ``get_public_seed(seed)`` is the same in every run with the same seed.
         """
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:

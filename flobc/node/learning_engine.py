@@ -329,8 +329,8 @@ class LearningEngine:
 
         The last pass of joint scoring has the same inputs as the block, so the block's model is computed only once.
 
-        **Raises** NotFoundError if a payload, the model or a moment is not stored, and LocalProtocolError if a payload is
-        faulty.
+        **Raises** NotFoundError if a payload, the model or a moment is not stored, and LocalProtocolError if a payload
+        is faulty.
         """
         described = repr((restart, [(item.update, item.weight, item.discount, item.clip) for item in inputs]))
         key = hashlib.sha256(compute_header_digest(parent) + described.encode()).digest()

@@ -5,9 +5,9 @@
 from the certified model, encodes the update and signs it. The loop then publishes the signed update.
 
 The trainer remembers the highest (base height, k) that it signed, so it never signs two headers with the same pair.
-After a restart, ``TrainerSpec.signed`` restores this memory. If the result of a running training can no longer be used, the
-trainer abandons it and starts a new one. If the chain allows several updates per base, the next training continues from
-the last local model.
+After a restart, ``TrainerSpec.signed`` restores this memory. If the result of a running training can no longer be used,
+the trainer abandons it and starts a new one. If the chain allows several updates per base, the next training continues
+from the last local model.
 """
 
 from __future__ import annotations

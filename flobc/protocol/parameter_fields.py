@@ -20,8 +20,8 @@ class Declaration:
 
     - ``description``: a short explanation, shown to users.
     - ``name``: the name shown to users. If it is empty, they see the field's name without the unit.
-    - ``minimum``, ``maximum``: the smallest and the largest allowed value. If ``above`` is set, ``minimum`` itself is not
-      allowed.
+    - ``minimum``, ``maximum``: the smallest and the largest allowed value. If ``above`` is set, ``minimum`` itself is
+      not allowed.
     - ``unit``: the unit of the value. ``share`` means that the value is in 1e-6 of a whole. ``heights`` means that the
       value is a number of blocks and can be unlimited. ``micro`` and ``pico`` mean that users write a decimal number,
       and that the value is in units of 1e-6 or 1e-12. Leave it empty for fields that end in ``_ppm`` or ``_ms``.

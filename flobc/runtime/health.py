@@ -22,7 +22,7 @@ from flobc.protocol.messages import Join
 from flobc.protocol.sync import SyncParams
 from flobc.runtime.metrics import count_notices
 
-FILE_NAME = "hindrances"
+FILE_NAME = "health-issues"
 """Name of a file in a service's data directory. It lists the nodes that do not take part in the chain, with causes."""
 
 logger = logging.getLogger(__name__)

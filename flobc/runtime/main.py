@@ -60,7 +60,7 @@ class JsonFormatter(logging.Formatter):
         return json.dumps(line)
 
 
-def serve(
+def run_service(
     program: str,
     description: str,
     kind: type[S],

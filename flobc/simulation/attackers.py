@@ -46,7 +46,10 @@ class HonestUpdateOracle:
     )
 
     def know(self, duty: Train) -> AttackerKnowledge:
-        """Return what an attacker knows when it trains. **Raises** NotFoundError if the model to train from was deleted."""
+        """Return what an attacker knows when it trains.
+
+        **Raises** NotFoundError if the model to train from was deleted.
+        """
         base = self.engine.get_model(duty.model)
         honest = [index for index in range(len(self.federation.trainers)) if index not in self.attackers]
         known = honest[:MAX_KNOWN] or [0]

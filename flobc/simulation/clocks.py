@@ -15,8 +15,8 @@ T = TypeVar("T")
 class NodeClock:
     """The ``Scheduler`` of one simulated node. Its clock may be wrong, and ``stop`` cancels its callbacks.
 
-    ``drift_ppm``: how much faster this clock runs than the true clock ``simulation``, in parts per million. ``offset_ms``:
-    constant error of this clock. ``after``: function that is called after every callback.
+    ``drift_ppm``: how much faster this clock runs than the true clock ``simulation``, in parts per million.
+    ``offset_ms``: constant error of this clock. ``after``: function that is called after every callback.
     """
 
     def __init__(

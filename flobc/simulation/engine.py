@@ -7,8 +7,8 @@ commits a block (``_on_commit``): it is stored and counted, its model is tested,
 
 Log, blocks, payloads, models and seals are in the stores, so a stopped run can resume.
 
-The network is perfect here: every validator sees the end of the log at once. :mod:`flobc.simulation.faulty_engine` adds a
-network between the nodes, and lets them crash, lag and lie.
+The network is perfect here: every validator sees the end of the log at once. :mod:`flobc.simulation.faulty_engine` adds
+a network between the nodes, and lets them crash, lag and lie.
 """
 
 from __future__ import annotations
@@ -46,10 +46,10 @@ from flobc.protocol.consensus.state import ChainState, build_initial_state, exce
 from flobc.protocol.messages import Join, UpdateHeader, compute_update_id
 from flobc.protocol.sync import is_base_allowed
 from flobc.simulation.attackers import HonestUpdateOracle, build_attacks
-from flobc.simulation.churn import Speeds
 from flobc.simulation.memory_budget import HELD_BYTES, has_room, move_to_file, release, scores_ahead
 from flobc.simulation.results import ResultCollector, explain_stop
 from flobc.simulation.scenario import Scenario
+from flobc.simulation.stragglers import Speeds
 from flobc.simulation.trainers import Trainers, TrainingPool
 
 _KEPT_IF_LARGE_BYTES = 1 << 26

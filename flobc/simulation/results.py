@@ -29,7 +29,7 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.report.tables import build_block_csv, build_csv
-from flobc.simulation.churn import Speeds
+from flobc.simulation.stragglers import Speeds
 from flobc.version import __version__
 
 JSON_NAME = "results.json"

@@ -168,7 +168,10 @@ def load_simulation(
 def read_simulation(
     name: str, text: str, changes: dict[str, Any] | None = None, data_directory: Path | None = None
 ) -> SimulationSpec:
-    """Like ``load_simulation``, but parse ``text``. **Raises** UsageError that names the file ``name``, line and key."""
+    """Like ``load_simulation``, but parse ``text``.
+
+    **Raises** UsageError that names the file ``name``, line and key.
+    """
     source, root = parse_document(name, text)
     return dataclasses.replace(check_simulation(source, root, changes, data_directory), text=text)
 

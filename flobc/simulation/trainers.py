@@ -20,8 +20,8 @@ from flobc.ports.stores import Payload
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Join, UpdateHeader
-from flobc.simulation.churn import Speeds
 from flobc.simulation.clocks import NodeClock
+from flobc.simulation.stragglers import Speeds
 
 R = TypeVar("R")
 

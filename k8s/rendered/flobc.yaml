@@ -730,8 +730,8 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: flobc-reconfiguration
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
+    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration}

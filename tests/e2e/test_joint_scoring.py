@@ -1,4 +1,7 @@
-"""Joint scoring in whole runs and simulations, with real models. Simulating a simulation includes verifying its chain."""
+"""Joint scoring in whole runs and simulations, with real models.
+
+Simulating a simulation includes verifying its chain.
+"""
 
 from __future__ import annotations
 

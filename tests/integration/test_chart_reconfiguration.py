@@ -1,4 +1,4 @@
-"""The chart's reconfiguration Jobs against a whole system: its ledgers, its log, and its validators' own directories."""
+"""The chart's reconfiguration Jobs against a whole system: its ledgers, its log, and its validators' directories."""
 
 from __future__ import annotations
 

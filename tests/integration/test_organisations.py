@@ -80,7 +80,7 @@ def stranger(system: WholeSystem, key: Path, invitation: Path) -> Iterator[Detac
     }
     process = DetachedProcess("the stranger", place / "pid", place / "log")
     environment = {f"FLOBC_{name}": str(value) for name, value in settings.items()} | {"OMP_NUM_THREADS": "1"}
-    process.start([sys.executable, "-m", "services", "trainer"], environment)
+    process.start([sys.executable, "-m", "flobc_trainer"], environment)
     try:
         yield process
     finally:

@@ -179,7 +179,7 @@ def test_a_refused_service_ends_with_one_sentence(
     system: SecureSystem, name: str, changed: dict[str, str], words: tuple[str, ...]
 ) -> None:
     role = name.partition("-")[0]
-    command = [sys.executable, "-m", "services", role, "--settings", str(system.write_settings(name))]
+    command = [sys.executable, "-m", f"flobc_{role}", "--settings", str(system.write_settings(name))]
     environment = {**os.environ, **{f"FLOBC_{key}": value for key, value in changed.items()}}
     run = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=120, check=False)
     assert run.returncode == EXIT_USAGE, run.stderr

@@ -20,7 +20,7 @@ SHARES = ("0%", "5%", "40%")
 
 @st.composite
 def scenarios(draw: st.DrawFn) -> str:
-    """A simulation that always has a quorum of validators: at most one of four is cut off, down or dishonest at a time."""
+    """A simulation that always has a quorum: at most one of four is cut off, down or dishonest at a time."""
     run = f"trainers: 5, validators: 4, rounds: 3, period: 3s, time_limit: 10min, seed: {draw(st.integers(0, 99))}"
     participation = draw(st.sampled_from(("", ", participation: 60%")))
     victim = draw(st.integers(0, 3))

@@ -62,7 +62,7 @@ class FaultySystem(WholeSystem):
         role, _, index = name.partition("-")
         settings = load_settings(self.root, self.genesis.params)
         environment = local_system._build_environment(self.root, settings, self.plan, role, int(index))
-        self.get_process(name).start([sys.executable, "-m", "services", role], environment)
+        self.get_process(name).start([sys.executable, "-m", f"flobc_{role}"], environment)
 
     def load_seal(self, name: str) -> Seal | None:
         """What a validator has sealed last, as its own disk has it."""

@@ -8,9 +8,9 @@ from torch import Tensor, nn
 
 from flobc.chain.node_shards import build_shards
 from flobc.config.run_settings import RunSettings
+from flobc.learning.objectives import OBJECTIVES, Objective, count_answers
 from flobc.learning.pytorch.batches import Batch, load_batch
 from flobc.learning.pytorch.model_factory import find_dtype
-from flobc.learning.pytorch.objectives import OBJECTIVES, Objective, count_answers
 from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import Evaluation, Task, TrainSettings
 from flobc.node.seeds import derive_seed

@@ -86,7 +86,7 @@ class ServedChain:
 
 
 class Flaky:
-    """A store whose calls raise while ``error`` is set and wait while ``gate`` is clear; outages are the simulation's."""
+    """A store whose calls raise while ``error`` is set and wait while ``gate`` is clear."""
 
     def __init__(self, store: Any) -> None:
         self.store = store

@@ -5,6 +5,7 @@ import shutil
 import subprocess
 import sys
 import tomllib
+import zipfile
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ import pytest
 import yaml
 
 ROOT = Path(__file__).resolve().parents[2]
+DOCKERFILE = ROOT / "services" / "Dockerfile"
 ROLES = ("trainer", "validator", "ledger", "explorer")
 
 
@@ -41,14 +43,30 @@ def test_an_image_without_torch_has_nothing_that_is_not_declared(part: str) -> N
     assert asked <= known
 
 
+def read_stages() -> dict[str, tuple[str, str]]:
+    """The base and the instructions of each stage of the Dockerfile, by its name."""
+    text = re.sub(r"(?m)^#.*\n", "", DOCKERFILE.read_text())
+    _, *parts = re.split(r"(?m)^FROM (\S+) AS (\S+)\n", text)
+    return {name: (base, body) for base, name, body in zip(parts[::3], parts[1::3], parts[2::3], strict=True)}
+
+
+def collect_instructions(stage: str) -> str:
+    """The instructions of a stage, and of all stages that it starts from or copies from."""
+    if stage == "${BASE}":
+        return ""
+    base, body = read_stages()[stage]
+    return "".join(map(collect_instructions, [base, *re.findall(r"--from=(\S+)", body)])) + body
+
+
 @pytest.mark.parametrize("role", ROLES)
-def test_a_dockerfile_keeps_the_rules(role: str) -> None:
-    text = (ROOT / "services" / role / "Dockerfile").read_text()
-    assert re.search(r"(?m)^ARG BASE=python:3\.11-slim$", text)
-    assert re.search(r"(?m)^USER 10001:10001$", text)
-    assert f'ENTRYPOINT ["python", "-m", "services", "{role}"]' in text
+def test_an_image_keeps_the_rules(role: str) -> None:
+    assert re.search(r"(?m)^ARG BASE=python:3\.11-slim$", DOCKERFILE.read_text())
+    text = collect_instructions(role)
+    assert re.findall(r"(?m)^USER (.*)$", text) == ["10001:10001"]
+    assert f'ENTRYPOINT ["python", "-m", "flobc_{role}"]' in text
+    assert re.findall(r"COPY services/(\w+)", text) == [role], "an image holds only its own program"
     assert "HEALTHCHECK" not in text
-    assert ("torch" in text.replace("No torch", "")) is (role in ("trainer", "validator"))
+    assert ("torch" in text) is (role in ("trainer", "validator"))
     assert "--require-hashes" in text
     ignored = (ROOT / ".dockerignore").read_text().splitlines()
     for line in re.findall(r"(?m)^COPY (?!--from)(.*) \S+$", text):
@@ -58,23 +76,35 @@ def test_a_dockerfile_keeps_the_rules(role: str) -> None:
 
 
 def test_a_trainer_and_a_validator_share_every_layer_but_their_own_files() -> None:
-    trainer, validator = ((ROOT / "services" / role / "Dockerfile").read_text() for role in ("trainer", "validator"))
-    shared, _, own = trainer.partition("# From here on, the images of trainers and validators differ.\n")
-    assert own
-    _, _, after_names = shared.partition("\n")  # the first line tells how this very image is built
-    assert after_names in validator
-    assert re.findall(r"(?m)^(?:RUN|FROM) .*", own) == []
+    stages = read_stages()
+    for role in ("trainer", "validator"):
+        base, own = stages[role]
+        assert base == "learner"
+        assert re.findall(r"(?m)^(?:RUN|COPY) \S+", own) == [f"COPY services/{role}/flobc_{role}"]
 
 
-@pytest.mark.parametrize("role", ROLES)
-def test_hadolint_has_nothing_to_say(role: str) -> None:
+def test_hadolint_has_nothing_to_say() -> None:
     linter = shutil.which("hadolint", path=str(Path(sys.executable).parent))
     if linter is None:
         pytest.skip("hadolint is not installed; make setup does it")
-    run = subprocess.run(
-        [linter, str(ROOT / "services" / role / "Dockerfile")], capture_output=True, text=True, check=False
-    )
+    run = subprocess.run([linter, str(DOCKERFILE)], capture_output=True, text=True, check=False)
     assert (run.returncode, run.stdout) == (0, "")
+
+
+def test_the_wheel_installs_only_packages_with_the_project_s_name(tmp_path: Path) -> None:
+    source = tmp_path / "source"
+    for folder in ("flobc", "services", "examples", "tools"):
+        shutil.copytree(ROOT / folder, source / folder, ignore=shutil.ignore_patterns("__pycache__", "*.egg-info"))
+    for file in ("pyproject.toml", "README.md", "LICENSE"):
+        shutil.copy(ROOT / file, source)
+    build = f"from setuptools.build_meta import build_wheel; build_wheel({str(tmp_path)!r})"
+    subprocess.run([sys.executable, "-c", build], cwd=source, capture_output=True, check=True)
+    (wheel,) = tmp_path.glob("*.whl")
+    with zipfile.ZipFile(wheel) as archive:
+        names = archive.namelist()
+    packages = {name.partition("/")[0] for name in names if name.endswith(".py")}
+    assert packages == {"flobc", *(f"flobc_{role}" for role in ROLES)}
+    assert {"flobc/ops/local/pom.xml", "flobc/explorer/templates/base.html"} <= set(names)
 
 
 @pytest.fixture(scope="module")
@@ -114,4 +144,4 @@ def test_compose_starts_programs_that_exist() -> None:
     """The role is a shell variable there, so no search for a module's name finds these lines."""
     for name in ("node.sh", "reader.sh"):
         *_, last = (ROOT / "compose" / name).read_text().strip().splitlines()
-        assert re.fullmatch(r'exec python -m services "\$(role|1)"', last)
+        assert re.fullmatch(r'exec python -m "flobc_\$(role|1)"', last)

@@ -14,7 +14,7 @@ from torch import Tensor, nn
 from torch.nn import functional
 from torch.nn.utils import prune
 
-from flobc.learning.pytorch.objectives import Objective
+from flobc.learning.objectives import Objective
 from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import Task, TrainSettings
 from tests.zoo import data

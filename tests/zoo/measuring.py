@@ -29,9 +29,9 @@ from flobc.chain.node_shards import build_shards
 from flobc.chain.readers.directory import open_archive
 from flobc.chain.verification import verify_chain
 from flobc.config.run_settings import RunSettings, get_preset
+from flobc.learning.objectives import OBJECTIVES
 from flobc.learning.pytorch.batches import load_batch
 from flobc.learning.pytorch.model_factory import find_dtype
-from flobc.learning.pytorch.objectives import OBJECTIVES
 from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import Evaluation, Task
 from tests.support.plain_averaging import average_plainly, evaluate_plainly, feed_few

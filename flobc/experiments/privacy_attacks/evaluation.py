@@ -27,8 +27,8 @@ from flobc.experiments.privacy_attacks.observations import PublicRound, list_cha
 from flobc.experiments.privacy_attacks.threat_models import POSITIONS, ObservedChain, PartyView
 from flobc.learning.privacy_attacks import (
     PRIVACY_ATTACKS,
+    AttackResult,
     BackgroundKnowledge,
-    Finding,
     ObservedChange,
     Reconstruction,
     Table,
@@ -73,7 +73,7 @@ class LeakageEvaluation:
     chain: ObservedChain
     shards: Shards
     seed: int
-    _findings: dict[tuple[str, bytes], Finding] = field(default_factory=dict)
+    _findings: dict[tuple[str, bytes], AttackResult] = field(default_factory=dict)
     _results: dict[tuple[str, int, bytes], Result] = field(default_factory=dict)
 
     @cached_property
@@ -146,7 +146,7 @@ class LeakageEvaluation:
             self._results[key] = Result(finding.compare(private), finding.guess(others), images)
         return self._results[key]
 
-    def _find(self, attack: str, change: ObservedChange) -> Finding:
+    def _find(self, attack: str, change: ObservedChange) -> AttackResult:
         key = attack, change.difference.tobytes()
         if key not in self._findings:
             self._findings[key] = PRIVACY_ATTACKS[attack](change, self.background)

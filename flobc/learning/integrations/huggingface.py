@@ -18,7 +18,7 @@ from torch import nn
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.learning.metrics import Metrics
-from flobc.learning.pytorch.objectives import IGNORED
+from flobc.learning.objectives import IGNORED
 from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import DataSource, Examples, Splits, TrainSettings
 

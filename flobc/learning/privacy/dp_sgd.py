@@ -8,7 +8,8 @@ Gradients and noise are whole numbers, and their sum is exact. Sums of floats wo
 the examples, and the last digits of the result would reveal more than the noise hides (Mironov 2012).
 
 The noise is normal and then rounded. Rounding the noise gives the same result as rounding the noisy sum, because the
-sum is a whole number. So the accountant's formula for normal noise is exact (:mod:`~flobc.learning.privacy.accountant`).
+sum is a whole number. So the accountant's formula for normal noise is exact
+(:mod:`~flobc.learning.privacy.accountant`).
 
 **Source**: Abadi et al. 2016, algorithm 1, with all examples in each step.
 """

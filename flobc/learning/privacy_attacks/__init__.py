@@ -3,8 +3,9 @@
 They serve to measure what a chain gives away (``flobc experiment leakage``). Attacks by trainers on the model are in
 :mod:`flobc.learning.attacks`.
 
-An attack gets a :class:`ObservedChange` and the :class:`BackgroundKnowledge` that everybody knows, and returns a :class:`AttackResult`. It
-never gets the private examples. Only the laboratory has them, to compare the finding with them.
+An attack gets a :class:`ObservedChange` and the :class:`BackgroundKnowledge` that everybody knows, and returns a
+:class:`AttackResult`. It never gets the private examples. Only the laboratory has them, to compare the finding with
+them.
 """
 
 from __future__ import annotations

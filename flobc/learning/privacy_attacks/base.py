@@ -14,8 +14,8 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from flobc.errors import UsageError
+from flobc.learning.objectives import find_scores
 from flobc.learning.pytorch.batches import Batch, load_batch
-from flobc.learning.pytorch.objectives import find_scores
 from flobc.learning.task import Examples, ExportableTask, Task, TrainSettings, Vector
 from flobc.protocol.genesis import ModelSpec
 

@@ -8,11 +8,11 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
+from flobc.learning.objectives import find_scores
 from flobc.learning.privacy_attacks.base import BackgroundKnowledge, ObservedChange, flatten
 from flobc.learning.privacy_attacks.inference import estimate_labels
 from flobc.learning.privacy_attacks.linear_inversion import Reconstruction
 from flobc.learning.pytorch.determinism import build_generator, one_thread
-from flobc.learning.pytorch.objectives import find_scores
 from flobc.learning.pytorch.training import build_optimizer
 from flobc.learning.task import TrainSettings
 from flobc.protocol.genesis import place_tensors

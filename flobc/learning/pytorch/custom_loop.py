@@ -16,7 +16,7 @@ TrainModel = Callable[[nn.Module, Batches, TrainSettings], object]
 
 
 class CustomLoopMixin:
-    """The methods of :class:`~flobc.learning.batched_task.SerialTask`, for a task that may have its own training loop."""
+    """The methods of :class:`~flobc.learning.batched_task.SerialTask`, for a task with its own training loop."""
 
     train_model: TrainModel | None
 

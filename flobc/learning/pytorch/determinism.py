@@ -6,11 +6,11 @@ a :class:`RandomStream`. The stream first waits until no other thread draws. The
 state of its own sequence, and restores them afterwards. This works for every operation and device.
 
 Most models draw no random numbers, or only in ``torch.nn.Dropout``. They run in parallel and never wait, because
-:class:`SeededDropout` takes its masks from a generator of the current call. :func:`~flobc.learning.pytorch.model_probe.probe` finds
-out whether other parts of a model draw random numbers.
+:class:`SeededDropout` takes its masks from a generator of the current call.
+:func:`~flobc.learning.pytorch.model_probe.probe` finds out whether other parts of a model draw random numbers.
 
-A :class:`~flobc.learning.privacy.secret_seed.SecretSeed` fills the whole state of each generator. ``torch.manual_seed`` on a
-CPU and ``numpy.random.seed`` use only 32 bits of an integer, and an attacker can try all of them.
+A :class:`~flobc.learning.privacy.secret_seed.SecretSeed` fills the whole state of each generator. ``torch.manual_seed``
+on a CPU and ``numpy.random.seed`` use only 32 bits of an integer, and an attacker can try all of them.
 
 The result of a sum depends on how many threads compute it. So a worker pool for training calls :func:`single_threaded`
 in each worker.

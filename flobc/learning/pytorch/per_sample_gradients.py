@@ -12,12 +12,12 @@ from torch import Tensor, nn
 from torch.func import functional_call, grad, vmap
 
 from flobc.errors import DataError, UsageError, describe_origin
+from flobc.learning.objectives import Objective
 from flobc.learning.pytorch.batches import Batch, load_batch
 from flobc.learning.pytorch.custom_loop import TrainModel
 from flobc.learning.pytorch.flat_parameters import FlatModule
 from flobc.learning.pytorch.model_factory import view_as_floats
 from flobc.learning.pytorch.model_probe import ModelTraits
-from flobc.learning.pytorch.objectives import Objective
 from flobc.learning.task import Examples, ModelInfo, Vector, is_replaced
 
 _NUMBERS_PER_PART = 1 << 24

@@ -14,18 +14,18 @@ import torch
 from torch import Tensor, nn
 
 from flobc.errors import DataError, FlobcError, UsageError, describe_origin
-from flobc.learning.data.dataset_adapters import call_loader
 from flobc.learning.metrics import MetricAccumulator, Metrics
+from flobc.learning.objectives import OBJECTIVES, Objective
 from flobc.learning.privacy.secret_seed import SecretSeed, get_public_seed
 from flobc.learning.pytorch.batches import Batches, count_steps, load_batch, split_for_evaluation, split_for_statistics
 from flobc.learning.pytorch.custom_loop import CustomLoopMixin, TrainModel, train_with
+from flobc.learning.pytorch.dataset_adapters import call_loader
 from flobc.learning.pytorch.determinism import GeneratorStates
 from flobc.learning.pytorch.device import get_device
 from flobc.learning.pytorch.export import ExportMixin
 from flobc.learning.pytorch.flat_parameters import FlatModule
 from flobc.learning.pytorch.model_factory import ModelBuilder, ModelFactory, describe_module, find_dtype, read_vector
 from flobc.learning.pytorch.model_probe import ModelTraits, list_candidates, list_marks, probe, take_few
-from flobc.learning.pytorch.objectives import OBJECTIVES, Objective
 from flobc.learning.pytorch.per_sample_gradients import PerSampleGradientMixin
 from flobc.learning.pytorch.training import Keep, LocalTraining, normalise_by_examples, sum_scores
 from flobc.learning.task import (
@@ -58,13 +58,14 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
     ``build_model`` takes no argument and returns a module. Parameters with gradient are part of the chain's model, and
     so are buffers that training changes, such as BatchNorm's running mean. Everything else is frozen and must be equal
     at all parties. ``input_shape`` reshapes each example, so that rows of a CSV file fit an image model. ``loss`` is a
-    name in :data:`~flobc.learning.pytorch.objectives.OBJECTIVES` or an :class:`Objective`. ``metrics`` are shown for the test
-    set (:mod:`~flobc.learning.metrics`). ``train_model`` replaces the training loop.
+    name in :data:`~flobc.learning.objectives.OBJECTIVES` or an :class:`Objective`. ``metrics`` are shown for
+    the test set (:mod:`~flobc.learning.metrics`). ``train_model`` replaces the training loop.
 
     Training is deterministic: equal vector, examples, settings and seed give bit-identical results, whatever other
     threads do. This requires that torch computes with one thread per worker
-    (:func:`~flobc.learning.pytorch.determinism.single_threaded`). The order of batches and the masks of ``nn.Dropout`` come
-    from the public part of the seed, all other random numbers from its secret (:mod:`~flobc.learning.privacy.secret_seed`).
+    (:func:`~flobc.learning.pytorch.determinism.single_threaded`). The order of batches and the masks of ``nn.Dropout``
+    come from the public part of the seed, all other random numbers from its secret
+    (:mod:`~flobc.learning.privacy.secret_seed`).
     """
 
     name: str

@@ -15,9 +15,9 @@ import torch
 from torch import Tensor, nn
 from torch.nn.modules.batchnorm import _NormBase
 
+from flobc.learning.objectives import Objective, count_answers
 from flobc.learning.pytorch.batches import Batch
 from flobc.learning.pytorch.flat_parameters import FlatModule
-from flobc.learning.pytorch.objectives import Objective, count_answers
 from flobc.learning.task import TrainSettings
 
 Keep = Callable[[Any, Tensor], None]

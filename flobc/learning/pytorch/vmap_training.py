@@ -21,9 +21,9 @@ import torch
 from torch import Tensor, nn
 from torch.func import functional_call, vmap
 
+from flobc.learning.objectives import OBJECTIVES, Objective, fits_stack
 from flobc.learning.pytorch.batches import Batch, iterate_orders, load_batch, split_for_evaluation
 from flobc.learning.pytorch.determinism import build_generator
-from flobc.learning.pytorch.objectives import OBJECTIVES, Objective, fits_stack
 from flobc.learning.pytorch.perceptrons import recognise
 from flobc.learning.pytorch.training import Optimizer, build_optimizer
 from flobc.learning.task import Evaluation, Examples, ModelInfo, TrainResult, TrainSettings, Vector

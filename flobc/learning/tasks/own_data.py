@@ -22,7 +22,7 @@ from flobc.errors import UsageError
 from flobc.learning.data.loader import UNBALANCED, DataOptions, LoadedData, find_most_frequent, load_own, read_schema
 from flobc.learning.data.table_encoding import read_encoding
 from flobc.learning.models import build_image_cnn, build_mlp, build_resnet18, build_softmax
-from flobc.learning.pytorch.objectives import OBJECTIVES, Objective, find_scores
+from flobc.learning.objectives import OBJECTIVES, Objective, find_scores
 from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import DataSource, Splits, TrainSettings
 from flobc.learning.task_uri import ENCODING, TaskUri, resolve

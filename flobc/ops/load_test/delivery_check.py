@@ -1,7 +1,7 @@
 """Follows a chain during a load test, and finds updates that were lost or decided twice.
 
 ``BlockWatch`` records when each block arrives. ``DeliveryCheck`` records all updates that are published in Kafka.
-``DecisionLog`` records the blocks' decisions, and finds the fate of each published update.
+``DecisionLog`` records the blocks' decisions, and finds the status of each published update.
 """
 
 from __future__ import annotations
@@ -159,7 +159,7 @@ class DeliveryCheck:
             raise self._failure
 
     def count_statuses(self, book: DecisionLog) -> Counter[DeliveryStatus]:
-        """Return, for each fate, the number of completely published updates."""
+        """Return, for each status, the number of completely published updates."""
         with self._lock:
             whole = [(update, each) for update, each in self._updates.items() if each.at_height is not None]
         return Counter(book.judge(update, each) for update, each in whole)

@@ -269,15 +269,16 @@ class StepRunner:
             return "none decided twice; lost updates not checked, because Kafka is not reachable from here"
         delivery.catch_up(CENSUS_S)
         self._read_blocks(self._watch.height)
-        fates = delivery.count_statuses(self._book)
-        if fates[DeliveryStatus.LOST]:
+        statuses = delivery.count_statuses(self._book)
+        if statuses[DeliveryStatus.LOST]:
             raise VerificationError(
                 self._book.height,
                 "ROUND-12",
-                f"{fates[DeliveryStatus.LOST]} updates were published completely and in time, but no block decides them",
+                f"{statuses[DeliveryStatus.LOST]} updates were published completely and in time, but no block "
+                "decides them",
             )
-        words = ", ".join(f"{fates[fate]} {fate.value}" for fate in DeliveryStatus)
-        return f"{sum(fates.values())} published: {words}; none decided twice"
+        words = ", ".join(f"{statuses[status]} {status.value}" for status in DeliveryStatus)
+        return f"{sum(statuses.values())} published: {words}; none decided twice"
 
     def _summarise(
         self,

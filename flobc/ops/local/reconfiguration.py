@@ -220,8 +220,8 @@ def _take_plan(root: Path, parent: Genesis, validators: int, say: Say) -> tuple[
         plan = load_message(path, Plan)
         if len(plan.validators) != validators:
             raise UsageError(
-                f"A reconfiguration to {show_count(len(plan.validators), 'validator')} was started in {root} and cannot be "
-                f"undone; complete it with that number, then change the successor to {validators}."
+                f"A reconfiguration to {show_count(len(plan.validators), 'validator')} was started in {root} and "
+                f"cannot be undone; complete it with that number, then change the successor to {validators}."
             )
         return plan, newcomers
     folder.mkdir(exist_ok=True, mode=0o700)

@@ -153,7 +153,7 @@ def save_names(root: Path, plan: SystemPlan) -> None:
 
 def start_node(root: Path, settings: RunSettings, plan: SystemPlan, role: str, index: int) -> None:
     """Start one service, but do not wait until it is ready. **Raises** UsageError when it is already running."""
-    command = [sys.executable, "-P", "-m", "services", role]
+    command = [sys.executable, "-P", "-m", f"flobc_{role}"]
     get_process(root, role, index).start(command, _build_environment(root, settings, plan, role, index))
 
 

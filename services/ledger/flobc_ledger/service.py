@@ -33,9 +33,10 @@ from flobc.runtime.disk_usage import DiskUsageMonitor, measure_redis
 from flobc.runtime.event_loop import EventLoop, open_log
 from flobc.runtime.metrics import SHOWN_DIGITS, ChainMetrics, announce_chain
 from flobc.runtime.settings import LedgerSettings, split_addresses
-from flobc.runtime.tracing import LedgerTraces, list_trace_ids
+from flobc.runtime.tracing import list_trace_ids
 from flobc_ledger.pruning import LedgerStart, Pruner, get_readers_checkpoint
 from flobc_ledger.recorder import Recorder, watch_redis
+from flobc_ledger.tracing import LedgerTraces
 
 STOP_S = 2.0
 MEASURE_S = 2.0

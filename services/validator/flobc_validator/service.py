@@ -51,8 +51,9 @@ from flobc.runtime.event_loop import EventLoop, Topics, open_topics
 from flobc.runtime.health import FILE_NAME, HealthIssues
 from flobc.runtime.metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, announce_chain
 from flobc.runtime.settings import ValidatorSettings, split_addresses
-from flobc.runtime.tracing import TracedLog, TracedScorer, ValidatorTraces, list_trace_ids
+from flobc.runtime.tracing import list_trace_ids
 from flobc_validator.scoring_pool import ScoringProcesses, open_reading_stores, watch_workers
+from flobc_validator.tracing import TracedLog, TracedScorer, ValidatorTraces
 
 STOP_S = 2.0
 _UPDATES_PAUSE_S = 0.02

@@ -91,7 +91,7 @@ def build_images(engine: Engine) -> list[str]:
     # the trainer last: it and the validator share all but their topmost layers, whoever comes first
     for role in ROLES:
         names.append(f"flobc-{role}:{__version__}")
-        engine.build(ROOT / "services" / role / "Dockerfile", names[-1], ROOT, *_choose_torch(role))
+        engine.build(ROOT / "services" / "Dockerfile", names[-1], ROOT, "--target", role, *_choose_torch(role))
     return [*names, BASES["redis"], BASES["kafka"]]
 
 

@@ -7,7 +7,7 @@ from torch import nn
 from torch.utils.data import DataLoader, Dataset, IterableDataset, TensorDataset, random_split
 
 from flobc.errors import DataError
-from flobc.learning.data.dataset_adapters import collect_examples
+from flobc.learning.pytorch.dataset_adapters import collect_examples
 from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import DataSource, Examples, Splits
 

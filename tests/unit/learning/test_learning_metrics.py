@@ -15,7 +15,7 @@ from torch.nn import functional
 
 from flobc.errors import UsageError
 from flobc.learning.metrics import Metrics
-from flobc.learning.pytorch.objectives import Answers, Objective
+from flobc.learning.objectives import Answers, Objective
 from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import Examples, measure
 

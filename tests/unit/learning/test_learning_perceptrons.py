@@ -11,10 +11,10 @@ import torch
 from torch import Tensor, nn
 
 from flobc.learning.models import build_mlp, build_softmax
+from flobc.learning.objectives import OBJECTIVES
 from flobc.learning.pytorch import perceptrons
 from flobc.learning.pytorch.determinism import single_threaded
 from flobc.learning.pytorch.model_factory import describe_module
-from flobc.learning.pytorch.objectives import OBJECTIVES
 from flobc.learning.pytorch.perceptrons import recognise
 from flobc.learning.pytorch.vmap_training import BatchedModel
 

@@ -14,16 +14,16 @@ WITHOUT = """
 import sys
 for name in {missing!r}:
     sys.modules[name] = None
-from services.__main__ import main
+from flobc_{role}.__main__ import main
 sys.argv = ["flobc-{role}", "--help"]
-sys.exit(main("{role}"))
+sys.exit(main())
 """
 
 
 @pytest.mark.parametrize("role", ["trainer", "validator", "ledger", "explorer"])
 def test_each_program_starts_without_what_its_image_lacks_and_tells_its_settings(role: str) -> None:
     """``None`` in ``sys.modules`` makes an import fail as if the package were not installed."""
-    assert f'flobc-{role} = "services.__main__:{role}"' in (ROOT / "pyproject.toml").read_text()
+    assert f'flobc-{role} = "flobc_{role}.__main__:main"' in (ROOT / "pyproject.toml").read_text()
     # models are downloaded as safetensors
     missing = ("torch", "sklearn", "scipy", "rich", *(() if role == "explorer" else ("safetensors",)))
     program = [sys.executable, "-c", WITHOUT.format(role=role, missing=missing)]
@@ -35,8 +35,8 @@ def test_each_program_starts_without_what_its_image_lacks_and_tells_its_settings
 @pytest.mark.parametrize("role", ["trainer", "validator", "ledger", "explorer"])
 def test_each_console_script_names_a_function_that_is_there(role: str) -> None:
     scripts = (ROOT / "pyproject.toml").read_text()
-    assert f'flobc-{role} = "services.__main__:{role}"' in scripts
-    program = [sys.executable, "-m", "services", role, "--help"]
+    assert f'flobc-{role} = "flobc_{role}.__main__:main"' in scripts
+    program = [sys.executable, "-m", f"flobc_{role}", "--help"]
     run = subprocess.run(program, cwd=ROOT, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stderr
     assert run.stdout.startswith(f"usage: flobc-{role}")
@@ -46,11 +46,11 @@ def test_each_console_script_names_a_function_that_is_there(role: str) -> None:
     assert set(table) == told, "README.md and --help name other settings"
 
 
-@pytest.mark.parametrize("module", ["checks", "namespace"])
+@pytest.mark.parametrize("module", ["helm_tests", "api_client"])
 def test_a_ledger_s_image_runs_the_jobs_that_the_chart_starts_in_it(module: str) -> None:
     """``helm test`` verifies the chain there, and the first scale is set there."""
     missing = ("torch", "sklearn", "scipy", "rich", "safetensors", "kubernetes")
-    lines = WITHOUT.split("from services", maxsplit=1)[0].format(missing=missing)
+    lines = WITHOUT.split("from flobc_", maxsplit=1)[0].format(missing=missing)
     lines += f"import flobc.ops.k8s_jobs.{module}"
     run = subprocess.run([sys.executable, "-c", lines], cwd=ROOT, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stderr
@@ -60,7 +60,7 @@ def test_a_ledger_s_image_archives(tmp_path: Path) -> None:
     """The chart's CronJob runs there."""
     chain = build_chain(tmp_path / "chain")
     missing = ("torch", "sklearn", "scipy", "rich", "safetensors", "kubernetes", "yaml", "matplotlib", "jinja2")
-    lines = WITHOUT.split("from services", maxsplit=1)[0].format(missing=missing)
+    lines = WITHOUT.split("from flobc_", maxsplit=1)[0].format(missing=missing)
     lines += "import flobc.adapters.s3, flobc.cli.main\n"
     lines += f"sys.exit(flobc.cli.main.main(['archive', {str(chain)!r}, '--to', {str(tmp_path / 'archive')!r}]))"
     run = subprocess.run([sys.executable, "-c", lines], cwd=ROOT, capture_output=True, text=True, check=False)

@@ -12,7 +12,7 @@ import pytest
 
 from flobc.errors import UsageError
 from flobc.runtime.event_loop import EventLoop
-from flobc.runtime.main import EXIT_USAGE, describe_settings, serve
+from flobc.runtime.main import EXIT_USAGE, describe_settings, run_service
 from flobc.runtime.settings import LedgerSettings, TrainerSettings, load_settings
 
 SECRET = "s3cret-word"
@@ -151,7 +151,7 @@ def serve_with(*arguments: str) -> tuple[int, list[LedgerSettings]]:
         loop.stop()
         loop.run()
 
-    return serve("flobc-ledger", "Is one.", LedgerSettings, run, arguments=arguments), taken
+    return run_service("flobc-ledger", "Is one.", LedgerSettings, run, arguments=arguments), taken
 
 
 def write_file(path: Path, *more: str) -> None:

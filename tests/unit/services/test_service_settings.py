@@ -22,7 +22,7 @@ from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import get_chain_id
 from flobc.runtime import main
 from flobc.runtime.event_loop import EventLoop
-from flobc.runtime.main import EXIT_STOPPED, EXIT_USAGE, JsonFormatter, describe_settings, serve, set_up_logging
+from flobc.runtime.main import EXIT_STOPPED, EXIT_USAGE, JsonFormatter, describe_settings, run_service, set_up_logging
 from flobc.runtime.settings import (
     LearnerSettings,
     LedgerSettings,
@@ -167,7 +167,7 @@ def run_service(error: FlobcError | None = None, arguments: tuple[str, ...] = ()
         if error is not None:
             raise error
 
-    return serve("flobc-node", "Is a node.", LedgerSettings, run, arguments=arguments)
+    return run_service("flobc-node", "Is a node.", LedgerSettings, run, arguments=arguments)
 
 
 @pytest.fixture

@@ -22,7 +22,9 @@ from flobc.ports.telemetry import get_current_trace, get_span_id, get_trace_id, 
 from flobc.ports.topics import Entry
 from flobc.protocol.messages import Fault, Seal, Timeout, Vote, VoteBatch, encode_record
 from flobc.runtime.main import JsonFormatter
-from flobc.runtime.tracing import MAX_KNOWN, KnownTraces, LedgerTraces, TracedLog, ValidatorTraces
+from flobc.runtime.tracing import MAX_KNOWN, KnownTraces
+from flobc_ledger.tracing import LedgerTraces
+from flobc_validator.tracing import TracedLog, ValidatorTraces
 from tests.support.dialogue import build_params, digest
 from tests.support.services import TASK, ServiceSimulation
 from tests.support.spans import TRACE, KeptSpans, find_orphans, is_connected

@@ -796,95 +796,6 @@ spec:
     - {port: 6443, protocol: TCP}
 ---
 apiVersion: v1
-kind: Service
-metadata:
-  name: r1-flobc-redis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: redis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
-spec:
-  clusterIP: None
-  selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: redis}
-  ports:
-  - {name: redis, port: 6379, targetPort: redis}
----
-apiVersion: apps/v1
-kind: StatefulSet
-metadata:
-  name: r1-flobc-redis
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: redis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
-spec:
-  serviceName: r1-flobc-redis
-  replicas: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: redis}
-  template:
-    metadata:
-      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: redis}
-    spec:
-      enableServiceLinks: false
-      serviceAccountName: r1-flobc-redis
-      automountServiceAccountToken: false
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 999
-        runAsGroup: 999
-        fsGroup: 999
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
-      terminationGracePeriodSeconds: 30
-      containers:
-      - name: redis
-        image: redis:8.2.2
-        command: [sh, -c, exec redis-server --dir /data --appendonly yes --appendfsync everysec --save "" --rdbcompression
-            no --maxmemory $((MEMORY_BYTES / 2)) --maxmemory-policy noeviction --protected-mode no]
-        env:
-        - name: MEMORY_BYTES
-          valueFrom:
-            resourceFieldRef: {resource: limits.memory}
-        ports:
-        - {name: redis, containerPort: 6379}
-        livenessProbe:
-          tcpSocket: {port: redis}
-          periodSeconds: 10
-          failureThreshold: 6
-        readinessProbe:
-          exec:
-            command: [sh, -c, test "$(redis-cli ping)" = PONG]
-          periodSeconds: 5
-          timeoutSeconds: 3
-        securityContext:
-          allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
-          capabilities:
-            drop: [ALL]
-        resources:
-          limits: {memory: 1Gi}
-          requests: {cpu: 50m, memory: 128Mi}
-        volumeMounts:
-        - {name: data, mountPath: /data}
-  persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
-  volumeClaimTemplates:
-  - apiVersion: v1
-    kind: PersistentVolumeClaim
-    metadata:
-      name: data
-      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: redis}
-      annotations: {helm.sh/resource-policy: keep}
-    spec:
-      accessModes: [ReadWriteOnce]
-      resources:
-        requests: {storage: 5Gi}
----
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: r1-flobc-scripts
-  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: scripts, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
-data: {enrol.sh: files/enrol.sh}
----
-apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: r1-flobc-reconfiguration
@@ -1334,6 +1245,95 @@ spec:
       volumes:
       - name: tmp
         emptyDir: {medium: Memory, sizeLimit: 256Mi}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: r1-flobc-redis
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: redis, app.kubernetes.io/version: 0.1.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+spec:
+  clusterIP: None
+  selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: redis}
+  ports:
+  - {name: redis, port: 6379, targetPort: redis}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: r1-flobc-redis
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: redis, app.kubernetes.io/version: 0.1.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+spec:
+  serviceName: r1-flobc-redis
+  replicas: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: redis}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: redis}
+    spec:
+      enableServiceLinks: false
+      serviceAccountName: r1-flobc-redis
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 999
+        runAsGroup: 999
+        fsGroup: 999
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      terminationGracePeriodSeconds: 30
+      containers:
+      - name: redis
+        image: redis:8.2.2
+        command: [sh, -c, exec redis-server --dir /data --appendonly yes --appendfsync everysec --save "" --rdbcompression
+            no --maxmemory $((MEMORY_BYTES / 2)) --maxmemory-policy noeviction --protected-mode no]
+        env:
+        - name: MEMORY_BYTES
+          valueFrom:
+            resourceFieldRef: {resource: limits.memory}
+        ports:
+        - {name: redis, containerPort: 6379}
+        livenessProbe:
+          tcpSocket: {port: redis}
+          periodSeconds: 10
+          failureThreshold: 6
+        readinessProbe:
+          exec:
+            command: [sh, -c, test "$(redis-cli ping)" = PONG]
+          periodSeconds: 5
+          timeoutSeconds: 3
+        securityContext:
+          allowPrivilegeEscalation: false
+          readOnlyRootFilesystem: true
+          capabilities:
+            drop: [ALL]
+        resources:
+          limits: {memory: 1Gi}
+          requests: {cpu: 50m, memory: 128Mi}
+        volumeMounts:
+        - {name: data, mountPath: /data}
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
+  volumeClaimTemplates:
+  - apiVersion: v1
+    kind: PersistentVolumeClaim
+    metadata:
+      name: data
+      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: redis}
+      annotations: {helm.sh/resource-policy: keep}
+    spec:
+      accessModes: [ReadWriteOnce]
+      resources:
+        requests: {storage: 5Gi}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: r1-flobc-scripts
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: scripts, app.kubernetes.io/version: 0.1.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+data: {enrol.sh: files/enrol.sh}
 ---
 apiVersion: v1
 kind: Pod

@@ -1,0 +1,110 @@
+# The images of all services. Build one from the repository's root:
+#   docker build -f services/Dockerfile --target trainer -t flobc-trainer .
+# docs/images.md explains the build arguments and the design.
+# The targets without torch come first, because a builder without BuildKit builds every stage before its target.
+ARG BASE=python:3.11-slim
+
+FROM ${BASE} AS installer
+ENV PIP_DISABLE_PIP_VERSION_CHECK=1
+RUN python -m venv /opt/venv
+
+FROM ${BASE} AS library
+COPY LICENSE /app/
+COPY flobc /app/flobc
+# Compile here, because containers write no bytecode. Hash-based files make the build reproducible.
+RUN python -m compileall -q --invalidation-mode unchecked-hash /app/flobc
+
+FROM ${BASE} AS runtime
+# A new volume gets the owner of the folder that it is mounted on.
+RUN groupadd --gid 10001 flobc && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /tmp flobc && \
+    install --directory --owner flobc --group flobc /data /chain
+# Files outside the data volume are written to /tmp, so the root file system can be read-only.
+ENV PATH=/opt/venv/bin:$PATH \
+    PYTHONPATH=/app \
+    PYTHONUNBUFFERED=1 \
+    PYTHONDONTWRITEBYTECODE=1 \
+    HOME=/tmp
+WORKDIR /app
+USER 10001:10001
+LABEL org.opencontainers.image.licenses="Apache-2.0"
+
+FROM installer AS ledger-packages
+# Optional mirror of the package index.
+ARG PIP_INDEX_URL
+COPY requirements/ledger.txt /build/
+RUN /opt/venv/bin/pip install --no-cache-dir --require-hashes --no-deps -r /build/ledger.txt
+
+FROM runtime AS ledger
+COPY --from=ledger-packages /opt/venv /opt/venv
+COPY --from=library /app /app
+COPY services/ledger/flobc_ledger /app/flobc_ledger
+ARG VERSION=0
+ARG REVISION=unknown
+LABEL org.opencontainers.image.title="flobc-ledger" \
+      org.opencontainers.image.description="Records certified blocks in Redis and serves them over gRPC." \
+      org.opencontainers.image.version="${VERSION}" \
+      org.opencontainers.image.revision="${REVISION}"
+ENTRYPOINT ["python", "-m", "flobc_ledger"]
+
+FROM installer AS explorer-packages
+ARG PIP_INDEX_URL
+COPY requirements/explorer.txt /build/
+RUN /opt/venv/bin/pip install --no-cache-dir --require-hashes --no-deps -r /build/explorer.txt
+
+FROM runtime AS explorer
+COPY --from=explorer-packages /opt/venv /opt/venv
+COPY --from=library /app /app
+COPY services/explorer/flobc_explorer /app/flobc_explorer
+ARG VERSION=0
+ARG REVISION=unknown
+LABEL org.opencontainers.image.title="flobc-explorer" \
+      org.opencontainers.image.description="Shows a chain and its training as web pages, from the data of ledgers." \
+      org.opencontainers.image.version="${VERSION}" \
+      org.opencontainers.image.revision="${REVISION}"
+ENTRYPOINT ["python", "-m", "flobc_explorer"]
+
+FROM installer AS learner-packages
+ARG PIP_INDEX_URL
+COPY requirements/learner.txt /build/
+RUN /opt/venv/bin/pip install --no-cache-dir --require-hashes --no-deps -r /build/learner.txt
+
+FROM installer AS torch
+ARG PIP_INDEX_URL
+# cpu: the small wheel from TORCH_INDEX in the locked version. locked: the ordinary wheel with CUDA, checked by hash.
+ARG TORCH=cpu
+ARG TORCH_INDEX=https://download.pytorch.org/whl/cpu
+COPY requirements/torch.txt /build/
+RUN if [ "$TORCH" = locked ]; then \
+      set -- --require-hashes -r /build/torch.txt; \
+    else \
+      set -- --index-url "$TORCH_INDEX" \
+        "torch==$(sed -n 's/^torch==\([0-9.]*\).*/\1/p' /build/torch.txt)+cpu"; \
+    fi && \
+    /opt/venv/bin/pip install --no-cache-dir --no-deps --target /opt/torch "$@"
+
+# The layers that trainers and validators share. Large layers that rarely change come first.
+FROM runtime AS learner
+COPY --from=torch /opt/torch /opt/torch
+COPY --from=learner-packages /opt/venv /opt/venv
+COPY --from=library /app /app
+ENV PYTHONPATH=/app:/opt/torch
+
+FROM learner AS validator
+COPY services/validator/flobc_validator /app/flobc_validator
+ARG VERSION=0
+ARG REVISION=unknown
+LABEL org.opencontainers.image.title="flobc-validator" \
+      org.opencontainers.image.description="Scores updates on its own shard, votes, aggregates and seals." \
+      org.opencontainers.image.version="${VERSION}" \
+      org.opencontainers.image.revision="${REVISION}"
+ENTRYPOINT ["python", "-m", "flobc_validator"]
+
+FROM learner AS trainer
+COPY services/trainer/flobc_trainer /app/flobc_trainer
+ARG VERSION=0
+ARG REVISION=unknown
+LABEL org.opencontainers.image.title="flobc-trainer" \
+      org.opencontainers.image.description="Follows a chain, trains on its own shard and publishes signed updates." \
+      org.opencontainers.image.version="${VERSION}" \
+      org.opencontainers.image.revision="${REVISION}"
+ENTRYPOINT ["python", "-m", "flobc_trainer"]

@@ -1,1 +1,0 @@
-"""The programs of a chain's services, one folder each."""

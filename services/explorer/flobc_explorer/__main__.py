@@ -1,0 +1,19 @@
+"""The program ``flobc-explorer``, also ``python -m flobc_explorer``."""
+
+from flobc.runtime.main import run_service
+from flobc.runtime.settings import ExplorerSettings
+from flobc_explorer.service import run_explorer
+
+PROGRAM = "flobc-explorer"
+DESCRIPTION = "Shows a chain and its training as web pages, from the data of ledgers."
+WORKERS = 1
+"""Threads. The web server and the chain's follower have threads of their own."""
+
+
+def main() -> int:
+    """Run the explorer until a signal stops it, and return the exit code."""
+    return run_service(PROGRAM, DESCRIPTION, ExplorerSettings, run_explorer, workers=WORKERS)
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

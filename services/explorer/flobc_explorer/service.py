@@ -1,0 +1,32 @@
+"""The explorer service: follows the ledgers of a chain, and serves its pages."""
+
+from __future__ import annotations
+
+import logging
+
+from flobc.chain.annotations import Annotations, load_names
+from flobc.chain.readers.following import LedgerSource
+from flobc.chain.run_directory import load_genesis_file
+from flobc.explorer.server import WebServer
+from flobc.explorer.state import Explorer
+from flobc.runtime.disk_usage import DiskUsageMonitor
+from flobc.runtime.event_loop import EventLoop
+from flobc.runtime.settings import ExplorerSettings, split_addresses
+
+logger = logging.getLogger(__name__)
+
+
+def run_explorer(settings: ExplorerSettings, loop: EventLoop) -> None:
+    """Run an explorer until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
+    files = settings.get_web_files()
+    genesis = load_genesis_file(settings.genesis)
+    source = LedgerSource(split_addresses(settings.ledgers), settings.build_tls(), genesis)
+    notes = Annotations({} if settings.names is None else load_names(settings.names), rounds=settings.rounds or None)
+    server = WebServer(Explorer(source, True, settings.data, loop.metrics, notes), files)
+    try:
+        logger.info("serving the explorer on %s", server.start(settings.listen))
+        if settings.data is not None:
+            DiskUsageMonitor(loop.metrics, settings.data).watch(loop)
+        loop.run()
+    finally:
+        server.stop()

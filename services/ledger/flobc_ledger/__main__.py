@@ -1,0 +1,18 @@
+"""The program ``flobc-ledger``, also ``python -m flobc_ledger``."""
+
+from flobc.runtime.main import run_service
+from flobc.runtime.settings import LedgerSettings
+from flobc.runtime.tracing import traced
+from flobc_ledger.service import run_ledger
+
+PROGRAM = "flobc-ledger"
+DESCRIPTION = "Records certified blocks in Redis and serves them."
+
+
+def main() -> int:
+    """Run the ledger until a signal stops it, and return the exit code."""
+    return run_service(PROGRAM, DESCRIPTION, LedgerSettings, traced(PROGRAM, run_ledger))
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

@@ -1,0 +1,45 @@
+"""The spans that a ledger records. :mod:`flobc.runtime.tracing` lists the spans of all services."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from flobc.ports.telemetry import Span, Tracer
+from flobc.ports.topics import Entry
+from flobc.protocol.blocks import Block
+from flobc.protocol.messages import (
+    Seal,
+    VoteBatch,
+    read_record,
+)
+from flobc.runtime.tracing import SEAL, VOTES, KnownTraces
+
+
+class LedgerTraces:
+    """A ledger's spans, and the traces that it reads from the log. The methods run on the loop."""
+
+    def __init__(self, tracer: Tracer) -> None:
+        self._tracer = tracer
+        self.updates = KnownTraces()
+        self._seals = KnownTraces()
+
+    def take(self, entries: Iterable[Entry]) -> None:
+        """Remember the traces of records from the log.
+
+        The records may be invalid, because the chain validates them later.
+        """
+        for entry in entries:
+            if not entry.traces or entry.value[:1] not in (bytes([VOTES]), bytes([SEAL])):
+                continue
+            message = read_record(entry.value)
+            if isinstance(message, VoteBatch):
+                for vote, trace in zip(message.votes, entry.traces, strict=False):
+                    self.updates.note(vote.update, trace)
+            elif isinstance(message, Seal):
+                self._seals.note(message.height, entry.traces[0])
+
+    def start_record(self, block: Block) -> Span:
+        """Start the span of a block that will be recorded."""
+        return self._tracer.start(
+            "record", self._seals.get(block.height), self.updates.list_accepted(block), height=block.height
+        )

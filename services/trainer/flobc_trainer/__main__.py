@@ -1,0 +1,21 @@
+"""The program ``flobc-trainer``, also ``python -m flobc_trainer``."""
+
+from flobc.node.thread_limits import prepare_worker
+from flobc.runtime.main import run_service
+from flobc.runtime.settings import TrainerSettings
+from flobc.runtime.tracing import traced
+from flobc_trainer.service import run_trainer
+
+PROGRAM = "flobc-trainer"
+DESCRIPTION = "Follows a chain, trains on its own shard and publishes signed updates."
+
+
+def main() -> int:
+    """Run the trainer until a signal stops it, and return the exit code."""
+    return run_service(
+        PROGRAM, DESCRIPTION, TrainerSettings, traced(PROGRAM, run_trainer), prepare_worker=prepare_worker
+    )
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())
