@@ -176,7 +176,7 @@ def _as_array(values: Any, name: str) -> npt.NDArray[Any]:
         if isinstance(values, Mapping):
             hint = "Put all targets into one array, and let an Objective read it (docs/tasks.md#losses)."
         elif not isinstance(values, Sequence | np.ndarray):
-            hint = "Convert a dataset of another library with collect_examples from flobc.learning.pytorch.dataset_adapters."
+            hint = "Convert a dataset of another library with flobc.collect_examples."
         raise DataError(
             f"The {name} should be an array with one row per example, but this {type(values).__name__} cannot become "
             f"one. {hint}"

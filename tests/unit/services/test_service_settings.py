@@ -160,7 +160,7 @@ def test_help_names_every_variable(kind: type[ServiceSettings]) -> None:
         assert str(field.description) in text
 
 
-def run_service(error: FlobcError | None = None, arguments: tuple[str, ...] = ()) -> int:
+def start_service(error: FlobcError | None = None, arguments: tuple[str, ...] = ()) -> int:
     def run(settings: ServiceSettings, loop: EventLoop) -> None:
         loop.stop()
         loop.run()
@@ -180,26 +180,26 @@ def signals() -> Iterator[None]:
 
 @pytest.mark.usefixtures("signals")
 def test_exit_codes_say_what_to_do(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    assert run_service() == 0
-    assert run_service(UsageError("There is no such chain; give another one.")) == EXIT_USAGE
-    assert run_service(TransientError("Redis is away; start it.", 1.0)) == EXIT_STOPPED
+    assert start_service() == 0
+    assert start_service(UsageError("There is no such chain; give another one.")) == EXIT_USAGE
+    assert start_service(TransientError("Redis is away; start it.", 1.0)) == EXIT_STOPPED
     errors = [line for line in capsys.readouterr().err.splitlines() if line.startswith("flobc-node: ")]
     assert errors == [
         "flobc-node: There is no such chain; give another one.",
         "flobc-node: Redis is away; start it.",
     ]
     monkeypatch.setenv("FLOBC_LOG_LEVEL", "LOUD")
-    assert run_service() == EXIT_USAGE
+    assert start_service() == EXIT_USAGE
     assert "FLOBC_LOG_LEVEL 'LOUD'" in capsys.readouterr().err
     monkeypatch.delenv("FLOBC_REDIS")
-    assert run_service() == EXIT_USAGE
+    assert start_service() == EXIT_USAGE
     assert capsys.readouterr().err.count("\n") == 1
 
 
 def test_arguments_are_answered_with_help(capsys: pytest.CaptureFixture[str]) -> None:
     for argument, code in (("--help", 0), ("--port", EXIT_USAGE)):
         with pytest.raises(SystemExit) as ended:
-            run_service(arguments=(argument,))
+            start_service(arguments=(argument,))
         assert ended.value.code == code
     assert "".join(capsys.readouterr()).count("usage: flobc-node") == 2
 
