@@ -1,22 +1,25 @@
-"""Describe which options, tasks and settings the programs in the images accept.
+"""Build the parts of the chart's schema that say which options, tasks and settings the programs in the images accept.
 
-The chart's templates read this description. So a wrong value is refused before an install, and not later by a pod.
+So Helm refuses a misspelt name before an install, and not a pod later. Each rule is an ``enum`` or a ``pattern`` behind
+an ``if``, because Helm then prints what is allowed; for ``anyOf`` it prints every branch.
 """
 
 import dataclasses
-import json
 import re
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
-from flobc.cli.commands import MEMBERS
-from flobc.config.run_settings import PRESETS
-from flobc.config.value_types import ValueType, choice, get_size
+from flobc.config.parameters import PARAMETERS
 from flobc.learning.tasks.image_classification import list_models
 from flobc.learning.tasks.registry import shipped_names
 from flobc.learning.tasks.synthetic import SyntheticOptions
+from flobc.runtime.credentials import KafkaAccess
 from flobc.runtime.settings import ExplorerSettings, LedgerSettings, ProgramSettings, TrainerSettings, ValidatorSettings
 
+Schema = dict[str, Any]
+
+GENERATED = "generated."
+"""The prefix of the definitions that this module builds."""
 ROLES: dict[str, type[ProgramSettings]] = {
     "trainers": TrainerSettings,
     "validators": ValidatorSettings,
@@ -25,42 +28,62 @@ ROLES: dict[str, type[ProgramSettings]] = {
 }
 SHARED = {"FLOBC_DATA_SETS", "FLOBC_DEVICE"}
 """Settings that the chart sets only for some values; otherwise they may be set in ``extraEnv``."""
-DECIMAL = r"[0-9]+(\.[0-9]+)?"
+SET_BY_THE_CHART = {"task", "seed", "trainers", "validators", "admission", "sharding", "validator_sharding", "data_dir"}
+"""Parameters that have their own place in the values, and so none in ``chain.options``."""
 
 
-def describe_programs(templates: Path) -> str:
-    """Return the description as JSON. ``templates`` is the folder that contains the settings that the chart sets."""
-    (command,) = [each for each in MEMBERS if each.name == "genesis new"]
-    options = {item.flag: describe_kind(item.kind) for item in command.arguments if item.kind is not None}
-    options["--preset"] = describe_kind(choice(*PRESETS))
-    tasks = {name: () if name == "synthetic" else list_models(name) for name in shipped_names()}
+def build_definitions(templates: Path) -> dict[str, Schema]:
+    """Return the definitions by name. ``templates`` is the folder that contains the settings that the chart sets."""
     text = "".join(path.read_text(encoding="utf-8") for path in sorted(templates.rglob("*.*")))
     taken = set(re.findall(r"\bFLOBC_[A-Z_]+", text)) - SHARED
-    settings = {role: {f"FLOBC_{name.upper()}" for name in kind.model_fields} for role, kind in ROLES.items()}
-    found = {
-        "options": options,
-        "refused": command.refused,
-        "tasks": tasks,
-        "synthetic": [field.name for field in dataclasses.fields(SyntheticOptions)],
-        "settings": {role: sorted(names - taken) for role, names in settings.items()},
-        "ownSettings": sorted(set().union(*settings.values()) & taken),
+    definitions = {
+        "admission": {"enum": list(PARAMETERS["admission"].kind.choices)},
+        "kafkaSecurity": {"enum": list(get_args(KafkaAccess.model_fields["kafka_security"].annotation))},
+        "option": build_option(),
+        "task": build_task(),
+        **{f"{role}Settings": build_settings(settings, taken) for role, settings in ROLES.items()},
     }
-    return json.dumps(found, indent=2) + "\n"
+    return {GENERATED + name: schema for name, schema in definitions.items()}
 
 
-def describe_kind(kind: ValueType) -> dict[str, Any]:
-    """Return what a value looks like: a pattern, and limits for its number times the size of its unit."""
-    found: dict[str, Any] = {"is": kind.expected}
-    if kind.units:
-        # without a unit, a number means seconds, or a part of 1
-        sizes = {unit: get_size(unit) for unit in kind.units}
-        found["sizes"] = sizes | {"": 100 * sizes["%"] if "%" in sizes else sizes["s"]}
-        found["pattern"] = f"{DECIMAL} ?({'|'.join(kind.units)})?"
-    elif kind.metavar == "X":
-        found["pattern"] = r"[0-9]*\.?[0-9]+([eE][-+]?[0-9]+)?"
-    else:
-        found["pattern"] = "|".join([*(["[0-9]+"] if kind.metavar == "N" else []), *kind.choices]) or ".+"
-    if kind.choices:
-        found["choices"] = kind.choices
-    limits = {"least": kind.minimum, "most": kind.maximum}
-    return found | {name: limit for name, limit in limits.items() if abs(limit) != float("inf")}
+def list_flags() -> list[str]:
+    """Return the options of ``flobc genesis new`` that ``chain.options`` may contain."""
+    names = {name for name, parameter in PARAMETERS.items() if not parameter.run_only}
+    names.add("rounds")  # a new chain takes it as the number of rounds for which a privacy budget must last
+    return sorted(PARAMETERS[name].flag for name in names - SET_BY_THE_CHART)
+
+
+def build_option() -> Schema:
+    """Return the schema of one entry of ``chain.options``: an option, its value, or both joined by ``=``.
+
+    A schema cannot relate an entry to the one before it, so the genesis Job checks the values.
+    """
+    flags = list_flags()
+    joined = f"^--({'|'.join(flag.removeprefix('--') for flag in flags)})="
+    rules = [build_rule("^-[^=]*$", {"enum": flags}), build_rule("^-.*=", {"pattern": joined})]
+    return {"type": "string", "allOf": rules}
+
+
+def build_task() -> Schema:
+    """Return the schema of ``chain.task``. Other names with a colon are the user's own data or code."""
+    names = sorted(shipped_names())
+    options = "|".join(field.name for field in dataclasses.fields(SyntheticOptions))
+    rules = [
+        build_rule("^[^:]*$", {"enum": names}),
+        build_rule("^synthetic:", {"pattern": f"^synthetic:(({options})=[0-9]+(,|$))+$"}),
+    ]
+    for name in names:
+        if name != "synthetic":
+            rules.append(build_rule(f"^{name}:", {"enum": [f"{name}:{model}" for model in list_models(name)]}))
+    return {"type": "string", "allOf": rules}
+
+
+def build_settings(settings: type[ProgramSettings], taken: set[str]) -> Schema:
+    """Return the schema of a role's ``extraEnv``: of all ``FLOBC_`` variables, only its settings that are not taken."""
+    free = {f"FLOBC_{name.upper()}" for name in settings.model_fields} - taken
+    return {"items": {"properties": {"name": build_rule("^FLOBC_", {"enum": sorted(free)})}}}
+
+
+def build_rule(pattern: str, schema: Schema) -> Schema:
+    """Return a schema that applies ``schema`` to the strings that match ``pattern``."""
+    return {"if": {"type": "string", "pattern": pattern}, "then": schema}

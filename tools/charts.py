@@ -1,11 +1,10 @@
 """Generate the files that derive from the Helm chart, or check that they are up to date.
 
-- Each key's comment and default in values.yaml are copied to files/schema.json and to the table of README.md.
-- files/schema.json becomes values.schema.json, which describes the values to editors but accepts everything. The
-  chart's templates check the values with files/schema.json, because Helm's own check cannot name the nearest valid one.
-- files/programs.json describes the options, tasks and settings of the images' programs.
-- Each tested values file becomes a file in tests/unit/charts/golden/, so that a change of the chart shows its effects.
-  The chart with its default values is written to k8s/rendered/, for `kubectl apply -k` without Helm.
+- Each key's comment and default in values.yaml are copied to values.schema.json and to the table of README.md.
+- The definitions ``generated.*`` of values.schema.json are made from the programs' declarations. The rest of that file
+  is written by hand.
+- The chart is rendered with its defaults to k8s/rendered/, for `kubectl apply -k` without Helm, and with
+  ci/everything-values.yaml to tests/unit/charts/golden/. So a change of the chart shows its effects in a review.
 
 Usage: python -m tools.charts [--check]
 """
@@ -20,16 +19,12 @@ from typing import Any
 import helm_python
 import yaml
 
-from tools.chart_programs import describe_programs
+from tools.chart_programs import GENERATED, build_definitions
 from tools.generated import ROOT, write_or_check
 
 CHART = ROOT / "charts" / "flobc"
 README = CHART / "README.md"
-SCHEMA = CHART / "files" / "schema.json"
-PROGRAMS = CHART / "files" / "programs.json"
-OPEN_SCHEMA = CHART / "values.schema.json"
-DESCRIBING = ("$schema", "title", "description", "default", "examples")
-"""The keywords of a schema that reject nothing."""
+SCHEMA = CHART / "values.schema.json"
 KEY = re.compile(r"^( *)([A-Za-z][\w]*):(.*)$")
 BEGIN = "<!-- values: begin -->"
 END = "<!-- values: end -->"
@@ -83,26 +78,32 @@ def find(values: Any, path: list[str]) -> Any:
 
 
 def describe_schema(schema: dict[str, Any], values: list[Value]) -> dict[str, Any]:
-    """Add each key's description and default to the schema, in place, and return the schema."""
+    """Add each key's description and default to the schema, in place, and return the schema.
+
+    A key is required unless its default is null. Helm removes a key that a user sets to null, and ``--reuse-values``
+    omits the keys of a newer chart; templates would take either for an empty value.
+
+    **Raises** ValueError for a key that the schema lacks.
+    """
+    schema["required"] = []
     for value in values:
-        node = schema
-        for key in value.path:
-            node = node["properties"][key]
-        default = {} if value.default is None else {"default": json.loads(value.default)}
-        description = {key: part for key, part in node.items() if key not in ("description", "default")}
-        node.clear()
-        node.update({"description": value.description} | default | description)
+        *parents, name = value.path
+        group = find(schema, [part for key in parents for part in ("properties", key)])
+        if name not in group.get("properties", {}):
+            raise ValueError(f"values.schema.json has no type for {'.'.join(value.path)}; add it.")
+        written = {
+            key: part for key, part in group["properties"][name].items() if key not in ("description", "default")
+        }
+        if value.default is None:
+            group["properties"][name] = {"description": value.description} | written | {"required": []}
+        else:
+            group["properties"][name] = {
+                "description": value.description,
+                "default": json.loads(value.default),
+            } | written
+        if value.default != "null":
+            group["required"].append(name)
     return schema
-
-
-def relax(schema: dict[str, Any]) -> dict[str, Any]:
-    """Return a schema with the same keys and descriptions that accepts every value."""
-    description = {key: schema[key] for key in DESCRIBING if key in schema}
-    if "enum" in schema:
-        description["examples"] = schema["enum"]
-    if "properties" in schema:
-        description["properties"] = {key: relax(below) for key, below in schema["properties"].items()}
-    return description
 
 
 def build_table(values: list[Value]) -> str:
@@ -195,11 +196,11 @@ def describe() -> dict[Path, str]:
     readme = README.read_text(encoding="utf-8")
     before, rest = readme.split(BEGIN)
     schema = describe_schema(json.loads(SCHEMA.read_text(encoding="utf-8")), values)
+    written = {name: part for name, part in schema["definitions"].items() if not name.startswith(GENERATED)}
+    schema["definitions"] = written | build_definitions(CHART / "templates")
     return {
         README: f"{before}{BEGIN}\n{build_table(values)}\n{END}{rest.split(END)[1]}",
         SCHEMA: json.dumps(schema, indent=2) + "\n",
-        PROGRAMS: describe_programs(CHART / "templates"),
-        OPEN_SCHEMA: json.dumps(relax(schema), indent=2) + "\n",
     }
 
 

@@ -1,4 +1,4 @@
-# Settings of the chart. Unknown keys and wrong values are refused with the nearest right one. README.md lists all
+# Settings of the chart. Helm refuses unknown keys and wrong values by values.schema.json. README.md lists all
 # settings; it is generated from these comments.
 
 # The prefix of all object names; "" means the release's name and "flobc".

@@ -1,11 +1,12 @@
-{{/* Refuses values that cannot work. Each message says what is wrong, why, and what to do. */}}
+{{/* Refuses values that fit values.schema.json but not each other. Each message says what is wrong, why, and what to do.
+     Helm may render other templates first, so those must render every value that the schema accepts. */}}
 {{- define "flobc.check" -}}
-{{- include "flobc.checkValues" . -}}
 {{- include "flobc.checkTask" . -}}
-{{- include "flobc.checkPrograms" . -}}
-{{- include "flobc.checkShards" . -}}
-{{- include "flobc.checkHeap" . -}}
+{{- include "flobc.checkOptions" . -}}
+{{- include "flobc.checkImages" . -}}
 {{- include "flobc.checkPods" . -}}
+{{- include "flobc.checkMounts" . -}}
+{{- include "flobc.checkSizes" . -}}
 {{- include "flobc.checkCounts" . -}}
 {{- include "flobc.checkGenesis" . -}}
 {{- include "flobc.checkServers" . -}}
@@ -14,71 +15,151 @@
 {{- include "flobc.checkChain" . -}}
 {{- end -}}
 
-{{- /* The genesis holds the task for the life of the chain, so a task without data would cost the chain. */ -}}
+{{/* The genesis holds the task for the life of the chain, so a task without its data or code would cost the chain. */}}
 {{- define "flobc.checkTask" -}}
 {{- $values := .Values -}}
 {{- $task := splitList ":" $values.chain.task | first -}}
-{{- $shipped := list "digits" "fashion-mnist" "mnist" "synthetic" -}}
-{{- if and (not (has $task $shipped)) (not (contains ":" $values.chain.task)) -}}
-{{- fail (printf "chain.task is %q, which is neither a task of the images nor package.module:object; %s" $values.chain.task (include "flobc.instead" (dict "name" $task "names" $shipped))) -}}
+{{- if and (eq $task "data") (not $values.data.existingClaim) -}}
+{{- fail (printf "chain.task is %s, but the pods have no volume with your data; set data.existingClaim to a volume claim that contains it (docs/kubernetes.md)." $values.chain.task) -}}
 {{- end -}}
 {{- range $role, $count := dict "trainers" (include "flobc.trainers" .) "validators" (include "flobc.validators" .) -}}
 {{- $own := get $values $role -}}
-{{- $given := or $values.data.existingClaim $own.dataStorage (get $values.image.references (trimSuffix "s" $role)) -}}
+{{- $image := get $values.image.references (trimSuffix "s" $role) -}}
+{{- $hasData := or $values.data.existingClaim $own.dataStorage $image -}}
 {{- range $own.extraEnv -}}
-{{- if eq .name "FLOBC_DATA_SETS" -}}{{- $given = true -}}{{- end -}}
+{{- if eq .name "FLOBC_DATA_SETS" -}}{{- $hasData = true -}}{{- end -}}
 {{- end -}}
-{{- if and (has $task (list "fashion-mnist" "mnist")) (int $count) (not $given) -}}
+{{- if and (has $task (list "fashion-mnist" "mnist")) (int $count) (not $hasData) -}}
 {{- fail (printf "chain.task is %s, but the images do not contain its data set; set data.existingClaim to a volume claim with it (or %s.dataStorage), use images of your own with the data (image.references), or use the task digits." $values.chain.task $role) -}}
 {{- end -}}
-{{- end -}}
-{{- end -}}
-
-{{/* Trainers refuse a division that leaves out a label or a trainer, but only when they start. */}}
-{{- define "flobc.checkShards" -}}
-{{- $data := .Values.data -}}
-{{- $task := splitList ":" .Values.chain.task | first -}}
-{{- $shards := int $data.shards -}}
-{{- if and (eq $task "digits") (gt $shards 1257) -}}
-{{- fail (printf "data.shards is %d, but the data set digits has only 1257 examples to train with; set it to 1257 or less." $shards) -}}
-{{- end -}}
-{{- if and (eq $data.sharding "groups") (has $task (list "digits" "fashion-mnist" "mnist" "synthetic")) -}}
-{{- fail (printf "data.sharding is groups, but the data of the task %s has no groups; use for example iid, or a table with partition_by in chain.task (docs/kubernetes.md)." $task) -}}
-{{- end -}}
-{{- if and (has $task (list "digits" "fashion-mnist" "mnist")) (hasPrefix "label:" $data.sharding) -}}
-{{- $labels := trimPrefix "label:" $data.sharding | int -}}
-{{- if lt (mul $shards $labels | int) 10 -}}
-{{- $needed := div (add $shards 9) $shards -}}
-{{- fail (printf "data.sharding is %s, but %d shards with as many labels each cannot hold the 10 labels of %s; use label:%d, or more shards." $data.sharding $shards $task $needed) -}}
+{{- if not (or (has $task (list "data" "digits" "fashion-mnist" "mnist" "synthetic")) $image $own.extraVolumeMounts) -}}
+{{- fail (printf "chain.task is %s, but the images of this chart do not contain your module; set image.references.%s to an image that does (docs/kubernetes.md)." $values.chain.task (trimSuffix "s" $role)) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
 
-{{- define "flobc.checkHeap" -}}
-{{- $kafka := .Values.kafka.bundled -}}
-{{- if and (eq .Values.kafka.mode "bundled") (regexMatch `(^|/)(bitnami[a-z]*/kafka|cp-kafka|redpanda)[:@]` $kafka.image) -}}
-{{- fail (printf "kafka.bundled.image is %s, which does not have Kafka's jars in /opt/kafka/libs; use for example apache/kafka:4.1.1." $kafka.image) -}}
+{{/* `flobc genesis new` checks the values of its options, but takes the last one of an option that is repeated. */}}
+{{- define "flobc.checkOptions" -}}
+{{- $flags := list -}}
+{{- range .Values.chain.options -}}
+{{- $flag := regexFind `^--[^=]+` . -}}
+{{- if and $flag (has $flag $flags) -}}
+{{- fail (printf "chain.options contains %s twice; omit one of them." $flag) -}}
 {{- end -}}
+{{- $flags = append $flags $flag -}}
+{{- end -}}
+{{- end -}}
+
+{{/* A schema could exclude these images too, but Helm would only say "'not' failed". */}}
+{{- define "flobc.checkImages" -}}
+{{- $values := .Values -}}
+{{- $monitoring := $values.monitoring.bundled -}}
+{{- $images := dict "image.tag" $values.image.tag "kafka.bundled.image" $values.kafka.bundled.image "redis.bundled.image" $values.redis.bundled.image -}}
+{{- $images = merge $images (dict "monitoring.bundled.prometheus.image" $monitoring.prometheus.image "monitoring.bundled.grafana.image" $monitoring.grafana.image) -}}
+{{- range $role, $image := $values.image.references -}}
+{{- $images = set $images (printf "image.references.%s" $role) $image -}}
+{{- end -}}
+{{- range $key, $image := $images -}}
+{{- if regexMatch `(^|:)latest$` $image -}}
+{{- fail (printf "%s is %s, which is another image after each build, so pods would run different versions; name a version." $key $image) -}}
+{{- end -}}
+{{- end -}}
+{{- if and (eq $values.kafka.mode "bundled") (regexMatch `(^|/)(bitnami[a-z]*/kafka|cp-kafka|redpanda)[:@]` $values.kafka.bundled.image) -}}
+{{- fail (printf "kafka.bundled.image is %s, which does not have Kafka's jars in /opt/kafka/libs; use for example apache/kafka:4.1.1." $values.kafka.bundled.image) -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Helm merges the given resources with the defaults, so a limit can fall below a request that the user never wrote. */}}
+{{- define "flobc.checkPods" -}}
+{{- $values := .Values -}}
+{{- $monitoring := $values.monitoring.bundled -}}
+{{- $pods := pick $values "trainers" "validators" "ledgers" "explorer" "genesis" "reconfiguration" "archive" -}}
+{{- $pods = merge $pods (dict "kafka.bundled" $values.kafka.bundled "redis.bundled" $values.redis.bundled) -}}
+{{- $pods = merge $pods (dict "monitoring.bundled.prometheus" $monitoring.prometheus "monitoring.bundled.grafana" $monitoring.grafana) -}}
+{{- range $key, $pod := $pods -}}
+{{- range $name, $limit := $pod.resources.limits -}}
+{{- $request := get $pod.resources.requests $name -}}
+{{- if and $request (lt (include "flobc.amount" $limit | float64) (include "flobc.amount" $request | float64)) -}}
+{{- fail (printf "%s.resources.limits.%s is %v, but the pod requests %v, so Kubernetes would refuse it; raise the limit to %v, or lower %s.resources.requests.%s." $key $name $limit $request $request $key $name) -}}
+{{- end -}}
+{{- end -}}
+{{- range $label, $_ := $pod.podLabels -}}
+{{- if hasPrefix "app.kubernetes.io/" $label -}}
+{{- fail (printf "%s.podLabels contains %s, by which the chart finds its pods; use a label of your own, such as example.org/%s." $key $label (base $label)) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Volumes and mounts that contradict each other or the chart's own. */}}
+{{- define "flobc.checkMounts" -}}
+{{- range $role, $pod := pick .Values "trainers" "validators" "ledgers" "explorer" -}}
+{{- $names := list "chain" "code" "data" "data-sets" "invitation" "keys" "scripts" "secret-grpc" "secret-kafka" "secret-redis" "tmp" -}}
+{{- $paths := list "/app" "/chain" "/data" "/data-sets" "/secrets/grpc" "/secrets/kafka" "/secrets/redis" "/tmp" -}}
+{{- range $pod.extraVolumes -}}
+{{- if has .name $names -}}
+{{- fail (printf "%s.extraVolumes contains %s, but these pods already have a volume of that name; use another name, such as more-%s." $role .name .name) -}}
+{{- end -}}
+{{- $names = append $names .name -}}
+{{- end -}}
+{{- range $pod.extraVolumeMounts -}}
+{{- if not (has .name $names) -}}
+{{- fail (printf "%s.extraVolumeMounts uses the volume %s, but %s.extraVolumes does not contain it; add it there." $role .name $role) -}}
+{{- end -}}
+{{- if has (trimSuffix "/" .mountPath) $paths -}}
+{{- fail (printf "%s.extraVolumeMounts uses the path %s, where a volume is mounted already; use another path, such as /more%s." $role .mountPath .mountPath) -}}
+{{- end -}}
+{{- $paths = append $paths (trimSuffix "/" .mountPath) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Volumes and memory with which a pod would fill up or be killed, without a message of its own. */}}
+{{- define "flobc.checkSizes" -}}
+{{- $values := .Values -}}
+{{- $torchMi := hasPrefix "synthetic" $values.chain.task | ternary 0 200 -}}
+{{- $memoryMi := dict "trainers" (add 140 $torchMi) "ledgers" 140 "explorer" 140 -}}
+{{- $memoryMi = set $memoryMi "validators" (add 140 (mul $values.validators.scorers $torchMi)) -}}
+{{- if $values.genesis.create -}}
+{{- $memoryMi = set $memoryMi "genesis" (add 140 $torchMi) -}}
+{{- end -}}
+{{- range $role, $needed := $memoryMi -}}
+{{- $limit := dig "limits" "memory" "" (get $values $role).resources -}}
+{{- $purpose := eq $role "validators" | ternary "for the processes that score (validators.scorers)" "to start" -}}
+{{- include "flobc.checkSize" (list (printf "%s.resources.limits.memory" $role) $limit (printf "%dMi" $needed) $purpose) -}}
+{{- end -}}
+{{- include "flobc.checkSize" (list "trainers.storage" $values.trainers.storage "32Mi" "for keys and unsent updates") -}}
+{{- include "flobc.checkSize" (list "validators.storage" $values.validators.storage "128Mi" "for updates and models") -}}
+{{- include "flobc.checkSize" (list "explorer.indexSize" $values.explorer.indexSize "16Mi" "for the index of the chain") -}}
+{{- if eq $values.kafka.mode "bundled" -}}
+{{- $kafka := $values.kafka.bundled -}}
+{{- $heapMi := div (include "flobc.amount" ($kafka.heap | replace "m" "Mi" | replace "g" "Gi") | float64) 1048576 -}}
 {{- $limit := dig "limits" "memory" "" $kafka.resources -}}
-{{- if and $limit (eq .Values.kafka.mode "bundled") -}}
-{{- $most := divf (mulf (include "flobc.amount" $limit | float64) 0.75) 1048576 | floor | int -}}
-{{- $heap := $kafka.heap | replace "m" "Mi" | replace "g" "Gi" -}}
-{{- if lt (include "flobc.amount" $heap | float64) 134217728.0 -}}
-{{- fail (printf "kafka.bundled.heap is %s, but Kafka needs at least 128m; use for example 512m." $kafka.heap) -}}
+{{- $purpose := printf "because Java uses a quarter of it besides kafka.bundled.heap, which is %s" $kafka.heap -}}
+{{- include "flobc.checkSize" (list "kafka.bundled.resources.limits.memory" $limit (printf "%dMi" (div (add (mul 4 $heapMi) 2) 3)) $purpose) -}}
+{{- include "flobc.checkSize" (list "kafka.bundled.storage" $kafka.storage "256Mi" "for the chain's log and the newest updates") -}}
 {{- end -}}
-{{- if gt (divf (include "flobc.amount" $heap | float64) 1048576) (float64 $most) -}}
-{{- fail (printf "kafka.bundled.heap is %s, but Java needs a quarter of the container's memory limit of %v besides its heap; set the heap to %dm, or raise kafka.bundled.resources.limits.memory." $kafka.heap $limit $most) -}}
+{{- if eq $values.redis.mode "bundled" -}}
+{{- $redis := $values.redis.bundled -}}
+{{- $limit := dig "limits" "memory" "" $redis.resources -}}
+{{- include "flobc.checkSize" (list "redis.bundled.resources.limits.memory" $limit "64Mi" "for blocks and models") -}}
+{{- include "flobc.checkSize" (list "redis.bundled.storage" $redis.storage ($limit | default "1Gi") "because Redis sometimes writes its data a second time (redis.bundled.resources.limits.memory)") -}}
 {{- end -}}
+{{- end -}}
+
+{{/* Takes a list: the key, its quantity ("" for no limit), the minimum, and what the minimum is for. */}}
+{{- define "flobc.checkSize" -}}
+{{- $size := index . 1 -}}
+{{- $minimum := index . 2 -}}
+{{- if and $size (lt (include "flobc.amount" $size | float64) (include "flobc.amount" $minimum | float64)) -}}
+{{- fail (printf "%s is %v, but it needs at least %v %s; set it to %v or more." (first .) $size $minimum (last .) $minimum) -}}
 {{- end -}}
 {{- end -}}
 
 {{- define "flobc.checkCounts" -}}
 {{- $values := .Values -}}
-{{- if and $values.nodes (not $values.ratio) -}}
-{{- fail "nodes needs ratio, which divides them into trainers and validators; add a ratio such as 7:3, or set trainers.replicas and validators.replicas instead." -}}
-{{- end -}}
-{{- if and $values.ratio (not $values.nodes) -}}
-{{- fail "ratio needs nodes, the total number of pods to divide; add nodes, or set trainers.replicas and validators.replicas instead." -}}
+{{- if ne (empty $values.nodes) (empty $values.ratio) -}}
+{{- fail "nodes and ratio belong together; set both, such as 10 and 7:3, or set trainers.replicas and validators.replicas instead." -}}
 {{- end -}}
 {{- if $values.nodes -}}
 {{- range $role := list "trainers" "validators" -}}
@@ -88,9 +169,6 @@
 {{- end -}}
 {{- $parts := splitList ":" $values.ratio -}}
 {{- $whole := add (index $parts 0 | int) (index $parts 1 | int) | int -}}
-{{- if not $whole -}}
-{{- fail "ratio 0:0 has no nodes; set one such as 7:3." -}}
-{{- end -}}
 {{- if mod (mul (int $values.nodes) (index $parts 0 | int)) $whole -}}
 {{- fail (printf "nodes %d cannot be divided evenly by ratio %s; use a multiple of %d." (int $values.nodes) $values.ratio $whole) -}}
 {{- end -}}
@@ -104,11 +182,10 @@
 {{- end -}}
 {{- $scaler := $values.ledgers.autoscaling -}}
 {{- if $scaler.enabled -}}
-{{- if gt (int $scaler.minReplicas) (int $scaler.maxReplicas) -}}
-{{- fail (printf "ledgers.autoscaling.minReplicas %d is above ledgers.autoscaling.maxReplicas %d; swap them." (int $scaler.minReplicas) (int $scaler.maxReplicas)) -}}
+{{- range $key, $count := dict "ledgers.autoscaling.minReplicas" $scaler.minReplicas "ledgers.replicas" $values.ledgers.replicas -}}
+{{- if gt (int $count) (int $scaler.maxReplicas) -}}
+{{- fail (printf "%s %d is above ledgers.autoscaling.maxReplicas %d; lower it, or raise the maximum." $key (int $count) (int $scaler.maxReplicas)) -}}
 {{- end -}}
-{{- if gt (int $values.ledgers.replicas) (int $scaler.maxReplicas) -}}
-{{- fail (printf "ledgers.replicas %d is above ledgers.autoscaling.maxReplicas %d; raise the maximum to %d, or omit ledgers.replicas." (int $values.ledgers.replicas) (int $scaler.maxReplicas) (int $values.ledgers.replicas)) -}}
 {{- end -}}
 {{- if not (include "flobc.hasLedgers" .) -}}
 {{- fail "ledgers.autoscaling.enabled needs ledgers, but ledgers.replicas is 0; increase it, or disable autoscaling." -}}

@@ -1,35 +1,60 @@
 """The chart knows what the programs in its images accept, and gives them devices that they can use."""
 
-import json
+from pathlib import Path
 
 import pytest
 
+from flobc.cli.main import main
 from flobc.config.parameters import PARAMETERS
 from flobc.config.run_settings import build_default
-from tests.support.chart import CHART, get_environment, get_pod, refuse, render
-
-SET_BY_THE_CHART = {
-    "--task",
-    "--seed",
-    "--trainers",
-    "--validators",
-    "--admission",
-    "--sharding",
-    "--validator-sharding",
-    "--data-dir",
-}
-PROGRAMS = json.loads((CHART / "files" / "programs.json").read_text())
+from tests.support.chart import get_environment, get_pod, refuse, render
+from tools.chart_programs import SET_BY_THE_CHART, list_flags
 
 
 def test_every_option_may_be_given_with_its_default() -> None:
     settings, options = build_default(), []
     for item in PARAMETERS.values():
         value = item.get(settings)
-        if item.flag in PROGRAMS["options"] and item.flag not in SET_BY_THE_CHART and value is not None:
+        if item.flag in list_flags() and item.name != "rounds" and value is not None:
             options += [item.flag, item.kind.show(value)]
     assert len(options) > 60
     arguments = get_pod(render({"chain": {"options": options}}), "r1-flobc-genesis")["containers"][0]["args"]
     assert arguments[-len(options) :] == options
+
+
+def test_parameters_that_the_chart_sets_are_refused_as_options() -> None:
+    for name in SET_BY_THE_CHART:
+        assert "at '/chain/options/0': value must be one of '--" in refuse(
+            {"chain": {"options": [PARAMETERS[name].flag, "1"]}}
+        )
+
+
+@pytest.mark.parametrize(
+    ("options", "named"),
+    [
+        (["--sync", "sspp"], "--sync"),
+        (["--codec=int4"], "--codec"),
+        (["--codec"], "--codec"),
+        (["sync=ssp"], "sync=ssp"),
+        (["--period", "60 seconds"], "--period"),
+        (["--period", "0s"], "--period"),
+        (["--majority-ratio", "150%"], "--majority-ratio"),
+        (["--min-updates", "0"], "--min-updates"),
+        (["--learning-rate", "fast"], "--learning-rate"),
+        (["--epochs", "2", "--steps", "10"], "steps"),
+        (["--rounds", "10"], "--rounds"),
+        (["--dp-epsilon", "8"], "--rounds"),
+    ],
+)
+def test_invalid_values_of_options_are_refused_by_the_genesis_job_s_command(
+    options: list[str], named: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The schema knows only the options' names. The Job is a hook, so it fails before Helm creates a service."""
+    items = render({"chain": {"task": "synthetic", "options": options}})
+    arguments = get_pod(items, "r1-flobc-genesis")["containers"][0]["args"]
+    assert main(["genesis", "new", "--dir", str(tmp_path / "chain"), *arguments]) == 2
+    (sentence,) = capsys.readouterr().err.splitlines()
+    assert named in sentence
 
 
 @pytest.mark.parametrize("text", ["5s", "5", "0.5min", "5 s"])
@@ -64,7 +89,8 @@ def test_a_device_that_an_operator_names_counts() -> None:
 
 def test_settings_that_the_chart_sets_are_refused_elsewhere() -> None:
     message = refuse({"ledgers": {"extraEnv": [{"name": "FLOBC_LISTEN", "value": "0.0.0.0:1"}]}})
-    assert "ledgers.extraEnv sets FLOBC_LISTEN, which the chart sets itself" in message
+    assert "at '/ledgers/extraEnv/0/name': value must be one of 'FLOBC_" in message
+    assert "FLOBC_LISTEN" not in message
 
 
 def test_what_kubernetes_takes_is_taken() -> None:

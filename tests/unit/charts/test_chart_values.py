@@ -2,16 +2,16 @@
 
 import json
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from flobc.config.parameters import PARAMETERS
-from flobc.errors import UsageError
 from tests.support.chart import (
     CHART,
     EXAMPLES,
@@ -20,6 +20,7 @@ from tests.support.chart import (
     find,
     get_environment,
     get_pod,
+    helm,
     list_names,
     load_values,
     refuse,
@@ -35,8 +36,7 @@ WRONG: list[Item] = [item for path in FILES for item in yaml.safe_load(path.read
 
 
 def load_schema() -> Item:
-    """What the templates check the values by."""
-    schema: Item = json.loads((CHART / "files" / "schema.json").read_text())
+    schema: Item = json.loads((CHART / "values.schema.json").read_text())
     return schema
 
 
@@ -54,15 +54,68 @@ OPEN = {
 """What is handed on to Kubernetes, which knows by itself what may be in it."""
 
 
+def list_keys(message: str) -> list[str]:
+    """Return the keys that Helm's check of the schema names, written as in the README: ``a.b[0].c``."""
+    pattern = r"- at '/?([^']*)': (?:(?:additional properties|missing property) '([^']*)')?"
+    paths = [f"{path}/{key}".strip("/") for path, key in re.findall(pattern, message)]
+    return [re.sub(r"/(\d+)", r"[\1]", path).replace("/", ".") for path in paths]
+
+
+@pytest.fixture(scope="module")
+def unchecked_chart(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A copy of the chart in which only the schema checks the values."""
+    chart = tmp_path_factory.mktemp("chart") / "flobc"
+    shutil.copytree(CHART, chart)
+    (chart / "templates" / "checks.yaml").unlink()
+    return chart
+
+
 @pytest.mark.parametrize("wrong", WRONG, ids=lambda wrong: wrong["names"])
 def test_invalid_values_are_refused_by_name(wrong: Item) -> None:
     message = refuse(wrong["values"])
-    assert wrong["names"] in message
-    before, _, instead = message.partition("; ")
-    assert instead, "it says what to do"
+    if keys := list_keys(message):
+        assert any(wrong["names"] in key for key in keys), message
+        assert not re.search(r"'(not|anyOf|oneOf)' failed|false schema", message), "it says what is allowed"
+        advice = message
+    else:
+        assert "templates/checks.yaml" in message
+        assert wrong["names"] in message
+        advice = message.partition("; ")[2]
+        assert advice, "it says what to do"
     if "use" in wrong:
-        assert re.search(rf"(?<![\w.-]){re.escape(wrong['use'])}(?![\w-])", instead), message
-        assert wrong["names"] in before
+        assert re.search(rf"(?<![\w.-]){re.escape(wrong['use'])}(?![\w-])", advice), message
+
+
+@pytest.mark.parametrize(
+    ("values", "key"),
+    [({"trainers": {"replica": 3}}, "trainers.replica"), ({"trainers": {"replicas": "three"}}, "trainers.replicas")],
+    ids=["unknown key", "wrong type"],
+)
+def test_lint_refuses_by_the_schema_alone(unchecked_chart: Path, values: Item, key: str) -> None:
+    report = helm.lint(str(unchecked_chart), values, kube_version="v1.33.0")
+    assert set(list_keys("".join(report["errors"]))) == {key}
+    assert not helm.lint(str(unchecked_chart), values, kube_version="v1.33.0", skip_schema_validation=True)["errors"]
+
+
+def test_no_template_fails_before_the_checks_can_speak(unchecked_chart: Path) -> None:
+    """So the message is the same in whatever order Helm renders the templates."""
+    rendered = 0
+    with helm.Chart.load(str(unchecked_chart)) as chart:
+        for wrong in WRONG:
+            with suppress(helm.HelmValuesError):  # refused by the schema, before any template
+                chart.render(wrong["values"], name="r1", namespace="prod")
+                rendered += 1
+    assert rendered > 50
+
+
+def test_fractions_may_be_text_as_set_gives_them() -> None:
+    resources = {"requests": {"cpu": "0.5"}, "limits": {"cpu": 2, "nvidia.com/gpu": "1"}}
+    pod = get_pod(
+        render({"trainers": {"resources": resources}, "tracing": {"endpoint": "http://a:1", "sampleRatio": "0.25"}}),
+        "r1-flobc-trainer",
+    )
+    assert pod["containers"][0]["resources"]["requests"]["cpu"] == "0.5"
+    assert get_environment(pod)["OTEL_TRACES_SAMPLER_ARG"] == "0.25"
 
 
 def count(items: list[Item], role: str, kind: str = "StatefulSet") -> int:
@@ -124,12 +177,6 @@ def test_the_genesis_job_s_options_are_those_of_the_command() -> None:
     arguments = get_pod(items, "r1-flobc-genesis")["containers"][0]["args"]
     given = get_given(parse(build_parser(), ["genesis", "new", "--dir", "chain", *arguments]))
     assert set(given) == {"task", "seed", "trainers", "validators", "sync", "admission"}
-
-
-def test_the_chart_takes_the_same_admission_as_the_command() -> None:
-    schema = load_schema()
-    taken = schema["properties"]["genesis"]["properties"]["admission"]["enum"]
-    assert set(taken) == set(PARAMETERS["admission"].kind.choices)
 
 
 def test_under_external_scaling_no_object_holds_a_count_that_is_not_the_chart_s() -> None:
@@ -221,10 +268,6 @@ def test_two_releases_share_no_name() -> None:
 
 def test_rules_and_boards_come_from_files(tmp_path: Path) -> None:
     """What other parts of the project put into ``files/`` becomes objects, with no change of the chart."""
-    import shutil  # noqa: PLC0415
-
-    from tests.support.chart import helm  # noqa: PLC0415
-
     shutil.copytree(CHART, tmp_path / "flobc")
     (tmp_path / "flobc" / "files" / "rules").mkdir(exist_ok=True)
     (tmp_path / "flobc" / "files" / "rules" / "stalled.yaml").write_text("groups: [{name: stalled, rules: []}]\n")
@@ -285,7 +328,7 @@ def test_an_unknown_key_is_refused_wherever_it_is() -> None:
         for key in reversed(path.split("/")[1:]):
             values = {key: values}
         name = ".".join([*path.split("/")[1:], "colour"])
-        assert f"{name} is not a value of this chart; " in refuse(values)
+        assert list_keys(refuse(values)) == [name]
 
 
 def test_the_schema_describes_every_key() -> None:
@@ -354,22 +397,8 @@ def test_a_data_set_may_come_from_a_volume_or_from_an_image() -> None:
         assert render(task | given)
 
 
-def test_the_chart_knows_the_tasks_of_the_images() -> None:
+def test_the_tasks_of_the_images_need_no_other_image() -> None:
     from flobc.learning.tasks.registry import shipped_names  # noqa: PLC0415 - only where the chart is rendered
 
-    assert refuse({"chain": {"task": "!"}}).endswith(f"; use one of {', '.join(sorted(shipped_names()))}.")
-
-
-def test_the_chart_knows_how_far_the_digits_can_be_divided() -> None:
-    from flobc.learning.data.partitioning import parse_scheme, split_examples  # noqa: PLC0415 - only where the chart is rendered
-    from flobc.learning.task import DataSource  # noqa: PLC0415
-    from flobc.learning.tasks.registry import get_task  # noqa: PLC0415
-
-    train = get_task("digits").load(DataSource()).train
-    for shards, sharding in ((1257, "iid"), (3, "label:4"), (10, "label:1")):
-        assert len(split_examples(train, shards, parse_scheme(sharding), 0)) == shards
-        assert render({"data": {"shards": shards, "sharding": sharding}})
-    for shards, sharding in ((1258, "iid"), (3, "label:3"), (9, "label:1")):
-        with pytest.raises(UsageError):
-            split_examples(train, shards, parse_scheme(sharding), 0)
-        refuse({"data": {"shards": shards, "sharding": sharding}})
+    for task in (*shipped_names(), "digits:mlp", "synthetic:examples=50,seed=1"):
+        assert render({"chain": {"task": task}, "data": {"existingClaim": "sets"}})

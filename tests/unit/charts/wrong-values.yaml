@@ -1,27 +1,26 @@
-# Values that are refused, each with what the message must name, and the nearest right one where there is one.
+# Values that are refused, each with what the message must name, and under `use` a valid value that it must offer.
 # Wrong keys, types and formats:
 - {names: trainer, values: {trainer: {replicas: 3}}}
 - {names: size, values: {validators: {size: 1}}}
 - {names: autoscale, values: {ledgers: {autoscale: true}}}
 - {names: brokers, values: {kafka: {bundled: {brokers: 3}}}}
-- {names: fullnameOverride, use: "my-name", values: {fullnameOverride: My_Name}}
+- {names: fullnameOverride, values: {fullnameOverride: My_Name}}
 - names: fullnameOverride
-  use: "a-name-that-leaves-no-room-for-what-is-p"
   values: {fullnameOverride: a-name-that-leaves-no-room-for-what-is-put-behind-it}
-- {names: image.tag, use: "0.1.0", values: {image: {tag: latest}}}
+- {names: image.tag, values: {image: {tag: latest}}}
 - {names: image.pullPolicy, values: {image: {pullPolicy: Sometimes}}}
 - {names: image.pullSecrets, values: {image: {pullSecrets: registry}}}
 - {names: nodes, values: {nodes: ten, ratio: "7:3"}}
-- {names: ratio, use: "7:3", values: {nodes: 10, ratio: 7-3}}
+- {names: ratio, values: {nodes: 10, ratio: 7-3}}
 - {names: scaling, values: {scaling: kubectl}}
-- {names: tracing.endpoint, use: "http://collector:4317", values: {tracing: {endpoint: "collector:4317"}}}
+- {names: tracing.endpoint, values: {tracing: {endpoint: "collector:4317"}}}
 - {names: tracing.sampleRatio, values: {tracing: {sampleRatio: 1.5}}}
 - {names: ratio, values: {tracing: {ratio: 1}}}
 - {names: chain.task, values: {chain: {task: ""}}}
 - {names: chain.seed, values: {chain: {seed: -1}}}
 - {names: chain.options, values: {chain: {options: --sync ssp}}}
 - {names: data.shards, values: {data: {shards: 0}}}
-- {names: data.sharding, use: "dirichlet:0.5", values: {data: {sharding: "dirichlet:much"}}}
+- {names: data.sharding, values: {data: {sharding: "dirichlet:much"}}}
 - {names: genesis.admission, values: {genesis: {admission: friends}}}
 - {names: genesis.founders, values: {genesis: {founders: 0}}}
 - {names: genesis.invitation.maxJoins, values: {genesis: {invitation: {maxJoins: 0}}}}
@@ -29,50 +28,50 @@
 - {names: trainers.replicas, values: {trainers: {replicas: -1}}}
 - {names: trainers.replicas, values: {trainers: {replicas: "3"}}}
 - {names: trainers.perPod, values: {trainers: {perPod: 0}}}
-- {names: trainers.storage, use: "2Gi", values: {trainers: {storage: 2 gigabytes}}}
-- {names: trainers.storage, use: "1Gi", values: {trainers: {storage: 0Gi}}}
+- {names: trainers.storage, values: {trainers: {storage: 2 gigabytes}}}
+- {names: trainers.storage, values: {trainers: {storage: 0Gi}}}
 - {names: trainers.extraEnv, values: {trainers: {extraEnv: {A: b}}}}
 - {names: "trainers.extraEnv[0]", values: {trainers: {extraEnv: [{name: A, worth: b}]}}}
 - {names: "trainers.extraVolumeMounts[0]", values: {trainers: {extraVolumeMounts: [{name: more}]}}}
 - {names: trainers.podLabels, values: {trainers: {podLabels: {app.kubernetes.io/instance: another}}}}
-- {names: trainers.resources.limit, use: "limits", values: {trainers: {resources: {limit: {memory: 1Gi}}}}}
-- {names: trainers.resources.limits.gpu, use: "nvidia.com/gpu", values: {trainers: {resources: {limits: {gpu: 1}}}}}
+- {names: trainers.resources.limit, values: {trainers: {resources: {limit: {memory: 1Gi}}}}}
+- {names: trainers.resources.limits.gpu, values: {trainers: {resources: {limits: {gpu: 1}}}}}
 - {names: validators.total, values: {validators: {total: 0}}}
 - {names: validators.scorers, values: {validators: {scorers: 0}}}
-- {names: "validators.peers[0]", use: "north:7000", values: {validators: {peers: [north]}}}
+- {names: "validators.peers[0]", values: {validators: {peers: [north]}}}
 - {names: validators.keepPayloads, values: {validators: {keepPayloads: "true"}}}
-- {names: "ledgers.external[0]", use: "ledger:7000", values: {ledgers: {external: ["http://ledger:7000"]}}}
+- {names: "ledgers.external[0]", values: {ledgers: {external: ["http://ledger:7000"]}}}
 - {names: ledgers.service.type, values: {ledgers: {service: {type: Ingress}}}}
 - {names: ledgers.resources.requests.cpu, values: {ledgers: {resources: {requests: {cpu: null}}}}}
 - {names: browser, values: {explorer: {browser: firefox}}}
 - {names: explorer.enabled, values: {explorer: {enabled: "no"}}}
 - {names: explorer.replicas, values: {explorer: {replicas: 0}}}
-- {names: explorer.indexSize, use: "1Gi", values: {explorer: {indexSize: large}}}
+- {names: explorer.indexSize, values: {explorer: {indexSize: large}}}
 - {names: explorer.service.type, values: {explorer: {service: {type: Ingress}}}}
-- {names: explorer.ingress.host, use: "chain.example.org", values: {explorer: {ingress: {host: "https://chain.example.org"}}}}
+- {names: explorer.ingress.host, values: {explorer: {ingress: {host: "https://chain.example.org"}}}}
 - {names: hosts, values: {explorer: {ingress: {hosts: [chain.example.org]}}}}
 - {names: explorer.podLabels, values: {explorer: {podLabels: {app.kubernetes.io/component: ledger}}}}
 - {names: networkPolicy.viewers, values: {networkPolicy: {viewers: {podSelector: {}}}}}
 - {names: logLevel, values: {logLevel: chatty}}
 - {names: kafka.mode, values: {kafka: {mode: strimzi}}}
 - {names: kafka.bundled.image, values: {kafka: {bundled: {image: {name: kafka}}}}}
-- {names: kafka.bundled.image, use: "apache/kafka:VERSION", values: {kafka: {bundled: {image: apache/kafka}}}}
-- {names: kafka.bundled.image, use: "apache/kafka:VERSION", values: {kafka: {bundled: {image: "apache/kafka:latest"}}}}
-- {names: kafka.bundled.heap, use: "512m", values: {kafka: {bundled: {heap: a lot}}}}
-- {names: kafka.external.address, use: "kafka:9092", values: {kafka: {mode: external, external: {address: kafka}}}}
+- {names: kafka.bundled.image, values: {kafka: {bundled: {image: apache/kafka}}}}
+- {names: kafka.bundled.image, values: {kafka: {bundled: {image: "apache/kafka:latest"}}}}
+- {names: kafka.bundled.heap, values: {kafka: {bundled: {heap: a lot}}}}
+- {names: kafka.external.address, values: {kafka: {mode: external, external: {address: kafka}}}}
 - {names: kafka.external.security, values: {kafka: {mode: external, external: {address: "k:9092", security: tls}}}}
-- {names: redis.bundled.resources.limits.memory, use: "512Mi", values: {redis: {bundled: {resources: {limits: {memory: much}}}}}}
+- {names: redis.bundled.resources.limits.memory, values: {redis: {bundled: {resources: {limits: {memory: much}}}}}}
 - {names: redis.external.tls, values: {redis: {external: {tls: "yes"}}}}
 - {names: networkPolicy.kubernetesPorts, values: {networkPolicy: {kubernetesPorts: []}}}
 - {names: topologySpread.whenUnsatisfiable, values: {topologySpread: {whenUnsatisfiable: Never}}}
-- {names: monitoring.podMonitor.interval, use: "15s", values: {monitoring: {podMonitor: {interval: often}}}}
+- {names: monitoring.podMonitor.interval, values: {monitoring: {podMonitor: {interval: often}}}}
 # What fits the schema and still cannot work:
-- {names: nodes needs ratio, values: {nodes: 10}}
-- {names: ratio needs nodes, values: {ratio: "7:3"}}
+- {names: nodes and ratio, values: {nodes: 10}}
+- {names: nodes and ratio, values: {ratio: "7:3"}}
 - {names: trainers.replicas and ratio, values: {nodes: 10, ratio: "7:3", trainers: {replicas: 7}}}
 - {names: validators.replicas and ratio, values: {nodes: 10, ratio: "7:3", validators: {replicas: 3}}}
 - {names: "nodes 10 cannot be divided evenly by ratio 2:1", values: {nodes: 10, ratio: "2:1"}}
-- {names: "ratio 0:0", values: {nodes: 10, ratio: "0:0"}}
+- {names: ratio, values: {nodes: 10, ratio: "0:0"}}
 - {names: trainers.initialReplicas, values: {trainers: {initialReplicas: 3}}}
 - {names: ledgers.initialReplicas, values: {ledgers: {initialReplicas: 3}}}
 - {names: ledgers.autoscaling.minReplicas, values: {ledgers: {autoscaling: {enabled: true, minReplicas: 6}}}}
@@ -88,7 +87,7 @@
 - {names: trainers.firstIndex, values: {trainers: {firstIndex: 4}}}
 - {names: genesis.founders, values: {genesis: {admission: allowlist}}}
 - {names: genesis.admission, values: {genesis: {admission: open, invitation: {existingSecret: ours}}}}
-- {names: --validators, values: {chain: {options: [--validators=7]}}}
+- {names: "chain.options[0]", values: {chain: {options: [--validators=7]}}}
 - {names: validators.existingKeysSecret, values: {genesis: {create: false, existingConfigMap: chain}}}
 - names: genesis.invitation.existingSecret
   values: {genesis: {create: false, existingConfigMap: chain}, validators: {existingKeysSecret: keys}}
@@ -135,43 +134,38 @@
 - {names: trainers.dataStorage, values: {chain: {task: "fashion-mnist:mlp"}, validators: {dataStorage: 1Gi}}}
 - {names: chain.task, use: digits, values: {chain: {task: digit}}}
 - {names: chain.task, use: mnist, values: {chain: {task: minst}}}
-- {names: image.registry, use: registry.example.org/flobc, values: {image: {registry: "https://registry.example.org/flobc"}}}
+- {names: image.registry, values: {image: {registry: "https://registry.example.org/flobc"}}}
 - names: image.references.ledger
-  use: "r.example.org/ledger:1.2"
   values: {image: {references: {ledger: "https://r.example.org/ledger:1.2"}}}
-- {names: "image.pullSecrets[0]", use: my-registry, values: {image: {pullSecrets: [My_Registry]}}}
+- {names: "image.pullSecrets[0]", values: {image: {pullSecrets: [My_Registry]}}}
 - {names: trainers.resources.limits.memory, use: 512Mi, values: {trainers: {resources: {limits: {memory: 256Mi}}}}}
 - {names: ledgers.resources.limits.cpu, use: 50m, values: {ledgers: {resources: {limits: {cpu: 0.01}}}}}
 - {names: genesis.resources.limits.memory, use: 512Mi, values: {genesis: {resources: {limits: {memory: 500M}}}}}
-- {names: validators.resources.limits.memory, use: 512Mi, values: {validators: {resources: {limits: {memory: 512m}}}}}
-- {names: validators.resources.requests.memory, use: 512Mi, values: {validators: {resources: {requests: {memory: 512}}}}}
-- {names: trainers.resources.requests.cpus, use: cpu, values: {trainers: {resources: {requests: {cpus: 1}}}}}
-- {names: kafka.bundled.heap, use: 768m, values: {kafka: {bundled: {heap: 2g}}}}
-- {names: kafka.bundled.heap, use: 2g, values: {kafka: {bundled: {heap: 2Gi}}}}
-- {names: trainers.existingKeysSecret, use: trainer-keys, values: {trainers: {existingKeysSecret: trainer_keys}}}
-- {names: data.existingClaim, use: data, values: {data: {existingClaim: Data}}}
-- {names: "ledgers.external[0]", use: "ledger:7000", values: {ledgers: {external: ["ledger:70000"]}}}
-- {names: "ledgers.external[0]", use: "ledger:7000", values: {ledgers: {external: ["ledger:0"]}}}
+- {names: validators.resources.limits.memory, values: {validators: {resources: {limits: {memory: 512m}}}}}
+- {names: validators.resources.requests.memory, values: {validators: {resources: {requests: {memory: 512}}}}}
+- {names: trainers.resources.requests.cpus, values: {trainers: {resources: {requests: {cpus: 1}}}}}
+- {names: kafka.bundled.heap, values: {kafka: {bundled: {heap: 2g}}}}
+- {names: kafka.bundled.heap, values: {kafka: {bundled: {heap: 2Gi}}}}
+- {names: trainers.existingKeysSecret, values: {trainers: {existingKeysSecret: trainer_keys}}}
+- {names: data.existingClaim, values: {data: {existingClaim: Data}}}
+- {names: "ledgers.external[0]", values: {ledgers: {external: ["ledger:70000"]}}}
+- {names: "ledgers.external[0]", values: {ledgers: {external: ["ledger:0"]}}}
 - names: kafka.external.address
-  use: "kafka:9092"
   values: {kafka: {mode: external, external: {address: "kafka://kafka:9092/"}}}
 - names: redis.external.address
-  use: "redis:6380"
   values: {redis: {mode: external, external: {address: "rediss://redis:6380/0"}}}
-- {names: tracing.endpoint, use: "http://collector:4317", values: {tracing: {endpoint: "http://collector"}}}
-- {names: monitoring.bundled.prometheus.retention, use: 30d, values: {monitoring: {bundled: {prometheus: {retention: 30 days}}}}}
-- {names: monitoring.podMonitor.interval, use: 30s, values: {monitoring: {podMonitor: {interval: "30"}}}}
-- {names: trainer.replicas, use: trainers, values: {trainer.replicas: 3}}
-- {names: trainers.replica, use: replicas, values: {trainers: {replica: 3}}}
-- {names: monitoring.bundled.prometheus.retentions, use: retention, values: {monitoring: {bundled: {prometheus: {retentions: 1d}}}}}
+- {names: tracing.endpoint, values: {tracing: {endpoint: "http://collector"}}}
+- {names: monitoring.bundled.prometheus.retention, values: {monitoring: {bundled: {prometheus: {retention: 30 days}}}}}
+- {names: monitoring.podMonitor.interval, values: {monitoring: {podMonitor: {interval: "30"}}}}
+- {names: trainer.replicas, values: {trainer.replicas: 3}}
+- {names: trainers.replica, values: {trainers: {replica: 3}}}
+- {names: monitoring.bundled.prometheus.retentions, values: {monitoring: {bundled: {prometheus: {retentions: 1d}}}}}
 - {names: data.shards, use: "1", values: {trainers: {dataStorage: 1Gi}}}
-- {names: data.shards, use: "1257", values: {data: {shards: 1258}}}
-- {names: data.sharding, use: "label:4", values: {data: {shards: 3, sharding: "label:2"}}}
-- {names: data.sharding, use: "dirichlet:0.5", values: {data: {sharding: "dirichlet:0.0"}}}
+- {names: data.sharding, values: {data: {sharding: "dirichlet:0.0"}}}
 - {names: genesis.invitation.maxJoins, use: "5", values: {genesis: {invitation: {maxJoins: 4}}}}
-- {names: archive.schedule, use: "@hourly", values: {archive: {schedule: hourly}}}
-- {names: archive.to, use: "s3://archives/chain", values: {archive: {to: "s3:/archives/chain/"}}}
-- {names: archive.endpoint, use: "https://minio.storage:443", values: {archive: {endpoint: "https://minio.storage"}}}
+- {names: archive.schedule, values: {archive: {schedule: hourly}}}
+- {names: archive.to, values: {archive: {to: "s3:/archives/chain/"}}}
+- {names: archive.endpoint, values: {archive: {endpoint: "https://minio.storage"}}}
 - {names: archive.to, values: {archive: {enabled: true}}}
 - {names: archive.endpoint, values: {archive: {enabled: true, to: my-claim, endpoint: "http://minio:9000"}}}
 - names: archive.enabled
