@@ -117,6 +117,7 @@ def build_table(values: list[Value]) -> str:
 
 
 GOLDEN = ROOT / "tests" / "unit" / "charts" / "golden"
+EVERYTHING = CHART / "ci" / "everything-values.yaml"
 RENDERED = ROOT / "k8s" / "rendered"
 NAMESPACE = "flobc"
 HEADING = "# Made by `make charts`; not to be edited.\n"
@@ -131,12 +132,6 @@ LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """The loader uses libyaml if it is available, because libyaml is many times faster than plain Python."""
 
 Item = dict[str, Any]
-
-
-def list_values() -> dict[str, Path]:
-    """Return the tested values files by name."""
-    files = {path.name.removesuffix("-values.yaml"): path for path in sorted((CHART / "ci").glob("*-values.yaml"))}
-    return files | {"kind": ROOT / "k8s" / "values-kind.yaml"}
 
 
 def render(chart: helm_python.Chart, values: Item, name: str, namespace: str) -> list[Item]:
@@ -173,16 +168,13 @@ def dump(items: list[Item]) -> str:
 def build() -> dict[Path, str]:
     """Return every file's text."""
     with helm_python.Chart.load(str(CHART)) as chart:
-        outputs = {
-            GOLDEN / f"{name}.yaml": dump(
-                [name_scripts(item) for item in render(chart, yaml.safe_load(path.read_text()), "r1", "prod")]
-            )
-            for name, path in list_values().items()
-        }
+        everything = render(chart, yaml.safe_load(EVERYTHING.read_text(encoding="utf-8")), "r1", "prod")
         items = [item for item in render(chart, {}, NAMESPACE, NAMESPACE) if not is_test(item)]
-    outputs[RENDERED / "flobc.yaml"] = dump(items)
-    outputs[RENDERED / "kustomization.yaml"] = HEADING + yaml.safe_dump(CUSTOMISATION, sort_keys=False)
-    return outputs
+    return {
+        GOLDEN / "everything.yaml": dump([name_scripts(item) for item in everything]),
+        RENDERED / "flobc.yaml": dump(items),
+        RENDERED / "kustomization.yaml": HEADING + yaml.safe_dump(CUSTOMISATION, sort_keys=False),
+    }
 
 
 def is_test(item: Item) -> bool:
