@@ -13,8 +13,8 @@ notes:
     "Centralised" keeps one optimizer for all passes, so only its last model is tested. "Centralised, restarted" starts a
     new optimizer in each round, as trainers do. So its model can be tested after each round, like theirs.
   - >
-    This MNIST data set has 10,000 digits, of which 8,000 are for training. The published runs had 60,000. So compare the
-    differences between accuracies, not the accuracies themselves.
+    The report in docs/experiments used 10,000 digits of MNIST, of which 8,000 are for training. The published runs had
+    60,000. So compare the differences between accuracies, not the accuracies themselves.
 simulation:
   run: {preset: default, sync: bsp, trainers: 7, validators: 3, rounds: 30}
   data: {sharding: iid}

@@ -7,7 +7,8 @@ question: >
 seeds: 3
 notes:
   - >
-    The trainers share the data set, so with 100 trainers each has only 12 digits, or 80 of MNIST. The noise hides each
+    The trainers share the data set, so with 100 trainers each has only 12 digits, or 80 of MNIST if 8,000 are for
+    training, as in docs/experiments. The noise hides each
     example from every reader of an update, so it does not shrink if there are more trainers.
   - Without a budget, trainers use the task's own settings. All runs have 30 rounds and delta 0.00001.
 simulation:
@@ -28,7 +29,7 @@ parts:
     charts:
       - {kind: curves, title: Test accuracy by round, x: round, lines: epsilon, panels: trainers}
   - name: mnist
-    title: Softmax regression on 8,000 digits of MNIST
+    title: Softmax regression on MNIST
     simulation: {run: {task: "mnist:softmax"}}
     axes: *axes
     measures: *measures

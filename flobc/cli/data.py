@@ -24,18 +24,18 @@ from flobc.learning.tasks import get_task, shipped_names
 def execute_data_fetch(arguments: Namespace) -> int:
     """Download a data set and print its directory."""
     directory = arguments.data_dir or get_data_directory()
-    fetched = fetch_data_set(arguments.name, directory, Talk(arguments.quiet).say, arguments.source)
+    fetched = fetch_data_set(arguments.name, directory, Talk(arguments.quiet).say)
     return answer(arguments, {"name": arguments.name, "path": str(fetched)}, str(fetched))
 
 
 def execute_data_list(arguments: Namespace) -> int:
     """Print the data sets that can be fetched, and whether each is on this machine."""
     directory = arguments.data_dir or get_data_directory()
-    sources = {name: [source.name for source in data_source] for name, data_source in SOURCES.items()}
+    sources = {name: [mirror.url] for name, mirror in SOURCES.items()}
     folders = {name: find_image_set(name, directory) or directory / name for name in sources}
     sets = [
-        {"name": name, "present": folders[name].is_dir(), "path": str(folders[name]), "sources": data_source}
-        for name, data_source in sources.items()
+        {"name": name, "present": folders[name].is_dir(), "path": str(folders[name]), "sources": source}
+        for name, source in sources.items()
     ]
     rows = [[show_value(item[name]) for name in ("name", "present", "sources")] for item in sets]
     hint = f"Data sets are stored in {directory}; digits and synthetic need no files."

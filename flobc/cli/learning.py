@@ -32,7 +32,6 @@ DATA_COMMANDS = (
         "data fetch",
         "fetch a public data set and check it",
         Argument("name", NAME, "mnist or fashion-mnist", required=True),
-        Argument("--source", NAME, "download only from this source; flobc data list shows all sources"),
         DATA,
     ),
     Command.of("data list", "list the data sets and say which are on this machine", DATA),

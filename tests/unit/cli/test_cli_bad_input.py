@@ -129,7 +129,6 @@ BAD = [
     ("keys show short.key", "(4 characters)"),
     ("keys show letters.key", "is damaged"),
     ("data fetch mnits", "did you mean 'mnist'?"),
-    ("data fetch mnist --source nmp", "did you mean 'npm'?"),
     ("data split", "needs FILE|TASK"),
     ("data split missing.csv --parties 2 --out out", "There is no file"),
     ("data split empty.csv --parties 2 --out out", "no examples"),
