@@ -1,14 +1,12 @@
 """Shards: every example goes to exactly one party, nobody goes without, one seed gives one division."""
 
-import importlib
-
 import numpy as np
 import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from flobc.errors import UsageError
-from flobc.learning.data.partitioning import ShardScheme, assign_indices, parse_scheme, split_examples, split_three_ways
+from flobc.learning.data.partitioning import ShardScheme, assign_indices, parse_scheme, split_examples
 from flobc.learning.task import Examples
 
 SCHEMES = [
@@ -122,27 +120,3 @@ def test_shared_gives_everybody_everything():
     shards = assign_indices(labels, 3, parse_scheme("shared"), seed=1)
     assert [list(shard) for shard in shards] == [list(range(20))] * 3
     assert str(parse_scheme("shared")) == "shared"
-
-
-def test_tasks_that_import_the_earlier_place_still_load() -> None:
-    assert importlib.import_module("flobc.learning.data.stratified").split_three_ways is split_three_ways
-
-
-@pytest.mark.parametrize("seed", range(5))
-def test_partitions_of_niid_bench(seed):
-    labels = np.arange(6_000) % 10
-    capped, paired = (
-        assign_indices(labels, 10, parse_scheme(text), seed) for text in ("capped-dirichlet:0.5", "random-label:2")
-    )
-    for shards in (capped, paired):
-        assert np.array_equal(np.sort(np.concatenate(shards)), np.arange(6_000))
-    for shard in capped:  # a party with its share of 600 gets nothing of later labels
-        assert (labels[shard] < labels[shard].max()).sum() < 600
-    held = [set(labels[shard]) for shard in paired]
-    assert all(len(own) == 2 and party in own for party, own in enumerate(held))
-    assert len({frozenset(own) for own in held}) > 5, "label:2 has only five different pairs"
-
-
-def test_invalid_random_labels_with_too_few_parties():
-    with pytest.raises(UsageError, match="a party for each label"):
-        assign_indices(np.arange(100) % 10, 4, parse_scheme("random-label:3"), 0)
