@@ -1,12 +1,11 @@
 """Read Parquet files, and folders that ``save_to_disk`` of Hugging Face's datasets wrote.
 
 Both consist of Arrow tables. The metadata of a table from Hugging Face names its classes and says which columns are
-images. ``pip install 'flobc[arrow]'`` installs the library.
+images.
 """
 
 from __future__ import annotations
 
-import importlib
 import io
 import json
 from collections.abc import Iterator, Mapping, Sequence
@@ -49,21 +48,18 @@ def read_any_table(path: Path) -> Table:
 
 
 def read_arrow(path: Path) -> list[ArrowTable]:
-    """Return each part of a data set. **Raises** DataError if it is damaged, or the library is not installed."""
-    try:
-        arrow = importlib.import_module("pyarrow")
-        parquet = importlib.import_module("pyarrow.parquet")
-        importlib.import_module("pyarrow.compute")
-    except ImportError:
-        raise DataError(f"Reading {path} needs pyarrow; install it with: pip install 'flobc[arrow]'") from None
+    """Return each part of a data set. **Raises** DataError if it is damaged."""
+    import pyarrow.compute  # noqa: PLC0415 - services that read no data do not need it
+    import pyarrow.parquet  # noqa: PLC0415
+
     try:
         if path.is_file():
-            return [_convert(arrow, "train", parquet.read_table(path))]
+            return [_convert(pyarrow, "train", pyarrow.parquet.read_table(path))]
         if (path / _PARTS).is_file():
             parts = json.loads((path / _PARTS).read_text())["splits"]
-            return [_convert(arrow, part, _read_folder(arrow, path / part)) for part in parts]
-        return [_convert(arrow, "train", _read_folder(arrow, path))]
-    except (OSError, ValueError, KeyError, TypeError, arrow.ArrowException) as error:
+            return [_convert(pyarrow, part, _read_folder(pyarrow, path / part)) for part in parts]
+        return [_convert(pyarrow, "train", _read_folder(pyarrow, path))]
+    except (OSError, ValueError, KeyError, TypeError, pyarrow.ArrowException) as error:
         raise DataError(f"Cannot read {path} ({error}); write it again.") from error
 
 

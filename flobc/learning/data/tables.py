@@ -1,13 +1,16 @@
-"""Read tables from ``.csv`` files. The first line names the columns."""
+"""Read tables from ``.csv`` files. The first line names the columns.
+
+pyarrow splits a file into cells, which stay text. What a cell means is decided by FLoBC, because the genesis holds a
+digest of the encoding, and that must not depend on how a version of a library guesses types.
+"""
 
 from __future__ import annotations
 
 import csv
 import re
-import warnings
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
-from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -26,8 +29,10 @@ _INDEX = re.compile(r"unnamed: ?0|__index_level_\d+__", re.IGNORECASE)
 _FEW_ROWS = 10
 """Smaller tables are not checked for row numbers, because a real feature may count up by chance."""
 _LARGEST = float(np.finfo(np.float32).max)
-_BATCH = 4096
-"""So many rows are read at a time."""
+_MAX_CELL_BYTES = 131_072
+"""A longer cell is most likely the rest of the file after a quotation mark that is not closed."""
+_BLOCK_BYTES = 2**24
+"""pyarrow parses so much at a time, and refuses rows that are longer."""
 
 
 @dataclass(frozen=True)
@@ -83,17 +88,8 @@ def read_table(path: Path) -> Table:
     header, delimiter = read_header(path)
     header = [name or f"Unnamed: {index}" for index, name in enumerate(header)]
     require_names(path, header)
-    lines: list[int] = []
-    columns: dict[str, list[str]] = {name: [] for name in header}
-    known: dict[str, str] = {}  # equal cells share one object, which saves most of the memory
-    rows = _read_rows(path, delimiter)
-    while batch := list(islice(rows, _BATCH)):
-        for line, row in batch:
-            _require_length(path, line, row, header)
-            lines.append(line)
-        for column, cells in zip(columns.values(), zip(*(row for _, row in batch), strict=True), strict=True):
-            stripped = list(map(str.strip, cells))
-            column.extend(map(known.setdefault, stripped, stripped))
+    cells, lines = _read_cells(path, header, delimiter)
+    columns = {name: _list_texts(column) for name, column in zip(header, cells, strict=True)}
     if not lines:
         raise DataError(f"{path} holds no examples; give at least one line below the names of the columns.")
     return Table(path.name, columns, [path.name] * len(lines), lines, "," if delimiter == ";" else ".")
@@ -120,17 +116,74 @@ def read_header(path: Path) -> tuple[list[str], str]:
         raise _build_unreadable(path, error) from error
 
 
-def _read_rows(path: Path, delimiter: str) -> Iterator[tuple[int, list[str]]]:
-    """Yield each row below the header with its line. Empty lines are skipped."""
+def _read_cells(path: Path, header: Sequence[str], delimiter: str) -> tuple[list[Any], list[int]]:
+    """Return the cells below the header as one Arrow array of strings per column, and the line of each row.
+
+    Empty lines are skipped. **Raises** DataError.
+    """
+    import pyarrow.compute  # noqa: PLC0415 - services that read no data do not need it
+    import pyarrow.csv  # noqa: PLC0415
+
+    if not header:
+        raise DataError(
+            f"{path} holds no examples, or begins with an empty line; its first line must name the columns."
+        )
+    ragged = []
+
+    def skip_ragged(row: Any) -> str:
+        ragged.append(row)
+        return "skip"
+
     try:
-        with path.open(newline="", encoding="utf-8-sig") as file:
-            reader = csv.reader(file, delimiter=delimiter)
-            next(reader, None)
-            for row in reader:
-                if row:
-                    yield reader.line_num, row
-    except (OSError, UnicodeDecodeError, csv.Error) as error:
+        content = path.read_bytes()
+        content.decode()  # pyarrow's error for other encodings cannot be told from its other errors
+        table = pyarrow.csv.read_csv(
+            pyarrow.BufferReader(content),
+            # With threads, pyarrow does not know the number of a ragged row.
+            pyarrow.csv.ReadOptions(column_names=header, use_threads=False, block_size=_BLOCK_BYTES),
+            pyarrow.csv.ParseOptions(delimiter=delimiter, newlines_in_values=True, invalid_row_handler=skip_ragged),
+            pyarrow.csv.ConvertOptions(column_types=dict.fromkeys(header, pyarrow.string())),
+        )
+    except (OSError, UnicodeDecodeError, pyarrow.ArrowException) as error:
         raise _build_unreadable(path, error) from error
+
+    breaks = np.zeros(len(table), np.int64)
+    if b'"' in content:  # only quoted cells can contain line breaks
+        for column in table.columns:
+            breaks += pyarrow.compute.count_substring_regex(column, r"\r\n|\r|\n").to_numpy()
+    if ragged:
+        row = ragged[0]
+        line = _find_lines(content, [*breaks[: row.number - 1], 0])[-1]
+        raise DataError(f"Line {line} of {path} has {row.actual_columns} values, but there are {len(header)} columns.")
+    lines = _find_lines(content, breaks.tolist())
+    for name, column in zip(header, table.columns, strict=True):
+        too_long = np.flatnonzero(pyarrow.compute.binary_length(column).to_numpy() > _MAX_CELL_BYTES)
+        if too_long.size:
+            raise DataError(
+                f"Line {lines[too_long[0]]} of {path} has more than {_MAX_CELL_BYTES} bytes in column {name!r}; "
+                "close its quotation mark, or shorten it."
+            )
+    return table.slice(1).columns, lines[1:]
+
+
+def _find_lines(content: bytes, breaks: Sequence[int]) -> list[int]:
+    """Return the line on which each row begins, from 1. ``breaks`` counts the line breaks inside each row's cells."""
+    is_empty = [not line for line in content.splitlines()]
+    lines = []
+    index = 0
+    for count in breaks:
+        while is_empty[index]:
+            index += 1
+        lines.append(index + 1)
+        index += 1 + count
+    return lines
+
+
+def _list_texts(column: Any) -> list[str]:
+    """Return the cells of an Arrow array without surrounding spaces. Equal cells share one object, to save memory."""
+    encoded = column.combine_chunks().dictionary_encode()
+    texts = [text.strip() for text in encoded.dictionary.to_pylist()]
+    return [texts[index] for index in encoded.indices.to_numpy().tolist()]
 
 
 def _build_unreadable(path: Path, error: Exception) -> DataError:
@@ -152,11 +205,6 @@ def require_names(path: Path, header: Sequence[str]) -> None:
             raise DataError(
                 f"Columns {first} and {index} of {path} are both called {name!r}; rename or remove one of them."
             )
-
-
-def _require_length(path: Path, line: int, row: Sequence[str], header: Sequence[str]) -> None:
-    if len(row) != len(header):
-        raise DataError(f"Line {line} of {path} has {len(row)} values, but there are {len(header)} columns.")
 
 
 def numbers_rows(name: str, column: npt.NDArray[np.float64]) -> bool:
@@ -193,7 +241,10 @@ def read_csv(path: Path, label: str = "label") -> Examples:
             f"but is {', '.join(header[:4])!r}."
         )
     require_names(path, header)
-    table = _read_numbers(path, header, delimiter)
+    cells, lines = _read_cells(path, header, delimiter)
+    table = np.column_stack(
+        [_parse_numbers(path, name, column, lines) for name, column in zip(header, cells, strict=True)]
+    )
     require_no_row_numbers(path, header, table, label)
     index = header.index(label)
     return Examples(
@@ -202,23 +253,15 @@ def read_csv(path: Path, label: str = "label") -> Examples:
     )
 
 
-def _read_numbers(path: Path, header: list[str], delimiter: str) -> npt.NDArray[np.float64]:
-    """Read the numbers below the header. If that fails, read line by line to find the error and its place."""
-    try:
-        with warnings.catch_warnings(category=UserWarning, action="ignore"):  # an empty table
-            table = np.loadtxt(path, delimiter=delimiter, skiprows=1, ndmin=2, comments=None, quotechar='"')
-        if table.size == 0 or (table.shape[1] == len(header) and np.isfinite(table.astype(np.float32)).all()):
-            return table.reshape(-1, len(header))
-    except ValueError:
-        pass  # the slower reader below reports the line and the column
-    rows = [_parse_row(path, line, row, header) for line, row in _read_rows(path, delimiter)]
-    return np.array(rows, dtype=np.float64).reshape(-1, len(header))
-
-
-def _parse_row(path: Path, line: int, row: list[str], header: list[str]) -> list[float]:
-    _require_length(path, line, row, header)
+def _parse_numbers(path: Path, name: str, column: Any, lines: Sequence[int]) -> npt.NDArray[np.float64]:
+    """Return the numbers in an Arrow array of strings. **Raises** DataError with the line of the first wrong cell."""
+    with suppress(ValueError):
+        numbers: npt.NDArray[np.float64] = column.cast("float64").to_numpy()
+        if np.all(np.abs(numbers) <= _LARGEST):
+            return numbers
+    # pyarrow does not say which cell is wrong, and also refuses numbers with spaces around them.
     values = []
-    for name, text in zip(header, row, strict=True):
+    for line, text in zip(lines, column.to_pylist(), strict=True):
         try:
             values.append(float(text))
         except ValueError:
@@ -228,7 +271,7 @@ def _parse_row(path: Path, line: int, row: list[str], header: list[str]) -> list
                 f"Line {line} of {path} has {text.strip()!r} in column {name!r}, which is not finite; fill it in, or "
                 "remove the line."
             )
-    return values
+    return np.array(values, np.float64)
 
 
 def normalise_labels(labels: npt.NDArray[Any]) -> npt.NDArray[Any]:

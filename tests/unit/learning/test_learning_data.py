@@ -218,7 +218,7 @@ def test_invalid_gap_is_placed(tmp_path):
         ("a,label\nnan,1\n", "not finite"),
         ("a,label\n1,inf\n", "not finite"),
         (b"a,label\n\xff\xfe,1\n", "Cannot read"),
-        ("a,label\n" + "x" * 200_000 + ",1\n", "field larger than field limit"),
+        ("a,label\n" + "x" * 200_000 + ",1\n", "Line 2 of .* has more than 131072 bytes in column 'a'"),
     ],
 )
 def test_invalid_csv(tmp_path, text, message):

@@ -4,8 +4,10 @@ import csv
 import json
 
 import numpy as np
+import pyarrow as pa
 import pytest
 from PIL import Image
+from pyarrow import parquet
 from sklearn import datasets
 
 from flobc.chain.node_shards import build_shards
@@ -154,6 +156,18 @@ def test_the_encoding_sees_only_training_data(tmp_path):
     assert after.encoding == before.encoding
 
 
+def test_cells_stay_text_and_rows_know_their_lines(tmp_path):
+    """No type is guessed, since the encoding's digest depends on the text. Empty lines and quoted breaks count."""
+    path = tmp_path / "own.csv"
+    path.write_bytes(b'\xef\xbb\xbfcode;note\r\n007;NA\r\n\r\n1,50;"a\r\n\r\n""b"""\r\n;\r\n1e3; true')
+    table = read_table(path)
+    assert table.columns == {"code": ["007", "1,50", "", "1e3"], "note": ["NA", 'a\r\n\r\n"b"', "", "true"]}
+    assert table.lines == [2, 4, 7, 8]
+    path.write_bytes(path.read_bytes() + b"\n\nalone\n")
+    with pytest.raises(DataError, match=r"Line 10 of .* has 1 values, but there are 2 columns"):
+        read_table(path)
+
+
 def test_a_long_table_keeps_its_rows(tmp_path):
     path = tmp_path / "long.csv"
     path.write_text("x,label\n" + "".join(f"{row} ,{row % 7}\n" for row in range(10_000)))
@@ -274,14 +288,13 @@ def test_invalid_schemas_of_data_that_is_no_table(tmp_path):
 
 def test_parquet_and_saved_data_sets_are_tables(tmp_path):
     """A data set of Hugging Face names its classes in the metadata, and its files in state.json."""
-    arrow, parquet = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
     features = {"y": {"names": ["no", "yes"], "_type": "ClassLabel"}, "x": {"dtype": "float64", "_type": "Value"}}
-    table = arrow.table({"x": [None, *(number * 1.5 for number in range(59))], "y": [0, 1] * 30})
+    table = pa.table({"x": [None, *(number * 1.5 for number in range(59))], "y": [0, 1] * 30})
     table = table.replace_schema_metadata({"huggingface": json.dumps({"info": {"features": features}})})
     parquet.write_table(table, tmp_path / "own.parquet")
     for part in ("train", "test"):
         (tmp_path / "saved" / part).mkdir(parents=True)
-        with arrow.ipc.new_stream(str(tmp_path / "saved" / part / "data.arrow"), table.schema) as file:
+        with pa.ipc.new_stream(str(tmp_path / "saved" / part / "data.arrow"), table.schema) as file:
             file.write_table(table)
         state = {"_data_files": [{"filename": "data.arrow"}]}
         (tmp_path / "saved" / part / "state.json").write_text(json.dumps(state))
@@ -294,16 +307,15 @@ def test_parquet_and_saved_data_sets_are_tables(tmp_path):
 
 def test_values_without_a_text_become_columns_of_numbers(tmp_path):
     """Embeddings, structures and durations, as pandas and polars write them into Parquet files."""
-    arrow, parquet = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
     columns = {
         "vector": [[1.0, 2.0], None, [3.0, 4.0]],
         "place": [{"city": "Oslo", "at": [5, 6]}, {"city": "Rome", "at": [7, 8]}, None],
-        "stay": arrow.array([90_000_000_000_001, None, 0], arrow.duration("ns")),
-        "since": arrow.array([86_400_000_000_001, None, 0], arrow.timestamp("ns")),
+        "stay": pa.array([90_000_000_000_001, None, 0], pa.duration("ns")),
+        "since": pa.array([86_400_000_000_001, None, 0], pa.timestamp("ns")),
         "tags": [["a"], ["b"], ["c"]],
         "uneven": [[1], [1, 2], []],
     }
-    parquet.write_table(arrow.table(columns), tmp_path / "own.parquet")
+    parquet.write_table(pa.table(columns), tmp_path / "own.parquet")
     assert read_any_table(tmp_path / "own.parquet").columns == {
         "vector.0": ["1.0", "", "3.0"],
         "vector.1": ["2.0", "", "4.0"],
@@ -343,8 +355,7 @@ def test_files_named_by_parts_are_no_parties(tmp_path):
 
 def _write_table(path, header, rows):
     if path.suffix == ".parquet":
-        arrow, parquet = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
-        parquet.write_table(arrow.table(dict(zip(header, zip(*rows, strict=True), strict=True))), path)
+        parquet.write_table(pa.table(dict(zip(header, zip(*rows, strict=True), strict=True))), path)
     else:
         write(path, header, rows)
 
