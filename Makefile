@@ -110,10 +110,10 @@ up: ## install or upgrade the chart in the cluster that kubectl speaks to, and w
 	@sh k8s/wait.sh
 
 scale: $(READY) ## another number of trainers there: make scale TRAINERS=6
-	@$(BIN)/flobc scale --trainers $(TRAINERS) -n flobc --release flobc $(ARGS)
+	@$(BIN)/flobc ops scale --trainers $(TRAINERS) -n flobc --release flobc $(ARGS)
 
 load: $(READY) ## measure it by a plan: make load PLAN=examples/load/ratio.yaml
-	@$(BIN)/flobc load $(PLAN) --output .bench/load -n flobc --release flobc $(ARGS)
+	@$(BIN)/flobc ops load-test $(PLAN) --out .bench/load -n flobc --release flobc $(ARGS)
 
 down: ## uninstall it; keys, chain and volumes stay
 	@helm uninstall flobc -n flobc

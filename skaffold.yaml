@@ -67,7 +67,7 @@ profiles:
       - {op: add, path: /build/artifacts/1/sync, value: *sync}
       - {op: add, path: /build/artifacts/2/sync, value: *sync}
       - {op: add, path: /build/artifacts/3/sync, value: *sync}
-  # Somebody else sets how many there are: flobc load examples/load/ratio.yaml --release flobc -n flobc --output load
+  # Somebody else sets how many there are: flobc ops load-test examples/load/ratio.yaml --release flobc -n flobc --out load
   - name: loadtest
     patches:
       - {op: add, path: /deploy/helm/releases/0/valuesFiles, value: [k8s/values-kind.yaml]}

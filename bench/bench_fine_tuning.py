@@ -27,7 +27,7 @@ from flobc.numerics.codecs.quantization import get_codec
 
 CODEC = "int16"
 CHUNK_SIZE = 131_072
-SYSTEM = f"--trainers 1 --validators 1 --ledgers 1 --sync bsp --period 600s --codec {CODEC}"
+SYSTEM = f"--trainers 1 --validators 1 --ledgers 1 --sync bsp --round-timeout 600s --codec {CODEC}"
 
 
 def load_few(source: DataSource) -> Splits:

@@ -113,7 +113,7 @@ def main() -> None:
     seconds, cpu = measure(options)
     report = {"round_s": statistics.median(seconds), "round_s_min": min(seconds), "round_cpu_s": cpu}
     if options.protected:
-        seconds, _ = measure(options, payloads="encrypted", server_optimizer="nesterov")
+        seconds, _ = measure(options, encryption=True, server_optimizer="nesterov")
         report["protected_round_s"] = statistics.median(seconds)
     if options.json:
         print(json.dumps(report | (measure_stages(options) if options.stages else {})))

@@ -73,12 +73,11 @@ def build_options(coding: str, options: argparse.Namespace) -> list[str]:
         "--sync": options.sync,
         "--aggregator": options.aggregator,
         "--codec": codec,
-        "--payloads": payloads or "encrypted",
-        "--period": f"{options.period}s",
+        "--round-timeout": f"{options.period}s",
     }
     if options.trainers_per_process > 1:
         flags["--trainers-per-process"] = options.trainers_per_process
-    return [str(item) for pair in flags.items() for item in pair]
+    return [str(item) for pair in flags.items() for item in pair] + (["--no-encryption"] if payloads else [])
 
 
 def follow(root: Path, first: int, count: int, on_block: Callable[[int], None] = lambda _: None) -> list[float]:
@@ -177,7 +176,7 @@ def main() -> None:
     )
     parser.add_argument("--sync", default=SYNC)
     parser.add_argument("--aggregator", default=AGGREGATOR, help="default: the same as in Flower's FedAvg")
-    parser.add_argument("--period", type=int, default=60)
+    parser.add_argument("--round-timeout", type=int, default=60)
     parser.add_argument("--trainers-per-process", type=int, default=1)
     parser.add_argument("--keep", action="store_true", help="leave the system's directory for a closer look")
     options = parser.parse_args()

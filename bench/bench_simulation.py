@@ -35,7 +35,7 @@ def measure(trainers: int, rounds: int, workers: int, validators: int = VALIDATO
     """Simulate once. Return its time, memory and accuracy."""
     text = (
         f"run: {{task: '{TASK}', trainers: {trainers}, validators: {validators}, rounds: {rounds}, sync: bsp}}\n"
-        f"training: {{batch_size: {BATCH_SIZE}, epochs: {EPOCHS}}}\ndata: {{sharding: '{SHARDING}'}}"
+        f"training: {{batch_size: {BATCH_SIZE}, epochs: {EPOCHS}}}\ndata: {{partition: '{SHARDING}'}}"
     )
     start_s = time.monotonic()
     start_cpu_s = time.process_time()

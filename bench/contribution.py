@@ -115,7 +115,7 @@ def print_free_riders(options: argparse.Namespace) -> None:
     for seed in options.seeds:
         attack = [options.attack]
         rows = run(
-            build_settings(options, trainers=10, sharding="dirichlet:0.5", attack=attack, seed=seed)
+            build_settings(options, trainers=10, partition="dirichlet:0.5", attack=attack, seed=seed)
         ).contribution
         rider = next(row for row in rows if row["attack"])
         marked = sum(row["replays"] + row["copies"] for row in rows if not row["attack"])
@@ -130,15 +130,15 @@ def print_free_riders(options: argparse.Namespace) -> None:
 
 def print_correlations(options: argparse.Namespace) -> None:
     """Print the rank correlations for six trainers, for each way to divide the data."""
-    for sharding in SHARDINGS:
+    for partition in SHARDINGS:
         rows = [
-            measure_correlations(build_settings(options, trainers=6, sharding=sharding, seed=seed))
+            measure_correlations(build_settings(options, trainers=6, partition=partition, seed=seed))
             for seed in options.seeds
         ]
         for name in rows[0]:
             values = [each[name] for each in rows]
             seeds = ", ".join(f"{value:.2f}" for value in values)
-            print(f"{sharding}, {name}: {statistics.fmean(values):.2f} ({seeds})", flush=True)
+            print(f"{partition}, {name}: {statistics.fmean(values):.2f} ({seeds})", flush=True)
 
 
 def main() -> None:

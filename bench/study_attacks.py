@@ -93,7 +93,7 @@ class AttackCell:
             rounds=self.rounds,
             seed=self.seed,
             params=build_params(self.rules),
-            sharding=SHARDING,
+            partition=SHARDING,
             attacks=() if self.attack in (ALL, FEWER) else (f"{self.attack}@{ATTACKERS / TRAINERS:g}",),
             data_directory=data,
         )

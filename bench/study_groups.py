@@ -65,7 +65,7 @@ CLEAR = 0.95
 """Attackers are recognised when this share of all pairs of an attacker and an honest trainer is in the right order."""
 _DISCOUNT_ONE = 1 << 16
 _NORM_ONE = 1 << 24
-SCORED_ALONE = {"scoring": "alone", "weight_by": "equal", "max_share": 500_000, "server_optimizer": "none"}
+SCORED_ALONE = {"scoring": "alone", "weight_by": "equal", "max_weight": 500_000, "server_optimizer": "none"}
 
 
 @dataclass(frozen=True)
@@ -86,7 +86,7 @@ class GroupCell:
         preset = change_settings(get_preset("default"), SCORED_ALONE)
         sizes = {"trainers": self.trainers, "validators": VALIDATORS, "rounds": self.rounds}
         params = self._adapt(preset.params) if self.adapted else preset.params
-        return dataclasses.replace(preset, task=self.task, seed=self.seed, sharding=SHARDING, params=params, **sizes)
+        return dataclasses.replace(preset, task=self.task, seed=self.seed, partition=SHARDING, params=params, **sizes)
 
     def _adapt(self, params: ChainParams) -> ChainParams:
         trust = dataclasses.replace(params.trust, rate_ppm=params.trust.rate_ppm * self.size)

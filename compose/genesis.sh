@@ -8,7 +8,7 @@ fi
 flobc() { python -m flobc.cli.main "$@"; }
 rm -rf /chain/making /data/draft # what an interrupted attempt left
 flobc genesis new --quiet --draft /data/draft --task "$TASK" --admission invite
-[ -e /data/operator ] || flobc keys new --quiet /data/operator >/data/operator.pub
+[ -e /data/operator ] || flobc member keygen --quiet /data/operator >/data/operator.pub
 set -- --operator /data/operator.pub
 for node in validator-0 validator-1 validator-2 validator-3 trainer-0; do
     until [ -e "/chain/public/$node" ]; do sleep 0.2; done
@@ -16,6 +16,6 @@ for node in validator-0 validator-1 validator-2 validator-3 trainer-0; do
 done
 flobc genesis add --quiet /data/draft "$@"
 flobc genesis seal --quiet /data/draft --dir /chain/making
-flobc invite --quiet --genesis /chain/making --key /data/operator --max-joins 1000 --until-height 1000000000 \
+flobc member invite --quiet --genesis /chain/making --key /data/operator --max-uses 1000 --until-height 1000000000 \
     --out /chain/making/invitation
 mv /chain/making /chain/sealed # at once: nobody sees half of it

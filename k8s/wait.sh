@@ -5,7 +5,7 @@ trap '[ $? = 0 ] || echo "There is no block yet. Look for a pod with a problem: 
 
 echo "Waiting for the first block; images may have to be downloaded first."
 kubectl -n flobc rollout status deployment/flobc-ledger --timeout=15m
-kubectl -n flobc exec deployment/flobc-ledger -- python -m flobc.cli.main watch 127.0.0.1:7000 --until 1
+kubectl -n flobc exec deployment/flobc-ledger -- python -m flobc.cli.main chain watch 127.0.0.1:7000 --until 1
 
 cat <<'END'
 

@@ -28,7 +28,16 @@ ROLES: dict[str, type[ProgramSettings]] = {
 }
 SHARED = {"FLOBC_DATA_SETS", "FLOBC_DEVICE"}
 """Settings that the chart sets only for some values; otherwise they may be set in ``extraEnv``."""
-SET_BY_THE_CHART = {"task", "seed", "trainers", "validators", "admission", "sharding", "validator_sharding", "data_dir"}
+SET_BY_THE_CHART = {
+    "task",
+    "seed",
+    "trainers",
+    "validators",
+    "admission",
+    "partition",
+    "validator_partition",
+    "data_dir",
+}
 """Parameters that have their own place in the values, and so none in ``chain.options``."""
 
 
@@ -50,7 +59,7 @@ def list_flags() -> list[str]:
     """Return the options of ``flobc genesis new`` that ``chain.options`` may contain."""
     names = {name for name, parameter in PARAMETERS.items() if not parameter.run_only}
     names.add("rounds")  # a new chain takes it as the number of rounds for which a privacy budget must last
-    return sorted(PARAMETERS[name].flag for name in names - SET_BY_THE_CHART)
+    return sorted(flag for name in names - SET_BY_THE_CHART for flag in PARAMETERS[name].flags)
 
 
 def build_option() -> Schema:

@@ -21,12 +21,12 @@ HEAD = """# Parameters
 
 `make docs` generates this page from the declarations in the code; do not edit it.
 
-`flobc run`, `up`, `genesis new` and `reconfiguration propose` accept these options. Scenario files and load plans
+`flobc run`, `up`, `genesis new` and `reconfigure propose` accept these options. Scenario files and load plans
 accept them too: write `--majority-ratio 60%` as `majority_ratio: 60%`. In a scenario, write options of the federation
 and of the chain in the section `run`, and options of local training in the section `training`. In a load plan, write
 options in the section `system`; the plan itself sets the numbers of trainers and validators, and each service has its
 own device and workers. Times and shares have a unit: `200ms`, `10s`, `5min`, `2h`, `30%`. On the command line, a number
-without a unit means seconds, or a part of 1 such as `0.3`.
+without a unit means seconds, or a part of 1 such as `0.3`. In a file, `--no-encryption` is `encryption: false`.
 
 The parameters of a chain never change, but a [successor](reconfiguration.md) can have other values.
 """
@@ -44,7 +44,8 @@ def build_page(parameters: Iterable[Parameter], presets: Mapping[str, RunSetting
         for item in items:
             values = " | ".join(item.show(item.get(settings)) for settings in presets.values())
             metavar = item.kind.metavar.replace("|", "\\|")
-            lines.append(f"| `{item.flag} {metavar}` | {item.description} | {values} |")
+            usage = "`, `".join(item.flags) if item.is_switch else f"{item.flag} {metavar}"
+            lines.append(f"| `{usage}` | {item.description} | {values} |")
         lines.append("")
     return "\n".join(lines)
 

@@ -1,7 +1,7 @@
 """Formulas for the disk, memory and network that each role needs. ``tools.docs`` writes docs/sizing.md with them.
 
-Tests compare the formulas with the bytes of real chains and servers. All formulas assume rounds that last one period,
-in which every trainer publishes one update.
+Tests compare the formulas with the bytes of real chains and servers. All formulas assume rounds that last one round
+timeout, in which every trainer publishes one update.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ def compute_kafka_disk(chain: Deployment) -> float:
     """
     log_bytes = compute_log_bytes(chain)
     window_s = compute_updates_window_s(chain.sync) or 0
-    rounds = 2 * window_s / (chain.sync.period_ms / 1000) + CHECK_HOURS * chain.rounds_per_hour
+    rounds = 2 * window_s / (chain.sync.round_timeout_ms / 1000) + CHECK_HOURS * chain.rounds_per_hour
     return chain.max_blocks * log_bytes + SEGMENT_BYTES + rounds * chain.trainers * chain.update_bytes
 
 

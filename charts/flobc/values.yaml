@@ -29,7 +29,7 @@ image:
 nodes: null
 # The ratio of trainers to validators, such as "7:3"; requires `nodes`.
 ratio: ""
-# What controls the number of trainers and ledgers: `helm`, or `external` for kubectl scale, an HPA or flobc scale.
+# What controls the number of trainers and ledgers: `helm`, or `external` for kubectl scale, an HPA or flobc ops scale.
 # With `external`, the first install starts `initialReplicas`, and upgrades and rollbacks do not change the number.
 scaling: helm
 
@@ -51,7 +51,7 @@ data:
   # The number of shards of the training data. Additional trainers reuse the first shards.
   shards: 10
   # How the data is divided into shards: iid, shared, dirichlet:0.5, label:2, quantity:0.5 or groups.
-  sharding: iid
+  partition: iid
   # A PersistentVolumeClaim with data sets, mounted read-only by all trainers and validators; "" if the task needs none.
   existingClaim: ""
 

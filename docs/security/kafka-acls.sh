@@ -42,7 +42,7 @@ allow "$LOG" "Read DescribeConfigs" "$LEDGERS"
 # These ledgers may delete old records of the log (FLOBC_KEEP_BLOCKS), and so also all others. Name only ledgers of the
 # organisation that runs Kafka.
 allow "$LOG" "Delete" "${KEEPERS:-}"
-# Users who archive updates as well (flobc archive --payloads). Without this option, a ledger's rights are enough.
+# Users who archive updates as well (flobc chain archive --payloads). Without this option, a ledger's rights are enough.
 allow "$UPDATES" "Read" "${ARCHIVERS:-}"
 allow "$UPDATES" "Write" "$OPERATORS"
 

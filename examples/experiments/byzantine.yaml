@@ -20,7 +20,7 @@ notes:
   - Accuracies are means of the last five rounds. The test set has 270 digits, so one digit is 0.37 points.
 simulation:
   run: {task: "digits:mlp", trainers: 10, validators: 4, rounds: 20, sync: bsp}
-  data: {sharding: "dirichlet:0.5"}
+  data: {partition: "dirichlet:0.5"}
 parts:
   - name: default
     title: Each attack against the default rules, and against plain federated averaging

@@ -6,7 +6,7 @@ question: >
 seeds: 5
 simulation:
   run: {preset: default, trainers: 6, validators: 4, rounds: 20}
-  data: {sharding: "dirichlet:0.5"}
+  data: {partition: "dirichlet:0.5"}
 parts:
   - name: codecs
     axes:

@@ -17,7 +17,7 @@ notes:
     60,000. So compare the differences between accuracies, not the accuracies themselves.
 simulation:
   run: {preset: default, sync: bsp, trainers: 7, validators: 3, rounds: 30}
-  data: {sharding: iid}
+  data: {partition: iid}
 quick:
   training: {epochs: 1}
 parts:

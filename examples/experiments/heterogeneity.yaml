@@ -26,18 +26,18 @@ parts:
     axes:
       - name: data
         points:
-          - {name: iid, simulation: {data: {sharding: "iid"}}}
-          - {name: dirichlet-0.5, simulation: {data: {sharding: "dirichlet:0.5"}}}
-          - {name: dirichlet-0.1, simulation: {data: {sharding: "dirichlet:0.1"}}}
-          - {name: label-2, simulation: {data: {sharding: "label:2"}}}
-          - {name: label-1, simulation: {data: {sharding: "label:1"}}}
-          - {name: quantity-0.3, simulation: {data: {sharding: "quantity:0.3"}}}
-          - {name: rotated, simulation: {run: {task: "fashion-mnist:rotated"}, data: {sharding: "groups"}}}
-          - {name: low-contrast, simulation: {run: {task: "fashion-mnist:low-contrast"}, data: {sharding: "groups"}}}
+          - {name: iid, simulation: {data: {partition: "iid"}}}
+          - {name: dirichlet-0.5, simulation: {data: {partition: "dirichlet:0.5"}}}
+          - {name: dirichlet-0.1, simulation: {data: {partition: "dirichlet:0.1"}}}
+          - {name: label-2, simulation: {data: {partition: "label:2"}}}
+          - {name: label-1, simulation: {data: {partition: "label:1"}}}
+          - {name: quantity-0.3, simulation: {data: {partition: "quantity:0.3"}}}
+          - {name: rotated, simulation: {run: {task: "fashion-mnist:rotated"}, data: {partition: "groups"}}}
+          - {name: low-contrast, simulation: {run: {task: "fashion-mnist:low-contrast"}, data: {partition: "groups"}}}
       - &rules
         name: rules
         points:
-          - {name: fedavg, simulation: {run: {preset: fedavg}, data: {validator_sharding: iid}}}
+          - {name: fedavg, simulation: {run: {preset: fedavg}, data: {validator_partition: iid}}}
           - {name: default}
           - {name: no-optimizer, simulation: {run: {server_optimizer: none}}}
     measures: &measures [final_accuracy, settled_accuracy, worst_site_accuracy, rounds_to_baseline, rejected_share]
@@ -51,14 +51,14 @@ parts:
     axes:
       - name: data
         points:
-          - {name: iid, simulation: {data: {sharding: "iid", validator_sharding: "label:3"}}}
-          - {name: dirichlet-0.5, simulation: {data: {sharding: "dirichlet:0.5", validator_sharding: "dirichlet:0.5"}}}
-          - {name: dirichlet-0.1, simulation: {data: {sharding: "dirichlet:0.1", validator_sharding: "dirichlet:0.1"}}}
-          - {name: label-2, simulation: {data: {sharding: "label:2", validator_sharding: "label:3"}}}
-          - {name: label-1, simulation: {data: {sharding: "label:1", validator_sharding: "label:3"}}}
-          - {name: quantity-0.3, simulation: {data: {sharding: "quantity:0.3", validator_sharding: "quantity:0.3"}}}
-          - {name: rotated, simulation: {run: {task: "fashion-mnist:rotated"}, data: {sharding: "groups", validator_sharding: "groups"}}}
-          - {name: low-contrast, simulation: {run: {task: "fashion-mnist:low-contrast"}, data: {sharding: "groups", validator_sharding: "groups"}}}
+          - {name: iid, simulation: {data: {partition: "iid", validator_partition: "label:3"}}}
+          - {name: dirichlet-0.5, simulation: {data: {partition: "dirichlet:0.5", validator_partition: "dirichlet:0.5"}}}
+          - {name: dirichlet-0.1, simulation: {data: {partition: "dirichlet:0.1", validator_partition: "dirichlet:0.1"}}}
+          - {name: label-2, simulation: {data: {partition: "label:2", validator_partition: "label:3"}}}
+          - {name: label-1, simulation: {data: {partition: "label:1", validator_partition: "label:3"}}}
+          - {name: quantity-0.3, simulation: {data: {partition: "quantity:0.3", validator_partition: "quantity:0.3"}}}
+          - {name: rotated, simulation: {run: {task: "fashion-mnist:rotated"}, data: {partition: "groups", validator_partition: "groups"}}}
+          - {name: low-contrast, simulation: {run: {task: "fashion-mnist:low-contrast"}, data: {partition: "groups", validator_partition: "groups"}}}
       - *rules
     measures: *measures
     charts: *charts

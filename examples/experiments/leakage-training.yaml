@@ -5,7 +5,7 @@ question: >
   batches, the steps and the number of trainers?
 seeds: 3
 simulation:
-  run: {preset: default, trainers: 6, validators: 4, rounds: 1, payloads: encrypted}
+  run: {preset: default, trainers: 6, validators: 4, rounds: 1, encryption: true}
   training: {optimizer: sgd, learning_rate: 0.1}
 quick:
   run: {rounds: 1}

@@ -19,11 +19,11 @@ parts:
           - {name: labels, leakage: labels}
           - {name: membership, leakage: members}
           - {name: sure membership, leakage: sure_members}
-          - {name: common classes, leakage: prevailing_classes, simulation: {data: {sharding: "dirichlet:0.5"}}}
+          - {name: common classes, leakage: prevailing_classes, simulation: {data: {partition: "dirichlet:0.5"}}}
       - name: payloads
         points: &payloads
-          - {name: open, simulation: {run: {payloads: open}}}
-          - {name: encrypted, simulation: {run: {payloads: encrypted}}}
+          - {name: open, simulation: {run: {encryption: false}}}
+          - {name: encrypted, simulation: {run: {encryption: true}}}
       - name: position
         points: &positions
           - {name: an outsider, position: outsider}
@@ -48,7 +48,7 @@ parts:
           - {name: labels, leakage: labels}
           - {name: membership, leakage: members}
           - {name: sure membership, leakage: sure_members}
-          - {name: common classes, leakage: prevailing_classes, simulation: {data: {sharding: "dirichlet:0.5"}}}
+          - {name: common classes, leakage: prevailing_classes, simulation: {data: {partition: "dirichlet:0.5"}}}
       - {name: payloads, points: *payloads}
       - {name: position, points: *positions}
     measures: [found, guessed, advantage]
@@ -67,7 +67,7 @@ parts:
   - name: private
     title: If updates are differentially private with epsilon 8
     simulation:
-      run: {rounds: 3, dp_epsilon: 8, payloads: encrypted}
+      run: {rounds: 3, dp_epsilon: 8, encryption: true}
     axes:
       - name: attack
         points:

@@ -29,8 +29,8 @@ parts:
     axes:
       - name: data
         points:
-          - {name: dirichlet, simulation: {data: {sharding: "capped-dirichlet:0.5"}}}
-          - {name: two-labels, simulation: {data: {sharding: "random-label:2"}}}
+          - {name: dirichlet, simulation: {data: {partition: "capped-dirichlet:0.5"}}}
+          - {name: two-labels, simulation: {data: {partition: "random-label:2"}}}
       - {name: preset, key: run.preset, values: [default, fedavg]}
     measures: [best_accuracy, best_round, final_accuracy, worst_site_accuracy, rejected_share, height]
     charts:

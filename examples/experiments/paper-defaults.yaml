@@ -12,7 +12,7 @@ notes:
   - In the part "sync", times are virtual. Training takes 10 s on average, and a third of the trainers are four times slower.
 simulation:
   run: {task: "fashion-mnist:small", trainers: 7, validators: 3, rounds: 20}
-  data: {sharding: "dirichlet:0.5"}
+  data: {partition: "dirichlet:0.5"}
 parts:
   - name: centralised
     title: Decentralised and centralised learning
@@ -55,7 +55,7 @@ parts:
     title: Synchronisation schemes with stragglers
     target: 75
     simulation:
-      run: {trainers: 6, period: 40s}
+      run: {trainers: 6, round_timeout: 40s}
       speeds: {training: 10s, variation: 20%, stragglers: [{share: 33%, factor: 4}]}
     axes:
       - {name: scheme, key: run.sync, values: [bsp, ssp, bap, adaptive]}

@@ -45,7 +45,7 @@ parts:
     seeds: 3
     target: 92
     simulation:
-      data: {sharding: iid}
+      data: {partition: iid}
       training: {epochs: 1, batch_size: 16, learning_rate: 0.003}
     axes:
       - name: trainers of 10
@@ -69,7 +69,7 @@ parts:
     target: 90
     simulation:
       run: {rounds: 20}
-      data: {sharding: iid}
+      data: {partition: iid}
       training: {epochs: 1, batch_size: 16, learning_rate: 0.003}
     axes:
       - name: trainers of 20
@@ -90,7 +90,7 @@ parts:
     target: 90
     simulation:
       run: {rounds: 20}
-      data: {sharding: iid}
+      data: {partition: iid}
       training: {epochs: 1, batch_size: 16, learning_rate: 0.003}
     axes:
       - name: trainers of 50
@@ -111,7 +111,7 @@ parts:
     target: 90
     simulation:
       run: {rounds: 20}
-      data: {sharding: iid}
+      data: {partition: iid}
       training: {epochs: 1, batch_size: 16, learning_rate: 0.003}
     axes:
       - name: trainers of 100

@@ -23,7 +23,7 @@ parts:
     title: By the prototype's rules, every update accepted
     simulation:
       run: {preset: prototype, sync: bsp}
-      data: {sharding: shared}
+      data: {partition: shared}
     axes:
       - {name: trust policy, key: run.trust, values: [none, flobc, flobc_plus]}
     measures: &measures

@@ -28,14 +28,14 @@ parts:
     axes:
       - name: data
         points:
-          - {name: iid, simulation: {data: {sharding: "iid"}}}
-          - {name: dirichlet-0.5, simulation: {data: {sharding: "dirichlet:0.5"}}}
-          - {name: label-2, simulation: {data: {sharding: "label:2"}}}
+          - {name: iid, simulation: {data: {partition: "iid"}}}
+          - {name: dirichlet-0.5, simulation: {data: {partition: "dirichlet:0.5"}}}
+          - {name: label-2, simulation: {data: {partition: "label:2"}}}
       - &attacks
         name: attack
         points:
           - name: honest-alone
-            simulation: {run: {preset: fedavg}, data: {validator_sharding: iid}, attacks: {trainers: ["absent@0.3"], validators: []}}
+            simulation: {run: {preset: fedavg}, data: {validator_partition: iid}, attacks: {trainers: ["absent@0.3"], validators: []}}
           - {name: sign_flip, worst_of: ["sign_flip:factor=1@0.3", "sign_flip:factor=3@0.3"]}
           - {name: label_flip, simulation: {attacks: {trainers: ["label_flip@0.3"]}}}
           - {name: noise, worst_of: ["gaussian:std=0.01@0.3", "gaussian:std=0.05@0.3"]}
@@ -51,9 +51,9 @@ parts:
     axes:
       - name: data
         points:
-          - {name: iid, simulation: {data: {sharding: "iid"}}}
-          - {name: dirichlet-0.5, simulation: {data: {sharding: "dirichlet:0.5"}}}
-          - {name: label-2, simulation: {data: {sharding: "label:2"}}}
+          - {name: iid, simulation: {data: {partition: "iid"}}}
+          - {name: dirichlet-0.5, simulation: {data: {partition: "dirichlet:0.5"}}}
+          - {name: label-2, simulation: {data: {partition: "label:2"}}}
       - *attacks
     measures: *measures
     charts: *charts
@@ -64,9 +64,9 @@ parts:
     axes:
       - name: data
         points:
-          - {name: iid, simulation: {data: {sharding: "iid", validator_sharding: "label:3"}}}
-          - {name: dirichlet-0.5, simulation: {data: {sharding: "dirichlet:0.5", validator_sharding: "dirichlet:0.5"}}}
-          - {name: label-2, simulation: {data: {sharding: "label:2", validator_sharding: "label:3"}}}
+          - {name: iid, simulation: {data: {partition: "iid", validator_partition: "label:3"}}}
+          - {name: dirichlet-0.5, simulation: {data: {partition: "dirichlet:0.5", validator_partition: "dirichlet:0.5"}}}
+          - {name: label-2, simulation: {data: {partition: "label:2", validator_partition: "label:3"}}}
       - *attacks
     measures: *measures
     charts: *charts
@@ -87,7 +87,7 @@ parts:
       - {kind: heat_map, title: Backdoor, measure: backdoor_success, x: rules, y: attack}
   - name: minority
     title: What the median costs three honest sites with rotated images
-    simulation: {run: {task: "fashion-mnist:rotated"}, data: {sharding: groups}}
+    simulation: {run: {task: "fashion-mnist:rotated"}, data: {partition: groups}}
     axes:
       - *aggregators
     measures: [worst_site_accuracy, settled_accuracy]

@@ -12,7 +12,7 @@ notes:
   - The model is small on purpose (650 parameters), so that the protocol is measured and not the learning.
 simulation:
   run: {task: "synthetic:examples=20000,features=64,classes=10", rounds: 2, sync: bsp}
-  data: {sharding: iid}
+  data: {partition: iid}
   speeds: {training: {lognormal: {median: 2s, sigma: 0.3}}}
 quick:
   run: {rounds: 1}

@@ -6,13 +6,13 @@ question: >
   most per round, and which one in ten minutes? Is the answer different if a third of the trainers are four times slower?
 seeds: 3
 notes:
-  - Trust is uniform, as in the published study, and the period is 40 s.
+  - Trust is uniform, as in the published study, and the round timeout is 40 s.
   - >
-    In the prototype, a bsp round always lasted a whole period. Here it closes as soon as the updates of all trainers are
-    decided, and after one period at the latest. So bsp loses no time if all trainers are equally fast.
+    In the prototype, a bsp round always lasted a whole round timeout. Here it closes as soon as the updates of all trainers are
+    decided, and after one round timeout at the latest. So bsp loses no time if all trainers are equally fast.
   - Times are virtual. Training takes 10 s on average and varies by up to a fifth. Links have a latency of 20 ms.
 simulation:
-  run: {task: "mnist:mlp", preset: paper, trainers: 6, validators: 3, rounds: 30, trust: none, period: 40s}
+  run: {task: "mnist:mlp", preset: paper, trainers: 6, validators: 3, rounds: 30, trust: none, round_timeout: 40s}
   training: {steps: 30}
   speeds: {training: 10s, variation: 20%}
 quick:

@@ -10,4 +10,4 @@ drain: {quiet_s: 2}
 system:
   task: synthetic:parameters=1000,training_ms=300,scoring_ms=50
   sync: bsp
-  period: 10s
+  round_timeout: 10s

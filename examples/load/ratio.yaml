@@ -10,4 +10,4 @@ drain: {quiet_s: 5}
 system:
   task: synthetic:parameters=5000,training_ms=2000,scoring_ms=150
   sync: bsp
-  period: 20s
+  round_timeout: 20s

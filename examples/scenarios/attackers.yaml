@@ -6,7 +6,7 @@ run:
   rounds: 15
   sync: bsp
 data:
-  sharding: dirichlet:0.5
+  partition: dirichlet:0.5
 attacks:
   trainers: ["sign_flip:factor=3@0.3"]
   validators: ["random@0.25"]

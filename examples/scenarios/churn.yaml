@@ -6,7 +6,7 @@ run:
   rounds: 20
   sync: bap
   majority_ratio: 60%
-  period: 10s
+  round_timeout: 10s
   admission: open
 churn:
   events:

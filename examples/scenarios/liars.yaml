@@ -7,7 +7,7 @@ run:
   rounds: 15
   sync: bsp
 data:
-  sharding: dirichlet:0.5
+  partition: dirichlet:0.5
 attacks:
   trainers: ["alie:z=1.5@0.3"]
   validators: ["inflation@0.15", "equivocating@0.15"]

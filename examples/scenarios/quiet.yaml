@@ -6,4 +6,4 @@ run:
   rounds: 10
   sync: bsp
 data:
-  sharding: dirichlet:0.5
+  partition: dirichlet:0.5

@@ -6,7 +6,7 @@ run:
   rounds: 15
   sync: bap
   majority_ratio: 60%
-  period: 15s
+  round_timeout: 15s
 network:
   trainers:
     latency: {lognormal: {median: 60ms, sigma: 0.8}}

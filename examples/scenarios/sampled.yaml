@@ -6,9 +6,9 @@ run:
   rounds: 20
   participation: 2%
   sync: bsp
-  period: 10s
-  min_mass: 1%
+  round_timeout: 10s
+  min_total_weight: 1%
 training:
   epochs: 5
 data:
-  sharding: iid
+  partition: iid

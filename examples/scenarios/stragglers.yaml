@@ -7,10 +7,10 @@ run:
   rounds: 15
   sync: bap
   majority_ratio: 60%
-  period: 20s
+  round_timeout: 20s
   max_staleness: 4
 data:
-  sharding: dirichlet:0.5
+  partition: dirichlet:0.5
 speeds:
   training: {lognormal: {median: 2s, sigma: 0.4}}
   variation: 20%

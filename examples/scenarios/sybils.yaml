@@ -8,7 +8,7 @@ run:
   admission: open
   max_joins: 2
 data:
-  sharding: dirichlet:0.5
+  partition: dirichlet:0.5
 churn:
   events:
     - {at: 3s, what: join, trainers: [10, 11, 12, 13, 14, 15]}

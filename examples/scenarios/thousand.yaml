@@ -6,6 +6,6 @@ run:
   rounds: 20
   sync: bsp
 data:
-  sharding: dirichlet:0.5
+  partition: dirichlet:0.5
 speeds:
   training: {lognormal: {median: 2s, sigma: 0.3}}

@@ -177,7 +177,7 @@ def get_trust_shares(state: ChainState) -> dict[bytes, float]:
 
 
 def describe_block(block: Block) -> dict[str, object]:
-    """Return a block as the JSON data that ``flobc blocks --json`` prints."""
+    """Return a block as the JSON data that ``flobc chain blocks --json`` prints."""
     header = block.header
     return {
         "height": header.height,

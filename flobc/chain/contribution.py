@@ -349,5 +349,5 @@ def build_card_section(archive: ChainReader, height: int) -> str:
     if statement.contributions:
         rows = [list_cells(item, f"`{item.trainer.hex()}`") for item in statement.contributions]
         lines += ["", MEANING, "", *(f"| {' | '.join(row)} |" for row in (TITLES, ["---"] * len(TITLES), *rows))]
-        lines += ["", f"To recompute this table from the chain, run `flobc contribution PATH --to {height}`."]
+        lines += ["", f"To recompute this table from the chain, run `flobc chain contribution PATH --to {height}`."]
     return "\n".join(lines) + "\n"

@@ -56,7 +56,7 @@ def create_invitation(
     if admission.mode != "invite":
         raise UsageError(
             f"This chain's admission is {admission.mode!r}, so it accepts no invitations; only a successor of the "
-            "chain can change that (flobc reconfiguration --help)."
+            "chain can change that (flobc reconfigure --help)."
         )
     if admission.operator != operator.public_key:
         expected = "nobody" if admission.operator is None else short_id(admission.operator)
@@ -82,7 +82,7 @@ def load_invitation(path: Path, genesis: Genesis) -> Invited:
     except OSError as error:
         raise DataError(f"Cannot read the invitation {path}: {error.strerror}; check its permissions.") from error
     if text is None:
-        raise DataError(f"There is no invitation {path}; the chain's operator makes one with: flobc invite")
+        raise DataError(f"There is no invitation {path}; the chain's operator makes one with: flobc member invite")
     try:
         invited = _read_invited(text)
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError, ProtocolError):
@@ -140,7 +140,7 @@ def find_join(genesis: Genesis, trainer: Identity, invitation: Path | None) -> J
     if invitation is None:
         raise UsageError(
             f"The key {short_id(key)} is not in the genesis, so it needs an invitation to join this chain; ask the "
-            "operator for one (flobc invite) and give its file."
+            "operator for one (flobc member invite) and give its file."
         )
     return build_join(genesis, trainer, load_invitation(invitation, genesis))
 

@@ -13,7 +13,7 @@ from flobc.chain.block_checks import read_certified_block
 from flobc.chain.contribution import build_card_section
 from flobc.chain.export import require_free, writing
 from flobc.chain.model_replay import ModelReplay, load_model
-from flobc.chain.provenance import sign_folder, write_crate
+from flobc.chain.model_signature import sign_folder
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.party_files import new_directory, require_new
 from flobc.learning.task import ExplainedTask, ExportableTask, Task, Vector
@@ -87,8 +87,6 @@ def export_folder(
     height: int | None = None,
     task: Task | None = None,
     *,
-    crate: bool = False,
-    license: str = "",
     key: Path | None = None,
 ) -> dict[str, Any]:
     """Write the model of ``height`` as a folder. Return the manifest.
@@ -98,8 +96,7 @@ def export_folder(
     and the manifest of :func:`export_model`. The model card ``README.md`` states what each trainer contributed. After
     an error, there is no incomplete folder.
 
-    With ``crate``, the folder is also an RO-Crate, with this SPDX ``license``. With ``key``, it is signed. See
-    :mod:`flobc.chain.provenance`.
+    With ``key``, the folder is signed (:mod:`flobc.chain.model_signature`).
 
     **Raises** the errors of :func:`export_model`, and UsageError if ``out`` is not empty or the key cannot be used.
     """
@@ -117,10 +114,8 @@ def export_folder(
         files = sorted(path for path in partial.rglob("*") if path.is_file())
         manifest["files"] = {str(path.relative_to(partial)): sha256(path.read_bytes()).hexdigest() for path in files}
         write_atomically(partial / "flobc.json", [json.dumps(manifest, indent=2).encode(), b"\n"])
-        if crate:
-            write_crate(partial, manifest, archive.genesis, license)
         if key is not None:
-            sign_folder(partial, out.name, manifest, key)
+            sign_folder(partial, key)
     return manifest
 
 

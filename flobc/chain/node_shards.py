@@ -30,11 +30,11 @@ class LazyShards(Sequence[Examples]):
         self,
         examples: Examples,
         shards: int,
-        sharding: str,
+        partition: str,
         seed: int,
         groups: npt.NDArray[np.str_] | None = None,
     ) -> None:
-        scheme = parse_scheme(sharding)
+        scheme = parse_scheme(partition)
         self._examples = examples
         self.scheme = scheme
         self._rows = assign_indices(examples.labels, shards, scheme, seed, groups)
@@ -117,10 +117,10 @@ class ShardAssignment:
 
     index: int
     shards: int
-    sharding: str
+    partition: str
     seed: int
     data_directory: Path | None
-    validator_sharding: str = "iid"
+    validator_partition: str = "iid"
 
 
 def load_training_shards(task: Task, assignment: ShardAssignment, count: int) -> list[Examples]:
@@ -164,17 +164,24 @@ def load_validation_shard(task: Task, assignment: ShardAssignment, trainers: int
         partitions = dataclasses.replace(assignment, shards=max(trainers, 1))
         return _get_partition(_load_partitions(task, partitions).validation, assignment.index)
     splits = _load_splits(task, assignment.data_directory, assignment.seed)
-    return _deal_validation(splits, assignment.shards, assignment.validator_sharding, assignment.seed)[assignment.index]
+    return _deal_validation(splits, assignment.shards, assignment.validator_partition, assignment.seed)[
+        assignment.index
+    ]
 
 
 def build_shards(settings: RunSettings, task: Task) -> Shards:
-    """Load the data set and divide its training and validation data by their sharding schemes.
+    """Load the data set and divide its training and validation data by their partition schemes.
 
     **Raises** DataError if the data is missing or too small for this number of nodes.
     """
     if isinstance(task, PartitionedTask):
         assignment = ShardAssignment(
-            0, settings.trainers, settings.sharding, settings.seed, settings.data_directory, settings.validator_sharding
+            0,
+            settings.trainers,
+            settings.partition,
+            settings.seed,
+            settings.data_directory,
+            settings.validator_partition,
         )
         splits = _load_partitions(task, assignment)
         return Shards(
@@ -184,17 +191,17 @@ def build_shards(settings: RunSettings, task: Task) -> Shards:
         )
     splits = _load_splits(task, settings.data_directory, settings.seed)
     return Shards(
-        _deal_training(splits, settings.trainers, settings.sharding, settings.seed),
-        _deal_validation(splits, settings.validators, settings.validator_sharding, settings.seed),
+        _deal_training(splits, settings.trainers, settings.partition, settings.seed),
+        _deal_validation(splits, settings.validators, settings.validator_partition, settings.seed),
         splits.test,
         splits.test_groups,
     )
 
 
 def _load_partitions(task: PartitionedTask, assignment: ShardAssignment) -> Splits:
-    for sharding in (assignment.sharding, assignment.validator_sharding):
-        if parse_scheme(sharding).name != "iid":
-            raise UsageError(f"This task divides its data itself, so it takes no sharding {sharding}; leave it out.")
+    for partition in (assignment.partition, assignment.validator_partition):
+        if parse_scheme(partition).name != "iid":
+            raise UsageError(f"This task divides its data itself, so it takes no partition {partition}; leave it out.")
     return task.load_partitions(find_source(assignment.data_directory, assignment.seed), assignment.shards)
 
 
@@ -214,24 +221,25 @@ def find_source(directory: Path | None, seed: int) -> DataSource:
 
 def _load_dealt_training(task: Task, assignment: ShardAssignment) -> LazyShards:
     splits = _load_splits(task, assignment.data_directory, assignment.seed)
-    return _deal_training(splits, assignment.shards, assignment.sharding, assignment.seed)
+    return _deal_training(splits, assignment.shards, assignment.partition, assignment.seed)
 
 
-def _deal_training(splits: Splits, shards: int, sharding: str, seed: int) -> LazyShards:
-    return LazyShards(splits.train, shards, sharding, derive_seed(seed, "train shards"), splits.groups)
+def _deal_training(splits: Splits, shards: int, partition: str, seed: int) -> LazyShards:
+    return LazyShards(splits.train, shards, partition, derive_seed(seed, "train shards"), splits.groups)
 
 
-def _deal_validation(splits: Splits, shards: int, sharding: str, seed: int) -> LazyShards:
+def _deal_validation(splits: Splits, shards: int, partition: str, seed: int) -> LazyShards:
     groups = splits.validation_groups
     count = 0 if groups is None else len(np.unique(groups))
-    if sharding == "groups" and count < shards:
+    if partition == "groups" and count < shards:
         raise UsageError(
-            f"With --validator-sharding groups, each of the {shards} validators needs a group, but the validation data "
-            f"has {count}; use fewer validators, --partition-by for a table, or validation_groups in your own Splits."
+            f"With --validator-partition groups, each of the {shards} validators needs a group, but the validation "
+            f"data has {count}; use fewer validators, --partition-by for a table, or validation_groups in your own "
+            "Splits."
         )
     try:
-        return LazyShards(splits.validation, shards, sharding, derive_seed(seed, "validation shards"), groups)
+        return LazyShards(splits.validation, shards, partition, derive_seed(seed, "validation shards"), groups)
     except UsageError as error:
-        if sharding == "iid":
+        if partition == "iid":
             raise
-        raise UsageError(f"--validator-sharding {sharding} does not fit the validation data: {error}") from error
+        raise UsageError(f"--validator-partition {partition} does not fit the validation data: {error}") from error

@@ -153,8 +153,8 @@ def save_message(path: Path, message: Plan | Approve) -> None:
 
 
 _MADE_BY: dict[type, tuple[str, str]] = {
-    Plan: ("plan", "flobc reconfiguration propose"),
-    Approve: ("approval", "flobc reconfiguration approve"),
+    Plan: ("plan", "flobc reconfigure propose"),
+    Approve: ("approval", "flobc reconfigure approve"),
 }
 
 

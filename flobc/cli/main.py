@@ -4,7 +4,7 @@
 code  meaning
 ====  ===========================================================================
 0     done
-1     flobc doctor found a problem, flobc archive came too late, or cells of an experiment failed
+1     flobc doctor found a problem, flobc chain archive came too late, or trials of an experiment failed
 2     the request cannot be carried out: stderr says why and what to do
 3     verification failed, or could not check everything that was requested
 4     the chain stopped, or a node broke a rule of the protocol
@@ -26,9 +26,11 @@ from dataclasses import dataclass
 from types import FrameType
 from typing import TextIO
 
-from flobc.cli.commands import build_parser
+import click
+from click.shell_completion import shell_complete
+
 from flobc.cli.output import show_text
-from flobc.cli.parser import parse
+from flobc.cli.program import COMPLETION_VARIABLE, program
 from flobc.errors import FlobcError, IncompleteError, UsageError, VerificationError, describe_origin, find_own_code
 
 EXIT_USAGE = 2
@@ -128,11 +130,8 @@ def spare_collector() -> None:
 def carry_out(arguments: Sequence[str], stop: Stop) -> int:
     """Parse and execute a command line; turn errors into one sentence and an exit code."""
     try:
-        parsed = parse(build_parser(), arguments)
-        code: int = parsed.run(parsed)
+        code = invoke(arguments)
         sys.stdout.flush()
-    except SystemExit as leave:  # argparse, after --help or --version
-        return int(leave.code or 0)
     except KeyboardInterrupt:
         return stop.exit_code
     except BrokenPipeError:
@@ -141,7 +140,8 @@ def carry_out(arguments: Sequence[str], stop: Stop) -> int:
     except UsageError as error:
         return complain(str(error), EXIT_USAGE)
     except VerificationError as error:
-        return complain(f"{error}{'' if isinstance(error, IncompleteError) else RESTORE}", EXIT_VERIFICATION)
+        has_advice = isinstance(error, IncompleteError) or "restore" in str(error)
+        return complain(f"{error}{'' if has_advice else RESTORE}", EXIT_VERIFICATION)
     except FlobcError as error:
         return complain(str(error), EXIT_STOPPED)
     except Exception as error:
@@ -151,6 +151,22 @@ def carry_out(arguments: Sequence[str], stop: Stop) -> int:
             return complain(describe_os_error(error), EXIT_USAGE)
         raise  # a bug in flobc: show the traceback
     return code
+
+
+def invoke(arguments: Sequence[str]) -> int:
+    """Execute a command line, or answer the shell's request for completions. Return the exit code."""
+    instruction = os.environ.get(COMPLETION_VARIABLE)
+    if instruction:
+        return shell_complete(program, {}, "flobc", COMPLETION_VARIABLE, instruction)
+    # Not ``program.main``, which would turn Ctrl-C and a closed pipe into exit code 1.
+    try:
+        with program.make_context("flobc", list(arguments)) as context:
+            program.invoke(context)
+    except click.exceptions.Exit as exit_:  # after --help, or from a command that has a code of its own
+        return exit_.exit_code
+    except click.UsageError as error:
+        raise UsageError(f"{error.format_message()} See: flobc --help") from None
+    return 0
 
 
 def complain(sentence: str, code: int) -> int:
@@ -163,8 +179,8 @@ def describe_os_error(error: OSError) -> str:
     """Return the operating system's error as a sentence."""
     where = "" if error.filename is None else f" {error.filename}"
     if error.errno == errno.ENOSPC:
-        room = f" for{where}" if where else ""
-        return f"No space left{room}; free some and repeat the command. Finished rounds are kept."
+        target = f" for{where}" if where else ""
+        return f"No space left{target}; free some and repeat the command. Finished rounds are kept."
     return f"Cannot use{where}: {error.strerror or error}; check the path, its permissions and the free space."
 
 

@@ -7,7 +7,6 @@ import json
 import math
 import os
 import sys
-from argparse import Namespace
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -22,10 +21,11 @@ Steps = Callable[[int, int], None]
 
 
 @dataclass(frozen=True)
-class Talk:
-    """Prints messages for the user on stderr. With ``quiet``, it prints nothing."""
+class Console:
+    """Prints results on stdout, as JSON if ``json`` is set, and messages on stderr, unless ``quiet`` is set."""
 
     quiet: bool = False
+    json: bool = False
 
     def say(self, sentence: str) -> None:
         """Print a message."""
@@ -36,6 +36,31 @@ class Talk:
         """Print a warning."""
         self.say(f"warning: {sentence}")
 
+    def answer(
+        self,
+        data: Mapping[str, object],
+        shown: str | Fields | None = None,
+        table: Table | None = None,
+        hint: str = "",
+    ) -> None:
+        """Print a command's result and a ``hint`` about the next step.
+
+        With ``--json``, this prints ``data`` as one JSON object on one line. Otherwise it prints ``shown`` (a text, or
+        pairs of names and values) and ``table``. If both are missing, it prints the fields of ``data``.
+        """
+        if self.json:
+            print(json.dumps(data, allow_nan=False), flush=True)
+        elif isinstance(shown, str):
+            print(shown, flush=True)
+        elif shown is not None or table is None:
+            print_fields(describe_fields(data) if shown is None else shown)
+        if table is not None and not self.json:
+            if shown is not None:
+                print()
+            print_table(*table)
+        if hint:
+            self.say(hint)
+
 
 def require_packages(what: str, extra: str, *modules: str) -> None:
     """Check that optional packages are installed. **Raises** UsageError."""
@@ -43,33 +68,6 @@ def require_packages(what: str, extra: str, *modules: str) -> None:
     if missing:
         names = ", ".join(missing)
         raise UsageError(f"{what} needs {names}; install it with: pip install 'flobc[{extra}]'")
-
-
-def answer(
-    arguments: Namespace,
-    data: Mapping[str, object],
-    shown: str | Fields | None = None,
-    table: Table | None = None,
-    hint: str = "",
-) -> int:
-    """Print a command's result and a ``hint`` about the next step, and return the exit code 0.
-
-    With ``--json``, this prints ``data`` as one JSON object on one line. Otherwise it prints ``shown`` (a text, or
-    pairs of names and values) and ``table``. If both are missing, it prints the fields of ``data``.
-    """
-    if arguments.json:
-        print(json.dumps(data, allow_nan=False), flush=True)
-    elif isinstance(shown, str):
-        print(shown, flush=True)
-    elif shown is not None or table is None:
-        print_fields(describe_fields(data) if shown is None else shown)
-    if table is not None and not arguments.json:
-        if shown is not None:
-            print()
-        print_table(*table)
-    if hint:
-        Talk(arguments.quiet).say(hint)
-    return 0
 
 
 def describe_fields(data: Mapping[str, object]) -> Fields:
@@ -160,17 +158,17 @@ def is_plain(stream: TextIO | None = None) -> bool:
 
 
 @contextmanager
-def show_steps(name: str, talk: Talk) -> Iterator[Steps | None]:
+def show_steps(name: str, console: Console) -> Iterator[Steps | None]:
     """Yield a function that updates a progress bar: its arguments are the finished and the total number of steps.
 
     Yield None if no bar can be shown.
     """
-    if talk.quiet or is_plain():
+    if console.quiet or is_plain():
         yield None
         return
-    from rich.console import Console  # noqa: PLC0415 - only where there is a terminal
+    from rich.console import Console as Terminal  # noqa: PLC0415 - only where there is a terminal
     from rich.progress import Progress  # noqa: PLC0415
 
-    with Progress(console=Console(stderr=True), transient=True) as bars:
+    with Progress(console=Terminal(stderr=True), transient=True) as bars:
         bar = bars.add_task(name, total=None)
         yield lambda done, total: bars.update(bar, completed=done, total=total)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from argparse import Namespace
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -12,7 +11,8 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
-from rich.console import Console, Group
+from rich.console import Console as Terminal
+from rich.console import Group
 from rich.live import Live
 from rich.progress import (
     BarColumn,
@@ -28,7 +28,7 @@ from rich.table import Table
 from rich.text import Text
 
 from flobc.chain.callbacks import BACKSTOPS, Observer, RoundReport, TestReport, TrainerReport, list_curves
-from flobc.cli.output import BLOCK_TITLES, Talk, answer, describe_row, is_plain, show_share, show_text
+from flobc.cli.output import BLOCK_TITLES, Console, describe_row, is_plain, show_share, show_text
 from flobc.config.run_settings import RunSettings
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import short_id
@@ -43,8 +43,8 @@ TRAINER_TITLES = ("trainer", "key", "trust", "weight", "score", "outcome", "atta
 class PlainProgress(Observer):
     """Prints one line per round on stderr, after its model is tested."""
 
-    def __init__(self, talk: Talk, opening: str) -> None:
-        self._talk = talk
+    def __init__(self, console: Console, opening: str) -> None:
+        self._console = console
         self._opening = opening
         self._notes: Sequence[str] = ()
         self._report: RoundReport | None = None
@@ -55,11 +55,11 @@ class PlainProgress(Observer):
 
     def on_start(self, state: ChainState, rounds: int, warning: str | None) -> None:
         """Print the settings of the run, and a warning if there is one."""
-        self._talk.say(self._opening)
+        self._console.say(self._opening)
         for note in self._notes:
-            self._talk.say(f"  {note}")
+            self._console.say(f"  {note}")
         if warning:
-            self._talk.warn(warning)
+            self._console.warn(warning)
 
     def on_round(self, report: RoundReport) -> None:
         """Keep a round until its model is tested."""
@@ -73,7 +73,7 @@ class PlainProgress(Observer):
 
     def _flush(self, test: TestReport | None) -> None:
         if self._report:
-            self._talk.say(describe_round(self._report, test))
+            self._console.say(describe_round(self._report, test))
         self._report = None
 
 
@@ -111,15 +111,15 @@ def describe_opening(settings: RunSettings, kept: str, moved: Path | None, what:
 class CellWatcher:
     """Prints one line per finished cell. With ``bars`` it moves a bar instead, and prints failed cells only."""
 
-    def __init__(self, talk: Talk, bars: Progress | None = None) -> None:
-        self._talk = talk
+    def __init__(self, console: Console, bars: Progress | None = None) -> None:
+        self._console = console
         self._bars = bars
         self._done = self._missing = 0
 
     def on_start(self, cells: int, missing: int) -> None:
         """Print the number of cells."""
         self._missing = missing
-        self._talk.say(f"{show_count(cells, 'cell')}, {missing} of them to compute")
+        self._console.say(f"{show_count(cells, 'cell')}, {missing} of them to compute")
         if self._bars is not None:
             self._bars.add_task("cells", total=missing)
 
@@ -132,11 +132,11 @@ class CellWatcher:
             self._bars.update(self._bars.task_ids[0], advance=1, description=name)
         if self._bars is None or has_failed:
             ended = f"FAILED: {finished.reason}" if has_failed else f"{finished.seconds:.1f} s"
-            self._talk.say(f"{self._done}/{self._missing}  {name}  {ended}")
+            self._console.say(f"{self._done}/{self._missing}  {name}  {ended}")
 
 
 def answer_end(
-    arguments: Namespace, settings: RunSettings, seconds: float, values: dict[str, Any], **shown: object
+    console: Console, settings: RunSettings, seconds: float, values: dict[str, Any], **shown: object
 ) -> None:
     """Print the summary of a verified run or simulation.
 
@@ -154,7 +154,7 @@ def answer_end(
         **{name.replace("_", " "): value for name, value in shown.items()},
     }
     description = {"seconds": round(seconds, 3), "verified": True, "seed": settings.seed, "task": settings.task}
-    answer(arguments, values | description, fields.items())
+    console.answer(values | description, fields.items())
 
 
 MAX_ROWS = 20
@@ -171,27 +171,27 @@ PLAIN_BARS = "_.-~=+*#"
 
 
 @dataclass(frozen=True)
-class TalkAbove(Talk):
+class LiveConsole(Console):
     """Prints messages above a live display on the same terminal."""
 
-    console: Console = field(default_factory=lambda: Console(stderr=True))
+    terminal: Terminal = field(default_factory=lambda: Terminal(stderr=True))
 
     def say(self, sentence: str) -> None:
         """Print a message."""
-        self.console.print(show_text(sentence), highlight=False, markup=False, soft_wrap=True)
+        self.terminal.print(show_text(sentence), highlight=False, markup=False, soft_wrap=True)
 
 
 class LiveProgress(PlainProgress):
     """Prints a line per finished round. The context manager ``shown`` adds live bars and a table of trainers below."""
 
     def __init__(self, opening: str) -> None:
-        talk = TalkAbove()
-        super().__init__(talk, opening)
+        console = LiveConsole()
+        super().__init__(console, opening)
         columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
-        self._bars = Progress(*columns, console=talk.console)
+        self._bars = Progress(*columns, console=console.terminal)
         self._rounds = self._bars.add_task("rounds", total=None)
         self._updates = self._bars.add_task("updates of this round", total=None)
-        self.shown = Live(self._bars, console=talk.console, transient=True, refresh_per_second=8)
+        self.shown = Live(self._bars, console=console.terminal, transient=True, refresh_per_second=8)
 
     def on_start(self, state: ChainState, rounds: int, warning: str | None) -> None:
         """Set the length of the bar."""
@@ -226,15 +226,15 @@ def build_table(trainers: tuple[TrainerReport, ...]) -> Table:
     return table
 
 
-def build_progress(talk: Talk, opening: str) -> tuple[Observer, AbstractContextManager[object]]:
+def build_progress(console: Console, opening: str) -> tuple[Observer, AbstractContextManager[object]]:
     """Return an observer that prints a run's progress, and a context manager in which the run must execute.
 
     ``opening`` is the first line that the observer prints.
     """
-    if talk.quiet:
+    if console.quiet:
         return Observer(), nullcontext()
     if is_plain():
-        return PlainProgress(talk, opening), nullcontext()
+        return PlainProgress(console, opening), nullcontext()
     live = LiveProgress(opening)
     return live, live.shown
 
@@ -248,27 +248,27 @@ class RateColumn(ProgressColumn):
 
 
 @contextmanager
-def open_watcher(talk: Talk) -> Iterator[CellWatcher]:
+def open_watcher(console: Console) -> Iterator[CellWatcher]:
     """Yield a watcher that shows an experiment's progress: a bar on a terminal, otherwise plain lines."""
-    if talk.quiet or is_plain():
-        yield CellWatcher(talk)
+    if console.quiet or is_plain():
+        yield CellWatcher(console)
         return
-    above = TalkAbove()
+    above = LiveConsole()
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), RateColumn(), TimeRemainingColumn())
-    with Progress(*columns, console=above.console, speed_estimate_period=600.0) as bars:
+    with Progress(*columns, console=above.terminal, speed_estimate_period=600.0) as bars:
         yield CellWatcher(above, bars)
 
 
 class LiveWatch:
     """Live display of a chain's newest blocks; a context manager. The last picture stays on the terminal."""
 
-    def __init__(self, console: Console | None = None) -> None:
-        self._console = console or Console()
-        self._bars = PLAIN_BARS if self._console.options.ascii_only else BARS
+    def __init__(self, terminal: Terminal | None = None) -> None:
+        self._terminal = terminal or Terminal()
+        self._bars = PLAIN_BARS if self._terminal.options.ascii_only else BARS
         self._blocks: deque[dict[str, Any]] = deque(maxlen=WINDOW)
         self._seen_s: deque[float] = deque(maxlen=WINDOW)
         self._tests: dict[str, list[tuple[int, float]]] = {}
-        self._live = Live(console=self._console, get_renderable=self.draw, refresh_per_second=2)
+        self._live = Live(console=self._terminal, get_renderable=self.draw, refresh_per_second=2)
 
     def __enter__(self) -> LiveWatch:
         self._live.start()

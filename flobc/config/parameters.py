@@ -26,6 +26,7 @@ TRAINING = "local training"
 FEDERATION = "federation"
 _SHARE = "_ppm"
 _DURATION = "_ms"
+_NORM_BITS = 24
 _PLACES = {"micro": 6, "pico": 12}
 _OPTIMIZER_OPTIONS = {
     **dict.fromkeys(("server_learning_rate", "server_momentum"), OPTIMIZERS[1:]),
@@ -34,7 +35,7 @@ _OPTIMIZER_OPTIONS = {
 """The server optimisers that use each hyperparameter."""
 _DEPENDENT_OPTIONS: dict[str, dict[str, tuple[str, ...]]] = {
     "scoring": {
-        **dict.fromkeys(("score_metric", "score_step", "loss_floor", "probe_shift", "norm_cap"), ("alone",)),
+        **dict.fromkeys(("score_metric", "score_step", "loss_floor", "score_scale", "norm_cap"), ("alone",)),
         **dict.fromkeys(("lone_validator", "max_regression"), ("joint",)),
         "accept_tolerance": ("joint", "alone"),
     },
@@ -66,6 +67,16 @@ class Parameter:
     def flag(self) -> str:
         """The command-line option."""
         return "--" + self.name.replace("_", "-")
+
+    @property
+    def is_switch(self) -> bool:
+        """Whether the parameter is true or false. On the command line, it is then ``--name`` or ``--no-name``."""
+        return self.kind.choices == value_types.SWITCH_WORDS
+
+    @property
+    def flags(self) -> tuple[str, ...]:
+        """All spellings of the command-line option."""
+        return (self.flag, f"--no-{self.flag.removeprefix('--')}") if self.is_switch else (self.flag,)
 
     @property
     def is_of_chain(self) -> bool:
@@ -117,10 +128,16 @@ def build_kind(item: dataclasses.Field[Any]) -> ValueType:
     if item.metadata.get("kind"):
         kind: ValueType = item.metadata["kind"]
         return kind
+    if declared.unit == "switch":
+        return value_types.switch(*declared.choices)
+    if declared.unit == "halvings":
+        return value_types.halvings(maximum)
+    if declared.unit == "norm":
+        return value_types.binary_fraction(_NORM_BITS, maximum)
     if declared.choices:
         return value_types.choice(*declared.choices)
     if of is bool:
-        return value_types.truth()
+        return value_types.switch(True, False)
     if of is float:
         return value_types.number(declared.minimum, above=declared.above)
     if declared.unit == "share" or item.name.endswith(_SHARE):
@@ -142,7 +159,7 @@ def list_parameters(holder: type[Any], path: str, group: str) -> Iterator[Parame
             yield from list_parameters(TrainSettings, "training.", TRAINING)
         elif "declared" not in notes and "group" in notes:
             yield from list_parameters(item.default_factory, f"{path}{item.name}.", f"chain: {notes['group']}")  # type: ignore[arg-type]
-        elif "declared" in notes:
+        elif "declared" in notes and notes["declared"].is_option:
             yield Parameter(
                 notes["declared"].name or item.name.removesuffix(_SHARE).removesuffix(_DURATION),
                 path + item.name,
@@ -171,7 +188,7 @@ def read_values(values: Mapping[str, Any], others: Iterable[str] = ()) -> Given:
     for name in values:
         if name not in PARAMETERS:
             near = suggest(name, [*PARAMETERS, *others])
-            raise UsageError(f"There is no parameter {name!r}{near} `flobc run --help` lists all parameters.")
+            raise UsageError(f"There is no parameter {name!r}{near} `flobc run --help-all` lists all parameters.")
     return {name: PARAMETERS[name].read(value) for name, value in values.items() if value is not None}
 
 
@@ -192,7 +209,7 @@ def _choose_optimizer(given: Given, task: object) -> Given:
     With differential privacy there is none, because the learning rate and its schedule were chosen without one. A
     Flower app brings its own.
     """
-    if given.get("dp_epsilon") or given.get("dp_noise"):
+    if given.get("dp_epsilon") or given.get("dp_noise_multiplier"):
         return {"server_optimizer": "none"}
     if task is None and given.get("task", "").startswith("flower:"):
         from flobc.learning.tasks import get_task  # noqa: PLC0415 - loads the app and its libraries

@@ -65,10 +65,10 @@ def _choose_rate(settings: RunSettings) -> dict[str, Any]:
 
 def _require_separate_examples(settings: RunSettings) -> None:
     """Check that each example affects the updates of one trainer only. **Raises** UsageError."""
-    if settings.sharding == "shared":
+    if settings.partition == "shared":
         raise UsageError(
             "With differential privacy, trainers cannot share their examples, because each of them would reveal a part "
-            "of every example; choose another --sharding."
+            "of every example; choose another --partition."
         )
     kind, _, rest = settings.task.partition(":")
     if kind == PREFIX and not parse_data_name(rest).schema:
@@ -110,7 +110,7 @@ def require_rounds(given: Mapping[str, Any]) -> None:
 
     **Raises** UsageError.
     """
-    if "dp_epsilon" in given and not {"rounds", "dp_noise"} & set(given):
+    if "dp_epsilon" in given and not {"rounds", "dp_noise_multiplier"} & set(given):
         raise UsageError(
             "--dp-epsilon needs --rounds, because the noise depends on the number of rounds for which the budget must "
             "last."

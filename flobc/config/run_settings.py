@@ -78,7 +78,7 @@ class RunSettings:
     task: str = _set(
         _RUN,
         "digits",
-        "a task that flobc tasks lists, or your own as package.module:object",
+        "a shipped task (flobc list tasks), or your own as mine.py or package.module:object",
         text("a task", metavar="TASK"),
     )
     trainers: int = _set(
@@ -116,17 +116,17 @@ class RunSettings:
     dp_epsilon: float = _set(
         "chain: differential privacy",
         0.0,
-        "privacy budget of each trainer; it chooses dp_noise so that the budget lasts for all rounds; 0: no budget",
+        "privacy budget of each trainer; the noise is chosen so that the budget lasts for all rounds; 0: no budget",
         node=True,
     )
-    sharding: str = _set(
+    partition: str = _set(
         _DATA,
         "iid",
         "how to split the training data: iid, shared (each trainer gets all), dirichlet:0.5, label:2, quantity:0.5 or "
         "groups (whole groups, see --partition-by)",
         text("a scheme", _check_scheme, metavar="SCHEME"),
     )
-    validator_sharding: str = _set(
+    validator_partition: str = _set(
         _DATA,
         "iid",
         "how to split the validation data among the validators, by the same schemes; groups: each holds whole sites",
@@ -252,7 +252,7 @@ def build_default() -> RunSettings:
     params = ChainParams(
         sync=SyncParams(scheme="bsp"),
         trust=TrustParams(policy="penalty"),
-        weights=WeightParams(weight_by="examples", max_share_ppm=PPM),
+        weights=WeightParams(weight_by="examples", max_weight_ppm=PPM),
         scoring=ScoringParams(mode="joint", accept_tolerance=0),
         aggregation=AggregationParams(norm_factor_ppm=4 * PPM),
         optimizer=DEFAULT_OPTIMIZERS["nesterov"],
@@ -271,7 +271,7 @@ def build_fedavg() -> RunSettings:
     params = ChainParams(
         sync=SyncParams(scheme="bsp"),
         trust=TrustParams(policy="none"),
-        weights=WeightParams(weight_by="examples", claims_share_ppm=PPM, min_mass_ppm=0, max_share_ppm=PPM),
+        weights=WeightParams(weight_by="examples", claims_share_ppm=PPM, min_total_weight_ppm=0, max_weight_ppm=PPM),
         scoring=ScoringParams(mode="none", accept_tolerance=0),
         aggregation=AggregationParams(norm_factor_ppm=0),
         codec="float32",
@@ -297,7 +297,7 @@ def build_paper() -> RunSettings:
         params=ChainParams(
             sync=SyncParams(scheme="bsp"), scoring=ScoringParams(probe_shift=0, accept_tolerance=30_000)
         ),
-        sharding="shared",
+        partition="shared",
         training={"steps": 250},
     )
 
@@ -307,22 +307,22 @@ def build_prototype() -> RunSettings:
 
     Late updates count at full weight, however late they are. Weights are not renormalised. Updates are accepted with
     any score and any norm. Scores are accuracies. Each update changes its trainer's trust. Barriers occur only at the
-    end of a period.
+    end of a round timeout.
 
     **Source**: FLoBC, arXiv 2112.11873, and its published code.
     """
     params = ChainParams(
         sync=SyncParams(
             scheme="bap",
-            period_ms=60_000,
+            round_timeout_ms=60_000,
             majority_ratio_ppm=PPM,
-            quota=3,
+            max_updates_per_round=3,
             max_staleness=UNBOUNDED_STALENESS,
             late_at_full_weight=True,
-            barrier_only_at_period=True,
+            barrier_only_at_timeout=True,
         ),
         trust=TrustParams(policy="flobc"),
-        weights=WeightParams(min_mass_ppm=PPM, max_share_ppm=PPM),
+        weights=WeightParams(min_total_weight_ppm=PPM, max_weight_ppm=PPM),
         scoring=ScoringParams(metric="accuracy", score_step=1, accept_tolerance=PPM, probe_shift=0),
         aggregation=AggregationParams(norm_factor_ppm=0),
         codec="float32",

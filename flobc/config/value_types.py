@@ -187,10 +187,43 @@ def choice(*names: str) -> ValueType:
     return ValueType("|".join(names), f"one of {', '.join(names)}", parse, choices=names)
 
 
-def truth() -> ValueType:
-    """Return the kind for ``true`` and ``false``."""
-    words = ("false", "true")
-    return ValueType("true|false", "true or false", lambda given: bool(words.index(given)), words.__getitem__, words)
+SWITCH_WORDS = ("true", "false")
+
+
+def switch(on: object, off: object) -> ValueType:
+    """Return the kind for ``true`` and ``false``, which stand for the values ``on`` and ``off``."""
+    values = (on, off)
+    return ValueType(
+        "true|false",
+        "true or false",
+        lambda given: values[SWITCH_WORDS.index(given)],
+        lambda value: SWITCH_WORDS[values.index(value)],
+        SWITCH_WORDS,
+    )
+
+
+def halvings(maximum: int) -> ValueType:
+    """Return the kind for the factors 1, 0.5, 0.25 and so on. Values are the number of halvings, up to ``maximum``."""
+    factors = [2.0**-count for count in range(maximum + 1)]
+    return ValueType(
+        "X",
+        f"1, 0.5, 0.25 or a further half, down to 2^-{maximum}",
+        lambda given: factors.index(float(given)),
+        lambda count: f"{Decimal(factors[count]):f}",
+    )
+
+
+def binary_fraction(bits: int, maximum: int) -> ValueType:
+    """Return the kind for decimal numbers that are stored as whole numbers of 2^-``bits``, up to ``maximum``.
+
+    A number is rounded up, so that only 0 is stored as 0, which often means "no limit".
+    """
+    numbers = number(0, maximum >> bits)
+    return replace(
+        numbers,
+        parse=lambda given: math.ceil(math.ldexp(numbers.parse(given), bits)),
+        show=lambda value: repr(math.ldexp(value, -bits)).removesuffix(".0"),
+    )
 
 
 def text(expected: str, check: Callable[[str], object] = len, *, metavar: str = "TEXT") -> ValueType:

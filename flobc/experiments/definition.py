@@ -12,7 +12,7 @@ from typing import Any
 
 import flobc
 from flobc.config.parameters import PARAMETERS
-from flobc.config.value_types import ValueType, choice, number, text, truth, whole
+from flobc.config.value_types import ValueType, choice, number, switch, text, whole
 from flobc.config.yaml_fields import custom, key, keys, listed, read_plain, read_record, sections
 from flobc.config.yaml_loader import Node, SourceFile, list_items, load_text, nest, parse_document, require_tree
 from flobc.did_you_mean import suggest
@@ -126,7 +126,7 @@ class Part:
     """Test accuracy in percent that ``target_round`` and ``target_s`` refer to."""
     baseline: tuple[tuple[str, str], ...] = custom(_read_choices, ())
     """The points with which ``rounds_to_baseline`` compares a cell. On all other axes, it keeps the cell's points."""
-    fixed_time: bool = key(truth(), False)
+    fixed_time: bool = key(switch(True, False), False)
     """Whether every simulation is meant to run until its ``time_limit``. If not, reaching the limit is a failure."""
     simulation: Node | None = tree()
     axes: tuple[Axis, ...] = sections(Axis)

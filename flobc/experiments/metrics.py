@@ -365,7 +365,7 @@ def measure_central(simulation: SimulationSpec, task: Task, *, keeps: bool) -> R
     settings = simulation.settings
     federation = build_federation(simulation, task)
     shards = build_shards(settings, task)
-    alike = settings.sharding == "shared"
+    alike = settings.partition == "shared"
     examples = concatenate([shards.trainers[index] for index in range(1 if alike else settings.trainers)])
     vector = task.initial_vector(derive_seed(settings.seed, "model"))
     tests = []

@@ -204,7 +204,7 @@ class CellStore:
     def __init__(self, directory: Path, text: str) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         if not (directory / SOURCE).is_file() and any(directory.iterdir()):
-            raise UsageError(f"{directory} is not empty and holds no experiment; choose another --output.")
+            raise UsageError(f"{directory} is not empty and holds no experiment; choose another --out.")
         self.directory = directory
         write_atomically(directory / SOURCE, [text.encode()])
         (directory / CELLS).mkdir(exist_ok=True)

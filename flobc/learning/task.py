@@ -189,8 +189,8 @@ class Splits:
     """Disjoint parts of a data set.
 
     Trainers learn from ``train``, and validators score updates on ``validation``. ``test`` only measures the accuracy
-    that people see. ``groups`` names the group of each training example, such as its hospital, for the sharding scheme
-    ``groups``. ``validation_groups`` does the same for ``--validator-sharding groups``, and ``test_groups`` for the
+    that people see. ``groups`` names the group of each training example, such as its hospital, for the partition scheme
+    ``groups``. ``validation_groups`` does the same for ``--validator-partition groups``, and ``test_groups`` for the
     accuracy at each site. **Shapes**: (N,) each, for the N examples of that part.
     """
 

@@ -87,7 +87,7 @@ def build_optimizer(params: OptimizerParams) -> OptimizerSpec:
 def build_rule(params: AggregationParams, num_updates: int) -> RuleSpec:
     """Return the aggregation rule for a round that uses ``num_updates`` updates."""
     byzantine = params.byzantine_ppm * num_updates // PPM
-    return RuleSpec(params.rule, trim_ppm=params.trim_ppm, byzantine=byzantine, selected=params.selected)
+    return RuleSpec(params.rule, trim_ppm=params.trim_ppm, byzantine=byzantine, selected=params.krum_m)
 
 
 def get_used(body: Body) -> list[tuple[Decision, UpdateHeader]]:

@@ -31,7 +31,7 @@ def compute_updates_window_s(sync: SyncParams) -> float | None:
     stale_rounds = 0 if sync.scheme == "bsp" and not sync.late_at_full_weight else sync.max_staleness
     if stale_rounds >= UNBOUNDED_STALENESS:
         return None
-    return (stale_rounds + 1 + LINGERING_ROUNDS) * LONGEST_ROUND_PERIODS * sync.period_ms / 1000
+    return (stale_rounds + 1 + LINGERING_ROUNDS) * LONGEST_ROUND_PERIODS * sync.round_timeout_ms / 1000
 
 
 class Prunable(Protocol):

@@ -274,7 +274,7 @@ def compare_heads(
             "problem",
             "heads",
             f"the ledgers disagree on block {common}: {told}; find the wrong store and rebuild it.",
-            "flobc ledger rebuild --help",
+            "flobc ops rebuild-ledger --help",
         )
         return
     for address, height in heights.items():

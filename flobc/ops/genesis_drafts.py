@@ -72,7 +72,7 @@ def add_member(draft: Draft, role: Role, key: bytes) -> Draft:
     except RemoteProtocolError as error:
         raise UsageError(
             f"{key.hex()} is not a valid key: expected {error.expected}, found {error.found}; create one with: "
-            "flobc keys new FILE"
+            "flobc member keygen FILE"
         ) from error
     if role == "operator":
         return _set_operator(draft, key)
@@ -127,7 +127,7 @@ def seal_draft(draft: Draft, root: Path) -> Genesis:
 
 FORMAT = "flobc-genesis-draft"
 VERSION = 1
-AGREED = ("task", "seed", "sharding", "validator_sharding", "training", "chunk_size", "preset", "dp_epsilon")
+AGREED = ("task", "seed", "partition", "validator_partition", "training", "chunk_size", "preset", "dp_epsilon")
 """Settings that are the same for all parties. Each party chooses the other settings for itself."""
 _MAX_BYTES = 1 << 26
 
@@ -256,9 +256,9 @@ def describe_beginning(beginning: GenesisSummary) -> dict[str, object]:
         "operator": None if operator is None else operator.hex(),
         "max_trainers": params.admission.max_trainers,
         "sync": params.sync.scheme,
-        "period_ms": params.sync.period_ms,
+        "round_timeout_ms": params.sync.round_timeout_ms,
         "max_staleness": params.sync.max_staleness,
-        "quota": params.sync.quota,
+        "max_updates_per_round": params.sync.max_updates_per_round,
         "trust": params.trust.policy,
         "aggregator": params.aggregation.rule,
         "codec": params.codec,

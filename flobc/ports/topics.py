@@ -102,7 +102,7 @@ def require_same_topic(name: str, known: bytes, actual: bytes, *, forgets: bool)
     if not forgets:
         raise DataError(
             f"The topic {name} was deleted and made again since this node last read it, so earlier records are "
-            "missing; restore the topic, or continue with a successor of the chain (flobc reconfiguration --help)."
+            "missing; restore the topic, or continue with a successor of the chain (flobc reconfigure --help)."
         )
     logger.warning("The topic %s was deleted and made again; reading the new one from its first record.", name)
     return False

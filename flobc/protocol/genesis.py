@@ -252,7 +252,7 @@ def validate_admission(params: ChainParams, members: int) -> None:
         return
     if not members:
         raise UsageError("An allowlist without trainers would admit nobody; name at least one trainer.")
-    maximum = members * (1 if sync.scheme == "bsp" else sync.quota)
+    maximum = members * (1 if sync.scheme == "bsp" else sync.max_updates_per_round)
     if sync.min_updates > maximum:
         raise UsageError(
             f"No round would ever close: sync.min_updates is {sync.min_updates}, but {members} trainers publish at "

@@ -22,9 +22,16 @@ class Declaration:
     - ``name``: the name shown to users. If it is empty, they see the field's name without the unit.
     - ``minimum``, ``maximum``: the smallest and the largest allowed value. If ``above`` is set, ``minimum`` itself is
       not allowed.
-    - ``unit``: the unit of the value. ``share`` means that the value is in 1e-6 of a whole. ``heights`` means that the
-      value is a number of blocks and can be unlimited. ``micro`` and ``pico`` mean that users write a decimal number,
-      and that the value is in units of 1e-6 or 1e-12. Leave it empty for fields that end in ``_ppm`` or ``_ms``.
+    - ``unit``: how the stored value relates to what users write. The protocol stores whole numbers, because it has no
+      floats. Leave it empty for fields that end in ``_ppm`` or ``_ms``.
+
+      - ``share``: a percentage, stored in 1e-6 of a whole.
+      - ``heights``: a number of blocks, or ``unbounded``.
+      - ``micro``, ``pico``, ``norm``: a decimal number, stored in units of 1e-6, 1e-12 or 2^-24.
+      - ``halvings``: a factor 2^-n, stored as n.
+      - ``switch``: true or false, stored as the first or the second of ``choices``.
+
+    - ``is_option``: whether users can set the parameter.
     """
 
     description: str
@@ -33,7 +40,8 @@ class Declaration:
     maximum: float = 10**9
     above: bool = False
     choices: tuple[str, ...] = ()
-    unit: Literal["", "share", "heights", "micro", "pico"] = ""
+    unit: Literal["", "share", "heights", "micro", "pico", "norm", "halvings", "switch"] = ""
+    is_option: bool = True
 
     def describe(self, of: type) -> str:
         """Return a text that says which values are allowed. ``of`` is the parameter's type."""

@@ -81,8 +81,16 @@ class ScoringParams:
         maximum=PPM,
         unit="share",
     )
-    loss_floor: U32 = declare(1_000, "smallest loss by which a score is divided, in 1e-6", minimum=1, maximum=_MAX_U32)
-    probe_shift: U8 = declare(2, "how many times an update is halved before it is scored", maximum=30)
+    loss_floor: U32 = declare(
+        1_000, "smallest loss by which a score is divided", minimum=1, maximum=_MAX_U32, unit="micro"
+    )
+    probe_shift: U8 = declare(
+        2,
+        "factor by which an update is multiplied before it is scored: 1, 0.5, 0.25 and so on",
+        name="score_scale",
+        maximum=30,
+        unit="halvings",
+    )
 
 
 @dataclass(frozen=True)
@@ -104,13 +112,15 @@ class AggregationParams:
         name="trim_share",
         maximum=PPM // 2 - 1,
     )
-    selected: U32 = declare(
+    krum_m: U32 = declare(
         0, "number of updates that multi_krum averages; 0: all except the assumed bad ones", maximum=_MAX_U32
     )
     norm_factor_ppm: U32 = declare(
         4 * PPM, "largest norm of an update, relative to the median norm; 0%: no limit", maximum=_MAX_U32
     )
-    norm_cap: U64 = declare(0, "largest norm of an update in the first round, in 2^-24; 0: no limit", maximum=2**64 - 1)
+    norm_cap: U64 = declare(
+        0, "largest norm of an update in the first round; 0: no limit", maximum=2**64 - 1, unit="norm"
+    )
 
 
 @dataclass(frozen=True)
@@ -191,7 +201,7 @@ class PrivacyParams:
     noise: U64 = declare(
         0,
         "standard deviation of the noise in an update, relative to dp_clip; 0: no differential privacy",
-        name="dp_noise",
+        name="dp_noise_multiplier",
         maximum=10**12,
         unit="micro",
     )
@@ -226,8 +236,12 @@ class ChainParams:
     codec: CodecName = declare("int16", "how updates are encoded", choices=CODECS)
     privacy: PrivacyParams = _group(PrivacyParams, "differential privacy")
     payloads: Literal["encrypted", "open"] = declare(
-        "open", "whether only validators can read updates, or everybody", choices=("encrypted", "open")
+        "open",
+        "encrypt updates, so that only validators can read them",
+        name="encryption",
+        choices=("encrypted", "open"),
+        unit="switch",
     )
     max_votes_per_batch: U16 = declare(
-        64, "largest number of votes in one record", minimum=1, maximum=MAX_VOTES_PER_BATCH
+        64, "largest number of votes in one record", minimum=1, maximum=MAX_VOTES_PER_BATCH, is_option=False
     )

@@ -5,10 +5,11 @@
 validators that have read the same records get the same answers.
 
 *Steps.* A round begins at step 0. A step ends when its timer has expired for a quorum of validators. Each of these
-validators reports this in a signed Timeout. Step 0 lasts one period. Under ``ssp``, step 1 can be an extension. Any
-later step closes the round at once if enough updates were decided when it began. Otherwise no timer runs until enough
-updates are decided; then a timer of one period starts. A round without updates therefore writes no records while it
-waits. A timer starts at the record after which ``get_timer_ms`` first returns it, and keeps its duration while it runs.
+validators reports this in a signed Timeout. Step 0 lasts one round timeout. Under ``ssp``, step 1 can be an extension.
+Any later step closes the round at once if enough updates were decided when it began. Otherwise no timer runs until
+enough updates are decided; then a timer of one round timeout starts. A round without updates therefore writes no
+records while it waits. A timer starts at the record after which ``get_timer_ms`` first returns it, and keeps its
+duration while it runs.
 
 *Adaptive rounds.* An ``adaptive`` round waits for k trainers, and ``choose_target`` chooses k. It assumes that each
 trainer needs as much time as for the last block, and that the round lasts until the k-th trainer is finished. A faster
@@ -39,12 +40,15 @@ _MAX_COUNT = 1_000_000
 class SyncParams:
     """When a round closes, and which updates may still enter it.
 
-    ``bsp`` allows each trainer one update per base, and no late updates. It therefore ignores ``quota``, and also
-    ``max_staleness`` unless ``late_at_full_weight`` is set. Only ``bap`` and ``adaptive`` use ``majority_ratio_ppm``.
+    ``bsp`` allows each trainer one update per base, and no late updates. It therefore ignores
+    ``max_updates_per_round``, and also ``max_staleness`` unless ``late_at_full_weight`` is set. Only ``bap`` and
+    ``adaptive`` use ``majority_ratio_ppm``.
     """
 
     scheme: str = declare("bap", "when a round closes", name="sync", choices=SCHEMES)
-    period_ms: int = declare(60_000, "a round's deadline", minimum=1, maximum=7 * 24 * 3_600_000)
+    round_timeout_ms: int = declare(
+        60_000, "longest time that a round waits for updates", minimum=1, maximum=7 * 24 * 3_600_000
+    )
     majority_ratio_ppm: int = declare(
         600_000,
         "share of the active trainers for which a bap round waits; an adaptive round waits for this share or more",
@@ -57,7 +61,9 @@ class SyncParams:
         maximum=UNBOUNDED_STALENESS,
         unit="heights",
     )
-    quota: int = declare(3, "updates that one trainer may publish from one base", minimum=1, maximum=_MAX_COUNT)
+    max_updates_per_round: int = declare(
+        3, "updates that one trainer may publish from one certified model", minimum=1, maximum=_MAX_COUNT
+    )
     min_updates: int = declare(1, "smallest number of decided updates in a block", minimum=1, maximum=_MAX_COUNT)
     liveness_rounds: int = declare(
         5,
@@ -66,7 +72,7 @@ class SyncParams:
         maximum=_MAX_COUNT,
     )
     late_at_full_weight: bool = declare(False, "give late updates their full weight, as the published prototype does")
-    barrier_only_at_period: bool = declare(
+    barrier_only_at_timeout: bool = declare(
         False, "close bsp and ssp rounds only at their deadline, as the published prototype does"
     )
 
@@ -152,8 +158,8 @@ def get_timer_ms(params: SyncParams, view: RoundView) -> int | None:
     A timer always runs in step 0 and in the extension. In later steps, a timer runs only if enough updates are decided.
     """
     if _is_extended(params, view):
-        return max(1, params.period_ms * _count_unfinished_at_step(view) // len(view.active))
-    return params.period_ms if view.step == 0 or _has_enough(params, view.decided_updates) else None
+        return max(1, params.round_timeout_ms * _count_unfinished_at_step(view) // len(view.active))
+    return params.round_timeout_ms if view.step == 0 or _has_enough(params, view.decided_updates) else None
 
 
 def advance_step(view: RoundView) -> RoundView:
@@ -186,7 +192,7 @@ def is_base_allowed(params: SyncParams, base_height: int, head_height: int) -> b
 
 def is_k_allowed(params: SyncParams, k: int) -> bool:
     """Return whether a trainer may publish update number ``k`` (counted from 0) from one base."""
-    return 0 <= k < (1 if params.scheme == "bsp" else params.quota)
+    return 0 <= k < (1 if params.scheme == "bsp" else params.max_updates_per_round)
 
 
 def compute_discount(params: SyncParams, staleness: int) -> int:
@@ -211,7 +217,7 @@ def get_target(params: SyncParams, view: RoundView) -> int | None:
         return minimum
     if params.scheme == "adaptive":
         return choose_target(view.arrivals_ms, minimum, active, params.max_staleness)
-    return None if params.barrier_only_at_period else active
+    return None if params.barrier_only_at_timeout else active
 
 
 def _is_count_reached(params: SyncParams, view: RoundView) -> bool:

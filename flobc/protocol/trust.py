@@ -186,12 +186,12 @@ class WeightParams:
         maximum=PPM,
     )
     # This limits how far a single submitter can move the model.
-    min_mass_ppm: int = declare(
+    min_total_weight_ppm: int = declare(
         500_000,
         "lower limit of the sum by which weights are divided, as a share of the sum over all active trainers",
         maximum=PPM,
     )
-    max_share_ppm: int = declare(
+    max_weight_ppm: int = declare(
         500_000, "largest weight of one update; this limit is never below an equal share", minimum=1, maximum=PPM
     )
 
@@ -222,10 +222,10 @@ def compute_weights(
 
     masses = [compute_mass(standing) for standing in submitters]
     active_mass = sum(map(compute_mass, active))
-    denominator = max(PPM * sum(masses), params.min_mass_ppm * active_mass)
+    denominator = max(PPM * sum(masses), params.min_total_weight_ppm * active_mass)
     if denominator == 0:
         return (0,) * len(masses)
-    limit = max(WEIGHT_ONE * params.max_share_ppm // PPM, WEIGHT_ONE // max(len(active), 1))
+    limit = max(WEIGHT_ONE * params.max_weight_ppm // PPM, WEIGHT_ONE // max(len(active), 1))
     return tuple(min(WEIGHT_ONE * PPM * mass // denominator, limit) for mass in masses)
 
 

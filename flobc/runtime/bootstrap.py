@@ -71,7 +71,7 @@ def find_start(genesis: Genesis, log: Topic, own: Checkpoint | None, ask: Ask) -
             raise DataError(
                 f"The log ends at offset {end}, but this node has already read it up to offset {own.offset}: Kafka has "
                 "lost its newest records. Restore them from a replica or a backup, or continue with a successor of the "
-                "chain (flobc reconfiguration --help)."
+                "chain (flobc reconfigure --help)."
             )
         try:
             if own.offset >= oldest:

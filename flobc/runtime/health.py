@@ -179,7 +179,7 @@ class Participation:
             self._health_issues.clear(self._name)
             if not self._refused:  # the trainer takes part, but its data may differ from the validators'
                 logger.warning(
-                    "no update of %s was accepted in %d rounds; see its scores: flobc blocks", self._name, span
+                    "no update of %s was accepted in %d rounds; see its scores: flobc chain blocks", self._name, span
                 )
             self._refused = True
 

@@ -199,7 +199,7 @@ def describe_chain(meter: Meter, genesis: Genesis) -> None:
         rule=params.aggregation.rule,
         codec=params.codec,
     )
-    meter.set("flobc_round_period_seconds", params.sync.period_ms / 1000)
+    meter.set("flobc_round_timeout_seconds", params.sync.round_timeout_ms / 1000)
     meter.set("flobc_validators", len(genesis.validators))
     meter.set("flobc_quorum", get_quorum(len(genesis.validators)))
 

@@ -78,10 +78,10 @@ class ServiceSettings(KafkaAccess, ProgramSettings):
 class LearnerSettings(ServiceSettings):
     """Settings of trainers and validators: their key and their private shard."""
 
-    key: Path = Field(description="file with this node's secret key (flobc keys new)")
+    key: Path = Field(description="file with this node's secret key (flobc member keygen)")
     index: int = Field(description="number of this node's shard, from 0", ge=0)
     shards: int = Field(description="number of shards that the data is split into", ge=1)
-    sharding: str = Field(default="iid", description="how the training data is split; see --sharding of flobc run")
+    partition: str = Field(default="iid", description="how the training data is split; see --partition of flobc run")
     seed: int = Field(default=0, description="seed of the shards and of this node's training")
     data_sets: Path | None = Field(default=None, description="directory of the data sets")
     device: Literal["auto", "cpu", "cuda"] = Field(
@@ -98,14 +98,16 @@ class LearnerSettings(ServiceSettings):
             raise UsageError(
                 f"FLOBC_INDEX is {self.index}, but the last shard is {self.shards - 1}; choose a lower index."
             )
-        return ShardAssignment(self.index, self.shards, self.sharding, self.seed, self.data_sets)
+        return ShardAssignment(self.index, self.shards, self.partition, self.seed, self.data_sets)
 
 
 class TrainerSettings(LearnerSettings):
     """A trainer's settings."""
 
     ledgers: str = Field(description="gRPC addresses of ledgers, HOST:PORT,HOST:PORT")
-    invitation: Path | None = Field(default=None, description="file with the invitation to the chain (flobc invite)")
+    invitation: Path | None = Field(
+        default=None, description="file with the invitation to the chain (flobc member invite)"
+    )
     trainers_per_process: int = Field(
         default=1, description="number N of trainers in this process; the first one uses shard INDEX*N", ge=1
     )
@@ -136,7 +138,7 @@ class TrainerSettings(LearnerSettings):
     def get_place(self) -> ShardAssignment:
         """Return the first trainer's shard of the data. **Raises** UsageError if there is no such shard."""
         first = self.list_indices()[0] % self.shards
-        return ShardAssignment(first, self.shards, self.sharding, self.seed, self.data_sets)
+        return ShardAssignment(first, self.shards, self.partition, self.seed, self.data_sets)
 
     def get_key_path(self, index: int) -> Path:
         """Return one trainer's key file. **Raises** UsageError if several trainers would share one key."""
@@ -156,13 +158,13 @@ class ValidatorSettings(ServerSettings, LearnerSettings):
     validators: str = Field(default="", description="gRPC addresses of other validators, to fetch models from")
     scorers: int = Field(default=1, description="number of processes that score updates", ge=1)
     keep_payloads: bool = Field(default=False, description="also keep settled updates on this node's disk")
-    validator_sharding: str = Field(
-        default="iid", description="how the validation data is split; see --validator-sharding of flobc run"
+    validator_partition: str = Field(
+        default="iid", description="how the validation data is split; see --validator-partition of flobc run"
     )
 
     def get_place(self) -> ShardAssignment:
         """Return this validator's shard of the data. **Raises** UsageError if there is no such shard."""
-        return dataclasses.replace(super().get_place(), validator_sharding=self.validator_sharding)
+        return dataclasses.replace(super().get_place(), validator_partition=self.validator_partition)
 
 
 class LedgerSettings(ServerSettings, RedisAccess, ServiceSettings):

@@ -67,8 +67,8 @@ def _read_training(source: SourceFile, path: str, node: Node) -> Given:
 class DataScenario:
     """How the training and validation data are split, and the directory of the data sets."""
 
-    sharding: str | None = key(PARAMETERS["sharding"].kind, None)
-    validator_sharding: str | None = key(PARAMETERS["validator_sharding"].kind, None)
+    partition: str | None = key(PARAMETERS["partition"].kind, None)
+    validator_partition: str | None = key(PARAMETERS["validator_partition"].kind, None)
     directory: Path | None = key(PARAMETERS["data_dir"].kind, None)
 
 

@@ -26,7 +26,7 @@ from flobc.simulation.scenario import EventScenario, PartitionScenario, RateScen
 _READ_BY = (
     ("majority_ratio", "sync", ("bap", "adaptive")),
     ("max_staleness", "sync", ("ssp", "bap", "adaptive")),
-    ("quota", "sync", ("ssp", "bap", "adaptive")),
+    ("max_updates_per_round", "sync", ("ssp", "bap", "adaptive")),
     ("max_trainers", "admission", ("open", "invite")),
     ("max_joins", "admission", ("open", "invite")),
     ("invited", "admission", ("invite",)),
@@ -204,11 +204,11 @@ def build_simulation_settings(scenario: Scenario) -> RunSettings:
 
     **Raises** UsageError.
     """
-    settings = build_settings({"payloads": "open", **scenario.run.given, **scenario.training})
+    settings = build_settings({"encryption": "open", **scenario.run.given, **scenario.training})
     settings = dataclasses.replace(
         settings,
-        sharding=scenario.data.sharding or settings.sharding,
-        validator_sharding=scenario.data.validator_sharding or settings.validator_sharding,
+        partition=scenario.data.partition or settings.partition,
+        validator_partition=scenario.data.validator_partition or settings.validator_partition,
         data_directory=scenario.data.directory,
         attacks=scenario.attacks.trainers,
     )

@@ -855,12 +855,12 @@ data: {enrol.sh: "# Usage: enrol.sh ROLE. Puts on a node's volume what its servi
     \ all\n    cp \"$1\" \"$2.new\"\n    mv \"$2.new\" \"$2\"\n}\n\nmkdir -p \"$data/keys\"\nindex=$((FLOBC_INDEX * PER_POD))\n\
     last=$((index + PER_POD - 1))\nwhile [ \"$index\" -le \"$last\" ]; do\n    own=\"$data/keys/$role-$index\"\n    if [ -e\
     \ \"$keys/$role-$index\" ]; then\n        place \"$keys/$role-$index\" \"$own\"\n    elif [ ! -e \"$own\" ]; then\n  \
-    \      rm -f \"$own.new\"\n        python -m flobc.cli.main keys new --quiet \"$own.new\" >/dev/null\n        mv \"$own.new\"\
-    \ \"$own\"\n    fi\n    index=$((index + 1))\ndone\nif [ -e \"$invitation/invitation\" ]; then\n    place \"$invitation/invitation\"\
-    \ \"$data/invitation\"\nfi\nif [ \"$role\" = validator ]; then\n    mkdir -p \"$data/initial\"\n    if ls \"$chain\"/*.model\
-    \ >/dev/null 2>&1; then\n        cp \"$chain\"/*.model \"$data/initial/\"\n    else # too large for a ConfigMap\n    \
-    \    python -m flobc.ops.k8s_jobs build-first-model \"$chain/genesis\" \"$data/initial\" \"$SEED\"\n    fi\nfi\nplace\
-    \ \"$chain/genesis\" \"$data/genesis\"\n"}
+    \      rm -f \"$own.new\"\n        python -m flobc.cli.main member keygen --quiet \"$own.new\" >/dev/null\n        mv\
+    \ \"$own.new\" \"$own\"\n    fi\n    index=$((index + 1))\ndone\nif [ -e \"$invitation/invitation\" ]; then\n    place\
+    \ \"$invitation/invitation\" \"$data/invitation\"\nfi\nif [ \"$role\" = validator ]; then\n    mkdir -p \"$data/initial\"\
+    \n    if ls \"$chain\"/*.model >/dev/null 2>&1; then\n        cp \"$chain\"/*.model \"$data/initial/\"\n    else # too\
+    \ large for a ConfigMap\n        python -m flobc.ops.k8s_jobs build-first-model \"$chain/genesis\" \"$data/initial\" \"\
+    $SEED\"\n    fi\nfi\nplace \"$chain/genesis\" \"$data/genesis\"\n"}
 ---
 apiVersion: v1
 kind: Service
@@ -948,7 +948,7 @@ spec:
         - {name: FLOBC_GENESIS, value: /data/genesis}
         - {name: FLOBC_DATA, value: /data}
         - {name: FLOBC_SHARDS, value: '10'}
-        - {name: FLOBC_SHARDING, value: iid}
+        - {name: FLOBC_PARTITION, value: iid}
         - {name: FLOBC_ROUNDS, value: '0'}
         - {name: FLOBC_KEEP_UPDATES, value: 'false'}
         - {name: FLOBC_SEED, value: '0'}
@@ -1096,7 +1096,7 @@ spec:
         - {name: FLOBC_GENESIS, value: /data/genesis}
         - {name: FLOBC_DATA, value: /data}
         - {name: FLOBC_SHARDS, value: '4'}
-        - {name: FLOBC_SHARDING, value: iid}
+        - {name: FLOBC_PARTITION, value: iid}
         - {name: FLOBC_ROUNDS, value: '0'}
         - {name: FLOBC_KEEP_UPDATES, value: 'false'}
         - {name: FLOBC_SEED, value: '0'}

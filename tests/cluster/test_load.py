@@ -1,4 +1,4 @@
-"""``flobc load`` against a release: every step through Kubernetes' API, and all as before in the end."""
+"""``flobc ops load-test`` against a release: every step through Kubernetes' API, and all as before in the end."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ VALUES = {
     "explorer": {"enabled": False},
     "chain": {
         "task": "synthetic:parameters=1000,training_ms=300,scoring_ms=50",
-        "options": ["--sync", "bap", "--period", "5s"],
+        "options": ["--sync", "bap", "--round-timeout", "5s"],
     },
 }
 
@@ -52,7 +52,7 @@ def test_a_plan_is_measured_through_the_api_and_the_release_restored(release: Re
     plan, out = tmp_path / "plan.yaml", tmp_path / "report"
     plan.write_text(PLAN)
     where = ["--release", release.release, "--namespace", NAMESPACE, "--kubeconfig", str(release.cluster.kubeconfig)]
-    assert main(["load", str(plan), "--output", str(out), *where, "--quiet"]) == 0
+    assert main(["ops", "load-test", str(plan), "--out", str(out), *where, "--quiet"]) == 0
     actual = [json.loads(line) for line in (out / "measurements.jsonl").read_text().splitlines()]
     steps = [line for line in actual if "trainers" in line]
     assert [(each["trainers"], each["validators"]) for each in steps] == [(1, 1), (2, 1)]

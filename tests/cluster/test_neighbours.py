@@ -11,7 +11,7 @@ from tests.support.cluster.cluster import Cluster
 from tests.support.cluster.release import PATIENCE_S, Release
 
 NAMESPACES = ("flobc-one", "flobc-two")
-SMALL = {"validators": {"replicas": 1}, "trainers": {"replicas": 1}, "chain": {"options": ["--period", "5s"]}}
+SMALL = {"validators": {"replicas": 1}, "trainers": {"replicas": 1}, "chain": {"options": ["--round-timeout", "5s"]}}
 
 
 @pytest.fixture

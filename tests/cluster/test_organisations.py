@@ -20,7 +20,7 @@ from tests.support.cluster.cluster import Cluster
 from tests.support.cluster.release import PATIENCE_S, Release
 
 VALIDATORS = {"north": 2, "south": 1, "west": 1}
-OPTIONS = ("--task", "digits", "--period", "5s", "--epochs", "4")
+OPTIONS = ("--task", "digits", "--round-timeout", "5s", "--epochs", "4")
 TOTAL = sum(VALIDATORS.values())
 
 
@@ -49,7 +49,7 @@ def make_chain(folder: Path, capsys: pytest.CaptureFixture[str]) -> Path:
         for flag, keys in names.items():
             for key in keys:
                 capsys.readouterr()
-                assert main(["keys", "new", str(folder / party / key), "--quiet"]) == 0
+                assert main(["member", "keygen", str(folder / party / key), "--quiet"]) == 0
                 public = capsys.readouterr().out.strip()
                 assert main(["genesis", "add", str(draft), flag, public, "--quiet"]) == 0
     assert main(["genesis", "seal", str(draft), "--dir", str(chain), "--quiet"]) == 0

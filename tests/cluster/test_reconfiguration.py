@@ -25,7 +25,7 @@ VALUES = {
     "trainers": {"replicas": TRAINERS},
     "explorer": {"enabled": False},
     "reconfiguration": {"autoApprove": True},
-    "chain": {"options": ["--period", "5s", "--epochs", "4"]},
+    "chain": {"options": ["--round-timeout", "5s", "--epochs", "4"]},
 }
 
 
@@ -120,7 +120,17 @@ def test_fewer_validators_by_flobc_scale(release: Release, tmp_path: Path, monke
     monkeypatch.setenv("PATH", f"{programs}:{Path(str(shutil.which('kubectl'))).parent}:/usr/bin:/bin")
     start_s = time.monotonic()
     where = ["--release", release.release, "--namespace", NAMESPACE, "--kubeconfig", str(release.cluster.kubeconfig)]
-    command = ["scale", "--validators", str(FEW), *where, "--chart", str(CHART), "--timeout", str(int(PATIENCE_S))]
+    command = [
+        "ops",
+        "scale",
+        "--validators",
+        str(FEW),
+        *where,
+        "--chart",
+        str(CHART),
+        "--timeout",
+        str(int(PATIENCE_S)),
+    ]
     assert main(command) == 0
     check_successor(release, tmp_path, 3, FEW, start_s)
     assert set(load_generation(release, tmp_path, 3).validators) == set(

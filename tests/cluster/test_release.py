@@ -17,14 +17,14 @@ from tests.support.cluster.release import MOVING_BLOCKS, PATIENCE_S, Release
 
 NAMESPACE = "flobc-life"
 FEW, MANY = 3, 7
-PERIOD_S = 5
+ROUND_TIMEOUT_S = 5
 """A round that waits for somebody who is gone ends by then."""
 EPOCHS = 8
 """More work in an update, so that the chain, which is verified after each step, grows slowly."""
 VALUES = {
     "scaling": "external",
     "trainers": {"initialReplicas": FEW},
-    "chain": {"options": ["--period", f"{PERIOD_S}s", "--epochs", str(EPOCHS)]},
+    "chain": {"options": ["--round-timeout", f"{ROUND_TIMEOUT_S}s", "--epochs", str(EPOCHS)]},
     **PEERS,
 }
 

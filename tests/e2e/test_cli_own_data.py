@@ -44,11 +44,11 @@ def test_a_table_becomes_predictions(table: Path, capsys: pytest.CaptureFixture[
     assert main([*command, "--rounds", "8", "--quiet", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["test_accuracy"] > 0.85
     check_services(table.parent / "run")
-    assert main(["export", "model", "run", "--out", "outcome.safetensors", "--quiet"]) == 0
+    assert main(["model", "export", "run", "--out", "outcome.safetensors", "--quiet"]) == 0
     assert json.loads(Path("outcome.json").read_text())["encoding"]["label"]["classes"] == ["ill", "well"]
     Path("new.csv").write_text("treatment,age\nold,88\nnew,21\n")
     capsys.readouterr()
-    assert main(["predict", "outcome.safetensors", "new.csv"]) == 0
+    assert main(["model", "predict", "outcome.safetensors", "new.csv"]) == 0
     lines = list(csv.DictReader(capsys.readouterr().out.splitlines()))
     assert [line["predicted outcome"] for line in lines] == ["ill", "well"]
     table.write_text(table.read_text().replace("new", "newer"))
@@ -61,12 +61,12 @@ def check_services(root: Path) -> None:
     genesis = load_genesis(root)
     settings = load_settings(root, genesis.params)
     expected = build_shards(settings, get_task(settings.task)).trainers[1].digest()
-    place = ShardAssignment(1, settings.trainers, settings.sharding, settings.seed, settings.data_directory)
+    place = ShardAssignment(1, settings.trainers, settings.partition, settings.seed, settings.data_directory)
     assert load_training_shards(get_task(genesis.task), place, 1)[0].digest() == expected
 
 
 def test_a_new_project_trains_and_its_test_passes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["new", str(tmp_path / "heart")]) == 0
+    assert main(["init", str(tmp_path / "heart")]) == 0
     root = Path(__file__).resolve().parents[2]
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
     environment = {**os.environ, "PYTHONPATH": str(root)}
@@ -75,5 +75,5 @@ def test_a_new_project_trains_and_its_test_passes(tmp_path: Path, capsys: pytest
     )
     assert "1 passed" in actual.stdout, actual.stdout + actual.stderr
     assert get_task(str(tmp_path / "heart" / "task.py")).name == "heart"
-    assert main(["new", str(tmp_path / "heart")]) == 2
+    assert main(["init", str(tmp_path / "heart")]) == 2
     assert "never overwritten" in capsys.readouterr().err

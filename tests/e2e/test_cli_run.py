@@ -130,18 +130,18 @@ def test_a_run_in_which_nothing_was_learnt_says_what_to_try(call: Call, tmp_path
 
 def test_looking_at_a_finished_run(straight: dict[str, Any], call: Call) -> None:
     root = straight["directory"]
-    status = call("status", "--dir", root, "--json").data
+    status = call("status", root, "--json").data
     assert status["height"] == ROUNDS
     assert status["head"] == straight["head"]
     assert status["test_accuracy"] == straight["test_accuracy"]
     assert status["running"] is False
 
-    lines = call("blocks", root, "--json").out.splitlines()
+    lines = call("chain", "blocks", root, "--json").out.splitlines()
     blocks = [json.loads(line) for line in lines]
     assert [block["height"] for block in blocks] == list(range(1, ROUNDS + 1))
     assert [block["header"] for block in blocks[:-1]] == [block["parent"] for block in blocks[1:]]
     assert blocks[-1]["header"] == straight["head"]
-    assert "accepted" in call("blocks", root, "--height", "2").out
+    assert "accepted" in call("chain", "blocks", root, "--height", "2").out
 
     verified = call("verify", root, "--full", "--json")
     assert verified.code == 0, verified.err
@@ -152,8 +152,8 @@ def test_looking_at_a_finished_run(straight: dict[str, Any], call: Call) -> None
 
 def test_exports_are_verified_and_damage_is_named(straight: dict[str, Any], call: Call, tmp_path: Path) -> None:
     root, chain, model = straight["directory"], tmp_path / "chain.zip", tmp_path / "model.safetensors"
-    assert call("export", "chain", root, "--out", str(chain), "--readable", "--quiet").code == 0
-    exported = call("export", "model", "--dir", root, "--out", str(model), "--json").data
+    assert call("chain", "export", root, "--out", str(chain), "--readable", "--quiet").code == 0
+    exported = call("model", "export", root, "--out", str(model), "--json").data
     assert exported["height"] == ROUNDS
     assert exported["header_digest"] == straight["head"]
     verified = call("verify", str(chain), "--full")
@@ -174,7 +174,7 @@ def test_exports_are_verified_and_damage_is_named(straight: dict[str, Any], call
     assert json.loads(broken.out)["verified"] is False
 
     bare = tmp_path / "bare.zip"
-    assert call("export", "chain", root, "--out", str(bare), "--no-payloads").code == 0
+    assert call("chain", "export", root, "--out", str(bare), "--no-payloads").code == 0
     assert call("verify", str(bare)).code == 0
     incomplete = call("verify", str(bare), "--full")
     assert incomplete.code == 3

@@ -125,7 +125,7 @@ def test_pages_end_with_the_run_where_nobody_shall_wait(terminal: bool, tmp_path
         *PAGES,
     ]
     if terminal:
-        with at_a_terminal([*arguments, "--no-wait"]) as (process, terminal):
+        with at_a_terminal([*arguments, "--no-web-wait"]) as (process, terminal):
             with contextlib.suppress(OSError):  # when the command has ended; unread, its words would stop it
                 while os.read(terminal, 4096):
                     pass

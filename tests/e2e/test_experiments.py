@@ -37,7 +37,7 @@ def read_cells(output: Path) -> dict[str, bytes]:
 
 def test_an_experiment_from_file_to_page(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     output = tmp_path / "out"
-    assert experiment(write(tmp_path), "--output", str(output), "--json") == 0
+    assert experiment(write(tmp_path), "--out", str(output), "--json") == 0
     actual = json.loads(capsys.readouterr().out)
     assert (actual["cells"], actual["missing"], actual["failed"]) == (4, 0, [])
     assert [claim["met"] for claim in actual["claims"]] == [True]
@@ -65,7 +65,7 @@ def test_an_experiment_that_was_killed_goes_on_and_ends_with_the_same_bytes(tmp_
     """SIGKILL leaves whole cells only; the next run computes the others."""
     text = TINY.replace("seeds: 2", "seeds: 4")
     file, output = write(tmp_path, text), tmp_path / "killed"
-    program = [sys.executable, "-m", "flobc.cli.main", "experiment", file, "--output", str(output), "--workers", "1"]
+    program = [sys.executable, "-m", "flobc.cli.main", "experiment", file, "--out", str(output), "--workers", "1"]
     process = subprocess.Popen(program, cwd=ROOT, stderr=subprocess.PIPE, start_new_session=True)
     assert process.stderr is not None
     for line in process.stderr:
@@ -76,8 +76,8 @@ def test_an_experiment_that_was_killed_goes_on_and_ends_with_the_same_bytes(tmp_
     process.stderr.close()
     before = read_cells(output)
     assert 2 <= len(before) < 8
-    assert experiment(file, "--output", str(output)) == 0
-    assert experiment(file, "--output", str(tmp_path / "whole")) == 0
+    assert experiment(file, "--out", str(output)) == 0
+    assert experiment(file, "--out", str(tmp_path / "whole")) == 0
     after = read_cells(output)
     assert len(after) == 8
     assert before.items() <= after.items()
@@ -120,7 +120,7 @@ def test_a_cell_that_fails_is_told_and_tried_again(
     text = TINY.replace(old, f"{{name: trust, points: [{{name: good}}, {axis}]}}").replace("seeds: 2", "seeds: 1")
     output = tmp_path / "out"
     for _ in range(2):
-        assert experiment(write(tmp_path, text), "--output", str(output), "--json") == 1
+        assert experiment(write(tmp_path, text), "--out", str(output), "--json") == 1
         actual = json.loads(capsys.readouterr().out)
         assert (actual["cells"], actual["missing"], actual["failed"]) == (2, 1, ["one/bad/seed-1"])
     page = (output / "report.md").read_text()
@@ -134,16 +134,16 @@ def test_a_cell_that_fails_is_told_and_tried_again(
 @pytest.mark.slow
 def test_only_some_cells(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     output = tmp_path / "out"
-    assert experiment(write(tmp_path), "--output", str(output), "--only", "one/none/seed-1", "--json") == 0
+    assert experiment(write(tmp_path), "--out", str(output), "--only", "one/none/seed-1", "--json") == 0
     assert json.loads(capsys.readouterr().out)["missing"] == 3
-    assert experiment(write(tmp_path), "--output", str(output), "--only", "none/two") == 2
+    assert experiment(write(tmp_path), "--out", str(output), "--only", "none/two") == 2
     assert "No cell matches --only none/two" in capsys.readouterr().err
 
 
 def test_a_directory_of_something_else_is_left_alone(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "out").mkdir()
     (tmp_path / "out" / "thesis.txt").write_text("mine")
-    assert experiment(write(tmp_path), "--output", str(tmp_path / "out")) == 2
+    assert experiment(write(tmp_path), "--out", str(tmp_path / "out")) == 2
     assert "holds no experiment" in capsys.readouterr().err
     assert [path.name for path in (tmp_path / "out").iterdir()] == ["thesis.txt"]
 
@@ -158,12 +158,12 @@ def test_the_page_about_a_run_and_about_its_export(tmp_path: Path, capsys: pytes
     )
     chain, export = tmp_path / "chain", tmp_path / "chain.zip"
     assert main(["simulate", str(simulation), "--dir", str(chain), "--quiet"]) == 0
-    assert main(["export", "chain", str(chain), "--out", str(export), "--quiet"]) == 0
+    assert main(["chain", "export", str(chain), "--out", str(export), "--quiet"]) == 0
     capsys.readouterr()
     results = json.loads((chain / "results.json").read_text())
     pages = []
     for path, output in ((chain, chain / "report"), (export, tmp_path / "chain-report")):
-        assert main(["report", str(path), "--json", "--quiet"]) == 0
+        assert main(["chain", "report", str(path), "--json", "--quiet"]) == 0
         told = json.loads(capsys.readouterr().out)
         assert told["report"] == str(output / "report.md")
         assert (told["height"], told["head"]) == (3, results["head"])
@@ -193,5 +193,5 @@ def test_the_page_about_a_run_and_about_its_export(tmp_path: Path, capsys: pytes
 
 
 def test_a_report_on_nothing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["report", str(tmp_path), "--quiet"]) == 2
+    assert main(["chain", "report", str(tmp_path), "--quiet"]) == 2
     assert "flobc: " in capsys.readouterr().err

@@ -79,7 +79,7 @@ def test_late_updates_are_used_and_only_an_attacker_is_rejected(tmp_path: Path, 
     """JOINT-1, JOINT-9, SYNC-13."""
     blocks = simulate_blocks(
         tmp_path,
-        f"run: {{trainers: 8, validators: 4, rounds: 6, sync: {scheme}, period: 3s}}\n"
+        f"run: {{trainers: 8, validators: 4, rounds: 6, sync: {scheme}, round_timeout: 3s}}\n"
         "speeds: {training: {uniform: {from: 1s, to: 4s}}}\n"
         "attacks: {trainers: ['sign_flip:factor=4@0.125']}",
     )
@@ -120,7 +120,7 @@ def test_a_validator_that_crashes_delays_one_round_and_is_heard_again(tmp_path: 
     """JOINT-5: it crashes while the first round is scored, or while the second one is trained."""
     events = f"{{at: {at_ms}ms, what: crash, validators: [3]}}, {{at: 13s, what: return, validators: [3]}}"
     actual = simulate_text(
-        "run: {trainers: 4, validators: 4, rounds: 8, sync: bsp, period: 40s}\n"
+        "run: {trainers: 4, validators: 4, rounds: 8, sync: bsp, round_timeout: 40s}\n"
         f"speeds: {{training: 1s, scoring: 200ms}}\nchurn: {{events: [{events}]}}",
         directory=tmp_path,
     )

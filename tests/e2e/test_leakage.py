@@ -28,7 +28,7 @@ title: Small
 question: Who recovers digits?
 seeds: 1
 simulation:
-  run: {task: "digits:mlp", trainers: 3, validators: 4, rounds: 1, payloads: encrypted}
+  run: {task: "digits:mlp", trainers: 3, validators: 4, rounds: 1, encryption: true}
   training: {steps: 1, batch_size: 2, optimizer: sgd}
 parts:
   - name: digits
@@ -71,7 +71,7 @@ def test_only_readers_of_an_update_recover_its_digits(tmp_path: Path) -> None:
 
 def test_with_the_default_settings_strangers_find_no_more_than_by_guessing(tmp_path: Path) -> None:
     attacks = ("linear_layer", "labels", "members", "prevailing_classes")
-    encrypted = measure(tmp_path, "encrypted", attacks, trainers=20, sharding="dirichlet:0.5")
+    encrypted = measure(tmp_path, "encrypted", attacks, trainers=20, partition="dirichlet:0.5")
     for attack in attacks:
         assert max(encrypted[attack][name] for name in STRANGERS) < 10, attack
     for attack in attacks[1:]:
@@ -82,7 +82,7 @@ def test_an_experiment_shows_what_comes_back(tmp_path: Path, capsys: pytest.Capt
     """One chain is attacked from both positions."""
     (tmp_path / "small.yaml").write_text(EXPERIMENT)
     output = tmp_path / "out"
-    arguments = ["experiment", str(tmp_path / "small.yaml"), "--output", str(output), "--workers", "1", "--quiet"]
+    arguments = ["experiment", str(tmp_path / "small.yaml"), "--out", str(output), "--workers", "1", "--quiet"]
     assert main([*arguments, "--json"]) == 0
     actual = json.loads(capsys.readouterr().out)
     assert (actual["cells"], [claim["met"] for claim in actual["claims"]]) == (1, [True])

@@ -21,7 +21,7 @@ from flobc.simulation.runner import choose_settings, open_stores
 from tests.support.crashes import Killed, KillSwitch
 from tests.support.simulations import simulate_text
 
-OPTIONS = {"task": "digits:softmax", "trainers": 3, "validators": 1, "payloads": "open", "rounds": 3, "dp_epsilon": 8}
+OPTIONS = {"task": "digits:softmax", "trainers": 3, "validators": 1, "encryption": False, "rounds": 3, "dp_epsilon": 8}
 
 
 def test_the_budget_sets_the_noise_and_ends_the_run(tmp_path):
@@ -37,7 +37,7 @@ def test_the_budget_sets_the_noise_and_ends_the_run(tmp_path):
     assert spent == compute_spending(result.state)
     assert list(spent.values()) == pytest.approx([8] * 3, abs=1e-3)
     with pytest.raises(UsageError, match="lasts for 3 rounds, not for 4"):
-        run(**OPTIONS | {"rounds": 4, "dp_noise": params.noise / 1e6}, directory=tmp_path / "run")
+        run(**OPTIONS | {"rounds": 4, "dp_noise_multiplier": params.noise / 1e6}, directory=tmp_path / "run")
     with pytest.raises(UsageError, match="--epochs has no effect"):
         run(**OPTIONS, epochs=3)
 
@@ -46,7 +46,7 @@ def test_a_run_says_who_can_read_updates_and_what_noise_hides(tmp_path, capsys):
     private = ["--task=digits:softmax", "--trainers=3", "--dp-epsilon=8"]
     for name, options, said in (
         ("private", private, "so anyone with the files can read updates; each trainer spent at most epsilon 8"),
-        ("open", ["--task=synthetic", "--payloads=open"], "updates are public; no differential privacy"),
+        ("open", ["--task=synthetic", "--no-encryption"], "updates are public; no differential privacy"),
     ):
         assert main(["run", *options, "--validators=1", "--rounds=1", "--quiet", "--dir", str(tmp_path / name)]) == 0
         assert said in capsys.readouterr().out
@@ -92,7 +92,14 @@ def test_attackers_that_know_the_others_see_private_updates():
 
 def test_a_resumed_run_counts_updates_that_came_too_late(tmp_path):
     """PRIV-16: no block contains them, but whoever has the directory can read them."""
-    changes = {"dp_epsilon": 0, "dp_noise": 4, "sync": "bap", "majority_ratio": 0.3, "max_staleness": 0, "trainers": 6}
+    changes = {
+        "dp_epsilon": 0,
+        "dp_noise_multiplier": 4,
+        "sync": "bap",
+        "majority_ratio": 0.3,
+        "max_staleness": 0,
+        "trainers": 6,
+    }
     for rounds in (1, 2, 8):
         run(**OPTIONS | changes | {"rounds": rounds}, directory=tmp_path)
     numbers = {}

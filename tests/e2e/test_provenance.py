@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import subprocess
 import sys
@@ -9,9 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.chain.readers.directory import open_archive
 from flobc.cli.main import main
-from flobc.protocol.genesis import get_chain_id
 from tests.support import small_chain as chain
 
 
@@ -38,34 +37,23 @@ def verify(model: Path, public: Path) -> subprocess.CompletedProcess[str]:
 def test_a_signed_model(root: Path, tmp_path: Path) -> None:
     pytest.importorskip("model_signing")
     out = tmp_path / "model"
-    assert main(["export", "model", str(root), "--out", str(out), "--sign", str(write_key(tmp_path)), "--quiet"]) == 0
+    assert main(["model", "export", str(root), "--out", str(out), "--sign", str(write_key(tmp_path)), "--quiet"]) == 0
     actual = verify(out, tmp_path / "public.pem")
     assert actual.returncode == 0, actual.stderr
+    envelope = json.loads((out / "model.sig").read_text())["dsseEnvelope"]
+    statement = json.loads(base64.b64decode(envelope["payload"]))
+    assert statement["subject"][0]["name"] == "model"
+    assert "flobc.json" in [item["name"] for item in statement["predicate"]["resources"]]
     chain.flip_byte(out / "model.safetensors", 900)
     assert verify(out, tmp_path / "public.pem").returncode != 0
 
 
-def test_a_crate(root: Path, tmp_path: Path) -> None:
-    rocrate = pytest.importorskip("rocrate.rocrate")
-    out = tmp_path / "model"
-    assert main(["export", "model", str(root), "--out", str(out), "--crate", "--quiet"]) == 0
-    crate = rocrate.ROCrate(out)
-    action = crate.get("#training")
-    assert action["result"] == crate.get("model.safetensors")
-    genesis = open_archive(root).genesis
-    assert crate.get("#chain")["value"] == get_chain_id(genesis).hex()
-    assert crate.get("#header_digest")["value"] == json.loads((out / "flobc.json").read_text())["header_digest"]
-    assert len(action["object"]) == 2 + len(genesis.trainers)
-    actual = json.loads((out / "configuration.json").read_text())
-    assert actual.items() >= {("trainers", 3), ("sync", "bsp"), ("learning_rate", 0.1), ("majority_ratio", "60%")}
-
-
-def test_invalid_crate_without_its_library(
+def test_invalid_signing_without_its_library(
     root: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(sys.modules, "rocrate.rocrate", None)
+    monkeypatch.setitem(sys.modules, "model_signing", None)
     capsys.readouterr()
-    assert main(["export", "model", str(root), "--out", str(tmp_path / "model"), "--crate", "--quiet"]) == 2
+    assert main(["model", "export", str(root), "--out", str(tmp_path / "model"), "--sign", "key.pem", "--quiet"]) == 2
     assert "pip install 'flobc[provenance]'" in capsys.readouterr().err
     assert not list(tmp_path.iterdir())
 
@@ -80,6 +68,6 @@ def test_invalid_signing_leaves_nothing(
         key.write_text("no key")
     out = tmp_path / ("model.safetensors" if wrong == "extension" else "model")
     capsys.readouterr()
-    assert main(["export", "model", str(root), "--out", str(out), "--sign", str(key), "--quiet"]) == 2
+    assert main(["model", "export", str(root), "--out", str(out), "--sign", str(key), "--quiet"]) == 2
     assert ("names a file" if wrong == "extension" else "cannot sign a model") in capsys.readouterr().err
     assert {path.name for path in tmp_path.iterdir()} == {"key.pem", "public.pem"}

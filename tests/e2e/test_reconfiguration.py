@@ -239,11 +239,11 @@ def test_reconfiguration_on_the_command_line(
     added = write_key(tmp_path / "new-key", 1, "validator", 0).public_key.hex()
     gone = write_key(tmp_path / "key-0", 0, "validator", 0).public_key.hex()
     capsys.readouterr()
-    command = ["reconfiguration", "propose", str(root), "--out", str(plan), "--json", "--quiet", "--period", "7s"]
+    command = ["reconfigure", "propose", str(root), "--out", str(plan), "--json", "--quiet", "--round-timeout", "7s"]
     assert main([*command, "--add-validator", added, "--remove-validator", gone]) == 0
     proposed = json.loads(capsys.readouterr().out)
     assert (proposed["added_validators"], proposed["removed_validators"]) == ([added], [gone])
-    assert [change.partition(":")[0] for change in proposed["changed_params"]] == ["sync.period_ms"]
+    assert [change.partition(":")[0] for change in proposed["changed_params"]] == ["sync.round_timeout_ms"]
     approvals = []
     for index in range(1, 4):
         write_key(tmp_path / f"key-{index}", 0, "validator", index)
@@ -251,7 +251,7 @@ def test_reconfiguration_on_the_command_line(
         assert main(build_approve_command(root, plan, tmp_path, index)) == 0
         assert main(build_approve_command(root, plan, tmp_path, index)) == 0  # harmless
         assert json.loads(capsys.readouterr().out.splitlines()[-1])["last_seal"] in (0, 1, 2)
-        command = ["reconfiguration", "assemble", str(root), "--plan", str(plan), "--out", str(out), *approvals]
+        command = ["reconfigure", "assemble", str(root), "--plan", str(plan), "--out", str(out), *approvals]
         assert main([*command, "--json", "--quiet"]) == (0 if index == 3 else 2)
         if index < 3:
             assert "a successor needs 3 of the 4" in capsys.readouterr().err
@@ -259,7 +259,7 @@ def test_reconfiguration_on_the_command_line(
     genesis = load_genesis_file(out / "genesis")
     assert made["successor"] == get_chain_id(genesis).hex()
     assert (made["start"], made["approvals"]) == (2, 3)
-    assert genesis.params.sync.period_ms == 7000
+    assert genesis.params.sync.round_timeout_ms == 7000
     assert FileModels(out / "initial").get(genesis.initial_model) is not None
     assert main([*command, "--quiet"]) == 2
     assert "is never overwritten" in capsys.readouterr().err
@@ -288,7 +288,7 @@ def test_invalid_approvals_are_refused_in_one_sentence(
     root, plan = run_directory, tmp_path / "plan"
     write_key(tmp_path / "key-0", 0, "validator", 0)
     write_key(tmp_path / "key-9", 0, "validator", 9)
-    assert main(["reconfiguration", "propose", str(root), "--out", str(plan), "--quiet"]) == 0
+    assert main(["reconfigure", "propose", str(root), "--out", str(plan), "--quiet"]) == 0
     assert main(build_approve_command(root, plan, tmp_path, 9)) == 2
     assert "none of the chain's validators" in capsys.readouterr().err
     with (root / "lock").open("a+") as lock:
@@ -303,7 +303,7 @@ def test_invalid_approvals_are_refused_in_one_sentence(
     assert not list((root / "seals").glob("*.approve"))
     assert main(build_approve_command(root, plan, tmp_path, 0)) == 0
     other = tmp_path / "other"
-    assert main(["reconfiguration", "propose", str(root), "--out", str(other), "--quiet", "--period", "3s"]) == 0
+    assert main(["reconfigure", "propose", str(root), "--out", str(other), "--quiet", "--round-timeout", "3s"]) == 0
     assert main(build_approve_command(root, other, tmp_path, 0)) == 2
     assert "cannot approve another one" in capsys.readouterr().err
 
@@ -332,7 +332,7 @@ def test_a_plan_is_shown_before_it_is_approved(
     """An approval is for ever, so the rules that a proposer has changed must be seen first."""
     root, plan = run_directory, tmp_path / "plan"
     write_key(tmp_path / "key-0", 0, "validator", 0)
-    assert main(["reconfiguration", "propose", str(root), "--period", "77s", "--out", str(plan), "--quiet"]) == 0
+    assert main(["reconfigure", "propose", str(root), "--round-timeout", "77s", "--out", str(plan), "--quiet"]) == 0
     capsys.readouterr()
     command = [item for item in build_approve_command(root, plan, tmp_path, 0) if item != "--yes"]
     assert main(command) == 2

@@ -19,7 +19,7 @@ from tests.support.embedded import RoundRecorder, Simulation, build_settings
 from tests.support.forgers import ForgedRun, publish_nothing
 
 DEAD = 3
-PERIOD_MS = 60_000
+ROUND_TIMEOUT_MS = 60_000
 LIVENESS_ROUNDS = 2
 TRAINED_MS = 10_000
 """More than honest trainers take for a round, and less than any timer."""
@@ -38,7 +38,7 @@ def test_bsp_waits_for_a_dead_trainer_until_it_is_no_longer_active() -> None:
     """SYNC-3, SYNC-6: the deadline closes, and after ``liveness_rounds`` blocks nobody waits any more."""
     rounds = run_with_dead_trainer("bsp").recorder.rounds
     assert [item.closing for item in rounds] == ["deadline"] * LIVENESS_ROUNDS + ["complete"] * 2
-    assert all(PERIOD_MS <= item.virtual_ms < PERIOD_MS + TRAINED_MS for item in rounds[:LIVENESS_ROUNDS])
+    assert all(ROUND_TIMEOUT_MS <= item.virtual_ms < ROUND_TIMEOUT_MS + TRAINED_MS for item in rounds[:LIVENESS_ROUNDS])
     assert all(item.virtual_ms < TRAINED_MS for item in rounds[LIVENESS_ROUNDS:])
 
 
@@ -46,7 +46,7 @@ def test_ssp_extends_once_for_a_dead_trainer() -> None:
     """SYNC-7: one trainer of four is unfinished, so the extension is a quarter of the period."""
     rounds = run_with_dead_trainer("ssp").recorder.rounds
     assert [item.closing for item in rounds] == ["deadline"] * LIVENESS_ROUNDS + ["complete"] * 2
-    extended_ms = PERIOD_MS + PERIOD_MS // 4
+    extended_ms = ROUND_TIMEOUT_MS + ROUND_TIMEOUT_MS // 4
     assert all(extended_ms <= item.virtual_ms < extended_ms + TRAINED_MS for item in rounds[:LIVENESS_ROUNDS])
     assert all(item.virtual_ms < TRAINED_MS for item in rounds[LIVENESS_ROUNDS:])
 

@@ -104,7 +104,7 @@ def test_under_bsp_without_trust_the_wall_clock_leads_to_the_same_models() -> No
 @pytest.mark.parametrize("scheme", ["bsp", "ssp"])
 def test_real_deadlines_close_rounds_too(scheme: str) -> None:
     """SYNC-6, SYNC-7: a period of a tenth of a second is waited for and no longer."""
-    simulation = Simulation(build_settings(scheme, params={"period_ms": 100}, clock="wall", rounds=2))
+    simulation = Simulation(build_settings(scheme, params={"round_timeout_ms": 100}, clock="wall", rounds=2))
     simulation.run(2, ForgedRun, forgers={3: publish_nothing})
     assert [report.closing for report in simulation.recorder.rounds] == ["deadline"] * 2
     assert all(report.virtual_ms >= 100 for report in simulation.recorder.rounds)

@@ -13,8 +13,9 @@ from flobc.chain.run_directory import load_height
 from flobc.cli.main import main
 
 SIMULATION = """
-run: {task: "digits:softmax", trainers: 30, validators: 4, rounds: 2, sync: bap, majority_ratio: 70%, period: 20s}
-data: {sharding: "dirichlet:0.5"}
+run: {task: "digits:softmax", trainers: 30, validators: 4, rounds: 2, sync: bap, majority_ratio: 70%,
+  round_timeout: 20s}
+data: {partition: "dirichlet:0.5"}
 network: {loss: 5%, duplication: 5%, trainers: {latency: {lognormal: {median: 50ms, sigma: 0.5}}}}
 speeds: {training: {lognormal: {median: 1s, sigma: 0.5}}}
 attacks: {trainers: ["gaussian:std=0.05@0.2", "alie@0.1"]}
@@ -51,9 +52,9 @@ def test_what_it_keeps_is_a_run_like_any_other(tmp_path: Path, capsys: pytest.Ca
     assert main(["verify", "--full", "--json", str(root)]) == 0
     verified = json.loads(capsys.readouterr().out)
     assert (verified["head"], verified["recomputed"]) == (end["head"], [1, 2])
-    assert main(["blocks", "--json", str(root)]) == 0
+    assert main(["chain", "blocks", "--json", str(root)]) == 0
     assert len(capsys.readouterr().out.splitlines()) == 2
-    assert main(["export", "chain", "--quiet", str(root), "--out", str(tmp_path / "chain.flobc")]) == 0
+    assert main(["chain", "export", "--quiet", str(root), "--out", str(tmp_path / "chain.flobc")]) == 0
     assert main(["verify", "--quiet", str(tmp_path / "chain.flobc")]) == 0
     results = json.loads((root / "results.json").read_text())
     assert [row["height"] for row in results["rounds"]] == [1, 2]

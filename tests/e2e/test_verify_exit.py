@@ -80,11 +80,11 @@ def test_a_chain_can_be_asked_for_by_its_id(
     """CHAIN-1: an archive brings its own genesis, so one that somebody made up holds as well as the right one."""
     other = chain.build_chain(tmp_path / "other", seed=99, rounds=1)
     wanted = get_chain_id(load_genesis(small_chain)).hex()
-    assert main(["verify", str(small_chain), "--chain", wanted, "--json"]) == 0
+    assert main(["verify", str(small_chain), "--chain-id", wanted, "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["chain"] == wanted
     assert main(["verify", str(other)]) == 0
     assert wanted not in capsys.readouterr().out
-    assert main(["verify", str(other), "--chain", wanted]) == 3
+    assert main(["verify", str(other), "--chain-id", wanted]) == 3
     assert "CHAIN-1" in capsys.readouterr().err
-    assert main(["verify", str(small_chain), "--chain", wanted[:16]]) == 2
+    assert main(["verify", str(small_chain), "--chain-id", wanted[:16]]) == 2
     assert "64 hex digits" in capsys.readouterr().err

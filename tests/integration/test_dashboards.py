@@ -30,8 +30,18 @@ from tests.support.topics import append_all
 
 pytestmark = pytest.mark.slow
 
-OPTIONS = ("--task", "digits:softmax", "--trainers", "3", "--validators", "4", "--period", "2s", "--payloads", "open")
-PRIVATE = ("--dp-noise", "0.1")  # one panel shows the epsilon that trainers have spent
+OPTIONS = (
+    "--task",
+    "digits:softmax",
+    "--trainers",
+    "3",
+    "--validators",
+    "4",
+    "--round-timeout",
+    "2s",
+    "--no-encryption",
+)
+PRIVATE = ("--dp-noise-multiplier", "0.1")  # one panel shows the epsilon that trainers have spent
 VICTIM = "trainer-2"
 ROUNDS = 3
 VARIABLES = {"$namespace": "here", "$release": "tests", "$__rate_interval": "30s"}

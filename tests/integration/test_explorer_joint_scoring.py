@@ -30,7 +30,7 @@ def result(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
         validators=4,
         rounds=ROUNDS,
         workers=1,
-        sharding="dirichlet:0.5",
+        partition="dirichlet:0.5",
         attack=["free_rider@0.125", "sign_flip:factor=3@0.125"],
     )
 

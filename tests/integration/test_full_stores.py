@@ -22,7 +22,7 @@ from flobc.ops.local.system import create_system
 from flobc.ports.topics import get_topic_names
 from tests.support.disks import SmallDisk
 from tests.support.scraping import parse_samples
-from tests.support.system import LEDGERS, PERIOD_S, TASK, TRAINERS, VALIDATORS, WholeSystem, running
+from tests.support.system import LEDGERS, ROUND_TIMEOUT_S, TASK, TRAINERS, VALIDATORS, WholeSystem, running
 from tools.sizing import ENTRY_BYTES, Deployment, compute_block_bytes, compute_log_bytes, compute_state_bytes
 
 pytestmark = pytest.mark.slow
@@ -63,7 +63,7 @@ class Volumes:
 
 def build_settings() -> RunSettings:
     settings = get_preset("default")
-    params = replace(settings.params, sync=replace(settings.params.sync, period_ms=1000 * PERIOD_S))
+    params = replace(settings.params, sync=replace(settings.params.sync, round_timeout_ms=1000 * ROUND_TIMEOUT_S))
     return replace(settings, task=TASK, trainers=TRAINERS, validators=VALIDATORS, params=params)
 
 

@@ -44,7 +44,7 @@ def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
 def invitation(system: WholeSystem) -> Path:
     path = system.root.parent / "invitation"
     common = ["--genesis", str(system.root), "--key", str(system.root.parent / "operator"), "--out", str(path)]
-    assert main(["invite", *common, "--max-joins", str(MAX_JOINS), "--until-height", "100000", "--quiet"]) == 0
+    assert main(["member", "invite", *common, "--max-uses", str(MAX_JOINS), "--until-height", "100000", "--quiet"]) == 0
     return path
 
 
@@ -121,7 +121,7 @@ def test_a_trainer_joins_by_command_until_the_invitation_is_used_up(
     for number in range(MAX_JOINS):
         key = system.root.parent / f"asks-{number}"
         public = create_key_file(key).public_key.hex()
-        command = ["join", "--genesis", str(system.root), "--invitation", str(invitation), "--key", str(key)]
+        command = ["member", "join", "--genesis", str(system.root), "--invitation", str(invitation), "--key", str(key)]
         command += ["--kafka", system.plan.kafka, "--wait", "--ledger", ",".join(system.plan.ledgers)]
         if number < MAX_JOINS - 1:
             answer = ask(*command)
@@ -154,7 +154,7 @@ def test_a_wiped_store_is_rebuilt_to_the_identical_head_from_every_source(
     with system.paused(*TRAINER_NAMES):
         (height, head), *_ = system.wait_for_agreement()
         export = system.root.parent / "chain.zip"
-        assert main(["export", "chain", str(system.root), "--out", str(export), "--readable", "--quiet"]) == 0
+        assert main(["chain", "export", str(system.root), "--out", str(export), "--readable", "--quiet"]) == 0
         genesis = ("--genesis", str(system.root / "genesis"))
         sources = (
             ("--kafka", system.plan.kafka, "--validators", ",".join(system.plan.validators), *genesis),
@@ -163,17 +163,17 @@ def test_a_wiped_store_is_rebuilt_to_the_identical_head_from_every_source(
             ("--from", str(system.root)),
         )
         for source in sources:
-            answer = ask("ledger", "rebuild", *source, "--redis", redis_address, "--wipe")
+            answer = ask("ops", "rebuild-ledger", *source, "--redis", redis_address, "--wipe")
             assert (answer["height"], answer["head"]) == (height, head.hex()), source
             assert (answer["written"], answer["found"]) == (height, 0)
             require_head(read_store(redis_address, system), height, head)
-        answer = ask("ledger", "rebuild", *sources[0], "--redis", redis_address)
+        answer = ask("ops", "rebuild-ledger", *sources[0], "--redis", redis_address)
         assert (answer["written"], answer["found"]) == (0, height)
 
         with system.paused(*LEDGER_NAMES):
             with system.open_redis() as redis:
                 redis.call("FLUSHALL")
-            answer = ask("ledger", "rebuild", "--from", str(system.root), "--redis", system.plan.redis)
+            answer = ask("ops", "rebuild-ledger", str(system.root), "--redis", system.plan.redis)
             assert (answer["written"], answer["head"]) == (height, head.hex())
             require_head(read_store(system.plan.redis, system), height, head)
         assert set(system.wait_for_agreement()) == {(height, head)}

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parents[2]
 TASK = "synthetic:parameters=1000,training_ms=200,scoring_ms=20"
-OPTIONS = ("--task", TASK, "--trainers", "2", "--validators", "1", "--sync", "bsp", "--period", "5s")
+OPTIONS = ("--task", TASK, "--trainers", "2", "--validators", "1", "--sync", "bsp", "--round-timeout", "5s")
 PLAN = f"""
 name: quick
 steps: [{{trainers: 1, validators: 1}}, {{trainers: 2, validators: 1}}]
@@ -32,7 +32,7 @@ warm_up: {{rounds: 1}}
 measure: {{rounds: 3}}
 drain: {{quiet_s: 2}}
 ready_timeout_s: 120
-system: {{task: "{TASK}", sync: bsp, period: 5s}}
+system: {{task: "{TASK}", sync: bsp, round_timeout: 5s}}
 """
 
 
@@ -46,7 +46,7 @@ def wait_for_trainers(system: WholeSystem, count: int, capsys: pytest.CaptureFix
     def read_newest() -> dict[str, Any]:
         height = system.read_height()
         capsys.readouterr()
-        assert main(["blocks", str(system.root), "--height", str(height), "--json"]) == 0
+        assert main(["chain", "blocks", str(system.root), "--height", str(height), "--json"]) == 0
         return dict(json.loads(capsys.readouterr().out))
 
     system.wait_for_blocks(1)
@@ -57,20 +57,20 @@ def test_trainers_go_come_back_and_join(tmp_path: Path, capsys: pytest.CaptureFi
     """CHAIN-9: a trainer beyond the genesis gets a key and joins by invitation; each is stopped and started at will."""
     root = tmp_path / "chain"
     operator = tmp_path / "operator"
-    assert main(["keys", "new", str(operator), "--quiet"]) == 0
+    assert main(["member", "keygen", str(operator), "--quiet"]) == 0
     admission = ["--admission", "invite", "--operator", load_key_file(operator).public_key.hex()]
     assert main(["genesis", "new", "--dir", str(root), *OPTIONS, "--sync", "ssp", *admission, "--quiet"]) == 0
     system = WholeSystem(root, options=(), ledgers=1)
     with running(system, system.up):
         wait_for_trainers(system, 2, capsys)
-        assert main(["scale", "--trainers", "1", "--dir", str(root), "--quiet"]) == 0
+        assert main(["ops", "scale", "--trainers", "1", "--dir", str(root), "--quiet"]) == 0
         assert list_running(system) == ["trainer-0"]
         wait_for_trainers(system, 1, capsys)
-        assert main(["scale", "--trainers", "3", "--dir", str(root), "--quiet"]) == 2
-        assert "flobc invite" in capsys.readouterr().err
+        assert main(["ops", "scale", "--trainers", "3", "--dir", str(root), "--quiet"]) == 2
+        assert "flobc member invite" in capsys.readouterr().err
         invitation = ["--genesis", str(root), "--key", str(operator), "--until-height", "9999"]
-        assert main(["invite", *invitation, "--out", str(root / INVITATION), "--quiet"]) == 0
-        assert main(["scale", "--trainers", "3", "--dir", str(root), "--quiet"]) == 0
+        assert main(["member", "invite", *invitation, "--out", str(root / INVITATION), "--quiet"]) == 0
+        assert main(["ops", "scale", "--trainers", "3", "--dir", str(root), "--quiet"]) == 0
         assert list_running(system) == ["trainer-0", "trainer-1", "trainer-2"]
         wait_for_trainers(system, 3, capsys)
         system.up()  # knows of the third
@@ -78,7 +78,7 @@ def test_trainers_go_come_back_and_join(tmp_path: Path, capsys: pytest.CaptureFi
         assert main(["verify", str(root), "--full", "--quiet"]) == 0
         system.down()
         capsys.readouterr()
-        assert main(["scale", "--trainers", "2", "--dir", str(root), "--quiet"]) == 2
+        assert main(["ops", "scale", "--trainers", "2", "--dir", str(root), "--quiet"]) == 2
         assert f"is not running; start it with: flobc up --dir {root}" in capsys.readouterr().err
         assert list_running(system) == []
 
@@ -87,7 +87,7 @@ def test_a_load_test_and_its_going_on(tmp_path: Path, capsys: pytest.CaptureFixt
     """Each step in a system of its own; no update is lost or counted twice (ROUND-12); what is measured stays."""
     plan, out = tmp_path / "plan.yaml", tmp_path / "out"
     plan.write_text(PLAN)
-    command = ["load", str(plan), "--output", str(out), "--json", "--quiet"]
+    command = ["ops", "load-test", str(plan), "--out", str(out), "--json", "--quiet"]
     skip_without_servers(main(command), capsys)
     data = json.loads(capsys.readouterr().out)
     assert [point["ratio"] for point in data["points"]] == ["1:1", "2:1"]
@@ -118,7 +118,7 @@ def test_an_interrupted_load_test_leaves_a_system_as_it_was(tmp_path: Path) -> N
     plan.write_text(PLAN.replace("measure: {rounds: 3}", "measure: {seconds: 600}"))
     with whole_system(tmp_path / "chain", OPTIONS, ledgers=1) as system:
         system.wait_for_blocks(1)
-        command = [sys.executable, "-m", "flobc.cli.main", "load", str(plan), "--output", str(out)]
+        command = [sys.executable, "-m", "flobc.cli.main", "ops", "load-test", str(plan), "--out", str(out)]
         run = subprocess.Popen(
             [*command, "--dir", str(system.root)],
             cwd=ROOT,

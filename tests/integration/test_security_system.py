@@ -136,7 +136,7 @@ def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecureSystem]:
 
 
 def create_chain(system: SecureSystem) -> None:
-    params = build_joint_params("bsp", period_ms=4_000)
+    params = build_joint_params("bsp", round_timeout_ms=4_000)
     create_system(
         system.root, RunSettings(task=TASK, trainers=1, validators=VALIDATORS, params=params, chunk_size=4, seed=3), 1
     )

@@ -36,7 +36,7 @@ OPTIONS = (
     "2",
     "--validators",
     "4",
-    "--period",
+    "--round-timeout",
     "5s",
     "--rounds",
     "4",
@@ -106,7 +106,7 @@ def collect(system: WholeSystem) -> dict[str, bytes]:
     with system.open_redis() as redis:
         actual["Redis"] = read_redis(redis)
     export = system.root.parent / "export.zip"
-    assert main(["export", "chain", str(system.root), "--out", str(export), "--force", "--quiet"]) == 0
+    assert main(["chain", "export", str(system.root), "--out", str(export), "--force", "--quiet"]) == 0
     files = [export, *(system.root / "traces").glob("*"), *system.root.glob("nodes/*/log")]
     files += [path for name in ("kafka", "redis") for path in (system.root / name).rglob("*") if path.is_file()]
     for path in files:
@@ -175,7 +175,7 @@ def test_strangers_get_no_private_byte(system: WholeSystem) -> None:
 
 def test_the_search_finds_the_secrets_that_a_validator_passes_on(system: WholeSystem) -> None:
     export = system.root.parent / "readable.zip"
-    arguments = ["export", "chain", str(system.root), "--readable", "--out", str(export), "--force", "--quiet"]
+    arguments = ["chain", "export", str(system.root), "--readable", "--out", str(export), "--force", "--quiet"]
     with system.paused(*system.list_names("trainer")):
         system.wait_for_agreement()
         assert main(arguments) == 0

@@ -43,7 +43,7 @@ def test_a_system_is_ready_when_up_returns_and_goes_on_where_down_left_it(
     system.up()
     assert system.list_processes() == before
     export = system.root / "growing.zip"
-    assert main(["export", "chain", place, "--out", str(export), "--readable", "--quiet"]) == 0
+    assert main(["chain", "export", place, "--out", str(export), "--readable", "--quiet"]) == 0
     assert main(["verify", "--full", str(export), "--quiet"]) == 0
     capsys.readouterr()
 
@@ -57,10 +57,10 @@ def test_a_system_is_ready_when_up_returns_and_goes_on_where_down_left_it(
             True,
             [],
         )
-        assert main(["blocks", place, "--json"]) == 0
+        assert main(["chain", "blocks", place, "--json"]) == 0
         assert len(capsys.readouterr().out.splitlines()) == height
         export = system.root / "chain.zip"
-        assert main(["export", "chain", place, "--out", str(export), "--readable", "--quiet"]) == 0
+        assert main(["chain", "export", place, "--out", str(export), "--readable", "--quiet"]) == 0
         for archive in (place, str(export)):
             assert main(["verify", "--full", archive, "--quiet"]) == 0
     system.wait_for_blocks(MOVING_BLOCKS)
@@ -87,7 +87,18 @@ def test_a_round_that_lacks_a_trainer_still_closes_after_all_trainers_stopped(tm
         return False
 
     heights: list[int] = []
-    options = ("--task", TASK, "--trainers", "2", "--validators", "1", "--period", "6s", "--liveness-rounds", "1000")
+    options = (
+        "--task",
+        TASK,
+        "--trainers",
+        "2",
+        "--validators",
+        "1",
+        "--round-timeout",
+        "6s",
+        "--liveness-rounds",
+        "1000",
+    )
     with whole_system(tmp_path / "chain", options, ledgers=1) as system, system.paused("trainer-0"):
         system.wait_until("a round with only one update", waits_for_deadline)
         with system.paused("trainer-1"):

@@ -14,12 +14,12 @@ from tests.support.system import WholeSystem, running
 
 pytestmark = pytest.mark.slow
 
-OPTIONS = ("--task", "tests.support.paced_task:quick", "--trainers", "2", "--validators", "4", "--period", "1s")
+OPTIONS = ("--task", "tests.support.paced_task:quick", "--trainers", "2", "--validators", "4", "--round-timeout", "1s")
 USAGE = 2
 
 
 def archive(system: WholeSystem, place: Path) -> None:
-    assert main(["archive", str(system.root), "--to", str(place), "--quiet"]) == 0
+    assert main(["chain", "archive", str(system.root), "--out", str(place), "--quiet"]) == 0
 
 
 def test_a_lost_system_continues_from_its_backup(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -28,22 +28,22 @@ def test_a_lost_system_continues_from_its_backup(tmp_path: Path, capsys: pytest.
     with running(system, system.up):
         system.wait_for_height(5)
         archive(system, place)
-        assert main(["backup", "--dir", str(system.root), "--to", str(backup)]) == USAGE
+        assert main(["ops", "backup", "--dir", str(system.root), "--out", str(backup)]) == USAGE
         assert "is running" in capsys.readouterr().err
         assert not backup.exists()
 
         for name in system.list_processes():
             system.kill(name)
-        assert main(["backup", "--dir", str(system.root), "--to", str(backup), "--json"]) == 0
+        assert main(["ops", "backup", "--dir", str(system.root), "--out", str(backup), "--json"]) == 0
         sealed = json.loads(capsys.readouterr().out)["sealed"]
         assert sealed >= 5
         assert stat.S_IMODE(backup.stat().st_mode) == stat.S_IRUSR | stat.S_IWUSR
         shutil.rmtree(system.root)
 
-        assert main(["restore", str(backup), "--dir", str(system.root)]) == USAGE
+        assert main(["ops", "restore", str(backup), "--dir", str(system.root)]) == USAGE
         assert "must never seal these heights again" in capsys.readouterr().err
         assert not system.root.exists()
-        assert main(["restore", str(backup), "--dir", str(system.root), "--latest"]) == 0
+        assert main(["ops", "restore", str(backup), "--dir", str(system.root), "--latest"]) == 0
         system.up()
         system.wait_for_blocks(3)
         archive(system, place)

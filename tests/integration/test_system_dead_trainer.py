@@ -15,7 +15,7 @@ from flobc.protocol.blocks import Block, Closing
 from tests.support.system import WholeSystem, whole_system
 from tests.support.system_logs import read_seen_blocks
 
-PERIOD_S = 20
+ROUND_TIMEOUT_S = 20
 """At least ten median rounds of this task, else a deadline would look like a slow round."""
 MIN_PERIODS = 10
 WARM_UP = 10
@@ -33,8 +33,8 @@ MEMBERS = (
     "6",
     "--validators",
     "4",
-    "--period",
-    f"{PERIOD_S}s",
+    "--round-timeout",
+    f"{ROUND_TIMEOUT_S}s",
 )
 
 
@@ -53,7 +53,7 @@ def test_a_trainer_killed_in_a_round_is_waited_for_as_the_scheme_says(scheme: st
         system.restart()
         system.wait_for_progress(VICTIM, system.read_height())
         system.check()
-    print(f"\n{scheme}: the median round takes {median_s:.2f} s, the period is {PERIOD_S} s")
+    print(f"\n{scheme}: the median round takes {median_s:.2f} s, the period is {ROUND_TIMEOUT_S} s")
     for block in blocks:
         added_s = rounds_s[block.height] - median_s
         print(f"{scheme}: block {block.height}: {block.header.closing.name.lower()}, {added_s:+.2f} s")
@@ -66,7 +66,7 @@ def test_a_trainer_killed_in_a_round_is_waited_for_as_the_scheme_says(scheme: st
     assert delayed == list(range(delayed[0], delayed[0] + len(delayed)))
     steps = {block.header.step for block in blocks if block.height in delayed}
     assert steps == {1 if scheme == "bsp" else 2}
-    assert MIN_PERIODS * median_s <= PERIOD_S, "the machine is too busy for this period to tell anything"
+    assert MIN_PERIODS * median_s <= ROUND_TIMEOUT_S, "the machine is too busy for this period to tell anything"
 
 
 def kill_in_a_round(system: WholeSystem, median_s: float) -> int:

@@ -20,8 +20,17 @@ LONGEST_DEATH_S = 2.0
 BLOCKS_BETWEEN_KILLS = 2
 LONG_S = 300.0
 OPTIONS = (
-    *("--task", "tests.support.paced_task:quick", "--trainers", str(TRAINERS), "--validators", "4", "--period", "2s"),
-    *("--sync", "bap", "--majority-ratio", "60%", "--max-staleness", "6", "--quota", "1"),
+    *(
+        "--task",
+        "tests.support.paced_task:quick",
+        "--trainers",
+        str(TRAINERS),
+        "--validators",
+        "4",
+        "--round-timeout",
+        "2s",
+    ),
+    *("--sync", "bap", "--majority-ratio", "60%", "--max-staleness", "6", "--max-updates-per-round", "1"),
 )
 
 

@@ -21,7 +21,7 @@ BLOCKS = int(os.environ.get("FLOBC_SOAK_BLOCKS", "10000"))
 KEPT = BLOCKS // 10
 OPTIONS = (
     *("--task", "tests.support.paced_task:quick", "--trainers", "4", "--validators", "4"),
-    *("--period", "1s", "--forget-updates", "--keep-blocks", str(KEPT)),
+    *("--round-timeout", "1s", "--forget-updates", "--keep-blocks", str(KEPT)),
 )
 SAMPLES = 40
 FILLED = 0.25
@@ -49,7 +49,7 @@ def test_disks_and_memory_are_flat_after_their_bounds(tmp_path: Path) -> None:
             system.wait_for_height(number * BLOCKS // SAMPLES, timeout_s=3600)
             rows.append({"height": system.read_height(), "seconds": round(time.monotonic() - start_s)} | look(system))
             write_table(rows)
-            assert main(["archive", str(system.root), "--to", place, "--quiet"]) == 0
+            assert main(["chain", "archive", str(system.root), "--out", place, "--quiet"]) == 0
         assert main(["doctor", "--dir", str(system.root)]) == 0
         with system.paused(*system.list_names("trainer")):
             system.wait_for_agreement()

@@ -25,7 +25,7 @@ MANY_RECORDS = 20
 """An update of 22 MB cannot be in fewer."""
 OPTIONS = (
     *("--task", f"synthetic:parameters={PARAMETERS}", "--trainers", str(TRAINERS), "--validators", "4"),
-    *("--codec", "int16", "--period", "120s"),
+    *("--codec", "int16", "--round-timeout", "120s"),
 )
 
 

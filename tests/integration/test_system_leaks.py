@@ -19,7 +19,7 @@ MAX_DESCRIPTORS_A_ROUND = 1 / 50
 SERVICES = ("trainer", "validator", "ledger")
 """Redis holds the chain itself, and Kafka's heap goes up and down within its bound; they are printed only."""
 OPTIONS = (
-    *("--task", "tests.support.paced_task:quick", "--trainers", "3", "--validators", "4", "--period", "5s"),
+    *("--task", "tests.support.paced_task:quick", "--trainers", "3", "--validators", "4", "--round-timeout", "5s"),
     *("--sync", "ssp"),
 )
 

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 
 ROUNDS = 10
 LEDGERS = 2
-MEMBERS = ("--trainers", "6", "--validators", "4", "--period", "5s")
+MEMBERS = ("--trainers", "6", "--validators", "4", "--round-timeout", "5s")
 SHOWN_DIGITS = 16
 LONG_S = 400.0
 
@@ -53,7 +53,7 @@ def run_rounds(place: Path, options: Sequence[str]) -> None:
         with system.paused(*system.list_names("trainer")):
             system.wait_for_agreement()
             root = str(system.root)
-            assert main(["export", "chain", root, "--out", str(export), "--readable", "--quiet"]) == 0
+            assert main(["chain", "export", root, "--out", str(export), "--readable", "--quiet"]) == 0
             for archive in (root, str(export)):
                 assert main(["verify", "--full", archive, "--quiet"]) == 0
         exported = open_archive(export)

@@ -108,7 +108,7 @@ def test_one_updates_spans_are_one_trace_from_its_trainer_to_the_ledgers(
     assert all(trace in read_trace_ids(system, name) for name in system.list_names("ledger"))
 
     capsys.readouterr()
-    assert main(["trace", "--dir", str(system.root), update[:16]]) == 0
+    assert main(["ops", "trace", "--dir", str(system.root), update[:16]]) == 0
     shown = capsys.readouterr().out
     print(shown)
     assert "record" in shown

@@ -16,7 +16,7 @@ from tests.support.system import PATIENCE_S, POLL_S, WholeSystem, running
 
 pytestmark = pytest.mark.slow
 
-OPTIONS = ("--task", "tests.support.paced_task:quick", "--trainers", "1", "--validators", "1", "--period", "2s")
+OPTIONS = ("--task", "tests.support.paced_task:quick", "--trainers", "1", "--validators", "1", "--round-timeout", "2s")
 INTERRUPTED, FAILED = 130, 4
 
 

@@ -32,7 +32,7 @@ pytestmark = pytest.mark.slow
 SPEC = "synthetic:examples=400,features=8,classes=3"
 SIMULATION = """
 run: {{task: "{task}", trainers: 12, validators: 3, rounds: 3, sync: {sync}, codec: {codec}, seed: 7}}
-data: {{sharding: "dirichlet:0.5"}}
+data: {{partition: "dirichlet:0.5"}}
 attacks: {{trainers: ["sign_flip@0.2", "nan@0.1"]}}
 """
 

@@ -60,7 +60,7 @@ class AttackedChain(RuleBasedStateMachine):
             weight_by="examples",
             policy=policy,
             max_staleness=max_staleness,
-            quota=3,
+            max_updates_per_round=3,
             mode="open",
             max_joins_per_block=2,
             max_trainers=6,
@@ -295,7 +295,7 @@ class AttackedChain(RuleBasedStateMachine):
         core, sync = state.core, state.params.sync
         assert decode(type(core), encode(core)) == core
         window = 1 if sync.scheme == "bsp" else sync.max_staleness + 1
-        quota = 1 if sync.scheme == "bsp" else sync.quota
+        quota = 1 if sync.scheme == "bsp" else sync.max_updates_per_round
         assert len(core.trainers) <= state.params.admission.max_trainers
         assert len(core.pending) <= len(core.trainers) * window * quota
         spent = [known for known in core.known.values() if known.convicted]

@@ -14,14 +14,21 @@ LATENCIES = (
     "{pareto: {minimum: 5ms, alpha: 1.2, maximum: 3s}}",
 )
 TRAININGS = ("500ms", "{uniform: {from: 100ms, to: 3s}}", "{lognormal: {median: 1s, sigma: 0.8}}")
-SYNCS = ("sync: bsp", "sync: ssp, quota: 2", "sync: bap, majority_ratio: 50%", "sync: bap, quota: 3, max_staleness: 2")
+SYNCS = (
+    "sync: bsp",
+    "sync: ssp, max_updates_per_round: 2",
+    "sync: bap, majority_ratio: 50%",
+    "sync: bap, max_updates_per_round: 3, max_staleness: 2",
+)
 SHARES = ("0%", "5%", "40%")
 
 
 @st.composite
 def scenarios(draw: st.DrawFn) -> str:
     """A simulation that always has a quorum: at most one of four is cut off, down or dishonest at a time."""
-    run = f"trainers: 5, validators: 4, rounds: 3, period: 3s, time_limit: 10min, seed: {draw(st.integers(0, 99))}"
+    run = (
+        f"trainers: 5, validators: 4, rounds: 3, round_timeout: 3s, time_limit: 10min, seed: {draw(st.integers(0, 99))}"
+    )
     participation = draw(st.sampled_from(("", ", participation: 60%")))
     victim = draw(st.integers(0, 3))
     start, length = draw(st.integers(0, 3_000)), draw(st.integers(1, 6_000))

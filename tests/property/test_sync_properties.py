@@ -19,10 +19,10 @@ EXPIRE = -1
 params_strategy = st.builds(
     SyncParams,
     scheme=st.sampled_from(SCHEMES),
-    period_ms=st.integers(1, 100_000),
+    round_timeout_ms=st.integers(1, 100_000),
     majority_ratio_ppm=st.integers(1, 1_000_000),
     min_updates=st.integers(1, 4),
-    barrier_only_at_period=st.booleans(),
+    barrier_only_at_timeout=st.booleans(),
 )
 active_strategy = st.sets(st.sampled_from(TRAINERS)).map(lambda trainers: tuple(sorted(trainers)))
 # A trainer's number: one more of its updates is decided; EXPIRE: the running timer expires.
@@ -72,7 +72,7 @@ def test_nothing_spins(params, active, events):
         assert view.step <= 3
         if isinstance(decision, Open) and decision.timer is not None:
             assert decision.timer.step == view.step
-            assert 1 <= decision.timer.duration_ms <= params.period_ms
+            assert 1 <= decision.timer.duration_ms <= params.round_timeout_ms
 
 
 @given(params_strategy, active_strategy, events_strategy)

@@ -30,7 +30,7 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Seal, UpdateChunk, UpdateHeader, compute_update_id, decode_record, verify_message
 from tests.support.gated_task import GATES, closed_gate, list_waiting, task
 from tests.support.proxy import Proxy
-from tests.support.system import LEDGERS, PERIOD_S, TRAINERS, VALIDATORS, WholeSystem, running
+from tests.support.system import LEDGERS, ROUND_TIMEOUT_S, TRAINERS, VALIDATORS, WholeSystem, running
 from tests.support.topics import keep_trying
 
 CHUNK_SIZE = 1_000
@@ -158,7 +158,7 @@ def faulty_system(root: Path, **changes: Any) -> Iterator[FaultySystem]:
 
 def _build_settings() -> RunSettings:
     settings = get_preset("default")
-    sync = replace(settings.params.sync, period_ms=1000 * PERIOD_S)
+    sync = replace(settings.params.sync, round_timeout_ms=1000 * ROUND_TIMEOUT_S)
     params = replace(settings.params, sync=sync, codec="float32")
     return replace(
         settings, task=task.name, trainers=TRAINERS, validators=VALIDATORS, params=params, chunk_size=CHUNK_SIZE

@@ -14,8 +14,8 @@ SCHEMES = {
     "bsp": SyncParams(scheme="bsp"),
     "ssp": SyncParams(scheme="ssp"),
     "bap": SyncParams(scheme="bap"),
-    "bsp, prototype": SyncParams(scheme="bsp", barrier_only_at_period=True),
-    "ssp, prototype": SyncParams(scheme="ssp", barrier_only_at_period=True),
+    "bsp, prototype": SyncParams(scheme="bsp", barrier_only_at_timeout=True),
+    "ssp, prototype": SyncParams(scheme="ssp", barrier_only_at_timeout=True),
 }
 
 STORIES = {

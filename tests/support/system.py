@@ -42,8 +42,17 @@ RECEIVING_S = 1.0
 """Time for validators to read an update from Kafka. Until they have stored it, tests cannot see it."""
 TASK = "tests.support.paced_task:task"
 TRAINERS, VALIDATORS, LEDGERS = 2, 4, 2
-PERIOD_S = 2
-OPTIONS = ("--task", TASK, "--trainers", str(TRAINERS), "--validators", str(VALIDATORS), "--period", f"{PERIOD_S}s")
+ROUND_TIMEOUT_S = 2
+OPTIONS = (
+    "--task",
+    TASK,
+    "--trainers",
+    str(TRAINERS),
+    "--validators",
+    str(VALIDATORS),
+    "--round-timeout",
+    f"{ROUND_TIMEOUT_S}s",
+)
 SERVERS = ("kafka", "redis")
 _HEIGHT = re.compile(r'"height": (\d+)|caught up at height (\d+)|an update from base (\d+)')
 _LAST_BYTES = 8_192
@@ -211,8 +220,8 @@ class WholeSystem:
                 return False
             return is_idle and set(heads) == {(state.height, state.head_digest if state.height else b"")}
 
-        period_s = load_genesis(self.root).params.sync.period_ms / 1000
-        self.wait_until("agreement of the ledgers", is_at_rest, PATIENCE_S + 2 * period_s)
+        round_timeout_s = load_genesis(self.root).params.sync.round_timeout_ms / 1000
+        self.wait_until("agreement of the ledgers", is_at_rest, PATIENCE_S + 2 * round_timeout_s)
         return heads
 
     def _has_open_update(self, state: ChainState) -> bool:

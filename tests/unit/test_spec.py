@@ -31,7 +31,7 @@ def read(folder: str, pattern: str) -> dict[str, str]:
 SPEC = read("spec", "*.md")
 DEFINED = [rule for text in SPEC.values() for rule in re.findall(rf"^- \*\*({RULE})\*\*", text, re.MULTILINE)]
 TESTED = {rule for text in read("tests", "test_*.py").values() for rule in find_cited(text)}
-CITING = {**SPEC, **read("flobc", "*.py"), **read("tests", "*.py")}
+CITING = {**SPEC, **read("flobc", "*.py"), **read("services", "*.py"), **read("tests", "*.py")}
 
 
 def test_rules_are_defined_once():

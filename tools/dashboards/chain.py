@@ -28,8 +28,8 @@ GLANCE = Row(
     number("Height", "Newest certified block.", chain_max(pick("flobc_height")), decimals=0),
     number(
         "Age of the newest block",
-        "Normally less than a period. The line shows the limit of the alert for the default period: five periods and "
-        "a minute.",
+        "Normally less than a round timeout. The line shows the limit of the alert for the default timeout: five "
+        "timeouts and a minute.",
         pick("flobc:block_age_seconds:min"),
         unit="s",
         limit=Limit("ChainStalled", 360),
@@ -44,7 +44,7 @@ GLANCE = Row(
     ),
     number(
         "Round, 95th percentile",
-        "Over five minutes. Normally at most the period.",
+        "Over five minutes. Normally at most the round timeout.",
         pick("flobc:round_seconds:p95_5m"),
         unit="s",
         decimals=1,
@@ -68,7 +68,7 @@ ROUNDS = Row(
     "Rounds",
     Panel(
         "Duration",
-        "Time between two certified blocks. Normally steady and at most the period.",
+        "Time between two certified blocks. Normally steady and at most the round timeout.",
         *(Query(quantile(share, "flobc_round_seconds"), f"q {share:g}") for share in (0.5, 0.95, 0.99)),
         unit="s",
     ),

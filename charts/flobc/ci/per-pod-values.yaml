@@ -1,6 +1,6 @@
 # Forty trainers in ten pods, on GPUs, each pod with data sets of its own.
 fullnameOverride: lab
-data: {shards: 1, sharding: shared}
+data: {shards: 1, partition: shared}
 trainers:
   replicas: 10
   perPod: 4

@@ -1,4 +1,4 @@
-# Somebody else scales: kubectl or flobc scale the trainers, an HPA the ledgers.
+# Somebody else scales: kubectl or flobc ops scale the trainers, an HPA the ledgers.
 scaling: external
 trainers: {initialReplicas: 3}
 ledgers:

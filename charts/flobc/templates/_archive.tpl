@@ -33,12 +33,12 @@
 {{- end -}}
 {{- end -}}
 
-{{/* The period of the chain's rounds, in seconds. A round usually ends sooner, but hardly later. */}}
+{{/* The chain's round timeout, in seconds. A round usually ends sooner, but hardly later. */}}
 {{- define "flobc.periodSeconds" -}}
 {{- $given := "1min" -}}
 {{- range $place, $option := .Values.chain.options -}}
-{{- if hasPrefix "--period=" $option -}}{{- $given = trimPrefix "--period=" $option -}}{{- end -}}
-{{- if and (eq $option "--period") (lt (add1 $place | int) (len $.Values.chain.options)) -}}
+{{- if hasPrefix "--round-timeout=" $option -}}{{- $given = trimPrefix "--round-timeout=" $option -}}{{- end -}}
+{{- if and (eq $option "--round-timeout") (lt (add1 $place | int) (len $.Values.chain.options)) -}}
 {{- $given = index $.Values.chain.options (add1 $place | int) -}}
 {{- end -}}
 {{- end -}}

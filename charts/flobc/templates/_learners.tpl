@@ -14,7 +14,7 @@
 - {name: FLOBC_GENESIS, value: /data/genesis}
 - {name: FLOBC_DATA, value: /data}
 - {name: FLOBC_SHARDS, value: {{ .count | quote }}}
-- {name: FLOBC_SHARDING, value: {{ .root.Values.data.sharding | quote }}}
+- {name: FLOBC_PARTITION, value: {{ .root.Values.data.partition | quote }}}
 - {name: FLOBC_ROUNDS, value: {{ .root.Values.rounds | int64 | quote }}}
 - {name: FLOBC_KEEP_UPDATES, value: {{ .root.Values.kafka.keepUpdates | quote }}}
 - {name: FLOBC_SEED, value: {{ .root.Values.chain.seed | int64 | quote }}}

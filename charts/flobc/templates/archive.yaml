@@ -38,12 +38,12 @@ spec:
             - name: archive
               image: {{ include "flobc.image" $ledger | quote }}
               imagePullPolicy: {{ .Values.image.pullPolicy }}
-              command: [python, -m, flobc.cli.main, archive]
+              command: [python, -m, flobc.cli.main, chain, archive]
               args:
                 - {{ include "flobc.ledgerAddresses" . | quote }}
                 - --kafka={{ include "flobc.kafkaAddress" . }}
                 - --genesis=/chain/genesis
-                - --to={{ ternary $archive.to "/archive" $isBucket }}/{{ include "flobc.chainMap" . }}
+                - --out={{ ternary $archive.to "/archive" $isBucket }}/{{ include "flobc.chainMap" . }}
                 {{- if $archive.payloads }}
                 - --payloads
                 {{- end }}

@@ -5,9 +5,9 @@ run:
   validators: 4
   rounds: 60
   sync: adaptive
-  period: 60s
+  round_timeout: 60s
 data:
-  sharding: dirichlet:0.5
+  partition: dirichlet:0.5
 speeds:
   training: {lognormal: {median: 1s, sigma: 1.0}}
   variation: 20%

@@ -60,7 +60,7 @@ class KubernetesScaler:
         if replicas > own:
             raise UsageError(
                 f"Release {self._release} cannot run more than its {own} validators, because a chain's validators are "
-                f"fixed. Only a successor chain can have {replicas}: flobc scale --validators {replicas} --release "
+                f"fixed. Only a successor chain can have {replicas}: flobc ops scale --validators {replicas} --release "
                 f"{self._release} --chart CHART (docs/kubernetes.md)."
             )
         if left < quorum:

@@ -110,10 +110,10 @@ def open_archive(path: Path) -> ChainReader:
         if path.is_dir():
             return DirectoryReader(path)
         if not path.exists():
-            raise DataError(f"There is no {path}; give a run's directory or a file made by: flobc export chain")
+            raise DataError(f"There is no {path}; give a run's directory or a file made by: flobc chain export")
         if not zipfile.is_zipfile(path):
             raise DataError(
-                f"{path} is not an export of a chain; give a run's directory or a file made by: flobc export chain"
+                f"{path} is not an export of a chain; give a run's directory or a file made by: flobc chain export"
             )
         return ExportReader(path)
     except OSError as error:

@@ -159,9 +159,10 @@ def new_directory(out: Path) -> Iterator[Path]:
     try:
         out.parent.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(prefix=f".{out.name}-", dir=out.parent, ignore_cleanup_errors=True) as partial:
-            yield Path(partial)
-            os.chmod(partial, 0o755)
-            os.replace(partial, out)
+            folder = Path(partial, out.name)  # it has its final name already, because a signature states that name
+            folder.mkdir(0o755)
+            yield folder
+            os.replace(folder, out)
     except OSError as error:
         raise DataError(f"Cannot write {out}: {error.strerror or error}; choose another directory.") from error
 

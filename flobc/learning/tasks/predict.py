@@ -35,7 +35,7 @@ class Predictions:
 def predict(model: Path, data: Path) -> Predictions:
     """Predict the rows of a table, or images: one file, or all in a folder.
 
-    ``model`` is a safetensors file that ``flobc export model`` wrote.
+    ``model`` is a safetensors file that ``flobc model export`` wrote.
 
     **Raises** DataError if the model does not say how its data is encoded, or ``data`` is not what it was trained on.
     """
@@ -44,7 +44,7 @@ def predict(model: Path, data: Path) -> Predictions:
     try:
         state = load_file(model)
     except Exception as error:  # the library has error classes of its own
-        raise DataError(f"Cannot read {model} as a model ({error}); write one with flobc export model.") from error
+        raise DataError(f"Cannot read {model} as a model ({error}); write one with flobc model export.") from error
     if ENCODING not in state:
         raise DataError(f"{model} does not say how its data is encoded; only models trained with --data do.")
     stored_encoding = json.loads(state[ENCODING].numpy().tobytes())

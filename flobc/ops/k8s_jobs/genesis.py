@@ -163,7 +163,7 @@ def require_keys(secret: str, present: Collection[str], nodes: Sequence[str]) ->
     missing = [node for node in nodes if node not in present]
     if missing:
         raise UsageError(
-            f"The Secret {secret} lacks {', '.join(missing)}; create the keys with `flobc keys new` and add them."
+            f"The Secret {secret} lacks {', '.join(missing)}; create the keys with `flobc member keygen` and add them."
         )
 
 

@@ -104,7 +104,7 @@ class LocalScaler:
         if admission.mode == "invite" and not invitation.is_file():
             raise UsageError(
                 f"The chain in {self._root} has {show_count(members, 'trainer')} in its genesis, and more need an "
-                f"invitation; create it with: flobc invite --genesis {self._root} --key OPERATOR --max-joins "
+                f"invitation; create it with: flobc member invite --genesis {self._root} --key OPERATOR --max-uses "
                 f"{replicas - members} --until-height H --out {invitation}"
             )
 
@@ -114,8 +114,8 @@ class LocalScaler:
         if replicas > members:
             raise UsageError(
                 f"The chain in {self._root} has {show_count(members, 'validator')}, and this number is fixed; only a "
-                f"successor can have {replicas}: flobc scale --validators {replicas} --dir {self._root} --successor "
-                "NEW (docs/reconfiguration.md)."
+                f"successor can have {replicas}: flobc ops scale --validators {replicas} --dir {self._root} "
+                "--successor NEW (docs/reconfiguration.md)."
             )
         if replicas < quorum:
             raise UsageError(

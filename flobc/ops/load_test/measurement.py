@@ -94,7 +94,7 @@ class MeasurementFile:
         if stored is None:
             if any(path.name != SOURCE for path in directory.iterdir()):
                 raise UsageError(
-                    f"The directory {directory} is not empty and does not hold a load test; choose another --output."
+                    f"The directory {directory} is not empty and does not hold a load test; choose another --out."
                 )
             write_atomically(directory / SOURCE, [plan.source.encode()])
             write_atomically(directory / PLAN, [json.dumps(described, indent=2).encode()])
@@ -103,7 +103,7 @@ class MeasurementFile:
         if changed is not None:
             raise UsageError(
                 f"The directory {directory} holds measurements of a plan with a different {changed}, which cannot be "
-                "compared; choose another --output, or continue with that plan."
+                "compared; choose another --out, or continue with that plan."
             )
 
     def load(self) -> list[Measurement]:
@@ -187,7 +187,7 @@ class StepRunner:
         self._watch = watch
         self._census = delivery
         self._book = DecisionLog(genesis)
-        self._silence_s = plan.ready_timeout_s + genesis.params.sync.period_ms / 1000
+        self._silence_s = plan.ready_timeout_s + genesis.params.sync.round_timeout_ms / 1000
 
     def measure(self, step: LoadStep, repeat: int) -> Measurement:
         """Measure one step.

@@ -89,7 +89,7 @@ def _read_system(source: SourceFile, path: str, node: Node) -> tuple[tuple[str, 
 
 @dataclass(frozen=True)
 class LoadPlan:
-    """What ``flobc load`` does.
+    """What ``flobc ops load-test`` does.
 
     ``system`` contains options of ``flobc up``, for systems that the load test starts itself. If a machine uses more
     than ``max_machine_share`` of its processors, the result is marked, because the machine may have limited the

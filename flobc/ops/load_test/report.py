@@ -366,7 +366,7 @@ def _build_conditions(plan: LoadPlan, target: str) -> list[str]:
         f"- {show_count(plan.repeats, 'repeat')}; warm-up {describe_window(plan.warm_up)}, measured for "
         f"{describe_window(plan.measure)}",
         f"- drained until no block arrived for {plan.drain.quiet_s:g} s",
-        f"- repeat with: `flobc load {SOURCE} --output DIR`",
+        f"- repeat with: `flobc ops load-test {SOURCE} --out DIR`",
         f"- run from: {describe_machine()}",
     ]
 

@@ -131,7 +131,7 @@ def _read_manifest(source: tarfile.TarFile, members: Iterator[tarfile.TarInfo]) 
     try:
         backup = Backup(**json.loads(content.read() if content is not None else b""))
     except (ValueError, TypeError) as error:
-        raise DataError("This file is not a backup of flobc backup; use another file.") from error
+        raise DataError("This file is not a backup of flobc ops backup; use another file.") from error
     if (backup.format, backup.version) != (FORMAT, VERSION):
         raise DataError(f"This backup has version {backup.version}; use the flobc release that wrote it.")
     return backup

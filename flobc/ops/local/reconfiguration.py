@@ -127,13 +127,13 @@ def validate_automatic(parent: Genesis, plan: Plan, signature: bytes) -> None:
     if plan != build_automatic_plan(parent, plan.validators):
         raise UsageError(
             "The plan changes more than the validators, so it is not approved automatically; review it and approve it "
-            "with: flobc reconfiguration approve"
+            "with: flobc reconfigure approve"
         )
     operator = parent.params.admission.operator
     if operator is not None and not verify_signature(operator, _CONTEXT + compute_digest(plan), signature):
         raise UsageError(
             "The plan is not signed by the chain's operator, so it is not approved automatically; let the operator "
-            "sign it, or approve it with: flobc reconfiguration approve"
+            "sign it, or approve it with: flobc reconfigure approve"
         )
 
 

@@ -58,13 +58,15 @@ def read_spans(root: Path) -> list[WrittenSpan]:
 def find_update(spans: Iterable[WrittenSpan], digits: str) -> str:
     """Return the update whose id begins with ``digits``. **Raises** UsageError if there is none, or more than one."""
     if not _DIGITS.fullmatch(digits):
-        raise UsageError(f"An update's id consists of hex digits, not {digits!r}; flobc blocks --json shows the ids.")
+        raise UsageError(
+            f"An update's id consists of hex digits, not {digits!r}; flobc chain blocks --json shows the ids."
+        )
     known = {str(span.attributes["update"]) for span in spans if "update" in span.attributes}
     matches = sorted(update for update in known if update.startswith(digits.lower()))
     if len(matches) == 1:
         return matches[0]
     if not matches:
-        raise UsageError(f"No span belongs to an update {digits}; flobc blocks --json shows the ids.")
+        raise UsageError(f"No span belongs to an update {digits}; flobc chain blocks --json shows the ids.")
     raise UsageError(f"{len(matches)} updates begin with {digits}; give more digits, for example {matches[0][:16]}.")
 
 

@@ -53,7 +53,7 @@ SCORING_PASSES = 2
 MAX_PASSES = SCORING_PASSES + 3
 """After the passes that score, one checks the usual step, and one each the two shorter steps."""
 GRACE_PARTS = 10
-"""After a quorum has assessed, a pass waits for the other validators for one of so many parts of a period."""
+"""After a quorum has assessed, a pass waits for the other validators for one of so many parts of a round timeout."""
 _SMALLEST_PROBE_PARTS = 16
 """An update is probed with at least one of so many parts of an equal weight. Less would drown in rounding errors."""
 _SHORT_STEP_PARTS = 4

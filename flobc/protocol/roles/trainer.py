@@ -1,4 +1,4 @@
-"""The trainer's duties: join, train from the newest certified model, publish at most ``quota`` updates per base."""
+"""The trainer's duties: join, train from the newest certified model, and publish a bounded number of updates."""
 
 from __future__ import annotations
 

@@ -444,5 +444,5 @@ def _get_timer_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
         if role.key in counted or role.key in state.core.muted:
             return []
         return [Publish(Timeout(state.chain, role.key, height, step))]
-    duration_ms = get_timer_ms(sync, state.round_view) if scoring is None else -(-sync.period_ms // GRACE_PARTS)
+    duration_ms = get_timer_ms(sync, state.round_view) if scoring is None else -(-sync.round_timeout_ms // GRACE_PARTS)
     return [] if duration_ms is None else [RunTimer(height, step, duration_ms)]

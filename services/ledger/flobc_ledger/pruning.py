@@ -76,7 +76,7 @@ class Pruner:
             if blocks.height and not self._keep_blocks:
                 raise DataError(
                     f"The log no longer has the records after this ledger's newest block, {blocks.height}. Rebuild its "
-                    "store from another ledger (flobc ledger rebuild), or archive its blocks and wipe it."
+                    "store from another ledger (flobc ops rebuild-ledger), or archive its blocks and wipe it."
                 )
             logger.warning(
                 "The log no longer has blocks %d to %d; the store lacks them.", blocks.height + 1, head.height

@@ -34,11 +34,11 @@ def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> tuple[
     """
     # A single shard is the data of one organisation, so only trainers of the same process share it.
     repeats = count > 1 if settings.shards == 1 else settings.list_indices()[-1] >= settings.shards
-    if genesis.params.privacy.noise and (repeats or settings.sharding == "shared"):
+    if genesis.params.privacy.noise and (repeats or settings.partition == "shared"):
         raise UsageError(
             f"This trainer would share its examples with another one, so both would reveal something about them. With "
             f"differential privacy, raise FLOBC_SHARDS ({settings.shards}) to at least the number of trainers, and do "
-            "not use the sharding shared."
+            "not use the partition shared."
         )
     set_device(settings.device)
     task = get_task(genesis.task)

@@ -190,13 +190,13 @@ def drop_unused_secrets(settings: ValidatorSettings, genesis: Genesis, reading: 
         FileSecrets(settings.data / "secrets", get_chain_id(genesis)).drop_all()
 
 
-def compute_vote_delay_ms(period_ms: int) -> int:
+def compute_vote_delay_ms(round_timeout_ms: int) -> int:
     """Return how long a validator may hold its votes (ROUND-5).
 
     A longer delay saves records of the log, which every validator and ledger must read. Rounds seldom wait for it,
     because all validators read their updates from the same topic.
     """
-    return min(max(50, period_ms // 100), 500)
+    return min(max(50, round_timeout_ms // 100), 500)
 
 
 def _nothing() -> None:
@@ -243,7 +243,7 @@ class ValidatorService:
         log = TracedLog(self._outbox, self._traces)
         scorer = TracedScorer(parts.scorer, self._traces)
         self._follower = LiveFollower(log, self._from.state, loop.scheduler, self._from.offset)
-        self._follower.vote_delay_ms = compute_vote_delay_ms(parts.genesis.params.sync.period_ms)
+        self._follower.vote_delay_ms = compute_vote_delay_ms(parts.genesis.params.sync.round_timeout_ms)
         self._checkpoints = CheckpointKeeper(parts.topics.log.topic_id)
         self._follower.on_record.append(lambda step: self._checkpoints.take(step, self._follower.offset))
         environment = Environment(self._follower, loop.scheduler, Durations(0))

@@ -62,7 +62,7 @@ def test_a_block_of_many_empty_items_is_refused_before_it_is_decoded(simulation:
 
 
 def test_a_client_refuses_it(simulation: ExploredChain, monkeypatch: pytest.MonkeyPatch) -> None:
-    ledger = LedgerClient([simulation.address], patience=HASTE)
+    ledger = LedgerClient([simulation.address], timeouts=HASTE)
     try:
         simulation.blocks.lies[3] = LIES["votes"]
         with pytest.raises(DataError, match="differ in number"):

@@ -58,7 +58,12 @@ def test_names_follow_the_conventions_and_the_manual_lists_them_all() -> None:
 def test_the_code_counts_what_the_catalogue_lists_and_nothing_else() -> None:
     """A name that is not in the catalogue would fail only where it is first used; one that nothing sets, never."""
     catalogue = ROOT / "flobc" / "adapters" / "prometheus" / "definitions.py"
-    sources = [path.read_text() for path in (ROOT / "flobc").rglob("*.py") if path != catalogue]
+    sources = [
+        path.read_text()
+        for folder in ("flobc", "services")
+        for path in (ROOT / folder).rglob("*.py")
+        if path != catalogue
+    ]
     counting = re.compile(r'(?:add|set|observe|set_quantiles|set_tops)\(\s*"(flobc_[a-z_]+)"')
     named = {name for text in sources for name in counting.findall(text)}
     assert named == {metric.name for metric in CATALOGUE}

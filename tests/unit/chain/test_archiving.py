@@ -226,7 +226,7 @@ def test_the_command_archives_and_verifies(
     root: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], request: pytest.FixtureRequest, kind: str
 ) -> None:
     place = str(tmp_path / "archive") if kind == "folder" else f"{request.getfixturevalue('bucket')}/chain"
-    assert main(["archive", str(root), "--to", place, "--payloads", "--json"]) == 0
+    assert main(["chain", "archive", str(root), "--out", place, "--payloads", "--json"]) == 0
     written = json.loads(capsys.readouterr().out)
     assert written["parts"] == ["00000001-00000009.flobc.zip"]
     assert main(["verify", "--full", "--json", place, str(root)]) == 0
@@ -239,8 +239,8 @@ def test_the_command_fails_if_blocks_were_lost(
 ) -> None:
     """The chart's Job fails with it, so that somebody notices."""
     archive(root, tmp_path, 1, 3)
-    monkeypatch.setattr("flobc.cli.archive.open_source", lambda _: LiveArchive(root, 6, 8))
-    command = ["archive", "ledger:7100", "--to", str(tmp_path)]
+    monkeypatch.setattr("flobc.cli.commands.chain.open_source", lambda *_: LiveArchive(root, 6, 8))
+    command = ["chain", "archive", "ledger:7100", "--out", str(tmp_path)]
     assert main(command) == 1
     assert "Blocks 4 to 5 are missing in the archive" in capsys.readouterr().err
     assert main(command) == 0
@@ -251,7 +251,7 @@ def test_invalid_other_commands_name_the_parts(root: Path, tmp_path: Path, capsy
     archive(root, tmp_path, 1, 3)
     assert main(["status", str(tmp_path)]) == 2
     assert "is an archive; name one of the files in it" in capsys.readouterr().err
-    assert main(["blocks", str(tmp_path / "00000001-00000003.flobc.zip")]) == 0
+    assert main(["chain", "blocks", str(tmp_path / "00000001-00000003.flobc.zip")]) == 0
 
 
 def test_invalid_a_place_without_an_archive_is_refused(bucket: str, capsys: pytest.CaptureFixture[str]) -> None:

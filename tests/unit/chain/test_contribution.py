@@ -34,7 +34,7 @@ OPTIONS = {"task": "examples.numpy_task:task", "trainers": TRAINERS, "validators
 def result(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
     """A run whose last trainer replays the chain's steps."""
     directory = tmp_path_factory.mktemp("contribution") / "run"
-    return run(directory=directory, rounds=ROUNDS, sharding="dirichlet:0.5", attack="free_rider@0.17", **OPTIONS)
+    return run(directory=directory, rounds=ROUNDS, partition="dirichlet:0.5", attack="free_rider@0.17", **OPTIONS)
 
 
 class ChangedArchive(ChainReader):
@@ -160,17 +160,17 @@ def test_the_command_recomputes_it_from_an_export_without_updates(
     result: RunResult, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     export = str(tmp_path / "chain.zip")
-    assert main(["export", "chain", str(result.directory), "--no-payloads", "--out", export]) == 0
+    assert main(["chain", "export", str(result.directory), "--no-payloads", "--out", export]) == 0
     capsys.readouterr()
-    assert main(["contribution", export, "--from", "3", "--to", "6", "--json"]) == 0
+    assert main(["chain", "contribution", export, "--from", "3", "--to", "6", "--json"]) == 0
     actual = json.loads(capsys.readouterr().out)
     assert (actual["first"], actual["last"], actual["missing"]) == (3, 6, [])
     for line, row in zip(actual["contributions"], result.compute_contribution(3, 6), strict=True):
         assert line.items() <= row.items()
-    assert main(["contribution", str(result.directory)]) == 0
+    assert main(["chain", "contribution", str(result.directory)]) == 0
     assert "trainer 5" in capsys.readouterr().out.splitlines()[-1]
-    assert main(["contribution", export, "--to", "99"]) != 0
-    assert main(["contribution", export, "--chain", "0" * 64]) != 0
+    assert main(["chain", "contribution", export, "--to", "99"]) != 0
+    assert main(["chain", "contribution", export, "--chain-id", "0" * 64]) != 0
 
 
 def test_the_command_reads_ledgers(result: RunResult, capsys: pytest.CaptureFixture[str]) -> None:
@@ -178,18 +178,18 @@ def test_the_command_reads_ledgers(result: RunResult, capsys: pytest.CaptureFixt
     assert all(map(blocks.append, result.blocks))
     server = LedgerServer(result.state.genesis, blocks, MemoryStates(), MemoryModels())
     try:
-        assert main(["contribution", server.start("127.0.0.1:0"), "--json"]) == 0
+        assert main(["chain", "contribution", server.start("127.0.0.1:0"), "--json"]) == 0
     finally:
         server.stop(0)
     assert json.loads(capsys.readouterr().out)["contributions"][0].items() <= result.contribution[0].items()
 
 
 def test_the_model_card_and_the_report_have_it(result: RunResult, tmp_path: Path) -> None:
-    assert main(["export", "model", str(result.directory), "--out", str(tmp_path / "model")]) == 0
+    assert main(["model", "export", str(result.directory), "--out", str(tmp_path / "model")]) == 0
     best = result.contribution[0]
     assert f"| 1 | `{best['key']}` | {best['contribution']:.4g} |" in (tmp_path / "model" / "README.md").read_text()
     assert "README.md" in json.loads((tmp_path / "model" / "flobc.json").read_text())["files"]
-    assert main(["report", str(result.directory), "--output", str(tmp_path / "report")]) == 0
+    assert main(["chain", "report", str(result.directory), "--out", str(tmp_path / "report")]) == 0
     page = (tmp_path / "report" / "report.html").read_text()
     assert 'aria-label="Contribution by trainer"' in page
     assert "also marked as a replay" in page

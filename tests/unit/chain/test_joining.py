@@ -121,18 +121,21 @@ def test_the_commands_write_and_check_invitations(tmp_path: Path, capsys: pytest
     genesis = replace(INVITE, params=replace(params, admission=replace(params.admission, operator=public)))
     (tmp_path / "genesis").write_bytes(encode(genesis))
     common = ["--genesis", str(tmp_path), "--key", str(operator), "--out", str(tmp_path / "out")]
-    assert main(["invite", *common, "--until-height", "9", "--max-joins", "3", "--json"]) == 0
+    assert main(["member", "invite", *common, "--until-height", "9", "--max-uses", "3", "--json"]) == 0
     made = json.loads(capsys.readouterr().out)
     invitation = load_invitation(tmp_path / "out", genesis).invitation
     assert (invitation.max_joins, invitation.expires_height) == (3, 9) == (made["max_joins"], made["until_height"])
     assert made["invite_key"] == invitation.invite_key.hex()
     for arguments, sentence in (
-        (["invite", *common, "--until-height", "9"], "never overwritten"),
-        (["invite", *common, "--until-height", "soon"], "--until-height must be a whole number"),
-        (["invite", *common], "needs --until-height"),
-        (["join", "--genesis", str(tmp_path), "--key", str(trainer), "--kafka", "x:1"], "ask the operator for one"),
+        (["member", "invite", *common, "--until-height", "9"], "never overwritten"),
+        (["member", "invite", *common, "--until-height", "soon"], "--until-height must be a whole number"),
+        (["member", "invite", *common], "needs --until-height"),
         (
-            ["join", "--genesis", str(tmp_path), "--key", str(trainer), "--kafka", "x:1", "--wait"],
+            ["member", "join", "--genesis", str(tmp_path), "--key", str(trainer), "--kafka", "x:1"],
+            "ask the operator for one",
+        ),
+        (
+            ["member", "join", "--genesis", str(tmp_path), "--key", str(trainer), "--kafka", "x:1", "--wait"],
             "must be given together",
         ),
     ):
@@ -238,7 +241,7 @@ def test_invalid_a_ledger_that_lies_is_not_believed() -> None:
 
 @pytest.fixture
 def simulation(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ServiceSimulation]:
-    params = build_params("bsp", period_ms=1_000, mode=request.param)
+    params = build_params("bsp", round_timeout_ms=1_000, mode=request.param)
     params = replace(params, admission=replace(params.admission, operator=OPERATOR.public_key))
     made = ServiceSimulation(
         RunSettings(task=TASK, trainers=2, validators=4, params=params, chunk_size=4, seed=3), tmp_path

@@ -127,7 +127,7 @@ def test_a_notice_ends_with_its_cause(attacked: RunResult, honest: RunResult) ->
 
 
 def test_validators_with_other_labels_are_noticed() -> None:
-    result = run(rounds=ROUNDS, sharding="label:2", validator_sharding="label:3", **OPTIONS | {"task": "digits:mlp"})
+    result = run(rounds=ROUNDS, partition="label:2", validator_partition="label:3", **OPTIONS | {"task": "digits:mlp"})
     (message,) = [row["message"] for row in result.notices if row["kind"] == "validators_differ"]
     assert "cannot tell different data from a lie" in message
     assert "--lone-validator protects" in message

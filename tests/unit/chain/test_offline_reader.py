@@ -75,9 +75,9 @@ def test_a_stopped_system_has_the_state_of_its_newest_block(whole: Path) -> None
 def test_commands_read_a_stopped_system(whole: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     out = tmp_path / "model.safetensors"
     assert main(["status", str(whole)]) == 0
-    assert main(["blocks", str(whole), "--height", str(ROUNDS)]) == 0
-    assert main(["watch", str(whole), "--until", str(ROUNDS)]) == 0
-    assert main(["export", "model", str(whole), "--out", str(out)]) == 0
+    assert main(["chain", "blocks", str(whole), "--height", str(ROUNDS)]) == 0
+    assert main(["chain", "watch", str(whole), "--until", str(ROUNDS)]) == 0
+    assert main(["model", "export", str(whole), "--out", str(out)]) == 0
     assert out.exists()
     assert "Nothing is running" not in capsys.readouterr().err
 

@@ -26,7 +26,7 @@
 - {names: trainers.extraEnv, values: {trainers: {extraEnv: [{name: WORKERS, value: 4}]}}}
 - {names: ledgers.external, values: {ledgers: {external: "north:7000"}}}
 - {names: trainers, values: {trainers: 7}}
-- {names: chain.options, values: {chain: {options: [--quota, 3]}}}
+- {names: chain.options, values: {chain: {options: [--max-updates-per-round, 3]}}}
 - {names: networkPolicy.kubernetesPorts, values: {networkPolicy: {kubernetesPorts: ["https"]}}}
 - names: explorer.ingress.tlsSecret
   values: {networkPolicy: {enabled: false}, explorer: {ingress: {enabled: true, tlsSecret: [{secretName: a}]}}}
@@ -107,7 +107,7 @@
 - {names: chain.task, values: {chain: {task: "digits:cnnn"}}}
 - {names: chain.task, values: {chain: {task: "hospital.tasks:scans"}}}
 - {names: chain.task, use: digits, values: {chain: {task: cifar10}}}
-- {names: data.sharding, values: {data: {sharding: random}}}
+- {names: data.partition, values: {data: {partition: random}}}
 - {names: kafka.bundled.image, use: "apache/kafka:4.1.1", values: {kafka: {bundled: {image: "bitnami/kafka:3.9.0"}}}}
 - {names: tracing.endpoint, values: {tracing: {endpoint: "grpc://collector:4317"}}}
 - {names: image.registry, values: {image: {registry: "registry.example.org/flobc:1.0"}}}
@@ -177,8 +177,8 @@
 - {names: explorer.service.type, use: LoadBalancer, values: {explorer: {service: {type: loadbalancer}}}}
 - {names: ledgers.autoscaling, values: {ledgers: {autoscaling: true}}}
 - {names: ledgers.autoscaling.minReplicas, values: {ledgers: {autoscaling: {enabled: true, minReplicas: 0}}}}
-- {names: data.sharding, values: {data: {sharding: "dirichlet"}}}
-- {names: data.sharding, values: {data: {sharding: "dirichlet:-1"}}}
+- {names: data.partition, values: {data: {partition: "dirichlet"}}}
+- {names: data.partition, values: {data: {partition: "dirichlet:-1"}}}
 - {names: data.shards, values: {data: {shards: "10"}}}
 - {names: data.shards, values: {trainers: {replicas: 3}, data: {shards: 0}}}
 - {names: chain.task, values: {chain: {task: "synthetic:parameter=100"}}}

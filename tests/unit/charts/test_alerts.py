@@ -10,9 +10,8 @@ from typing import Any
 import pytest
 import yaml
 
-from flobc.cli.commands import build_parser
-from flobc.cli.parser import parse
 from tests.support.chart import CHART, ROOT
+from tests.support.command_line import parse
 from tests.support.metric_names import find_unknown_names
 from tests.support.prometheus import run_promtool
 
@@ -78,7 +77,7 @@ def list_commands() -> list[str]:
 @pytest.mark.parametrize("command", list_commands())
 def test_the_commands_of_runbooks_are_there(command: str) -> None:
     words = [PLACEHOLDERS.get(word, word) for word in shlex.split(command)[1:]]
-    parse(build_parser(), words)  # raises what the user would be told
+    parse(words)  # raises what the user would be told
 
 
 def test_links_of_runbooks_lead_somewhere() -> None:

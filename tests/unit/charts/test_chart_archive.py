@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import pytest
 
-from flobc.cli.commands import build_parser
-from flobc.cli.parser import parse
 from tests.support.chart import Item, find, get_environment, get_pod, helm, render, render_example
+from tests.support.command_line import parse
 
 
 def test_the_command_is_one_that_flobc_takes() -> None:
     for example, place in (("archive", "s3://archives/chain/r1-flobc-chain"), ("host", "/archive/r1-flobc-chain")):
         container = get_pod(render_example(example), "r1-flobc-archive")["containers"][0]
         assert container["command"][:3] == ["python", "-m", "flobc.cli.main"]
-        parsed = parse(build_parser(), [*container["command"][3:], *container["args"]])
-        assert (parsed.source, parsed.to) == ("r1-flobc-ledger.prod.svc:7000", place)
-        assert parsed.payloads is (example == "archive")
+        parsed = parse([*container["command"][3:], *container["args"]])
+        assert (parsed["given"], parsed["out"]) == ("r1-flobc-ledger.prod.svc:7000", place)
+        assert parsed["payloads"] is (example == "archive")
 
 
 def test_the_store_is_named_as_every_aws_tool_reads_it() -> None:
@@ -51,8 +50,8 @@ def build_values(schedule: str, keep_blocks: int, *options: str) -> Item:
         ("30 3 * * *", 2_879, ()),
         ("@weekly", 10_000, ()),
         ("0 */6 * * *", 719, ()),
-        ("*/10 * * * *", 1_000, ("--period", "1s")),
-        ("5 * * * *", 2_000, ("--period=500ms",)),
+        ("*/10 * * * *", 1_000, ("--round-timeout", "1s")),
+        ("5 * * * *", 2_000, ("--round-timeout=500ms",)),
     ],
 )
 def test_invalid_a_schedule_that_is_too_rare_is_refused(schedule: str, keep_blocks: int, options: tuple[str]) -> None:
@@ -66,8 +65,8 @@ def test_invalid_a_schedule_that_is_too_rare_is_refused(schedule: str, keep_bloc
         ("@daily", 2_880, ()),
         ("@monthly", 0, ()),  # all blocks are kept
         ("0 3 * * 1-5", 10, ()),  # not understood, so not judged
-        ("*/10 * * * *", 1_200, ("--period", "1s")),
-        ("17 * * * *", 20_000, ("--period", "2h")),
+        ("*/10 * * * *", 1_200, ("--round-timeout", "1s")),
+        ("17 * * * *", 20_000, ("--round-timeout", "2h")),
     ],
 )
 def test_other_schedules_are_accepted(schedule: str, keep_blocks: int, options: tuple[str]) -> None:

@@ -36,8 +36,8 @@ def test_parameters_that_the_chart_sets_are_refused_as_options() -> None:
         (["--codec=int4"], "--codec"),
         (["--codec"], "--codec"),
         (["sync=ssp"], "sync=ssp"),
-        (["--period", "60 seconds"], "--period"),
-        (["--period", "0s"], "--period"),
+        (["--round-timeout", "60 seconds"], "--round-timeout"),
+        (["--round-timeout", "0s"], "--round-timeout"),
         (["--majority-ratio", "150%"], "--majority-ratio"),
         (["--min-updates", "0"], "--min-updates"),
         (["--learning-rate", "fast"], "--learning-rate"),
@@ -59,8 +59,8 @@ def test_invalid_values_of_options_are_refused_by_the_genesis_job_s_command(
 
 @pytest.mark.parametrize("text", ["5s", "5", "0.5min", "5 s"])
 def test_a_time_may_be_written_as_on_the_command_line(text: str) -> None:
-    assert PARAMETERS["period"].kind.parse(text if text[-1].isalpha() else f"{text}s")
-    assert render({"chain": {"options": ["--period", text]}})
+    assert PARAMETERS["round_timeout"].kind.parse(text if text[-1].isalpha() else f"{text}s")
+    assert render({"chain": {"options": ["--round-timeout", text]}})
 
 
 @pytest.mark.parametrize(

@@ -29,6 +29,7 @@ from tests.support.chart import (
     render_files,
     yaml,
 )
+from tests.support.command_line import parse_parameters
 
 HERE = Path(__file__).resolve().parent
 FILES = [HERE / "wrong-values.yaml", HERE / "mistakes.yaml"]
@@ -170,12 +171,10 @@ def test_a_large_seed_is_written_out() -> None:
 
 
 def test_the_genesis_job_s_options_are_those_of_the_command() -> None:
-    from flobc.cli.commands import build_parser  # noqa: PLC0415 - only where the chart is rendered
-    from flobc.cli.parser import get_given, parse  # noqa: PLC0415
 
     items = render({"chain": {"options": ["--sync", "ssp"]}})
     arguments = get_pod(items, "r1-flobc-genesis")["containers"][0]["args"]
-    given = get_given(parse(build_parser(), ["genesis", "new", "--dir", "chain", *arguments]))
+    given = parse_parameters(["genesis", "new", "--dir", "chain", *arguments])
     assert set(given) == {"task", "seed", "trainers", "validators", "sync", "admission"}
 
 

@@ -8,7 +8,7 @@ TASK = "data:patients.csv?label=outcome"
 
 
 def test_a_table_in_a_claim_reaches_genesis_trainers_and_validators() -> None:
-    items = render({"chain": {"task": TASK}, "data": {"existingClaim": "patients", "sharding": "groups"}})
+    items = render({"chain": {"task": TASK}, "data": {"existingClaim": "patients", "partition": "groups"}})
     settings = {"genesis": "FLOBC_DATA_DIR", "trainer": "FLOBC_DATA_SETS", "validator": "FLOBC_DATA_SETS"}
     for role, setting in settings.items():
         pod = next(pod for name, _, pod in list_pods(items) if name.endswith(role))

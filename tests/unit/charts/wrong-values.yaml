@@ -20,7 +20,7 @@
 - {names: chain.seed, values: {chain: {seed: -1}}}
 - {names: chain.options, values: {chain: {options: --sync ssp}}}
 - {names: data.shards, values: {data: {shards: 0}}}
-- {names: data.sharding, values: {data: {sharding: "dirichlet:much"}}}
+- {names: data.partition, values: {data: {partition: "dirichlet:much"}}}
 - {names: genesis.admission, values: {genesis: {admission: friends}}}
 - {names: genesis.founders, values: {genesis: {founders: 0}}}
 - {names: genesis.invitation.maxJoins, values: {genesis: {invitation: {maxJoins: 0}}}}
@@ -161,7 +161,7 @@
 - {names: trainers.replica, values: {trainers: {replica: 3}}}
 - {names: monitoring.bundled.prometheus.retentions, values: {monitoring: {bundled: {prometheus: {retentions: 1d}}}}}
 - {names: data.shards, use: "1", values: {trainers: {dataStorage: 1Gi}}}
-- {names: data.sharding, values: {data: {sharding: "dirichlet:0.0"}}}
+- {names: data.partition, values: {data: {partition: "dirichlet:0.0"}}}
 - {names: genesis.invitation.maxJoins, use: "5", values: {genesis: {invitation: {maxJoins: 4}}}}
 - {names: archive.schedule, values: {archive: {schedule: hourly}}}
 - {names: archive.to, values: {archive: {to: "s3:/archives/chain/"}}}

@@ -43,7 +43,7 @@ def test_the_doctor_and_readers_reach_a_ledger_behind_mutual_tls(
     ledger: str, files: TlsSettings, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def examine() -> dict[str, str]:
-        main(["doctor", "--ledgers", ledger, "--json"])
+        main(["doctor", "--ledger", ledger, "--json"])
         return {actual["check"]: actual["level"] for actual in json.loads(capsys.readouterr().out)["findings"]}
 
     assert examine()[f"ledger {ledger}"] == "problem"
@@ -58,7 +58,7 @@ def test_files_that_are_not_there_are_one_sentence(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     give(monkeypatch, TlsSettings(tmp_path / "a", tmp_path / "b", tmp_path / "c"))
-    assert main(["doctor", "--ledgers", "localhost:1"]) == EXIT_USAGE
+    assert main(["doctor", "--ledger", "localhost:1"]) == EXIT_USAGE
     assert str(tmp_path / "a") in capsys.readouterr().err
 
 

@@ -47,14 +47,20 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 BAD = [
     ("", "A command is missing"),
     ("rnu", "did you mean 'run'?"),
-    ("export", "A command is missing"),
-    ("export modelx --out x", "did you mean 'model'?"),
+    ("chain", "A command is missing"),
+    ("model exprt --out x", "did you mean 'export'?"),
+    ("blocks", "did you mean 'chain blocks'?"),
+    ("export", "did you mean 'model export' or 'chain export'?"),
+    ("--versio", "did you mean '--version'?"),
+    ("--completion csh", "one of bash, zsh, fish"),
+    ("run --task --rounds 3", "--task needs a value"),
+    ("run --scoring alone --score-scale 0.3", "1, 0.5, 0.25 or a further half"),
     ("run --trianers 3", "did you mean '--trainers'?"),
     ("run --trainers", "--trainers needs a value"),
     ("run --json=yes", "--json takes no value"),
     ("run surprise", "There is no task 'surprise'"),
     ("run digits digits", "does not expect 'digits'"),
-    ("up digits --dir new", "use --task"),
+    ("up digits --dir new", "does not expect 'digits'"),
     ("run digits --task mnist", "give only one"),
     ("run missing.csv --label a", "There is no file or folder"),
     ("run --label a", "--label needs your own data"),
@@ -65,7 +71,7 @@ BAD = [
     ("run --task missing.py", "There is no file"),
     ("run --task words.csv", "use --data words.csv"),
     ("run --data file --label a", "expected .csv"),
-    ("trace --dir full 3f", "There is no system in"),
+    ("ops trace --dir full 3f", "There is no system in"),
     ("run --dir ~nobody-at-all/run", "--dir must be a path, not '~nobody-at-all/run'"),
     ("run --data-dir ~nobody-at-all", "--data-dir must be a path, not '~nobody-at-all'"),
     ("up --dir=", "--dir must be a path"),
@@ -80,7 +86,7 @@ BAD = [
     ("run --preset papre", "did you mean 'paper'?"),
     ("run --sync bps", "did you mean 'bsp'?"),
     ("run --majority-ratio 1.5", "a share from 0.0001% to 100%"),
-    ("run --period 20S", "did you mean 20s?"),
+    ("run --round-timeout 20S", "did you mean 20s?"),
     ("run --max-staleness never", "a whole number or unbounded"),
     ("run --trust flobc+", "did you mean"),
     ("run --aggregator medain", "did you mean 'median'?"),
@@ -88,7 +94,7 @@ BAD = [
     ("run --learning-rate nan", "a number above 0"),
     ("run --epochs 1 --steps 1", "either epochs or steps"),
     ("run --clock sundial", "must be one of virtual, wall"),
-    ("run --sharding dirichlet:x", "dirichlet"),
+    ("run --partition dirichlet:x", "dirichlet"),
     ("run --attack gausssian", "did you mean 'gaussian'?"),
     ("run --attack gaussian:sd=1", "no option 'sd'"),
     ("run --attack nan@2", "fraction"),
@@ -112,34 +118,34 @@ BAD = [
     ("run --dir=", "--dir must be a path"),
     ("status", "There is no run in"),
     ("status nowhere", "There is no"),
-    ("status one --dir two", "give only one of one and two"),
+    ("status one two", "does not expect 'two'"),
     ("status damaged", "is damaged"),
-    ("blocks --from 0 full", "--from must be a whole number from 1"),
+    ("chain blocks --from 0 full", "--from must be a whole number from 1"),
     ("verify full", "run"),
     ("verify file", "file"),
-    ("export chain", "needs --out"),
-    ("export chain damaged --out no/where", "no directory"),
-    ("keys", "A command is missing"),
-    ("keys new", "needs FILE"),
-    ("keys new file", "a key is never overwritten"),
-    ("keys new no/where.key", "Cannot write the key file"),
-    ("keys show missing.key", "There is no key file"),
-    ("keys show file", "is not a key file"),
-    ("keys show full", "Cannot read the key file"),
-    ("keys show short.key", "(4 characters)"),
-    ("keys show letters.key", "is damaged"),
+    ("chain export", "needs --out"),
+    ("chain export damaged --out no/where", "no directory"),
+    ("member", "A command is missing"),
+    ("member keygen", "needs FILE"),
+    ("member keygen file", "a key is never overwritten"),
+    ("member keygen no/where.key", "Cannot write the key file"),
+    ("member public-key missing.key", "There is no key file"),
+    ("member public-key file", "is not a key file"),
+    ("member public-key full", "Cannot read the key file"),
+    ("member public-key short.key", "(4 characters)"),
+    ("member public-key letters.key", "is damaged"),
     ("data fetch mnits", "did you mean 'mnist'?"),
     ("data split", "needs FILE|TASK"),
     ("data split missing.csv --parties 2 --out out", "There is no file"),
     ("data split empty.csv --parties 2 --out out", "no examples"),
     ("data split words.csv --parties 2 --out out", "nothing to learn"),
     ("data describe words.csv --out file", "never overwritten"),
-    ("predict file words.csv", "write one with flobc export model"),
+    ("model predict file words.csv", "write one with flobc model export"),
     ("data split nolabel.csv --parties 2 --out out", "did you mean 'labell'?"),
     ("data split broken.npz --parties 2 --out out", "Cannot read"),
     ("data split digits --parties none --out out", "--parties must be"),
     ("data split digits --parties 2 --out full", "exists already"),
-    ("data split digits --parties 2 --out out --scheme idd", "did you mean 'iid'?"),
+    ("data split digits --parties 2 --out out --partition idd", "did you mean 'iid'?"),
 ]
 
 
@@ -158,7 +164,7 @@ def test_invalid_input(line: str, expected: str, place: Path, capsys: pytest.Cap
         ("--seed 1", "--new"),
         ("--preset paper", "--preset default"),
         ("--sync bap", "--sync bsp"),
-        ("--noise-step 0.1", "has --attack none"),
+        ("--attack noise_step", "has --attack none"),
         ("--learning-rate 0.5", "the task's own"),
     ],
 )
@@ -174,20 +180,20 @@ def test_invalid_options_for_a_run_that_is_there(
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
-        ("blocks --height 2", "has the blocks 1 to 1"),
-        ("blocks --from 1 --to 7", "--to 7"),
-        ("blocks --height 1 --from 1", "give one or the other"),
-        ("export model --height 5 --out m.safetensors", "--height 5"),
-        ("export model --out model.bin", "does not end in .safetensors"),
-        ("export chain --out full", "is a directory"),
-        ("export chain --out file", "exists already"),
-        ("export chain --force --out /dev/null", "is not a regular file"),
+        ("chain blocks --height 2", "has the blocks 1 to 1"),
+        ("chain blocks --from 1 --to 7", "--to 7"),
+        ("chain blocks --height 1 --from 1", "give one or the other"),
+        ("model export --height 5 --out m.safetensors", "--height 5"),
+        ("model export --out model.bin", "does not end in .safetensors"),
+        ("chain export --out full", "is a directory"),
+        ("chain export --out file", "exists already"),
+        ("chain export --force --out /dev/null", "is not a regular file"),
     ],
 )
-def test_invalid_wishes_for_a_run_that_is_there(
+def test_invalid_requests_for_a_run_that_is_there(
     line: str, expected: str, finished: Path, place: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main([*line.split(), "--dir", str(finished)]) == 2
+    assert main([*line.split(), str(finished)]) == 2
     check_one_sentence(capsys, expected)
 
 
@@ -195,7 +201,7 @@ def test_invalid_blocks_from_the_last_to_the_first(
     place: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     run(task="synthetic:examples=200", trainers=2, validators=1, rounds=2, directory=tmp_path / "two")
-    assert main(["blocks", "--from", "2", "--to", "1", "--dir", str(tmp_path / "two")]) == 2
+    assert main(["chain", "blocks", "--from", "2", "--to", "1", str(tmp_path / "two")]) == 2
     check_one_sentence(capsys, "--from 2 is above --to 1")
 
 
@@ -204,7 +210,7 @@ def test_invalid_blocks_from_the_last_to_the_first(
     [
         ("rounds", "ten"),
         ("seed", None),
-        ("sharding", 5),
+        ("partition", 5),
         ("task", ["digits"]),
         ("attacks", [1]),
         ("training", None),

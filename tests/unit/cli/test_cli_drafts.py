@@ -135,9 +135,9 @@ def test_invalid_keys_leave_the_draft_as_it_was(
     [
         ('"version": 1', '"version": 2'),
         ('"scheme": "bsp"', '"scheme": "best"'),
-        ('"quota": 3', '"quota": "3"'),
-        ('"quota": 3', '"quota": true'),
-        ('"quota": 3', '"quote": 3'),
+        ('"max_updates_per_round": 3', '"max_updates_per_round": "3"'),
+        ('"max_updates_per_round": 3', '"max_updates_per_round": true'),
+        ('"max_updates_per_round": 3', '"quote": 3'),
         ('"seed": 0', '"seed": -1'),
         ('"task": "', '"tusk": "'),
         ('"trainers": [', '"trainers": ["00",'),

@@ -21,14 +21,12 @@ from tests.support.small_chain import build_chain
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        (["--ledger", "a:1", "--dir", "chain"], "give only one of them"),
-        (["a:1", "--ledger", "a:1"], "give only one of them"),
-        (["--ledger", "nowhere"], "is not an address"),
-        (["--ledger", "a:1", "--port", "web"], "--port"),
-        (["--ledger", "a:1", "--port", "70000"], "--port"),
-        (["--dir", "chain", "--genesis", "chain"], "only for chains that ledgers serve"),
-        (["--dir", "chain"], "There is no"),
-        (["--ledger", "a:1", "--genesis", "chain"], "no usable genesis"),
+        (["a:1", "chain"], "does not expect 'chain'"),
+        (["a:1", "--port", "web"], "--port"),
+        (["a:1", "--port", "70000"], "--port"),
+        (["chain", "--genesis", "chain"], "only for chains that ledgers serve"),
+        (["chain"], "There is no"),
+        (["a:1", "--genesis", "chain"], "no usable genesis"),
     ],
 )
 def test_a_mistake_is_one_sentence(
@@ -49,7 +47,7 @@ def test_a_mistake_is_one_sentence(
 def test_missing_libraries_are_named(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     actual = importlib.util.find_spec
     monkeypatch.setattr(importlib.util, "find_spec", lambda name: None if name == "starlette" else actual(name))
-    assert main(["explorer", "--ledger", "a:1"]) == EXIT_USAGE
+    assert main(["explorer", "a:1"]) == EXIT_USAGE
     assert "pip install 'flobc[explorer]'" in capsys.readouterr().err
 
 
@@ -57,7 +55,7 @@ def test_missing_libraries_are_named(monkeypatch: pytest.MonkeyPatch, capsys: py
     ("options", "words"),
     [
         (["--web-port", "8080"], "require --web"),
-        (["--no-wait"], "require --web"),
+        (["--no-web-wait"], "require --web"),
         (["--web", "--web-port", "web"], "--web-port"),
         (["--web", "--web-port", "{taken}"], "choose another HOST:PORT"),
     ],
@@ -85,7 +83,7 @@ def test_a_run_s_pages_need_the_libraries(monkeypatch: pytest.MonkeyPatch, capsy
 def test_a_run_s_directory_is_shown_until_the_signal(tmp_path: Path) -> None:
     """Its log has the states that ledgers would have, so trust is there too."""
     root = build_chain(tmp_path / "run")
-    command = [sys.executable, "-m", "flobc.cli.main", "explorer", "--dir", str(root), "--port", "0"]
+    command = [sys.executable, "-m", "flobc.cli.main", "explorer", str(root), "--port", "0"]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
     try:
         assert process.stdout is not None

@@ -1,4 +1,4 @@
-"""``flobc forget``: who can be asked to forget what, and what ``flobc status`` shows of it."""
+"""``flobc member forget``: who can be asked to forget what, and what ``flobc status`` shows of it."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from flobc.cli.commands.status import describe_state
 from flobc.cli.main import main
-from flobc.cli.status import describe_state
 from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import encode
@@ -22,7 +22,7 @@ PLACES = ["--genesis", "genesis", "--kafka", "kafka:1", "--ledger", "ledger:1"]
     "places", [[], ["--dir", "d", "--kafka", "kafka:1"], ["--dir", "d", *PLACES], PLACES[:4], PLACES[2:]]
 )
 def test_invalid_places(places: list[str], capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["forget", *places, "--before", "3"]) == 2
+    assert main(["member", "forget", *places, "--before", "3"]) == 2
     assert "Give either --dir, or all of --genesis, --kafka and --ledger" in capsys.readouterr().err
 
 
@@ -37,7 +37,7 @@ def test_invalid_requests_that_no_validator_could_fulfil(
     genesis = build_genesis(params=build_params(**{"payloads": "encrypted", **changes}))
     (tmp_path / "genesis").write_bytes(encode(genesis))
     places = ["--genesis", str(tmp_path / "genesis"), *PLACES[2:]]
-    assert main(["forget", *places, "--before", "3"]) == 2
+    assert main(["member", "forget", *places, "--before", "3"]) == 2
     assert why in capsys.readouterr().err
 
 

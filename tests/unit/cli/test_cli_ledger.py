@@ -1,4 +1,4 @@
-"""``flobc ledger rebuild``: what it is told, before anything is reached or written."""
+"""``flobc ops rebuild-ledger``: what it is told, before anything is reached or written."""
 
 from pathlib import Path
 
@@ -25,23 +25,23 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Path:
     ("options", "sentence"),
     [
         ("", "needs one source"),
-        ("--from run --kafka x:1", "needs one source"),
+        ("run --kafka x:1", "needs one source"),
         ("--kafka x:1", "--genesis PATH is missing"),
-        ("--from x:1", "--genesis PATH is missing"),
-        ("--from x:1,y:2", "--genesis PATH is missing"),
-        ("--kafka x:1 --genesis genesis", "--validators is missing; Kafka stores no models"),
+        ("x:1", "--genesis PATH is missing"),
+        ("x:1,y:2", "--genesis PATH is missing"),
+        ("--kafka x:1 --genesis genesis", "--validator-addresses is missing; Kafka stores no models"),
         ("--kafka x:1 --genesis nowhere", "no usable genesis"),
-        ("--from nowhere", "There is no "),
-        ("--from letter", "is not an export of a chain"),
-        ("--from run --genesis genesis", "not the chain of --genesis"),
-        ("--form run", "did you mean '--from'?"),
+        ("nowhere", "There is no "),
+        ("letter", "is not an export of a chain"),
+        ("run --genesis genesis", "not the chain of --genesis"),
+        ("--kafak x:1", "did you mean '--kafka'?"),
     ],
 )
 def test_invalid_sources_are_named(
     place: Path, options: str, sentence: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(place)
-    assert main(["ledger", "rebuild", *options.split(), "--redis", "127.0.0.1:1"]) == 2
+    assert main(["ops", "rebuild-ledger", *options.split(), "--redis", "127.0.0.1:1"]) == 2
     error = capsys.readouterr().err
     assert sentence in error
     assert error.count("\n") == 1
@@ -49,13 +49,15 @@ def test_invalid_sources_are_named(
 
 def test_a_redis_that_is_away_is_no_fault_of_the_person(place: Path, capsys: pytest.CaptureFixture[str]) -> None:
     address = f"127.0.0.1:{find_free_port()}"
-    assert main(["ledger", "rebuild", "--from", str(place / "run"), "--redis", address]) == 4
+    assert main(["ops", "rebuild-ledger", str(place / "run"), "--redis", address]) == 4
     assert f"Redis at {address} cannot be used now" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("command", ["genesis new", "genesis add", "genesis seal", "invite", "join", "doctor"])
+@pytest.mark.parametrize(
+    "command", ["genesis new", "genesis add", "genesis seal", "member invite", "member join", "doctor"]
+)
 def test_help_has_an_example(command: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main([*command.split(), "--help"]) == 0
-    assert f"example: flobc {command} " in " ".join(capsys.readouterr().out.split())
-    assert main(["ledger", "rebuild", "--help"]) == 0
-    assert "example: flobc ledger rebuild --from" in " ".join(capsys.readouterr().out.split())
+    assert f"Example: flobc {command} " in " ".join(capsys.readouterr().out.split())
+    assert main(["ops", "rebuild-ledger", "--help"]) == 0
+    assert "Example: flobc ops rebuild-ledger ledger" in " ".join(capsys.readouterr().out.split())

@@ -6,10 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from flobc.cli.commands import build_parser
+from flobc.cli.chain_location import ChainLocation
 from flobc.cli.main import EXIT_USAGE, main
-from flobc.cli.parser import parse
-from flobc.cli.places import read_addresses
 
 
 @pytest.mark.parametrize(
@@ -29,16 +27,16 @@ def test_addresses_are_told_from_paths(
     """What lies on the disk under such a name is a path."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "there:1").mkdir()
-    assert read_addresses(parse(build_parser(), ["status", path])) == addresses
+    assert ChainLocation(path).addresses == addresses
 
 
 @pytest.mark.parametrize(
     ("command", "words"),
     [
         (["status", "chain", "--tls-ca", "ca"], "Give a ledger's address"),
-        (["blocks", "ledger:7000", "--tls-ca", "ca", "--tls-key", "key"], "--tls-certificate is missing"),
+        (["chain", "blocks", "ledger:7000", "--tls-ca", "ca", "--tls-key", "key"], "--tls-certificate is missing"),
         (["verify", "ledger:7000", "--tls-ca", "ca", "--tls-certificate", "c", "--tls-key", "k"], "cannot be read"),
-        (["status", "ledger:7000", "--dir", "chain"], "give only one of"),
+        (["status", "ledger:7000", "chain"], "does not expect 'chain'"),
     ],
 )
 def test_what_does_not_go_with_an_address(

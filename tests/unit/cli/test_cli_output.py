@@ -1,44 +1,19 @@
-"""stdout is data, stderr is talk, and ``--json`` is one object a line."""
+"""stdout is data, stderr is messages, and ``--json`` is one object a line."""
 
-import argparse
 import json
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from flobc.cli.commands import build_parser
 from flobc.cli.main import complain, main
-from flobc.cli.output import Talk, print_fields, print_table
-from flobc.cli.places import get_runs_directory, list_runs, make_slug
+from flobc.cli.output import Console, print_fields, print_table
+from flobc.cli.run_directories import get_runs_directory, list_runs, make_slug
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS
 from flobc.version import __version__
-
-
-def list_commands(parser: argparse.ArgumentParser, words: tuple[str, ...] = ()) -> Iterator[str]:
-    """Every command that does something, with the words before it."""
-    groups = [action for action in parser._actions if isinstance(action, argparse._SubParsersAction)]
-    for group in groups:
-        for word, below in group.choices.items():
-            yield from list_commands(below, (*words, word))
-    if words and not groups:
-        yield " ".join(words)
-
-
-COMMANDS = tuple(list_commands(build_parser()))
-
-
-@pytest.mark.parametrize("command", COMMANDS)
-def test_every_command_explains_itself(command: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main([*command.split(), "--help"]) == 0
-    out, err = capsys.readouterr()
-    assert out.startswith(f"usage: flobc {command}")
-    assert "--json" in out
-    assert "--quiet" in out
-    assert err == ""
+from tests.support.command_line import list_commands
 
 
 def test_what_a_stranger_wrote_moves_no_cursor(capsys: pytest.CaptureFixture[str]) -> None:
@@ -46,7 +21,7 @@ def test_what_a_stranger_wrote_moves_no_cursor(capsys: pytest.CaptureFixture[str
     evil = "digits\x1b[2J\x1b]0;title\x07\r\n\u202e\x9b"
     print_fields([("task", evil)])
     print_table(("task",), [(evil,)])
-    Talk().say(evil)
+    Console().say(evil)
     complain(evil, 2)
     out, err = capsys.readouterr()
     assert all(line.isprintable() for line in (*out.splitlines(), *err.splitlines()))
@@ -56,15 +31,23 @@ def test_what_a_stranger_wrote_moves_no_cursor(capsys: pytest.CaptureFixture[str
 
 def test_help_and_version_load_no_library() -> None:
     code = (
-        "import sys; from flobc.cli.main import main; main(['--help']); main(['run', '--help']);"
+        "import sys; from flobc.cli.main import main; main(['--help']); main(['--version']);"
         "print([name for name in ('torch', 'numpy', 'numba', 'sklearn', 'rich', 'nacl') if name in sys.modules])"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout.splitlines()[-1] == "[]"
 
 
+def test_the_help_of_no_command_loads_torch() -> None:
+    """Loading it takes seconds, and the ledger's image does not have it."""
+    code = "import sys, tests.support.command_line as line; list(line.list_commands()); print('torch' in sys.modules)"
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    assert done.stdout == "False\n"
+
+
 def test_runs_and_exports_load_no_client_of_a_server() -> None:
-    code = "import sys, flobc.cli.run, flobc.cli.verify; print({'grpc', 'kafka', 'redis'} & set(sys.modules))"
+    code = "import sys, flobc.cli.commands.run, flobc.cli.commands.verify;"
+    code += "print({'grpc', 'kafka', 'redis'} & set(sys.modules))"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout == "set()\n"
 
@@ -74,13 +57,8 @@ def test_version(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out == f"flobc {__version__}\n"
 
 
-def test_run_takes_every_option_of_the_table() -> None:
-    arguments = build_parser().parse_args(["run"])
-    assert all(getattr(arguments, name) is None for name in PARAMETERS)
-
-
 def test_presets_as_json(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["presets", "--json"]) == 0
+    assert main(["list", "presets", "--json"]) == 0
     presets = json.loads(capsys.readouterr().out)["presets"]
     assert presets["paper"]["--trainers"] == "7"
     assert presets["prototype"]["--max-staleness"] == "unbounded"
@@ -88,7 +66,7 @@ def test_presets_as_json(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_tasks_as_json(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["tasks", "--json"]) == 0
+    assert main(["list", "tasks", "--json"]) == 0
     tasks = {task["name"]: task for task in json.loads(capsys.readouterr().out)["tasks"]}
     assert tasks["mnist"]["parameters"] == 608_338
 
@@ -115,7 +93,7 @@ def test_data_split_writes_parties_and_says_so(tmp_path: Path, capsys: pytest.Ca
     assert all((out / party["file"]).is_file() for party in written["parties"])
 
 
-def test_places_follow_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_directories_follow_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("FLOBC_DATA_DIR", raising=False)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("XDG_DATA_HOME", "relative/is/ignored")
@@ -137,7 +115,7 @@ def test_the_manual_names_every_command() -> None:
     manual = (Path(__file__).parents[3] / "docs" / "cli.md").read_text()
     table = manual[manual.index("## Commands") : manual.index("## Output")]
     rows = [row for row in table.splitlines() if row.startswith("| `flobc ")]
-    for command in COMMANDS:
+    for command in dict(list_commands()):
         *group, word = command.split()
         named = {f"`flobc {command}`", f"`{word}`"}
         start = " ".join(["| `flobc", *group]) if group else ""

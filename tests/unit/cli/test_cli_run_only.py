@@ -16,7 +16,6 @@ COMMANDS = (("up",), ("genesis", "new"))
     ("option", "why"),
     [
         (("--attack", "nan@0.5"), "no attacks"),
-        (("--noise-step", "1"), "no attacks"),
         (("--clock=wall",), "real time"),
         (("--workers", "2"), "its machine"),
         (("--device", "cpu"), "its machine"),

@@ -8,9 +8,9 @@ import pytest
 
 from flobc.chain.genesis import build_federation
 from flobc.chain.run_directory import save_beginning
-from flobc.cli.output import Talk
-from flobc.cli.places import claim_run
-from flobc.cli.run import find_unfinished
+from flobc.cli.commands.run import find_unfinished
+from flobc.cli.output import Console
+from flobc.cli.run_directories import claim_run
 from flobc.config.run_settings import RunSettings
 from flobc.learning.tasks import get_task
 
@@ -25,10 +25,10 @@ def test_a_run_that_this_release_cannot_read_is_no_health_issue(
     genesis = build_federation(SETTINGS, get_task(SETTINGS.task)).genesis
     save_beginning(root, SETTINGS, genesis)
     (root / "blocks").mkdir(exist_ok=True)
-    assert find_unfinished(SETTINGS, Talk(quiet=False)) == root
+    assert find_unfinished(SETTINGS, Console(quiet=False)) == root
     (root / "genesis").write_bytes((root / "genesis").read_bytes()[:-1])
     capsys.readouterr()
-    assert find_unfinished(SETTINGS, Talk(quiet=False)) is None
+    assert find_unfinished(SETTINGS, Console(quiet=False)) is None
     said = capsys.readouterr().err
     assert str(root) in said
     assert "A new run begins." in said

@@ -1,4 +1,4 @@
-"""``flobc watch``: a picture in place on a terminal, plain lines everywhere else."""
+"""``flobc chain watch``: a picture in place on a terminal, plain lines everywhere else."""
 
 from __future__ import annotations
 
@@ -97,20 +97,20 @@ def test_a_terminal_that_knows_no_bars_gets_others() -> None:
 
 
 def test_without_a_terminal_there_are_plain_lines(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["watch", str(root), "--until", str(ROUNDS)]) == 0
+    assert main(["chain", "watch", str(root), "--until", str(ROUNDS)]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[0].startswith("height")
     assert [line.split()[0] for line in lines[1:]] == [str(height) for height in range(1, ROUNDS + 1)]
-    assert main(["watch", str(root), "--until", str(ROUNDS), "--json"]) == 0
+    assert main(["chain", "watch", str(root), "--until", str(ROUNDS), "--json"]) == 0
     assert [json.loads(line)["height"] for line in capsys.readouterr().out.splitlines()] == [1, 2, 3]
 
 
 def test_a_finished_chain_is_watched_to_its_end(root: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     export = tmp_path / "chain.flobc.zip"
-    assert main(["export", "chain", str(root), "--out", str(export), "--quiet"]) == 0
+    assert main(["chain", "export", str(root), "--out", str(export), "--quiet"]) == 0
     for path in (root, export):
         capsys.readouterr()
-        assert main(["watch", str(path)]) == 0
+        assert main(["chain", "watch", str(path)]) == 0
         out, err = capsys.readouterr()
         assert out.splitlines()[-1].split()[0] == str(ROUNDS)
         assert err == ""
@@ -122,7 +122,7 @@ def test_a_finished_chain_is_watched_to_its_end(root: Path, tmp_path: Path, caps
 def test_a_terminal_is_drawn_on_unless_it_asks_not_to(root: Path, variables: dict[str, str]) -> None:
     ours, theirs = pty.openpty()
     environment = {**os.environ, "TERM": "xterm-256color", "COLUMNS": "120", **variables}
-    command = [sys.executable, "-m", "flobc.cli.main", "watch", str(root), "--until", str(ROUNDS)]
+    command = [sys.executable, "-m", "flobc.cli.main", "chain", "watch", str(root), "--until", str(ROUNDS)]
     with subprocess.Popen(command, stdout=theirs, stdin=subprocess.DEVNULL, env=environment) as process:
         os.close(theirs)
         seen = b""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from flobc.cli.commands.ops.scaling import show_running
 from flobc.cli.progress import describe_opening
-from flobc.cli.scaling import show_running
 from flobc.config.run_settings import RunSettings
 from flobc.report.tables import show_count
 

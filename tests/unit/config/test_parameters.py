@@ -5,8 +5,6 @@ import dataclasses
 import numpy as np
 import pytest
 
-from flobc.cli.commands import build_parser
-from flobc.cli.parser import get_given, parse
 from flobc.config.parameters import (
     FEDERATION,
     PARAMETERS,
@@ -24,12 +22,13 @@ from flobc.errors import UsageError
 from flobc.learning.train_settings import TrainSettings
 from flobc.protocol.parameter_fields import declare, validate_parameters
 from flobc.simulation.scenario import Scenario
+from tests.support.command_line import parse_parameters
 from tools.docs import PAGE, build_page
 
 SAMPLES = {
     "task": "synthetic",
-    "sharding": "dirichlet:0.5",
-    "validator_sharding": "dirichlet:0.5",
+    "partition": "dirichlet:0.5",
+    "validator_partition": "dirichlet:0.5",
     "attack": "gaussian:std=0.05@0.3",
     "data_dir": "/data",
     "preset": "paper",
@@ -39,7 +38,7 @@ SAMPLES = {
 }
 """What parameters take that no default of another one is an example of."""
 OF_SCORING_ALONE = (
-    *("score_metric", "score_step", "loss_floor", "probe_shift", "norm_cap"),
+    *("score_metric", "score_step", "loss_floor", "score_scale", "norm_cap"),
     *("trust_rate", "trust_decay", "credit_cap", "reference_window"),
 )
 """Parameters of scoring alone and of its trust policy."""
@@ -61,7 +60,13 @@ def sample(parameter: Parameter) -> str:
 
 
 def read(*line: str) -> dict[str, object]:
-    return dict(get_given(parse(build_parser(), ["run", *line])))
+    return parse_parameters(["run", *line])
+
+
+def read_sample(parameter: Parameter) -> dict[str, object]:
+    if parameter.is_switch:
+        return read(parameter.flags[sample(parameter) == "false"])
+    return read(parameter.flag, sample(parameter))
 
 
 @by_name
@@ -73,7 +78,7 @@ def test_an_option_changes_its_setting_and_no_other(parameter: Parameter) -> Non
         before = change_settings(before, {"server_optimizer": "adam"})
     if parameter.name in OF_SCORING_ALONE:
         before = change_settings(before, {"scoring": "alone"})
-    given = read(parameter.flag, sample(parameter))
+    given = read_sample(parameter)
     after = change_settings(before, given)
     changed = [other.name for other in PARAMETERS.values() if other.get(before) != other.get(after)]
     assert changed == [parameter.name]
@@ -96,7 +101,7 @@ def test_another_way_of_scoring_brings_its_own_defaults_unless_they_are_given() 
 @pytest.mark.parametrize(
     ("line", "cause", "remedy"),
     [
-        ("--probe-shift 1", "--scoring joint", "--scoring alone"),
+        ("--score-scale 0.5", "--scoring joint", "--scoring alone"),
         ("--scoring alone --lone-validator outvoted", "--scoring alone", "--scoring joint"),
         ("--preset paper --max-regression 5%", "--scoring alone", "--scoring joint"),
         ("--preset fedavg --accept-tolerance 5%", "--scoring none", "--scoring joint or alone"),
@@ -118,7 +123,15 @@ def test_an_option_is_a_key_of_scenarios_too(parameter: Parameter) -> None:
         return
     source, root = parse_document("w", f"{section}: {{{parameter.name}: {sample(parameter)}}}")
     scenario = read_record(source, "", root, Scenario)
-    assert {**scenario.run.given, **scenario.training} == read(parameter.flag, sample(parameter))
+    assert {**scenario.run.given, **scenario.training} == read_sample(parameter)
+
+
+def test_users_write_plain_decimals_for_what_the_chain_stores_in_fixed_units() -> None:
+    line = ("--scoring", "alone", "--score-scale", "0.125", "--norm-cap", "2.5", "--loss-floor", "0.01")
+    params = build_settings(read(*line)).params
+    assert (params.scoring.probe_shift, params.scoring.loss_floor) == (3, 10_000)
+    assert params.aggregation.norm_cap == 5 * 2**23
+    assert read("--norm-cap", "1e-12") == {"norm_cap": 1}, "0 would mean no limit"
 
 
 def test_a_new_declaration_is_an_option_a_key_and_a_row_of_the_docs() -> None:
@@ -165,12 +178,12 @@ def test_epochs_take_the_place_of_a_preset_s_steps() -> None:
     assert build_settings(read("--preset", "paper", "--epochs", "2")).training == {"epochs": 2}
 
 
-def test_noise_step_is_an_attack_of_all_trainers_and_attacks_add_up() -> None:
-    given = read("--attack", "nan@0.2", "--noise-step", "0.1", "--attack", "zero@0.2")
+def test_attacks_add_up() -> None:
+    given = read("--attack", "nan@0.2", "--attack", "noise_step:step=0.1", "--attack", "zero@0.2")
     assert build_settings(given).attacks == ("nan@0.2", "noise_step:step=0.1", "zero@0.2")
 
 
-@pytest.mark.parametrize("line", [("--attack", "nna"), ("--sharding", "label"), ("--preset", "papre")])
+@pytest.mark.parametrize("line", [("--attack", "nna"), ("--partition", "label"), ("--preset", "papre")])
 def test_invalid_specs(line: tuple[str, str]) -> None:
     with pytest.raises(UsageError):
         read(*line)
@@ -185,7 +198,9 @@ def test_settings_may_be_computed_with_numpy_and_lists() -> None:
 
 
 def test_on_the_command_line_a_plain_number_is_seconds_or_a_part_of_one() -> None:
-    assert read("--period", "8", "--majority-ratio", "0.6") == read("--period", "8s", "--majority-ratio", "60%")
+    assert read("--round-timeout", "8", "--majority-ratio", "0.6") == read(
+        "--round-timeout", "8s", "--majority-ratio", "60%"
+    )
 
 
 def test_a_schedule_without_an_end_ends_with_the_run() -> None:
@@ -196,10 +211,10 @@ def test_a_schedule_without_an_end_ends_with_the_run() -> None:
 
 
 def test_python_values_are_those_of_the_command_line() -> None:
-    line = read("--period", "8", "--majority-ratio", "0.6", "--learning-rate", "1e-05", "--attack", "nan@0.2")
-    assert read_values({"period": 8, "majority_ratio": 0.6, "learning_rate": 1e-05, "attack": "nan@0.2"}) == line
-    assert read_values({"period": "8s", "majority_ratio": "60%", "steps": None, "trainers": np.int64(3)}) == {
-        "period": 8000,
+    line = read("--round-timeout", "8", "--majority-ratio", "0.6", "--learning-rate", "1e-05", "--attack", "nan@0.2")
+    assert read_values({"round_timeout": 8, "majority_ratio": 0.6, "learning_rate": 1e-05, "attack": "nan@0.2"}) == line
+    assert read_values({"round_timeout": "8s", "majority_ratio": "60%", "steps": None, "trainers": np.int64(3)}) == {
+        "round_timeout": 8000,
         "majority_ratio": 600_000,
         "trainers": 3,
     }

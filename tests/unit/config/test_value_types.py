@@ -47,10 +47,10 @@ def test_a_share_is_exact(ppm: int) -> None:
 
 
 @given(st.integers(1, 604_800_000))
-def test_seconds_are_exact_milliseconds(period_ms: int) -> None:
+def test_seconds_are_exact_milliseconds(round_timeout_ms: int) -> None:
     kind = value_types.duration(1)
-    assert kind.read("--period", f"{Decimal(period_ms) / 1000:f}s") == period_ms
-    assert kind.read("--period", kind.show(period_ms)) == period_ms
+    assert kind.read("--round-timeout", f"{Decimal(round_timeout_ms) / 1000:f}s") == round_timeout_ms
+    assert kind.read("--round-timeout", kind.show(round_timeout_ms)) == round_timeout_ms
 
 
 @pytest.mark.parametrize(

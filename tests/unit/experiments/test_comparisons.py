@@ -105,7 +105,7 @@ def test_absent_trainers_leave_the_mean_of_the_others_on_their_own_shards() -> N
 
 
 def test_the_worst_site_is_below_the_mean_and_never_an_attacker() -> None:
-    text = 'run: {task: "digits:softmax", trainers: 10, rounds: 1}\ndata: {sharding: "label:1"}\n'
+    text = 'run: {task: "digits:softmax", trainers: 10, rounds: 1}\ndata: {partition: "label:1"}\n'
     record = measure(text + 'attacks: {trainers: ["absent@0.1"]}', None, None, None)
     alone = measure(text + 'attacks: {trainers: ["absent@1"]}', None, None, None)
     assert alone["worst_site"] is None

@@ -44,7 +44,13 @@ MISTAKES = {
 SIMULATIONS = {
     "unknown key of the simulation": ("sync: bsp}", "synch: bsp}", 6, "run.synch", "did you mean 'sync'?"),
     "value that the key does not take": ("[none, flobc_plus]", "[none, flobc_pluss]", 11, "run.trust", "'flobc_plus'?"),
-    "key that no value reads": ("rounds: 2,", "rounds: 2, quota: 3,", 6, "run.quota", "has no effect while run.sync"),
+    "key that no value reads": (
+        "rounds: 2,",
+        "rounds: 2, max_updates_per_round: 3,",
+        6,
+        "run.max_updates_per_round",
+        "has no effect while run.sync",
+    ),
     "key of an axis that is not there": ("key: run.trust", "key: run.turst", 11, "run.turst", "did you mean 'trust'?"),
 }
 

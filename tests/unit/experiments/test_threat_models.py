@@ -27,7 +27,12 @@ class Chains:
         for payloads in ("open", "encrypted"):
             root = folder / payloads
             result = run(
-                task=numpy_task, trainers=TRAINERS, validators=7, rounds=2, payloads=payloads, directory=root / "chain"
+                task=numpy_task,
+                trainers=TRAINERS,
+                validators=7,
+                rounds=2,
+                encryption=payloads == "encrypted",
+                directory=root / "chain",
             )
             chain, genesis = ObservedChain(root / "chain", result.federation, root), result.federation.genesis
             archive = chain.open()

@@ -47,7 +47,7 @@ def test_small_images_are_standardised(small: Splits) -> None:
     ("variant", "change"), [("rotated", lambda x: np.rot90(x, axes=(2, 3))), ("low-contrast", lambda x: x / 2)]
 )
 def test_three_trainers_and_one_skewed_validator_have_changed_images(small: Splits, variant: str, change) -> None:
-    settings = RunSettings(trainers=10, validators=4, sharding="groups", validator_sharding="groups")
+    settings = RunSettings(trainers=10, validators=4, partition="groups", validator_partition="groups")
     plain = get_task("fashion-mnist:small")
     plain.load = lambda _: small  # type: ignore[method-assign]
     before, after = build_shards(settings, plain), build_shards(settings, get_task(f"fashion-mnist:{variant}"))

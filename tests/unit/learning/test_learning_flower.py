@@ -249,7 +249,7 @@ def test_invalid_task(text: str, reason: str) -> None:
 def test_invalid_use_of_what_belongs_to_the_app(messages: Task) -> None:
     shards = build_shards(RunSettings(trainers=2), messages)
     with pytest.raises(UsageError, match="divides its data itself"):
-        build_shards(RunSettings(trainers=2, sharding="label:2"), messages)
+        build_shards(RunSettings(trainers=2, partition="label:2"), messages)
     with pytest.raises(UsageError, match="training settings of its own"):
         messages.train(messages.initial_vector(0), shards.trainers[0], messages.default_settings.__class__(epochs=2), 0)
     with pytest.raises(UsageError, match="nothing to split"):

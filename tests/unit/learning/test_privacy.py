@@ -159,7 +159,7 @@ def test_invalid_task_without_gradients():
 @pytest.mark.parametrize(
     ("parameters", "why"),
     [
-        ({"sharding": "shared"}, "cannot share their examples"),
+        ({"partition": "shared"}, "cannot share their examples"),
         ({"task": "data:patients.csv?label=outcome"}, "needs a --schema"),
     ],
 )
@@ -174,7 +174,7 @@ def test_invalid_data_of_which_one_example_reaches_several_updates(parameters, w
     [
         ({"dp_epsilon": 8.0, "rounds": 30}, 10.0, ("linear", 30)),
         ({"dp_epsilon": 8.0, "rounds": 30, "schedule": "constant"}, 5.0, ("constant", None)),
-        ({"dp_noise": 4.0}, 5.0, (None, None)),  # such a chain may run for ever
+        ({"dp_noise_multiplier": 4.0}, 5.0, (None, None)),  # such a chain may run for ever
         ({"dp_epsilon": 8.0, "rounds": 30, "learning_rate": 1.0}, 1.0, ("linear", 30)),
     ],
 )

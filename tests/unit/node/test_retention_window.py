@@ -11,10 +11,10 @@ from flobc.protocol.sync import UNBOUNDED_STALENESS, SyncParams
 @pytest.mark.parametrize(
     ("sync", "window_s"),
     [
-        (SyncParams("bsp", period_ms=60_000), 3 * 2 * 60),
-        (SyncParams("bap", period_ms=60_000, max_staleness=4), 7 * 2 * 60),
-        (SyncParams("ssp", period_ms=1_500, max_staleness=0), 3 * 2 * 1.5),
-        (SyncParams("bsp", period_ms=1_000, max_staleness=2, late_at_full_weight=True), 5 * 2),
+        (SyncParams("bsp", round_timeout_ms=60_000), 3 * 2 * 60),
+        (SyncParams("bap", round_timeout_ms=60_000, max_staleness=4), 7 * 2 * 60),
+        (SyncParams("ssp", round_timeout_ms=1_500, max_staleness=0), 3 * 2 * 1.5),
+        (SyncParams("bsp", round_timeout_ms=1_000, max_staleness=2, late_at_full_weight=True), 5 * 2),
         (SyncParams("bap", max_staleness=UNBOUNDED_STALENESS), None),
     ],
 )

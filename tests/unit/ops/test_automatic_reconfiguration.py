@@ -62,7 +62,7 @@ def test_invalid_a_signature_of_another_plan() -> None:
 def test_invalid_a_plan_that_changes_more_than_validators(change: str) -> None:
     parent = build_parent(invites=True)
     plan = build_automatic_plan(parent, (*parent.validators, *NEW))
-    trust = dataclasses.replace(parent.params.sync, period_ms=parent.params.sync.period_ms + 1)
+    trust = dataclasses.replace(parent.params.sync, round_timeout_ms=parent.params.sync.round_timeout_ms + 1)
     values = {
         "admitted": (STRANGER.public_key,),
         "removed": parent.trainers[:1],

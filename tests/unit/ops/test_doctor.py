@@ -68,7 +68,7 @@ def test_ledgers_of_one_chain_agree_however_far_each_is() -> None:
 def test_ledgers_that_disagree_are_a_problem_whichever_is_ahead() -> None:
     actual = compare(SHORT.blocks, OTHER.blocks[:-1])
     assert by_level(actual) == {"ok": [], "warning": [], "problem": ["heads"]}
-    assert actual[0].fix == "flobc ledger rebuild --help"
+    assert actual[0].fix == "flobc ops rebuild-ledger --help"
 
 
 def test_a_ledger_that_goes_away_in_between_is_a_problem() -> None:

@@ -62,7 +62,7 @@ def test_digits_that_name_none_or_two_are_refused(root: Path) -> None:
 @pytest.mark.parametrize("digits", ["", "xyz", "3f 9a"])
 def test_what_is_no_digits_names_no_update(digits: str, root: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Nothing begins every id: of the only update in a system it would have shown that one."""
-    assert main(["trace", "--dir", str(root), digits]) == 2
+    assert main(["ops", "trace", "--dir", str(root), digits]) == 2
     assert f"hex digits, not {digits!r}" in capsys.readouterr().err
 
 
@@ -79,20 +79,20 @@ def test_a_line_that_is_being_written_is_left_out_and_a_damaged_one_told(root: P
 
 
 def test_the_command_shows_them(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["trace", "--dir", str(root), UPDATE[:6]]) == 0
+    assert main(["ops", "trace", "--dir", str(root), UPDATE[:6]]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[0] == f"update {UPDATE}"
     assert lines[1].split() == ["service", "span", "began", "ms", "took", "ms", "what"]
     assert lines[5].split() == ["validator-1", "vote", "30", "20.0", "1.0", "score", "7"]
-    assert main(["trace", "--dir", str(root), UPDATE[:6], "--json"]) == 0
+    assert main(["ops", "trace", "--dir", str(root), UPDATE[:6], "--json"]) == 0
     first, *_, last = map(json.loads, capsys.readouterr().out.splitlines())
     assert (first["name"], first["start_ms"], first["duration_ms"], first["depth"]) == ("train 10", 0.0, 1.0, 0)
     assert (last["service"], last["links"]) == ("ledger-0", ["A"])
 
 
 def test_a_system_without_spans_is_told_how_to_have_them(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["trace", "--dir", str(tmp_path), "3f"]) == 2
+    assert main(["ops", "trace", "--dir", str(tmp_path), "3f"]) == 2
     assert f"There is no system in {tmp_path}" in capsys.readouterr().err
     (tmp_path / "system.json").write_text("{}")
-    assert main(["trace", "--dir", str(tmp_path), "3f"]) == 2
+    assert main(["ops", "trace", "--dir", str(tmp_path), "3f"]) == 2
     assert f"flobc down --dir {tmp_path} && flobc up --traces --dir {tmp_path}" in capsys.readouterr().err

@@ -40,7 +40,7 @@ case "$*" in *replicas=9*) echo "validators.replicas is 9, but ..." >&2; exit 1;
     ],
 )
 def test_invalid_mixes_say_what_goes_together(given: list[str], words: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["scale", *given]) == 2
+    assert main(["ops", "scale", *given]) == 2
     assert words in capsys.readouterr().err
 
 

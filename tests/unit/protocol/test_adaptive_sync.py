@@ -19,7 +19,7 @@ from tests.support.dialogue import Chain, build_params
 from tests.support.sync_stories import Close, Open, Timer, decide
 
 TRAINERS = tuple(bytes([i]) * 32 for i in range(10))
-ADAPTIVE = SyncParams(scheme="adaptive", period_ms=60_000, majority_ratio_ppm=500_000)
+ADAPTIVE = SyncParams(scheme="adaptive", round_timeout_ms=60_000, majority_ratio_ppm=500_000)
 FULL = 65_536
 
 

@@ -133,7 +133,7 @@ def test_a_long_update_is_shortened_to_a_multiple_of_the_median(scoring):
 @pytest.mark.parametrize(("norm", "clip"), [(64_000, FACTOR_ONE), (128_000, FACTOR_ONE // 2)])
 def test_the_site_with_most_examples_may_have_a_longer_update_but_not_any(norm, clip):
     """JOINT-2."""
-    chain = Chain(params=build_joint_params(weight_by="examples", max_share_ppm=1_000_000, norm_factor_ppm=4_000_000))
+    chain = Chain(params=build_joint_params(weight_by="examples", max_weight_ppm=1_000_000, norm_factor_ppm=4_000_000))
     chain.fix_updates(chain.update(0), chain.update(1), chain.update(2, norm=norm, num_examples=600))
     assert finish(chain).accepted[2].clip == clip
 
@@ -250,7 +250,7 @@ def test_invalid_timeouts_of_a_pass():
 
 def test_a_validator_assesses_once_and_runs_its_timer_only_after_a_quorum():
     """JOINT-4, JOINT-5."""
-    chain = start(period_ms=5_000)
+    chain = start(round_timeout_ms=5_000)
     own, key = chain.build_assessment(0), chain.validators[0].public_key
     role = rules.ValidatorRole(key)
     assert isinstance(rules.get_first_duties(role, chain.state)[0], Assess)
@@ -269,7 +269,7 @@ def test_a_validator_assesses_once_and_runs_its_timer_only_after_a_quorum():
 
 def test_a_harmful_update_is_rejected_and_the_others_get_its_weight():
     """JOINT-6, JOINT-9, JOINT-12, AGG-W3."""
-    chain = start(min_mass_ppm=1_000_000)
+    chain = start(min_total_weight_ppm=1_000_000)
     block = finish(chain, {4: HARMFUL})
     assert list_reasons(block) == ["ACCEPTED"] * 4 + ["LOW_SCORE"]
     assert [item.weights for item in block.body.passes] == [(WEIGHT_ONE // 5,) * 5, (WEIGHT_ONE // 4,) * 4 + (0,)]

@@ -251,7 +251,7 @@ def test_invalid_approvals_do_not_count(kind):
         {"admitted": (identity("x").public_key,), "removed": (identity("x").public_key,)},
         {"chain": bytes(32)},
         {"version": 3},
-        {"params": build_params("bsp", period_ms=0)},
+        {"params": build_params("bsp", round_timeout_ms=0)},
     ],
     ids=str,
 )

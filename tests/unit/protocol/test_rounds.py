@@ -151,7 +151,7 @@ def test_a_header_enters_only_with_a_vote_on_it():
 
 def test_invalid_oversize_batches():
     """ROUND-5: more votes than the genesis allows, or more headers than votes."""
-    chain = Chain(params=build_params(max_votes_per_batch=2, quota=3))
+    chain = Chain(params=build_params(max_votes_per_batch=2, max_updates_per_round=3))
     key = chain.validators[0].public_key
     updates = tuple(chain.update(0, k=k) for k in range(3))
     votes = tuple(Vote(compute_update_id(item), GOOD, Fault.NONE, 1) for item in updates)

@@ -16,7 +16,7 @@ from flobc.protocol.sync import (
 from tests.support.sync_stories import Close, Open, Timer, decide
 
 TRAINERS = tuple(bytes([i]) * 32 for i in range(4))
-BSP, SSP, BAP = (SyncParams(scheme=scheme, period_ms=1000) for scheme in ("bsp", "ssp", "bap"))
+BSP, SSP, BAP = (SyncParams(scheme=scheme, round_timeout_ms=1000) for scheme in ("bsp", "ssp", "bap"))
 ALL = [BSP, SSP, BAP]
 
 
@@ -29,16 +29,16 @@ def view(*decided, active=TRAINERS, **more):
     "wrong",
     [
         {"scheme": "asp"},
-        {"period_ms": 0},
-        {"period_ms": 1.5},
+        {"round_timeout_ms": 0},
+        {"round_timeout_ms": 1.5},
         {"majority_ratio_ppm": 0},
         {"majority_ratio_ppm": 1_000_001},
         {"max_staleness": -1},
-        {"quota": 0},
+        {"max_updates_per_round": 0},
         {"min_updates": 0},
         {"liveness_rounds": 0},
         {"late_at_full_weight": 1},
-        {"barrier_only_at_period": None},
+        {"barrier_only_at_timeout": None},
     ],
 )
 def test_invalid_params(wrong):
@@ -124,10 +124,10 @@ def test_extension_ends_early_when_all_are_done():
 
 def test_extension_lasts_a_millisecond_at_least():
     """SYNC-7: a timer of 0 ms would expire before it starts."""
-    assert decide(replace(SSP, period_ms=1), advance_step(view(0, 1))) == Open(Timer(1, 1))
+    assert decide(replace(SSP, round_timeout_ms=1), advance_step(view(0, 1))) == Open(Timer(1, 1))
 
 
-@pytest.mark.parametrize("params", [BSP, BAP, replace(SSP, barrier_only_at_period=True)])
+@pytest.mark.parametrize("params", [BSP, BAP, replace(SSP, barrier_only_at_timeout=True)])
 def test_empty_deadline_waits_without_a_timer(params):
     """SYNC-8: nothing decided, so no block and no timer; then one period from the first decided update."""
     waiting = advance_step(view())
@@ -140,14 +140,14 @@ def test_empty_deadline_waits_without_a_timer(params):
     assert decide(params, advance_step(first)) == Close("deadline")
 
 
-def test_barrier_only_at_period():
+def test_barrier_only_at_timeout():
     """SYNC-10: the prototype's bsp and ssp wait for the barrier; its bap never does."""
     everybody = view(0, 1, 2, 3)
     for params in (BSP, SSP):
-        prototype = replace(params, barrier_only_at_period=True)
+        prototype = replace(params, barrier_only_at_timeout=True)
         assert decide(prototype, everybody) == Open(Timer(0, 1000))
         assert decide(prototype, advance_step(everybody)) == Close("deadline")
-    assert decide(replace(BAP, barrier_only_at_period=True), everybody) == Close("majority")
+    assert decide(replace(BAP, barrier_only_at_timeout=True), everybody) == Close("majority")
 
 
 @pytest.mark.parametrize("params", [SSP, BAP])

@@ -17,7 +17,7 @@ QUOTA = 3
 
 def build_state(scheme: str, height: int, last_used: int = -1, max_staleness: int = 4) -> ChainState:
     """The certified state at a height, as a ledger shows it."""
-    params = build_params(scheme, quota=QUOTA, max_staleness=max_staleness)
+    params = build_params(scheme, max_updates_per_round=QUOTA, max_staleness=max_staleness)
     state = build_initial_state(build_genesis(params=params))
     key = identity("trainer", 0).public_key
     entry = dataclasses.replace(state.core.trainers[key], last_used_base=last_used)

@@ -18,7 +18,7 @@ def count(chain: Chain, trainer: int = 0) -> int:
 
 
 def build_chain(noise: int = 0) -> Chain:
-    return Chain(params=replace(build_params("bap", quota=3), privacy=PrivacyParams(noise=noise)))
+    return Chain(params=replace(build_params("bap", max_updates_per_round=3), privacy=PrivacyParams(noise=noise)))
 
 
 def test_rejected_updates_count():

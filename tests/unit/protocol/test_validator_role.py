@@ -125,7 +125,7 @@ def test_equivocation_costs_a_validator_one_piece_of_evidence_however_often_it_i
 
 def test_trainers_are_scored_in_turn():
     """ROUND-4: a flooder delays only itself."""
-    chain = Chain(params=build_params(quota=5))
+    chain = Chain(params=build_params(max_updates_per_round=5))
     (replica,) = build_simulation(chain, silent=3)
     deliver([replica], *(chain.update(0, k=k) for k in range(5)), chain.update(1), chain.update(2))
     role = replica.role

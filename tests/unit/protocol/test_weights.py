@@ -12,15 +12,15 @@ from flobc.protocol.parameter_fields import validate_parameters
 from flobc.protocol.trust import WEIGHT_ONE, Standing, WeightParams, compute_weights
 
 DEFAULT = WeightParams()
-BY_EXAMPLES = WeightParams(weight_by="examples", max_share_ppm=1_000_000)
-PROTOTYPE = WeightParams(min_mass_ppm=1_000_000, max_share_ppm=1_000_000)
+BY_EXAMPLES = WeightParams(weight_by="examples", max_weight_ppm=1_000_000)
+PROTOTYPE = WeightParams(min_total_weight_ppm=1_000_000, max_weight_ppm=1_000_000)
 
 params_strategy = st.builds(
     WeightParams,
     weight_by=st.sampled_from(["equal", "examples"]),
     claims_share_ppm=st.integers(500_000, 1_000_000),
-    min_mass_ppm=st.integers(0, 1_000_000),
-    max_share_ppm=st.integers(1, 1_000_000),
+    min_total_weight_ppm=st.integers(0, 1_000_000),
+    max_weight_ppm=st.integers(1, 1_000_000),
 )
 standings = st.builds(Standing, st.integers(0, 10**9), st.integers(0, 200))
 active_strategy = st.lists(standings, max_size=8)
@@ -45,8 +45,8 @@ def submit(*trusts, examples=1):
         {"weight_by": "size"},
         {"claims_share_ppm": 0.5},
         {"claims_share_ppm": 499_999},
-        {"min_mass_ppm": 1_000_001},
-        {"max_share_ppm": 0},
+        {"min_total_weight_ppm": 1_000_001},
+        {"max_weight_ppm": 0},
     ],
 )
 def test_invalid_params(wrong):
@@ -80,9 +80,9 @@ def test_weights_follow_the_formula(params, given_round):
         return trust * min(examples or usual, maximum)
 
     masses = [mass(*standing) for standing in submitters]
-    minimum = Fraction(params.min_mass_ppm, 10**6) * sum(mass(*standing) for standing in active)
+    minimum = Fraction(params.min_total_weight_ppm, 10**6) * sum(mass(*standing) for standing in active)
     denominator = max(sum(masses), minimum)
-    limit = max(Fraction(params.max_share_ppm, 10**6), Fraction(1, max(len(active), 1)))
+    limit = max(Fraction(params.max_weight_ppm, 10**6), Fraction(1, max(len(active), 1)))
     expected = [floor(WEIGHT_ONE * min(Fraction(m) / denominator, limit)) if denominator else 0 for m in masses]
     assert list(compute_weights(params, submitters, active)) == expected
 
@@ -113,7 +113,7 @@ def test_lone_submitter_does_not_get_everything():
 
 
 def test_one_active_trainer_gets_everything():
-    """AGG-W4: 1 / active wins over max_share; and so with no active trainer at all."""
+    """AGG-W4: 1 / active wins over max_weight; and so with no active trainer at all."""
     assert compute_weights(DEFAULT, submit(7), submit(7)) == (WEIGHT_ONE,)
     assert compute_weights(DEFAULT, submit(7), []) == (WEIGHT_ONE,)
 

@@ -17,7 +17,7 @@ from tests.support.services import TASK, ServiceSimulation
 def simulation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServiceSimulation]:
     """Return a chain whose validators change their reading keys as often as they can."""
     monkeypatch.setattr(key_rotation, "KEY_BLOCKS", 1)
-    params = build_joint_params("bsp", period_ms=4_000, payloads="encrypted")
+    params = build_joint_params("bsp", round_timeout_ms=4_000, payloads="encrypted")
     made = ServiceSimulation(RunSettings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4), tmp_path)
     yield made
     made.stop()

@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from tests.unit.service.test_history import simulation
 
 from flobc.adapters.filesystem.object_store import FolderStore
 from flobc.adapters.redis.stores import LedgerStores
@@ -18,6 +17,7 @@ from flobc_ledger.pruning import get_readers_checkpoint
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.memory_topics import MemoryTopic
 from tests.support.services import ServiceSimulation, wait_until
+from tests.unit.services.test_pruning import simulation
 
 __all__ = ["simulation"]
 KEPT, ARCHIVED = 48, 30

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.adapters.prometheus import Metrics
-from flobc.cli.status import describe_stores
+from flobc.cli.commands.status import describe_stores
 from flobc.ports.stores import Usage
 from flobc.ports.telemetry import SILENCE
 from flobc.runtime import disk_usage as subject

@@ -117,7 +117,9 @@ def test_a_trainer_names_the_service_that_keeps_its_updates_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, fault: str, cause: str
 ) -> None:
     """Its own speed is not to blame, and what Kafka has not acknowledged is not published."""
-    params = build_params("bsp", period_ms=100, liveness_rounds=2, quota=2, majority_ratio_ppm=1_000_000)
+    params = build_params(
+        "bsp", round_timeout_ms=100, liveness_rounds=2, max_updates_per_round=2, majority_ratio_ppm=1_000_000
+    )
     simulation = ServiceSimulation(
         RunSettings(task="examples.numpy_task:task", trainers=3, validators=1, params=params, chunk_size=4), tmp_path
     )

@@ -62,7 +62,9 @@ def test_a_ledger_s_image_archives(tmp_path: Path) -> None:
     missing = ("torch", "sklearn", "scipy", "rich", "safetensors", "kubernetes", "yaml", "matplotlib", "jinja2")
     lines = WITHOUT.split("from flobc_", maxsplit=1)[0].format(missing=missing)
     lines += "import flobc.adapters.s3, flobc.cli.main\n"
-    lines += f"sys.exit(flobc.cli.main.main(['archive', {str(chain)!r}, '--to', {str(tmp_path / 'archive')!r}]))"
+    lines += (
+        f"sys.exit(flobc.cli.main.main(['chain', 'archive', {str(chain)!r}, '--out', {str(tmp_path / 'archive')!r}]))"
+    )
     run = subprocess.run([sys.executable, "-c", lines], cwd=ROOT, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stderr
     assert [path.name for path in (tmp_path / "archive").iterdir()] == ["00000001-00000003.flobc.zip"]
@@ -70,7 +72,7 @@ def test_a_ledger_s_image_archives(tmp_path: Path) -> None:
 
 def test_a_run_needs_no_package_of_reports() -> None:
     """Pictures are an extra, so ``flobc run`` must not load matplotlib."""
-    program = [sys.executable, "-c", "import sys; sys.modules['matplotlib'] = None; import flobc.cli.run"]
+    program = [sys.executable, "-c", "import sys; sys.modules['matplotlib'] = None; import flobc.cli.commands.run"]
     run = subprocess.run(program, cwd=ROOT, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stderr
 
@@ -78,6 +80,6 @@ def test_a_run_needs_no_package_of_reports() -> None:
 def test_keys_are_made_without_what_learning_needs() -> None:
     """An init container makes keys in the ledger's image, with little memory."""
     absent = "import sys; sys.modules.update(dict.fromkeys(['torch', 'rich', 'sklearn']))"
-    program = f"{absent}; import flobc.cli.genesis, flobc.cli.system"
+    program = f"{absent}; import flobc.cli.commands.genesis, flobc.cli.commands.member, flobc.cli.commands.up_down"
     run = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stderr

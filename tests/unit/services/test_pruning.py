@@ -29,7 +29,7 @@ ROUNDS = 3 * KEPT
 def simulation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServiceSimulation]:
     monkeypatch.setattr(pruning, "MIN_AGE_S", 0.0)
     monkeypatch.setattr(bootstrap, "INTERVAL_MS", 0)
-    params = build_joint_params("bsp", period_ms=4_000)
+    params = build_joint_params("bsp", round_timeout_ms=4_000)
     made = ServiceSimulation(
         RunSettings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4, seed=3), tmp_path
     )
@@ -179,7 +179,7 @@ def test_a_ledger_that_keeps_all_blocks_deletes_none_after_a_gap(
     stores = LedgerStores(blocks, simulation.states, simulation.models, MemoryCheckpoints())
     monkeypatch.setattr(MemoryBlocks, "height", property(lambda _: 1))
     with pytest.raises(DataError, match="no longer has the records after this ledger's newest block, 1"):
-        pruning.History(simulation.genesis, stores, simulation.open_topics().log, simulation.ask).find_start()
+        pruning.Pruner(simulation.genesis, stores, simulation.open_topics().log, simulation.ask).find_start()
 
 
 def test_a_log_that_lost_its_newest_records_is_told(simulation: ServiceSimulation) -> None:

@@ -113,7 +113,7 @@ def test_a_share_that_is_not_there_is_one_sentence(monkeypatch: pytest.MonkeyPat
     require_one_sentence(str(caught.value), "INDEX")
     monkeypatch.setenv("FLOBC_INDEX", "3")
     place = load_settings(LearnerSettings).get_place()
-    assert (place.index, place.shards, place.sharding, place.seed) == (3, 4, "iid", 0)
+    assert (place.index, place.shards, place.partition, place.seed) == (3, 4, "iid", 0)
 
 
 def test_a_process_of_several_trainers_has_the_next_shards(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -38,7 +38,7 @@ ROUNDS = 3
 @pytest.fixture
 def simulation(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ServiceSimulation]:
     scheme = getattr(request, "param", "bsp")
-    params = build_joint_params(scheme, period_ms=4_000)
+    params = build_joint_params(scheme, round_timeout_ms=4_000)
     settings = RunSettings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4, seed=3)
     made = ServiceSimulation(settings, tmp_path)
     yield made

@@ -39,7 +39,7 @@ def check_block(found: Samples) -> None:
     """ChainStalled compares the age of the newest known block with the period."""
     assert found["flobc_height", ()] == 0
     assert abs(found["flobc_last_block_timestamp_seconds", ()] - time.time()) < 60
-    assert found["flobc_round_period_seconds", ()] > 0
+    assert found["flobc_round_timeout_seconds", ()] > 0
 
 
 def test_a_ledger_that_starts_without_redis_says_that_redis_is_down(tmp_path: Path) -> None:

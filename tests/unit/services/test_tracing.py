@@ -40,7 +40,7 @@ def kept() -> KeptSpans:
 
 @pytest.fixture
 def simulation(tmp_path: Path, kept: KeptSpans) -> Iterator[ServiceSimulation]:
-    params = build_params("bsp", period_ms=4_000)
+    params = build_params("bsp", round_timeout_ms=4_000)
     made = ServiceSimulation(
         RunSettings(task=TASK, trainers=2, validators=4, params=params, chunk_size=4, seed=3), tmp_path
     )

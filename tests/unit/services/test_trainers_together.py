@@ -30,8 +30,10 @@ STOP_S = 5.0
 
 @pytest.fixture
 def simulation(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ServiceSimulation]:
-    scheme, period_ms = getattr(request, "param", ("bsp", SHORT_MS))
-    params = build_joint_params(scheme, period_ms=period_ms, quota=2, majority_ratio_ppm=1_000_000)
+    scheme, round_timeout_ms = getattr(request, "param", ("bsp", SHORT_MS))
+    params = build_joint_params(
+        scheme, round_timeout_ms=round_timeout_ms, max_updates_per_round=2, majority_ratio_ppm=1_000_000
+    )
     made = ServiceSimulation(
         RunSettings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4, seed=3), tmp_path
     )

@@ -59,7 +59,9 @@ def test_a_chain_that_stops_leaves_the_rounds_that_it_made(tmp_path: Path) -> No
 @pytest.mark.parametrize("payloads", ["open", "encrypted"])
 def test_an_update_that_cannot_be_encoded_is_published_with_its_true_root(tmp_path: Path, payloads: str) -> None:
     root = tmp_path / "run"
-    actual = run(task=build_task(), directory=root, rounds=2, trainers=4, attack="nan@0.25", payloads=payloads)
+    actual = run(
+        task=build_task(), directory=root, rounds=2, trainers=4, attack="nan@0.25", encryption=payloads == "encrypted"
+    )
     archive = open_archive(root)
     rejected = [archive.payload(item.update) for block in actual.blocks for item in block.rejected]
     assert rejected
@@ -67,7 +69,7 @@ def test_an_update_that_cannot_be_encoded_is_published_with_its_true_root(tmp_pa
 
 
 def test_a_readable_export_of_an_open_chain_needs_no_key(tmp_path: Path) -> None:
-    run(task=build_task(), directory=tmp_path / "run", rounds=1, trainers=2, payloads="open")
+    run(task=build_task(), directory=tmp_path / "run", rounds=1, trainers=2, encryption=False)
     archive = open_archive(tmp_path / "run")
     archive.keys = ()
     export_chain(archive, tmp_path / "chain.flobc", readable=True)

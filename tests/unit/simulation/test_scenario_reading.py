@@ -30,15 +30,16 @@ def test_a_preset_is_what_it_is_for_a_run(preset: str) -> None:
 def test_what_is_given_replaces_the_presets() -> None:
     settings = read_simulation(
         "w",
-        "run: {preset: paper, sync: bap, majority_ratio: 60%, period: 1.5s, max_staleness: unbounded, codec: int8}\n"
-        "training: {learning_rate: 0.25}\ndata: {sharding: 'dirichlet:0.5'}\nattacks: {trainers: [zero@0.5]}",
+        "run: {preset: paper, sync: bap, majority_ratio: 60%, round_timeout: 1.5s, max_staleness: unbounded, "
+        "codec: int8}\n"
+        "training: {learning_rate: 0.25}\ndata: {partition: 'dirichlet:0.5'}\nattacks: {trainers: [zero@0.5]}",
     ).settings
     sync = settings.params.sync
-    assert (sync.scheme, sync.majority_ratio_ppm, sync.period_ms) == ("bap", 600_000, 1_500)
+    assert (sync.scheme, sync.majority_ratio_ppm, sync.round_timeout_ms) == ("bap", 600_000, 1_500)
     assert sync.max_staleness == UNBOUNDED_STALENESS
     assert settings.params.codec == "int8"
     assert settings.training == {"steps": 250, "learning_rate": 0.25}
-    assert (settings.sharding, settings.attacks, settings.validators) == ("dirichlet:0.5", ("zero@0.5",), 3)
+    assert (settings.partition, settings.attacks, settings.validators) == ("dirichlet:0.5", ("zero@0.5",), 3)
 
 
 def test_units_are_whole_milliseconds_bytes_and_ppm() -> None:

@@ -11,7 +11,7 @@ from flobc.learning.task import DataSource
 from flobc.node.seeds import derive_seed
 from tests.support.simulations import TINY, simulate_text
 
-BAP = "run: {trainers: 6, validators: 4, rounds: 6, sync: bap, majority_ratio: 60%, period: 5s}\n"
+BAP = "run: {trainers: 6, validators: 4, rounds: 6, sync: bap, majority_ratio: 60%, round_timeout: 5s}\n"
 
 
 def test_a_quiet_simulation_learns() -> None:
@@ -42,7 +42,7 @@ def test_slow_links_and_trainers_cost_virtual_time() -> None:
 
 def test_bsp_waits_for_stragglers_and_bap_does_not() -> None:
     straggling = "speeds: {stragglers: [{share: 20%, factor: 10}]}"
-    bsp = simulate_text(BAP.replace("sync: bap, majority_ratio: 60%, period: 5s", "sync: bsp") + straggling)
+    bsp = simulate_text(BAP.replace("sync: bap, majority_ratio: 60%, round_timeout: 5s", "sync: bsp") + straggling)
     bap = simulate_text(BAP + straggling)
     assert bap.results.virtual_ms < bsp.results.virtual_ms / 2
     assert max(row.max_staleness for row in bap.results.rounds) > 0
@@ -54,7 +54,7 @@ def test_bsp_waits_for_stragglers_and_bap_does_not() -> None:
 def test_a_crashed_trainer_is_missing_until_it_returns() -> None:
     events = "{at: 1500ms, what: crash, trainers: [0]}, {at: 12s, what: return, trainers: [0]}"
     rows = simulate_text(
-        TINY.replace("rounds: 3", "rounds: 8, period: 3s") + f"churn: {{events: [{events}]}}"
+        TINY.replace("rounds: 3", "rounds: 8, round_timeout: 3s") + f"churn: {{events: [{events}]}}"
     ).results.rounds
     accepted = [row.accepted for row in rows]
     assert accepted[0] == 4
@@ -65,7 +65,7 @@ def test_a_crashed_trainer_is_missing_until_it_returns() -> None:
 
 def test_a_trainer_that_joins_an_open_chain_is_admitted_on_probation() -> None:
     actual = simulate_text(
-        TINY.replace("rounds: 3", "rounds: 6, period: 3s, admission: open")
+        TINY.replace("rounds: 3", "rounds: 6, round_timeout: 3s, admission: open")
         + "churn: {events: [{at: 1500ms, what: join, trainers: [3]}]}"
     )
     late = actual.results.trainers[3]
@@ -124,7 +124,7 @@ def test_validators_whose_clocks_are_off_agree_all_the_same() -> None:
 
 def test_only_a_share_is_awake_and_takes_turns() -> None:
     actual = simulate_text(
-        "run: {trainers: 40, validators: 4, rounds: 6, sync: bsp, period: 4s, participation: 10%}\n"
+        "run: {trainers: 40, validators: 4, rounds: 6, sync: bsp, round_timeout: 4s, participation: 10%}\n"
         "speeds: {training: 1s}"
     )
     rows = actual.results.rounds
@@ -142,7 +142,7 @@ def test_lost_doubled_and_reordered_messages_change_no_record_twice() -> None:
 
 
 def test_shards_are_those_of_a_run() -> None:
-    actual = simulate_text(TINY + "data: {sharding: 'dirichlet:0.3'}")
+    actual = simulate_text(TINY + "data: {partition: 'dirichlet:0.3'}")
     sizes = [row.examples for row in actual.results.trainers]
     assert sum(sizes) == 300
     assert len(set(sizes)) > 1

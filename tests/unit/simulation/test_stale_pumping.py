@@ -10,7 +10,8 @@ from flobc.protocol.blocks import Reason
 from tests.support.simulations import simulate_text
 
 SIMULATION = """
-run: {{trainers: 6, validators: 4, rounds: 12, sync: {sync}, max_staleness: 3, quota: 2, period: 5s}}
+run: {{trainers: 6, validators: 4, rounds: 12, sync: {sync}, max_staleness: 3, max_updates_per_round: 2,
+  round_timeout: 5s}}
 attacks: {{trainers: ['stale_pumping@0.34']}}
 """
 ATTACKERS = {derive_identity(0, "trainer", number).public_key for number in (4, 5)}
@@ -53,7 +54,7 @@ def test_the_rest_of_a_quota_weighs_nothing(pumped) -> None:
 
 def test_where_nothing_late_is_taken_nothing_is_held_back(tmp_path) -> None:
     # SYNC-11, SYNC-12
-    text = SIMULATION.format(sync="bsp").replace(" max_staleness: 3, quota: 2,", "")
+    text = SIMULATION.format(sync="bsp").replace(" max_staleness: 3, max_updates_per_round: 2,", "")
     decided, _ = find_decisions(tmp_path, text)
     assert {(item.staleness, item.k) for item in decided} == {(0, 0)}
     assert len(decided) == 12 * 2

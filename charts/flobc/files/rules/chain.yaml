@@ -3,7 +3,7 @@ groups:
     rules:
       - alert: ChainStalled
         expr: >-
-          flobc:block_age_seconds:min > 60 + 5 * max by (namespace, release) (flobc_round_period_seconds)
+          flobc:block_age_seconds:min > 60 + 5 * max by (namespace, release) (flobc_round_timeout_seconds)
           unless on (namespace, release) flobc:finished:min == 1
         for: 1m
         labels: {severity: critical}

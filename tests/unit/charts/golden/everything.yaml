@@ -722,7 +722,7 @@ spec:
   - name: flobc-chain
     rules:
     - alert: ChainStalled
-      expr: flobc:block_age_seconds:min > 60 + 5 * max by (namespace, release) (flobc_round_period_seconds) unless on (namespace,
+      expr: flobc:block_age_seconds:min > 60 + 5 * max by (namespace, release) (flobc_round_timeout_seconds) unless on (namespace,
         release) flobc:finished:min == 1
       for: 1m
       labels: {severity: critical}
@@ -1418,7 +1418,7 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: prometheus}
-      annotations: {checksum/rules: e0e6025a0507ec2c0ad18c64e95f4152feeb690231324046345178f4fe8e9aa3}
+      annotations: {checksum/rules: 47969ff065bbe45450b73d730f196302e42e0e6b77cf053524cee4bba4a4d846}
     spec:
       enableServiceLinks: false
       serviceAccountName: r1-flobc-prometheus
@@ -1774,7 +1774,7 @@ spec:
         - {name: FLOBC_GENESIS, value: /data/genesis}
         - {name: FLOBC_DATA, value: /data}
         - {name: FLOBC_SHARDS, value: '10'}
-        - {name: FLOBC_SHARDING, value: iid}
+        - {name: FLOBC_PARTITION, value: iid}
         - {name: FLOBC_ROUNDS, value: '0'}
         - {name: FLOBC_KEEP_UPDATES, value: 'false'}
         - {name: FLOBC_SEED, value: '0'}
@@ -1948,7 +1948,7 @@ spec:
         - {name: FLOBC_GENESIS, value: /data/genesis}
         - {name: FLOBC_DATA, value: /data}
         - {name: FLOBC_SHARDS, value: '4'}
-        - {name: FLOBC_SHARDING, value: iid}
+        - {name: FLOBC_PARTITION, value: iid}
         - {name: FLOBC_ROUNDS, value: '0'}
         - {name: FLOBC_KEEP_UPDATES, value: 'false'}
         - {name: FLOBC_SEED, value: '0'}

@@ -10,7 +10,7 @@ tests:
         values: '7x60'
       - series: 'flobc_last_block_timestamp_seconds{namespace="n", release="r", job="validator", instance="v"}'
         values: '0x60'
-      - series: 'flobc_round_period_seconds{namespace="n", release="r", job="validator", instance="v"}'
+      - series: 'flobc_round_timeout_seconds{namespace="n", release="r", job="validator", instance="v"}'
         values: '60x60'
     alert_rule_test:
       - eval_time: 10m
@@ -28,7 +28,7 @@ tests:
         values: '0+1x60'
       - series: 'flobc_last_block_timestamp_seconds{namespace="n", release="r", job="validator", instance="v"}'
         values: '0+60x60'
-      - series: 'flobc_round_period_seconds{namespace="n", release="r", job="validator", instance="v"}'
+      - series: 'flobc_round_timeout_seconds{namespace="n", release="r", job="validator", instance="v"}'
         values: '60x60'
     alert_rule_test:
       - eval_time: 10m
@@ -41,7 +41,7 @@ tests:
         values: '7x60'
       - series: 'flobc_last_block_timestamp_seconds{namespace="n", release="r", job="validator", instance="v"}'
         values: '0x60'
-      - series: 'flobc_round_period_seconds{namespace="n", release="r", job="validator", instance="v"}'
+      - series: 'flobc_round_timeout_seconds{namespace="n", release="r", job="validator", instance="v"}'
         values: '60x60'
       - series: 'flobc_validators{namespace="n", release="r", job="validator", instance="v"}'
         values: '7x60'
@@ -82,7 +82,7 @@ tests:
         values: '0+1x60'
       - series: 'flobc_last_block_timestamp_seconds{namespace="n", release="r", job="ledger", instance="a"}'
         values: '0+60x60'
-      - series: 'flobc_round_period_seconds{namespace="n", release="r", job="validator", instance="v"}'
+      - series: 'flobc_round_timeout_seconds{namespace="n", release="r", job="validator", instance="v"}'
         values: '60x60'
     alert_rule_test:
       - eval_time: 10m
@@ -99,7 +99,7 @@ tests:
         values: '7x60'
       - series: 'flobc_last_block_timestamp_seconds{namespace="n", release="r", job="trainer", instance="t"}'
         values: '0 0 120 120 240 240 360 360 480 480 600 600 720'
-      - series: 'flobc_round_period_seconds{namespace="n", release="r", job="validator", instance="v"}'
+      - series: 'flobc_round_timeout_seconds{namespace="n", release="r", job="validator", instance="v"}'
         values: '60x60'
     alert_rule_test:
       - eval_time: 10m

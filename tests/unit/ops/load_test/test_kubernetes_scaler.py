@@ -80,7 +80,7 @@ def test_an_autoscaler_is_not_fought(api: KubeApi, scaler: KubernetesScaler) -> 
 @pytest.mark.parametrize(
     ("replicas", "words"),
     [
-        (5, "more than its 4 validators.* flobc scale --validators 5 --release lab"),
+        (5, "more than its 4 validators.* flobc ops scale --validators 5 --release lab"),
         (2, "Every block needs 3 .* keep at least 3"),
     ],
 )
@@ -176,12 +176,12 @@ def test_a_plan_is_checked_before_anything_changes(api: KubeApi, cluster: Cluste
 
 def test_flobc_scale_on_a_cluster(api: KubeApi, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     where = ["-n", NAMESPACE, "--release", RELEASE, "--kubeconfig", str(api.write_kubeconfig(tmp_path / "kubeconfig"))]
-    assert main(["scale", "--trainers", "6", *where, "--json"]) == 0
+    assert main(["ops", "scale", "--trainers", "6", *where, "--json"]) == 0
     assert json.loads(capsys.readouterr().out) == {"before": {"trainer": 6}, "now": {"trainer": 6}}
-    assert main(["scale", "--validators", "9", "--trainers", "1", *where]) == 2
+    assert main(["ops", "scale", "--validators", "9", "--trainers", "1", *where]) == 2
     assert "more than its 4 validators" in capsys.readouterr().err
     assert api.patches == []  # all numbers are checked before the first is set
-    assert main(["scale", "--trainers", "7", "--timeout", "0.1", *where]) == 4
+    assert main(["ops", "scale", "--trainers", "7", "--timeout", "0.1", *where]) == 4
     assert "for 7 trainers to come up" in capsys.readouterr().err
 
 

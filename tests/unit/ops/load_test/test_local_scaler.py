@@ -46,7 +46,7 @@ def make_system(root: Path, admission: AdmissionParams | None = None, **plan: in
     [
         ("trainer", 4, r"admits only the 3 trainers of its genesis.*flobc up --dir DIR --trainers 4"),
         ("trainer", -1, "number of trainers cannot be -1"),
-        ("validator", 5, "has 4 validators, and this number is fixed.*flobc scale --validators 5 .* --successor"),
+        ("validator", 5, "has 4 validators, and this number is fixed.*flobc ops scale --validators 5 .* --successor"),
         ("validator", 2, "Every block needs 3.*keep at least 3"),
     ],
 )
@@ -71,7 +71,9 @@ def test_more_by_invitation_take_one(tmp_path: Path) -> None:
     root = tmp_path / "system"
     scaler = make_system(root, AdmissionParams(mode="invite", operator=OPERATOR.public_key))
     scaler.validate_replicas("trainer", TRAINERS)
-    with pytest.raises(UsageError, match=rf"flobc invite --genesis .* --max-joins 2 .* --out {root / INVITATION}"):
+    with pytest.raises(
+        UsageError, match=rf"flobc member invite --genesis .* --max-uses 2 .* --out {root / INVITATION}"
+    ):
         scaler.validate_replicas("trainer", 5)
     (root / INVITATION).write_text("{}")
     scaler.validate_replicas("trainer", 5)
@@ -106,9 +108,9 @@ def test_invalid_place(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("line", "words"),
     [
-        ("scale", "give --trainers N or --validators N"),
-        ("scale --trainers 3", "--dir DIR on this machine, or --release NAME"),
-        ("scale --trainers many --dir system", "--trainers must be a whole number"),
+        ("ops scale", "give --trainers N or --validators N"),
+        ("ops scale --trainers 3", "--dir DIR on this machine, or --release NAME"),
+        ("ops scale --trainers many --dir system", "--trainers must be a whole number"),
         (
             "scale --trainers 3 --dir system -n flobc",
             "--namespace is only for a release on Kubernetes",
@@ -117,13 +119,13 @@ def test_invalid_place(tmp_path: Path) -> None:
             "scale --trainers 2 --dir system",
             "The system in {here}/system is not running; start it with: flobc up --dir",
         ),
-        ("load", "flobc load needs"),
-        ("load plan.yaml", "needs --output"),
-        ("load nowhere.yaml --output out", "There is no plan"),
-        ("load plan.yaml --output out --relaese x", "did you mean '--release'?"),
-        ("load wrong.yaml --output out", "system.tassk is not a known key; did you mean 'task'?"),
-        ("load plan.yaml --output out --release x --dir system", "--release is only for a release on Kubernetes"),
-        ("load plan.yaml --output out --kafka here:9092", "--kafka is only for a release on Kubernetes"),
+        ("ops load-test", "flobc ops load-test needs"),
+        ("load plan.yaml", "needs --out"),
+        ("load nowhere.yaml --out out", "There is no plan"),
+        ("load plan.yaml --out out --relaese x", "did you mean '--release'?"),
+        ("load wrong.yaml --out out", "system.tassk is not a known key; did you mean 'task'?"),
+        ("load plan.yaml --out out --release x --dir system", "--release is only for a release on Kubernetes"),
+        ("load plan.yaml --out out --kafka here:9092", "--kafka is only for a release on Kubernetes"),
     ],
 )
 def test_invalid_command_lines(
@@ -144,8 +146,8 @@ def test_without_the_extra_packages_the_command_says_what_to_install(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("importlib.util.find_spec", lambda name: None)
-    assert main(["load", "plan.yaml", "--output", str(tmp_path / "out")]) == 2
-    assert "flobc load needs yaml, matplotlib" in (told := capsys.readouterr().err)
+    assert main(["ops", "load-test", "plan.yaml", "--out", str(tmp_path / "out")]) == 2
+    assert "flobc ops load-test needs yaml, matplotlib" in (told := capsys.readouterr().err)
     assert "pip install 'flobc[operator]'" in told
-    assert main(["scale", "--release", "x", "--trainers", "2"]) == 2
+    assert main(["ops", "scale", "--release", "x", "--trainers", "2"]) == 2
     assert "needs kubernetes" in capsys.readouterr().err

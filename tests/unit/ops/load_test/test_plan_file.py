@@ -22,12 +22,12 @@ def test_everything_that_may_be_said_is_read() -> None:
         "file.yaml",
         "name: both\nsteps: [{trainers: 3, validators: 4}]\nrepeats: 5\nwarm_up: {rounds: 2}\n"
         "measure: {seconds: 1.5}\ndrain: {quiet_s: 1}\nready_timeout_s: 9\nmax_machine_share: 1\n"
-        "system: {task: digits, period: 3s, ledgers: 2}",
+        "system: {task: digits, round_timeout: 3s, ledgers: 2}",
     )
     assert (plan.name, plan.steps, plan.repeats) == ("both", (LoadStep(3, 4),), 5)
     assert (plan.warm_up, plan.measure) == (Window(rounds=2), Window(seconds=1.5))
     assert plan.drain == Drain(quiet_s=1.0)
-    assert (plan.given, plan.ledgers) == ({"task": "digits", "period": 3_000}, 2)
+    assert (plan.given, plan.ledgers) == ({"task": "digits", "round_timeout": 3_000}, 2)
 
 
 def test_a_plan_without_a_name_has_its_file_s() -> None:
@@ -55,7 +55,7 @@ def test_the_examples_are_plans(path: Path) -> None:
         ("system: {trainers: 3}", "system.trainers is not a known key"),
         ("system: {rounds: 3}", "system.rounds is not a known key"),
         ("system: {task: [digits]}", "system.task must be a task, not a list"),
-        ("system: {period: 3}", "did you mean 3s?"),
+        ("system: {round_timeout: 3}", "did you mean 3s?"),
         ("system: digits", "system must be a map of keys"),
         ("name: [3]", "name must be a name, not a list"),
     ],

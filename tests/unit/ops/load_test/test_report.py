@@ -9,12 +9,12 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from tests.unit.operator.load.test_figures import PLAN, STEPS, measure
 
 from flobc.ops.load_test.measurement import Measurement
 from flobc.ops.load_test.plan import Drain, LoadPlan, Window
 from flobc.ops.load_test.report import compute_figures, describe_finding, write_report
 from flobc.ops.load_test.runner import START_S, compute_min_s, show_minutes
+from tests.unit.ops.load_test.test_figures import PLAN, STEPS, measure
 
 BUSY = 9
 

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import shutil
+import sys
 import time
-from argparse import Namespace
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from flobc.chain.callbacks import build_trainer_reports
 from flobc.chain.notices import list_sentences
 from flobc.chain.privacy_budget import compute_spending, describe_spending
+from flobc.chain.readers.directory import open_archive
 from flobc.chain.run_directory import (
     find_holder,
     is_run_directory,
@@ -23,9 +25,12 @@ from flobc.chain.run_directory import (
     validate_room,
     validate_unused,
 )
-from flobc.cli.output import Talk, describe_test, print_table, replace_infinite
-from flobc.cli.own_data import read_given
-from flobc.cli.places import check_run_place, check_settings, claim_run, complete, list_runs, move_aside
+from flobc.chain.verification import verify_chain
+from flobc.cli.commands.explorer import DEFAULT_PORT, EXPLORER_PACKAGES
+from flobc.cli.commands.verify import require_complete
+from flobc.cli.framework import argument, command, flag, option
+from flobc.cli.options import DIR, PORT
+from flobc.cli.output import Console, describe_test, print_table, replace_infinite, require_packages, show_steps
 from flobc.cli.progress import (
     TRAINER_TITLES,
     answer_end,
@@ -34,15 +39,40 @@ from flobc.cli.progress import (
     describe_trainer,
     list_values,
 )
-from flobc.cli.verify import check_chain
-from flobc.cli.web import open_run_pages
-from flobc.config.parameters import Given, build_settings, change_settings, find_conflict
+from flobc.cli.run_directories import check_run_directory, claim_run, list_runs, move_aside
+from flobc.cli.run_options import OwnData, add_own_data, check_settings, complete, own_data_options, parameter_options
+from flobc.config.parameters import PARAMETERS, Given, build_settings, change_settings, find_conflict
 from flobc.config.run_settings import RunSettings, end_schedule
+from flobc.config.value_types import text
 from flobc.errors import DataError, UsageError
 from flobc.protocol.blocks import Reason, compute_header_digest
 from flobc.report.tables import show_count
+from flobc.simulation import runner
 from flobc.simulation.run_result import RunResult
-from flobc.simulation.runner import run
+
+if TYPE_CHECKING:
+    from flobc.explorer.background_process import BackgroundExplorer
+
+COMMON_OPTIONS = (
+    "--task",
+    "--data",
+    "--label",
+    "--trainers",
+    "--validators",
+    "--rounds",
+    "--partition",
+    "--learning-rate",
+    "--preset",
+    "--attack",
+    "--aggregator",
+    "--dp-epsilon",
+    "--seed",
+    "--dir",
+    "--web",
+)
+"""What ``flobc run --help`` shows."""
+_DIRECTORY = "directory"
+_WEB = "web pages"
 
 
 @dataclass(frozen=True)
@@ -58,30 +88,56 @@ class RunPlan:
     aside: bool = False
 
 
-def execute_run(arguments: Namespace) -> int:
-    """Run, verify the run's own chain, and print the summary."""
+@command(common=COMMON_OPTIONS, example="run fashion-mnist --trainers 10 --partition dirichlet:0.5 --web")
+@argument("what", text("a task or data", metavar="TASK|DATA"), required=False)
+@parameter_options(PARAMETERS.values())
+@own_data_options
+@option(
+    "--dir",
+    DIR,
+    "directory of a new run, or of a run to resume (default: ~/.local/share/flobc/runs/TASK-N)",
+    "directory",
+    section=_DIRECTORY,
+)
+@flag("--new", "start a new run; a run in --dir is renamed to DIR.old-N", section=_DIRECTORY)
+@flag("--web", "show the run as web pages until it ends, or at a terminal until Ctrl-C", section=_WEB)
+@option("--web-port", PORT, f"port of the pages; 0 for any free port (default: {DEFAULT_PORT})", section=_WEB)
+@flag("--no-web-wait", "stop the pages when the run ends, even at a terminal", section=_WEB)
+def run(
+    what: str | None,
+    given: Given,
+    own: OwnData,
+    directory: Path | None,
+    new: bool,
+    web: bool,
+    web_port: int | None,
+    no_web_wait: bool,
+    console: Console,
+) -> None:
+    """Train a model with trainers and validators in this process, and verify its chain.
+
+    TASK is the same as --task TASK, and DATA the same as --data DATA.
+    """
     started_s = time.monotonic()
-    talk = Talk(arguments.quiet)
-    plan = build_plan(read_given(arguments), arguments.dir, anew=arguments.new, talk=talk)
-    check_settings(plan.settings, talk)
-    with open_run_pages(arguments, talk) as pages, prepare_directory(plan) as (root, moved):
+    plan = build_plan(add_own_data(given, own, what), directory, anew=new, console=console)
+    check_settings(plan.settings, console)
+    with open_run_pages(web, web_port, no_web_wait, console) as pages, prepare_directory(plan) as (root, moved):
         if pages is not None:
             pages.start(root)
-            talk.say(f"Open the run in a browser: {pages.address}")
-        progress, shown = build_progress(talk, describe_opening(plan.settings, f"kept in {root}", moved))
+            console.say(f"Open the run in a browser: {pages.address}")
+        progress, shown = build_progress(console, describe_opening(plan.settings, f"kept in {root}", moved))
         try:
             with shown:
-                result = run(plan.settings, directory=root, observer=progress)
+                result = runner.run(plan.settings, directory=root, observer=progress)
         except KeyboardInterrupt:
-            talk.say(describe_stop(plan.settings, root))
+            console.say(describe_stop(plan.settings, root))
             raise
         if result.state.height < plan.settings.rounds:
-            talk.say(f"The run ended early, because {describe_patience(plan.settings)}.")
-        check_chain(root, talk)
-        print_end(plan.settings, result, root, time.monotonic() - started_s, arguments)
+            console.say(f"The run ended early, because {describe_patience(plan.settings)}.")
+        check_chain(root, console)
+        print_end(plan.settings, result, root, time.monotonic() - started_s, console)
         for sentence in list_warnings(result):
-            talk.warn(sentence)
-    return 0
+            console.warn(sentence)
 
 
 def list_warnings(result: RunResult) -> list[str]:
@@ -104,7 +160,7 @@ def describe_patience(settings: RunSettings) -> str:
     return f"the validators' {settings.monitor} has not improved for {show_count(settings.patience, 'round')}"
 
 
-def print_end(settings: RunSettings, result: RunResult, root: Path, seconds: float, arguments: Namespace) -> None:
+def print_end(settings: RunSettings, result: RunResult, root: Path, seconds: float, console: Console) -> None:
     """Print the summary: a JSON object, or fields and a table of trainers after the last block."""
     keys = {identity.public_key: index for index, identity in enumerate(result.federation.trainers)}
     attackers = {key: result.attacks[index] for key, index in keys.items() if index in result.attacks}
@@ -122,8 +178,8 @@ def print_end(settings: RunSettings, result: RunResult, root: Path, seconds: flo
         "directory": str(root),
         **describe_spending(compute_spending(result.state)),
     }
-    answer_end(arguments, settings, seconds, summary, privacy=describe_privacy(settings, summary), directory=root)
-    if not arguments.json:
+    answer_end(console, settings, seconds, summary, privacy=describe_privacy(settings, summary), directory=root)
+    if not console.json:
         print()
         print_table(TRAINER_TITLES, map(describe_trainer, trainers))
 
@@ -138,20 +194,20 @@ def describe_privacy(settings: RunSettings, summary: Mapping[str, object]) -> st
     return f"{readers}; each trainer spent at most epsilon {summary['epsilon']:.4g}"
 
 
-def build_plan(given: Given, root: Path | None, *, anew: bool, talk: Talk) -> RunPlan:
+def build_plan(given: Given, root: Path | None, *, anew: bool, console: Console) -> RunPlan:
     """Return the plan for a new run, or for an existing run that is resumed. **Raises** UsageError, DataError."""
     fresh = complete(end_schedule(build_settings(given)))
     if root is None:
-        return RunPlan(fresh, None if anew else find_unfinished(fresh, talk))
-    check_run_place(root)
+        return RunPlan(fresh, None if anew else find_unfinished(fresh, console))
+    check_run_directory(root)
     validate_unused(root)
     if not is_run_directory(root):
         validate_room(root)
         return RunPlan(fresh, root)
-    return RunPlan(fresh, root, aside=True) if anew else RunPlan(resume(root, given, talk), root)
+    return RunPlan(fresh, root, aside=True) if anew else RunPlan(resume(root, given, console), root)
 
 
-def resume(root: Path, given: Given, talk: Talk) -> RunSettings:
+def resume(root: Path, given: Given, console: Console) -> RunSettings:
     """Return the settings of a stored run, changed by ``given``.
 
     **Raises** UsageError if ``given`` conflicts with the run.
@@ -160,9 +216,9 @@ def resume(root: Path, given: Given, talk: Talk) -> RunSettings:
     stored = load_settings(root, load_genesis(root).params)
     conflict = find_conflict(stored, given)
     if conflict:
-        flag, stored_value, asked = conflict
+        name, stored_value, asked = conflict
         raise UsageError(
-            f"The run in {root} has {flag} {stored_value}, but you asked for {flag} {asked}; leave {flag} out to "
+            f"The run in {root} has {name} {stored_value}, but you asked for {name} {asked}; leave {name} out to "
             "resume it, choose another --dir, or start a new run with --new."
         )
     settings = change_settings(stored, given)
@@ -173,18 +229,18 @@ def resume(root: Path, given: Given, talk: Talk) -> RunSettings:
             "blocks are final, so leave --rounds out or give a larger number."
         )
     if height:
-        check_chain(root, talk)  # never continue a damaged chain
+        check_chain(root, console)  # never continue a damaged chain
     if height == settings.rounds:
-        talk.say(
+        console.say(
             f"The run in {root} is finished at height {height}; extend it with --rounds {height + 10}, "
             "or start a new run with --new."
         )
     else:
-        talk.say(f"Resuming at height {height} of {settings.rounds}.")
+        console.say(f"Resuming at height {height} of {settings.rounds}.")
     return settings
 
 
-def find_unfinished(fresh: RunSettings, talk: Talk) -> Path | None:
+def find_unfinished(fresh: RunSettings, console: Console) -> Path | None:
     """Return the newest run in the default directory, if it is unfinished and has the settings ``fresh``."""
     runs = list_runs(fresh.task)
     if not runs:
@@ -195,11 +251,11 @@ def find_unfinished(fresh: RunSettings, talk: Talk) -> Path | None:
     try:
         is_other = load_settings(root, load_genesis(root).params) != fresh
     except DataError as error:
-        talk.warn(f"{error} A new run begins.")
+        console.warn(f"{error} A new run begins.")
         return None
     if is_other:
         return None
-    talk.say(f"Resuming the unfinished run in {root}; use --new to start another.")
+    console.say(f"Resuming the unfinished run in {root}; use --new to start another.")
     return root
 
 
@@ -236,3 +292,42 @@ def describe_stop(settings: RunSettings, root: Path) -> str:
     if not is_run_directory(root):
         return "Stopped before the run began; no files are kept."
     return f"Stopped at height {load_height(root)} of {settings.rounds}; continue with: flobc run --dir {root}"
+
+
+def check_chain(root: Path, console: Console) -> None:
+    """Verify a run's own chain without recomputing its models. **Raises** VerificationError."""
+    with show_steps("verifying", console) as progress:
+        require_complete(verify_chain(open_archive(root), full=False, progress=progress))
+
+
+@contextmanager
+def open_run_pages(
+    web: bool, web_port: int | None, no_wait: bool, console: Console
+) -> Iterator[BackgroundExplorer | None]:
+    """Yield the explorer of a run, whose port is already open. Without ``--web``, yield None.
+
+    After a successful run at a terminal, the pages stay up until Ctrl-C. **Raises** UsageError if the port is taken or
+    the libraries are missing.
+    """
+    if not web:
+        if web_port is not None or no_wait:
+            raise UsageError("--web-port and --no-web-wait require --web; add --web, or leave out the other two.")
+        yield None
+        return
+    require_packages("--web", "explorer", *EXPLORER_PACKAGES)
+    from flobc.explorer.background_process import BackgroundExplorer  # noqa: PLC0415 - loads the whole library
+
+    explorer = BackgroundExplorer(DEFAULT_PORT if web_port is None else web_port)
+    try:
+        yield explorer
+        if is_attended() and not no_wait:
+            console.say(f"The run has ended; its pages stay up at {explorer.address} until Ctrl-C.")
+            with suppress(KeyboardInterrupt):
+                explorer.wait()
+    finally:
+        explorer.stop()
+
+
+def is_attended() -> bool:
+    """Return whether the command runs at a terminal. In a script, commands must end by themselves."""
+    return sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-from argparse import Namespace
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
@@ -11,105 +10,121 @@ from pathlib import Path
 
 from flobc.chain.archive import is_archive, list_parts, open_object_store
 from flobc.chain.model_replay import verify_reconfiguration
-from flobc.chain.readers.directory import open_archive
-from flobc.chain.verification import VerifyReport, verify_chain
+from flobc.chain.verification import VerifyReport
 from flobc.chain.verify_segments import Segment, verify_pieces
-from flobc.cli.output import Fields, Talk, answer, show_steps
-from flobc.cli.places import let_read, open_chain, read_addresses, require_chain_id
+from flobc.cli.chain_location import ChainLocation, chain_argument, let_read, reader_options, require_chain_id
+from flobc.cli.framework import argument, command, flag, option
+from flobc.cli.options import ANY_PATH, PATH, chain_id_option
+from flobc.cli.output import Console, Fields, show_steps
 from flobc.errors import IncompleteError, UsageError, VerificationError
 from flobc.memory import keep_freed_memory
 from flobc.ports.peers import ChainReader
 
 
-def execute_verify(arguments: Namespace) -> int:
-    """Verify a chain and print what was checked. **Raises** VerificationError."""
-    talk = Talk(arguments.quiet)
-    archive, pieces = open_pieces(arguments)
+@command(example="verify chain --full")
+@chain_argument
+@argument("more", ANY_PATH, nargs=-1)
+@flag("--full", "also recompute each model from its updates")
+@reader_options
+@chain_id_option
+@option("--parent", PATH, "the parent chain or its genesis, to verify the reconfiguration", "parent_path")
+def verify(
+    location: ChainLocation,
+    more: tuple[str, ...],
+    full: bool,
+    key_file: Path | None,
+    secrets: Path | None,
+    chain_id: bytes | None,
+    parent_path: Path | None,
+    console: Console,
+) -> None:
+    """Verify a chain from its genesis to its head.
+
+    PATH is a run, a system, an exported chain, an archive, or ledgers as HOST:PORT,HOST:PORT (default: the newest
+    run). Several parts of one chain are verified as one.
+    """
+    locations = [location, *(dataclasses.replace(location, given=given) for given in more)]
+    archive, segments = open_segments(locations, key_file, secrets)
     try:
-        require_chain_id(archive.genesis, arguments.chain)
+        require_chain_id(archive.genesis, chain_id)
         keep_freed_memory()  # every block needs arrays of the same sizes
-        with show_steps("verifying", talk) as progress:
-            report = verify_pieces(pieces, full=arguments.full, progress=progress)
+        with show_steps("verifying", console) as progress:
+            report = verify_pieces(segments, full=full, progress=progress)
         for warning in report.warnings:
-            talk.warn(warning)
-        has_ledgers = any(read_addresses(each) for each in split_arguments(arguments))
+            console.warn(warning)
+        has_ledgers = any(each.addresses for each in locations)
         require_complete(report, has_log=not has_ledgers)
-        check_parent(archive, arguments, talk)
+        check_parent(archive, parent_path, console)
     except VerificationError as error:
-        if arguments.json:
-            answer(arguments, {"verified": False, "height": error.height, "rule": error.rule, "message": str(error)})
+        if console.json:
+            console.answer({"verified": False, "height": error.height, "rule": error.rule, "message": str(error)})
         raise
-    parent = describe_parent(archive, arguments)
+    parent = describe_parent(archive, parent_path)
     data = dataclasses.asdict(report) | {"chain": report.chain.hex(), "head": report.head.hex()}
     data = {"verified": True, **data, "complete": report.complete, **parent}
-    return answer(arguments, data, (*show_report(report, full=arguments.full), *parent.items()))
+    console.answer(data, (*show_report(report, full=full), *parent.items()))
 
 
-def split_arguments(arguments: Namespace) -> list[Namespace]:
-    """Return the arguments of one command for each PATH that the user gave."""
-    more = [Namespace(**{**vars(arguments), "path": item, "dir": None}) for item in arguments.more]
-    return [arguments, *more]
+def open_segments(
+    locations: Sequence[ChainLocation], key_file: Path | None, secrets: Path | None
+) -> tuple[ChainReader, list[Segment]]:
+    """Return a reader whose genesis is the chain's, and all segments to verify. **Raises** like ``ChainLocation.open``.
 
-
-def open_pieces(arguments: Namespace) -> tuple[ChainReader, list[Segment]]:
-    """Return one archive, whose genesis is the chain's, and all pieces to verify. **Raises** like ``open_chain``.
-
-    All pieces belong to one chain, so keys and secrets that are stored beside one of them can read the updates of all.
+    All segments belong to one chain, so keys and secrets that are stored beside one of them read the updates of all.
     """
-    pieces: list[Segment] = []
+    segments: list[Segment] = []
     beside = ChainReader()
-    for each in split_arguments(arguments):
-        if each.path is None or not is_archive(each.path):
-            piece, probed = probe(each)
-            pieces.append(piece)
+    for location in locations:
+        if location.given is None or not is_archive(location.given):
+            segment, probed = probe(location, is_alone=len(locations) == 1)
+            segments.append(segment)
             beside = beside if beside.keys else probed
             continue
-        parts = list_parts(open_object_store(each.path))
+        parts = list_parts(open_object_store(location.given))
         if not parts:
-            raise UsageError(f"There is no archive in {each.path} yet; write one with: flobc archive")
-        pieces += parts
-    pieces = [dataclasses.replace(piece, open=partial(open_with, beside, piece.open, arguments)) for piece in pieces]
-    return pieces[0].open(), pieces
+            raise UsageError(f"There is no archive in {location.given} yet; write one with: flobc chain archive")
+        segments += parts
+
+    def open_readable(open_segment: Callable[[], ChainReader]) -> ChainReader:
+        archive = let_read(open_segment(), key_file, secrets)
+        if not archive.keys and secrets is None:
+            archive.keys = beside.keys
+            archive.secrets = archive.secrets or beside.secrets
+        return archive
+
+    segments = [dataclasses.replace(segment, open=partial(open_readable, segment.open)) for segment in segments]
+    return segments[0].open(), segments
 
 
-def open_with(beside: ChainReader, open_piece: Callable[[], ChainReader], arguments: Namespace) -> ChainReader:
-    """Open a piece, and let its updates be read with the files that the user gave, or else with those ``beside``."""
-    archive = let_read(open_piece(), arguments)
-    if not archive.keys and arguments.secrets is None:
-        archive.keys = beside.keys
-        archive.secrets = archive.secrets or beside.secrets
-    return archive
+def probe(location: ChainLocation, *, is_alone: bool) -> tuple[Segment, ChainReader]:
+    """Return the segment at a location, and its reader, which knows the keys and secrets stored there.
 
-
-def probe(arguments: Namespace) -> tuple[Segment, ChainReader]:
-    """Return the piece that ``arguments.path`` names, and its archive, which knows the keys and secrets stored there.
-
-    If there are others, it is opened again when its turn comes, because ledgers may have deleted blocks by then.
+    If there are other segments, it is opened again in its turn, because ledgers may have deleted blocks by then.
     """
-    archive = open_chain(arguments)
-    if not arguments.more:
+    archive = location.open()
+    if is_alone:
         return Segment(archive.first, archive.height, lambda: archive), archive
     with closing(archive):
-        return Segment(archive.first, archive.height, partial(open_chain, arguments)), archive
+        return Segment(archive.first, archive.height, location.open), archive
 
 
-def check_parent(archive: ChainReader, arguments: Namespace, talk: Talk) -> None:
+def check_parent(archive: ChainReader, parent_path: Path | None, console: Console) -> None:
     """Check the link to the parent chain given as ``--parent``. **Raises** VerificationError, DataError."""
     parent = archive.genesis.parent
-    if arguments.parent is not None:
-        if not verify_reconfiguration(arguments.parent, archive.genesis):
-            talk.warn(
+    if parent_path is not None:
+        if not verify_reconfiguration(parent_path, archive.genesis):
+            console.warn(
                 "Only the proof in the genesis was checked, because the parent chain lacks the block that this chain "
                 "continues."
             )
     elif parent is not None:
-        talk.warn(
+        console.warn(
             f"This chain claims to succeed chain {parent.header.chain.hex()} from block {parent.header.height}; "
             "check that with --parent PATH."
         )
 
 
-def describe_parent(archive: ChainReader, arguments: Namespace) -> dict[str, object]:
+def describe_parent(archive: ChainReader, parent_path: Path | None) -> dict[str, object]:
     """Return the parent that the genesis names, and whether it was verified, as JSON data."""
     parent = archive.genesis.parent
     if parent is None:
@@ -117,7 +132,7 @@ def describe_parent(archive: ChainReader, arguments: Namespace) -> dict[str, obj
     return {
         "parent": parent.header.chain.hex(),
         "start": parent.header.height,
-        "reconfiguration": "verified" if arguments.parent is not None else "not checked",
+        "reconfiguration": "verified" if parent_path is not None else "not checked",
     }
 
 
@@ -140,7 +155,7 @@ def require_complete(report: VerifyReport, *, has_log: bool = True) -> None:
             "full verification",
             f"the updates of {count_blocks(report.certificate_only)} are not stored, or cannot be read here, so "
             "their models could not be recomputed; verify without --full, give the secrets that a validator has stored "
-            "with --secrets, or verify a copy with readable updates (flobc export chain --readable).",
+            "with --secrets, or verify a copy with readable updates (flobc chain export --readable).",
         )
 
 
@@ -149,12 +164,6 @@ def count_blocks(heights: Sequence[int]) -> str:
     if len(heights) == 1:
         return f"block {heights[0]}"
     return f"{len(heights)} blocks from {heights[0]} to {heights[-1]}"
-
-
-def check_chain(root: Path, talk: Talk) -> None:
-    """Verify a run's own chain without recomputing its models. **Raises** VerificationError."""
-    with show_steps("verifying", talk) as progress:
-        require_complete(verify_chain(open_archive(root), full=False, progress=progress))
 
 
 def describe_rejected(count: int) -> str:

@@ -1,12 +1,13 @@
-"""``flobc new``: write a small project with a task to edit."""
+"""``flobc init``: write a small project with a task to edit."""
 
 from __future__ import annotations
 
 import re
-from argparse import Namespace
 from pathlib import Path
 
-from flobc.cli.output import answer
+from flobc.cli.framework import argument, command
+from flobc.cli.output import Console
+from flobc.config.value_types import path
 from flobc.errors import UsageError
 from flobc.learning.data.party_files import new_directory
 from flobc.version import __version__
@@ -19,9 +20,7 @@ _TASK = '''"""The model and the data of {name}. Change both; everything else is 
 import numpy as np
 from torch import nn
 
-from flobc.learning.data.partitioning import split_three_ways
-from flobc.learning.task import DataSource, Examples, Splits, TrainSettings
-from flobc.learning.pytorch.task import TorchTask
+from flobc import DataSource, Examples, Splits, TorchTask, TrainSettings, split_three_ways
 
 
 def build_model() -> nn.Module:
@@ -66,7 +65,7 @@ flobc run task.py
 
 `python -m pytest` trains for three rounds and checks the accuracy.
 
-Next steps: `flobc run task.py --sharding dirichlet:0.5` gives each trainer another mix of labels.
+Next steps: `flobc run task.py --partition dirichlet:0.5` gives each trainer another mix of labels.
 `flobc up --task task.py --dir chain` starts each node as a service of its own.
 """
 _FILES = {
@@ -78,9 +77,10 @@ _FILES = {
 }
 
 
-def execute_new(arguments: Namespace) -> int:
-    """Write the project to a new folder."""
-    folder: Path = arguments.folder
+@command(example="init heart && cd heart && flobc run task.py")
+@argument("folder", path("NAME"))
+def init(folder: Path, console: Console) -> None:
+    """Write a small project with a task to edit, into the new folder NAME."""
     if folder.exists():
         raise UsageError(f"{folder} exists already and is never overwritten; choose another name.")
     if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_. -]*", folder.name):
@@ -89,5 +89,5 @@ def execute_new(arguments: Namespace) -> int:
         for name, text in _FILES.items():
             filled = text.replace("{name}", folder.name).replace("{version}", __version__)
             (partial / name).write_text(filled, encoding="utf-8")
-    hint = f"Train it with: cd {arguments.folder} && flobc run task.py   Then edit task.py."
-    return answer(arguments, {"directory": str(folder), "files": sorted(_FILES)}, str(folder), hint=hint)
+    hint = f"Train it with: cd {folder} && flobc run task.py   Then edit task.py."
+    console.answer({"directory": str(folder), "files": sorted(_FILES)}, str(folder), hint=hint)

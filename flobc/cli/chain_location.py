@@ -1,0 +1,188 @@
+"""The argument PATH of commands that read a chain: a directory, an export, or the addresses of ledgers."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from flobc.adapters.filesystem.key_files import load_key_file
+from flobc.adapters.filesystem.reading_keys import StoredSecrets
+from flobc.chain.audit_keys import load_grant
+from flobc.chain.readers.directory import open_archive
+from flobc.chain.run_directory import load_genesis_file
+from flobc.cli.framework import argument, bundle, option, stack
+from flobc.cli.options import ANY_PATH, FILE, PATH
+from flobc.cli.run_directories import find_newest_run
+from flobc.config.value_types import expand_path
+from flobc.errors import UsageError, VerificationError
+from flobc.ports.peers import ChainReader
+from flobc.protocol.genesis import Genesis, get_chain_id
+
+if TYPE_CHECKING:
+    from flobc.adapters.grpc import TlsSettings
+    from flobc.chain.readers.following import ChainSource
+
+# The clients of ledgers are imported where they are used, because most chains are read from files.
+
+_ADDRESS = r"(\[[0-9A-Fa-f:]+\]|[A-Za-z0-9._-]+):\d{1,5}"
+ADDRESSES_PATTERN = re.compile(rf"{_ADDRESS}(,{_ADDRESS})*")
+_TLS_FLAGS = ("--tls-ca", "--tls-certificate", "--tls-key")
+
+
+@dataclass(frozen=True)
+class ChainLocation:
+    """Where the user says that a chain is. Without ``given``, it is the newest run."""
+
+    given: str | None = None
+    tls_ca: Path | None = None
+    tls_certificate: Path | None = None
+    tls_key: Path | None = None
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """The addresses of ledgers if PATH has the form HOST:PORT,HOST:PORT and is no file, else an empty tuple."""
+        given = self.given or ""
+        if not ADDRESSES_PATTERN.fullmatch(given) or Path(given).exists():
+            return ()
+        return tuple(given.split(","))
+
+    @cached_property
+    def path(self) -> Path | None:
+        """The directory or export, or None for ledgers. **Raises** UsageError, DataError."""
+        return None if self.addresses else find_local_chain(self.given)
+
+    def read_tls(self) -> TlsSettings | None:
+        """Return the files for mutual TLS: those of the options, or else those that services find in the environment.
+
+        **Raises** UsageError if one of the three files is missing, or if the chain is not at ledgers.
+        """
+        given = (self.tls_ca, self.tls_certificate, self.tls_key)
+        files = [path for path in given if path is not None]
+        if not files:
+            if not self.addresses:
+                return None
+            from flobc.runtime.settings import find_tls  # noqa: PLC0415
+
+            return find_tls()
+        if not self.addresses:
+            raise UsageError(
+                "--tls-ca, --tls-certificate and --tls-key work only with ledgers. Give a ledger's address, for "
+                "example ledger-1:7100, in place of PATH."
+            )
+        if len(files) < len(given):
+            missing = _TLS_FLAGS[given.index(None)]
+            raise UsageError(f"{missing} is missing; TLS with a ledger requires a CA, a certificate and a key.")
+        from flobc.adapters.grpc import TlsSettings  # noqa: PLC0415
+
+        return TlsSettings(*files)
+
+    def open(self) -> ChainReader:
+        """Open the chain. **Raises** UsageError, DataError, TransientError."""
+        tls = self.read_tls()
+        if self.path is not None:
+            return open_local_chain(self.path)
+        from flobc.chain.readers.remote import LedgerReader  # noqa: PLC0415
+
+        return LedgerReader(self.addresses, tls)
+
+    def follow(self, genesis: Genesis | None = None) -> ChainSource:
+        """Open the chain to follow its new blocks. ``genesis`` replaces the genesis that ledgers report.
+
+        **Raises** UsageError, DataError, TransientError.
+        """
+        from flobc.chain.readers.following import LedgerSource, open_source  # noqa: PLC0415
+
+        tls = self.read_tls()
+        return LedgerSource(self.addresses, tls, genesis) if self.path is None else open_source(self.path)
+
+
+def find_local_chain(given: str | None) -> Path:
+    """Return the run or export that the user named, or else the newest run. **Raises** UsageError, DataError."""
+    return find_newest_run() if given is None else expand_path(given)
+
+
+def open_local_chain(path: Path) -> ChainReader:
+    """Open the chain in a directory or an export. **Raises** UsageError, DataError."""
+    if path.is_dir() and any(path.glob("*.flobc.zip")):
+        raise UsageError(f"{path} is an archive; name one of the files in it. Only flobc verify reads all of them.")
+    return open_archive(path)
+
+
+_TLS = "ledgers over mutual TLS (PATH is then HOST:PORT,HOST:PORT)"
+chain_argument = bundle(
+    "location",
+    ChainLocation,
+    ("given", "tls_ca", "tls_certificate", "tls_key"),
+    argument("given", ANY_PATH, required=False),
+    option("--tls-ca", FILE, "PEM file of the certificate authority", section=_TLS),
+    option("--tls-certificate", FILE, "PEM file of your certificate", section=_TLS),
+    option("--tls-key", FILE, "PEM file of its key", section=_TLS),
+)
+"""Gives a command ``location: ChainLocation``."""
+local_chain_argument = bundle("root", find_local_chain, ("given",), argument("given", ANY_PATH, required=False))
+"""Gives a command ``root: Path``, for chains that cannot be at ledgers."""
+reader_options = stack(
+    option("--key", FILE, "secret key of a validator or auditor, to read encrypted updates", "key_file"),
+    option("--secrets", PATH, "secrets of encrypted updates: a validator's FLOBC_DATA/secrets, or an auditor's file"),
+)
+"""Gives a command the arguments of ``let_read``."""
+
+
+def let_read(archive: ChainReader, key_file: Path | None, secrets: Path | None) -> ChainReader:
+    """Let the archive's updates be read with the files that the user gave as ``--key`` and ``--secrets``, if any.
+
+    ``--secrets`` can be a directory of a validator. It can also be a file for an auditor, and ``--key`` is then the
+    auditor's key.
+
+    **Raises** DataError if a file is missing or damaged, and UsageError if it does not belong to this chain or key.
+    """
+    key = None if key_file is None else load_key_file(key_file)
+    chain = get_chain_id(archive.genesis)
+    if secrets is not None and not secrets.is_dir():
+        if key is None:
+            raise UsageError(f"The file {secrets} can be used only with the auditor's key; give it with --key.")
+        archive.keys = ()
+        archive.secrets = load_grant(secrets, chain, key)
+        return archive
+    if key is not None and key.public_key not in archive.genesis.validators:
+        raise UsageError(
+            f"The key in {key_file} is not one of this chain's validators, and only they can read the updates."
+        )
+    archive.keys = archive.keys if key is None else (key,)
+    if secrets is not None:
+        archive.secrets = StoredSecrets([secrets], chain)
+    return archive
+
+
+def require_height(value: int, flag: str, height: int) -> int:
+    """Return ``value`` if the chain has a block of this height. **Raises** UsageError."""
+    if not 1 <= value <= height:
+        actual = f"the blocks 1 to {height}" if height else "no blocks yet"
+        raise UsageError(f"{flag} {value} is not in this chain, which has {actual}.")
+    return value
+
+
+def require_range(first: int | None, last: int | None, height: int) -> tuple[int, int]:
+    """Return the heights given as ``--from`` and ``--to``; by default, the whole chain. **Raises** UsageError."""
+    if first is not None and last is not None and first > last:
+        raise UsageError(f"--from {first} is above --to {last}, so the range is empty; swap the two.")
+    return (
+        1 if first is None else require_height(first, "--from", height),
+        height if last is None else require_height(last, "--to", height),
+    )
+
+
+def require_chain_id(genesis: Genesis, expected: bytes | None) -> None:
+    """Check that this is the chain given as ``--chain-id``, if one was given. **Raises** VerificationError."""
+    actual = get_chain_id(genesis)
+    if expected is not None and expected != actual:
+        sentence = f"this is chain {actual.hex()}, not the expected {expected.hex()}; get another copy."
+        raise VerificationError(0, "CHAIN-1", sentence)
+
+
+def read_genesis(path: Path) -> Genesis:
+    """Return the genesis from a file or from a chain's directory. **Raises** DataError."""
+    return load_genesis_file(path / "genesis" if path.is_dir() else path)

@@ -1,0 +1,342 @@
+"""``flobc chain``: show a chain's blocks and contributions, and write it to a report, an export or an archive."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import sys
+from contextlib import AbstractContextManager, closing, nullcontext
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from flobc.chain.annotations import NO_NOTES, find_last_height, find_notes
+from flobc.chain.archive import ArchiveReport, archive_chain, open_object_store
+from flobc.chain.callbacks import describe_block
+from flobc.chain.contribution import TITLES, describe_range, describe_statement, list_cells, read_statement
+from flobc.chain.export import export_chain
+from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.following import follow_blocks
+from flobc.chain.readers.remote import RemoteReader
+from flobc.chain.verification import describe_span
+from flobc.cli.chain_location import (
+    ADDRESSES_PATTERN,
+    ChainLocation,
+    chain_argument,
+    let_read,
+    local_chain_argument,
+    open_local_chain,
+    read_genesis,
+    reader_options,
+    require_chain_id,
+    require_height,
+    require_range,
+)
+from flobc.cli.commands.status import describe_run, read_block
+from flobc.cli.framework import Group, argument, flag, option
+from flobc.cli.options import (
+    ANY_PATH,
+    DIR,
+    FILE,
+    HEIGHT,
+    chain_id_option,
+    force_option,
+    genesis_option,
+    kafka_option,
+    range_options,
+)
+from flobc.cli.output import (
+    BLOCK_TITLES,
+    Console,
+    describe_fields,
+    describe_row,
+    describe_test,
+    is_plain,
+    print_fields,
+    print_table,
+    require_packages,
+    show_share,
+    show_steps,
+)
+from flobc.cli.run_directories import check_parent_folder
+from flobc.config.value_types import expand_path, text
+from flobc.errors import NotFoundError, UsageError
+from flobc.protocol.identity import short_id
+from flobc.runtime.settings import find_kafka, find_tls, split_addresses
+
+if TYPE_CHECKING:
+    from flobc.ports.peers import ChainReader
+
+LAST_BLOCKS = 5
+"""Number of existing blocks that ``flobc chain watch`` prints before new ones, if it does not use a live display."""
+_WIDTHS = (6, 9, 8, 8, 9, 8, 5, 16, 16)
+_DECISION_TITLES = ("update", "trainer", "base", "k", "score", "reason", "staleness", "weight", "mark", "explanation")
+EXIT_LATE = 1
+
+
+@click.group(cls=Group)
+def chain() -> None:
+    """Show a chain's blocks, and write the chain to files."""
+
+
+@chain.command(example="chain blocks --height 3")
+@chain_argument
+@range_options
+@option("--height", HEIGHT, "one block, with every decision", "only")
+def blocks(location: ChainLocation, first: int | None, last: int | None, only: int | None, console: Console) -> None:
+    """Show a chain's blocks: as a table, or with --json as one object per line.
+
+    PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
+    """
+    if only is not None and (first, last) != (None, None):
+        raise UsageError("--height shows one block, --from and --to show several; give one or the other.")
+    archive = location.open()
+    if only is not None:
+        first = last = require_height(only, "--height", archive.height)
+    first, last = require_range(first, last, archive.height)
+    described = (read_block(archive, height) for height in range(first, last + 1))
+    if console.json:
+        for block in described:
+            print(json.dumps(block), flush=True)
+    elif only is not None:
+        print_block(next(described))
+    else:
+        print_table(BLOCK_TITLES, map(describe_row, described))
+
+
+def print_block(block: dict[str, Any]) -> None:
+    """Print one block with its decisions."""
+    lists = ("accepted", "rejected", "unused")
+    print_fields(describe_fields({name: value for name, value in block.items() if name not in lists}))
+    print()
+    print_table(
+        _DECISION_TITLES,
+        (
+            (
+                item["update"][:16],
+                item["trainer"][:8],
+                str(item["base_height"]),
+                str(item["k"]),
+                show_share(item["score"]),
+                item["reason"],
+                str(item["staleness"]),
+                show_share(item["weight"]),
+                item["mark"] or "-",
+                item["explanation"],
+            )
+            for name in lists
+            for item in block[name]
+        ),
+    )
+
+
+@chain.command()
+@chain_argument
+@option("--until", HEIGHT, "stop after the block of this height")
+def watch(location: ChainLocation, until: int | None, console: Console) -> None:
+    """Follow a chain: show each new block, until Ctrl-C or the end of the training.
+
+    PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
+    """
+    path = location.path
+    with closing(location.open()) as archive:
+        height = archive.height
+        genesis = archive.genesis
+    until = find_end(until, path, height)
+    if path is not None and (until is None or height < until) and not describe_run(path, genesis)["running"]:
+        console.say(f"Nothing is running in {path}; waiting for new blocks. Ctrl-C stops this.")
+    is_live = not (console.json or is_plain(sys.stdout))
+    if is_live:
+        from flobc.cli.progress import WINDOW, LiveWatch  # noqa: PLC0415 - the ledger's image does not include rich
+    elif not console.json:
+        print_row(BLOCK_TITLES)
+    first = max(1, height - (WINDOW if is_live else LAST_BLOCKS) + 1)
+    watching: AbstractContextManager[LiveWatch | None] = LiveWatch() if is_live else nullcontext()
+    with watching as live:
+        source = location.follow()
+        for block in follow_blocks(source, first):
+            shown = describe_block(block)
+            if live is not None:
+                live.show(shown, block.height > height, source.read_tests())
+            elif console.json:
+                print(json.dumps(shown), flush=True)
+            else:
+                print_row(describe_row(shown))
+            if until is not None and block.height >= until:
+                break
+
+
+def find_end(until: int | None, path: Path | None, height: int) -> int | None:
+    """Return the height after which ``flobc chain watch`` stops, or None.
+
+    An export ends at its newest block, ``height``.
+    """
+    last = None if path is None else height if path.is_file() else find_last_height(path)
+    return min(filter(None, (until, last)), default=None)
+
+
+def print_row(cells: tuple[str, ...]) -> None:
+    """Print a table row with fixed column widths, and flush it so that a pipe gets it at once."""
+    print("  ".join(cell.ljust(width) for cell, width in zip(cells, _WIDTHS, strict=True)).rstrip(), flush=True)
+
+
+@chain.command(example="chain contribution --from 11 --to 20")
+@chain_argument
+@range_options
+@chain_id_option
+def contribution(
+    location: ChainLocation, first: int | None, last: int | None, chain_id: bytes | None, console: Console
+) -> None:
+    """State what each trainer contributed, from certified blocks and without a key.
+
+    PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
+    """
+    with closing(location.open()) as archive, show_steps("reading", console) as progress:
+        require_chain_id(archive.genesis, chain_id)
+        first, last = require_range(first, last, archive.height)
+        statement = read_statement(archive, first, last, progress)
+    names = (NO_NOTES if location.path is None else find_notes(location.path)).names
+    if statement.missing and console.json:
+        console.warn(describe_range(statement))
+    rows = [list_cells(item, names.get(item.trainer, short_id(item.trainer))) for item in statement.contributions]
+    shown = f"Chain {statement.chain.hex()}\n{describe_range(statement)}"
+    hint = "Contributions are parts of the fall of the validators' loss; docs/contribution.md explains their limits."
+    console.answer(describe_statement(statement), shown, (TITLES, rows), hint)
+
+
+@chain.command(example="chain report --out page")
+@local_chain_argument
+@option("--out", DIR, "directory for the report (default: report/ in a run, or NAME-report beside an export)")
+def report(root: Path, out: Path | None, console: Console) -> None:
+    """Write a page about a chain: accuracy, trust, rejections, bytes.
+
+    PATH is a run, a system or an exported chain (default: the newest run).
+    """
+    require_packages("flobc chain report", "operator", "matplotlib", "markdown_it")
+    from flobc.report.chain_report import read_story, write_chain_report  # noqa: PLC0415 - loads matplotlib
+
+    out = out or (root / "report" if root.is_dir() else root.with_name(f"{root.stem}-report"))
+    if out.exists() and not out.is_dir():
+        raise UsageError(f"{out} is a file, not a directory; choose another --out.")
+    with closing(open_archive(root)) as archive, show_steps("reading", console) as progress:
+        summary = read_story(archive, root, progress)
+    write_chain_report(summary, out, shlex.join(["flobc", "chain", "report", root.name]))
+    last = next((row.test for row in reversed(summary.blocks) if row.test), {})
+    data = {
+        "page": str(out / "report.html"),
+        "report": str(out / "report.md"),
+        "height": len(summary.blocks),
+        "head": summary.head,
+    }
+    console.answer(data | describe_test(last))
+
+
+@chain.command(example="chain export --out chain.flobc.zip")
+@local_chain_argument
+@option("--out", FILE, "the file to write", required=True)
+@flag(
+    "--payloads/--no-payloads", "include the updates, which flobc verify --full needs", default=True, show_default=True
+)
+@flag("--readable", "let the receiver read encrypted updates, and recompute models from them")
+@reader_options
+@force_option
+def export(
+    root: Path,
+    out: Path,
+    payloads: bool,
+    readable: bool,
+    key_file: Path | None,
+    secrets: Path | None,
+    force: bool,
+    console: Console,
+) -> None:
+    """Write a chain as one file that anyone can verify.
+
+    PATH is a run, a system or an exported chain (default: the newest run).
+    """
+    check_parent_folder(out)
+    archive = let_read(open_local_chain(root), key_file, secrets)
+    with show_steps("exporting", console) as progress:
+        try:
+            export_chain(
+                archive,
+                out,
+                payloads=payloads,
+                readable=readable,
+                progress=progress,
+                force=force,
+            )
+        except NotFoundError as error:
+            raise UsageError(str(error)) from error
+    size = out.stat().st_size
+    data = {"out": str(out), "height": archive.height, "bytes": size}
+    console.answer(data, (("written", out), ("height", archive.height), ("bytes", size)))
+
+
+@chain.command("archive", example="chain archive chain --out s3://backups/chain")
+@argument("given", text("a path or addresses", metavar="SOURCE"))
+@option("--out", ANY_PATH, "a directory or s3://BUCKET/PREFIX", required=True)
+@flag(
+    "--payloads/--no-payloads", "include the updates, which flobc verify --full needs", default=False, show_default=True
+)
+@kafka_option()
+@genesis_option()
+def append_to_archive(
+    given: str, out: str, payloads: bool, kafka: str | None, genesis_path: Path | None, console: Console
+) -> None:
+    """Append a chain's new blocks to an archive, before ledgers delete them.
+
+    SOURCE is a system, a run, an exported chain, or ledgers as HOST:PORT,HOST:PORT. Ledgers need --kafka too. The exit
+    code is 1 if blocks were lost, or will be without a change.
+    """
+    store = open_object_store(out)
+    with closing(open_source(given, kafka, genesis_path)) as source, show_steps("archiving", console) as progress:
+        report = archive_chain(source, store, payloads=payloads, progress=progress)
+    for warning in describe_losses(report):
+        console.warn(warning)
+    data = {
+        "archive": store.name,
+        "chain": report.chain.hex(),
+        "height": report.height,
+        "blocks": report.blocks,
+        "parts": list(report.parts),
+        "lost": [report.lost[0], report.lost[-1]] if report.lost else None,
+        "late": report.is_late,
+    }
+    console.answer(data)
+    if report.is_late:
+        raise click.exceptions.Exit(EXIT_LATE)
+
+
+def describe_losses(report: ArchiveReport) -> list[str]:
+    """Return what the user must know about blocks that were deleted too early, or soon will be."""
+    warnings = []
+    if report.lost:
+        span = describe_span(report.lost)
+        is_one = len(report.lost) == 1
+        warnings.append(
+            f"{span[0].upper()}{span[1:]} {'is' if is_one else 'are'} missing in the archive, because the ledgers "
+            f"deleted {'it' if is_one else 'them'} before."
+        )
+    if report.is_late:
+        warnings.append(
+            "More than half of the blocks that the ledgers keep were not archived yet. Archive more often, or let the "
+            "ledgers keep more blocks (FLOBC_KEEP_BLOCKS), so that none is deleted too early."
+        )
+    return warnings
+
+
+def open_source(given: str, kafka: str | None, genesis_path: Path | None) -> ChainReader:
+    """Open the chain to archive. **Raises** UsageError, DataError, TransientError."""
+    path = expand_path(given)
+    if path.exists() or not ADDRESSES_PATTERN.fullmatch(given):
+        if kafka is not None or genesis_path is not None:
+            raise UsageError(
+                "--kafka and --genesis work only with ledgers; leave them out, or give HOST:PORT as SOURCE."
+            )
+        return open_archive(path)
+    if kafka is None:
+        raise UsageError("--kafka is missing; ledgers store blocks, but the chain's log is in Kafka.")
+    genesis = None if genesis_path is None else read_genesis(genesis_path)
+    return RemoteReader(split_addresses(given), find_tls(), find_kafka(kafka, "archive"), [], genesis)

@@ -1,0 +1,128 @@
+"""``flobc data``: describe, split, fetch and list data sets."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import click
+
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.cli.framework import Group, argument, option
+from flobc.cli.options import DIR, FILE, NAME, PATH, data_dir_option
+from flobc.cli.output import Console, show_value
+from flobc.cli.run_options import label_option, partition_by_option
+from flobc.config.directories import get_data_directory
+from flobc.config.parameters import PARAMETERS
+from flobc.config.value_types import expand_path, text, whole
+from flobc.errors import UsageError
+from flobc.learning.data.download import SOURCES, fetch_data_set
+from flobc.learning.data.idx import find_image_set
+from flobc.learning.data.loader import TABLES, DataOptions, load_own, split_table
+from flobc.learning.data.partitioning import parse_scheme
+from flobc.learning.data.party_files import MANIFEST_NAME, read_examples, split_to_directory
+from flobc.learning.data.table_encoding import FORMAT, read_encoding
+from flobc.learning.task import DataSource, Examples
+from flobc.learning.tasks import get_task
+
+
+@click.group(cls=Group)
+def data() -> None:
+    """Describe, split, fetch and list data sets."""
+
+
+@data.command(example="data describe patients.csv --label outcome --out patients.schema.json")
+@argument("file", PATH)
+@label_option()
+@partition_by_option()
+@option("--out", FILE, "write the encoding to this new file")
+def describe(file: Path, label: str | None, partition_by: str | None, out: Path | None, console: Console) -> None:
+    """Show how flobc run would use a table, and write the encoding for other parties.
+
+    PATH is a table, or a folder with one file per party.
+    """
+    if out is not None and out.exists():
+        raise UsageError(f"{out} exists already and is never overwritten; choose another name.")
+    loaded = load_own(file, DataOptions(label or "", partition_by or ""))
+    if loaded.encoding["format"] != FORMAT:
+        raise UsageError(f"{file} is not a table; only tables need a schema.")
+    encoding = read_encoding(loaded.encoding, str(file))
+    if out is not None:
+        write_atomically(out, [json.dumps(loaded.encoding, indent=2, ensure_ascii=False).encode(), b"\n"])
+    rows = [(column.name, column.kind, str(column.width), column.describe()) for column in encoding.columns]
+    table = (("column", "kind", "inputs", "encoding"), rows)
+    description = {"notes": list(loaded.notes), "schema": loaded.encoding}
+    console.answer(description, loaded.notes[0], table)
+
+
+@data.command(example="data split patients.csv --label outcome --parties 5 --out parties")
+@argument("source", text("a file or a task", metavar="FILE|TASK"))
+@option("--parties", whole(1, 10_000), "how many parties", required=True)
+@option("--out", DIR, "a new directory", required=True)
+@option("--partition", PARAMETERS["partition"].kind, "how to split, as for flobc run (default: iid)")
+@partition_by_option()
+@option("--seed", PARAMETERS["seed"].kind, "random seed of the split", default=0)
+@label_option(default="label")
+@data_dir_option
+def split(
+    source: str,
+    parties: int,
+    out: Path,
+    partition: str | None,
+    partition_by: str | None,
+    seed: int,
+    label: str,
+    data_dir: Path | None,
+    console: Console,
+) -> None:
+    """Split a table, a .npz file or the training data of a task into one file per party."""
+    column = partition_by or ""
+    path = expand_path(source)
+    scheme = parse_scheme(partition or ("groups" if column else "iid"))
+    if path.suffix in TABLES:
+        data_options = DataOptions(label, column)
+        manifest = split_table(path, data_options, out, parties, scheme, seed)
+    elif column:
+        raise UsageError(f"{path.name} has no columns with names, so leave --partition-by out.")
+    else:
+        manifest = split_to_directory(read_source(source, label, data_dir), out, parties, scheme, seed)
+    files = [{"file": party.file, "examples": party.examples, "sha256": party.digest} for party in manifest.parties]
+    description = {"out": str(out), "scheme": manifest.scheme, "seed": manifest.seed, "parties": files}
+    shown = (("written", out), ("scheme", manifest.scheme), ("manifest", out / MANIFEST_NAME))
+    rows = ((party.file, str(party.examples)) for party in manifest.parties)
+    console.answer(description, shown, (("file", "examples"), rows))
+
+
+def read_source(source: str, label: str, data_dir: Path | None) -> Examples:
+    """Return the examples in a file, or the training data of a task. **Raises** DataError, UsageError."""
+    path = expand_path(source)
+    if path.suffix == ".npz" or path.exists():
+        return read_examples(path, label)
+    return get_task(source).load(DataSource(data_dir or get_data_directory())).train
+
+
+@data.command(example="data fetch mnist")
+@argument("name", NAME)
+@data_dir_option
+def fetch(name: str, data_dir: Path | None, console: Console) -> None:
+    """Download the public data set NAME, mnist or fashion-mnist, and check it."""
+    directory = data_dir or get_data_directory()
+    fetched = fetch_data_set(name, directory, console.say)
+    console.answer({"name": name, "path": str(fetched)}, str(fetched))
+
+
+@data.command("list")
+@data_dir_option
+def list_data_sets(data_dir: Path | None, console: Console) -> None:
+    """List the public data sets, and say which are on this machine."""
+    directory = data_dir or get_data_directory()
+    sources = {name: [mirror.url] for name, mirror in SOURCES.items()}
+    folders = {name: find_image_set(name, directory) or directory / name for name in sources}
+    sets = [
+        {"name": name, "present": folders[name].is_dir(), "path": str(folders[name]), "sources": urls}
+        for name, urls in sources.items()
+    ]
+    rows = [[show_value(item[name]) for name in ("name", "present", "sources")] for item in sets]
+    hint = f"Data sets are stored in {directory}; digits and synthetic need no files."
+    description = {"directory": str(directory), "data_sets": sets}
+    console.answer(description, table=(("name", "present", "sources"), rows), hint=hint)

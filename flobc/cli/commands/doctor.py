@@ -1,0 +1,72 @@
+"""``flobc doctor``: find faults of a chain's servers."""
+
+from __future__ import annotations
+
+import dataclasses
+from pathlib import Path
+from typing import Any
+
+import click
+
+from flobc.cli.chain_location import read_genesis
+from flobc.cli.framework import command
+from flobc.cli.options import genesis_option, kafka_option, ledger_option, redis_option, system_option
+from flobc.cli.output import Console, show_text
+from flobc.errors import UsageError
+from flobc.ops.doctor import CheckResult, DoctorTarget, examine, find_subject
+from flobc.runtime.settings import split_addresses
+
+EXIT_PROBLEM = 1
+
+
+@command(example="doctor --kafka kafka:9092 --redis redis:6379 --genesis chain")
+@system_option()
+@kafka_option()
+@redis_option()
+@ledger_option()
+@genesis_option()
+def doctor(
+    root: Path | None,
+    kafka: str | None,
+    redis: str | None,
+    ledger: str | None,
+    genesis_path: Path | None,
+    console: Console,
+) -> None:
+    """Find faults of a chain's servers, and say how to fix them.
+
+    --dir checks all servers that a system names. With --genesis, the chain's topics and validators are checked too.
+    The exit code is 1 if there is a problem.
+    """
+    findings = []
+    for finding in examine(read_target(root, kafka, redis, ledger, genesis_path)):
+        findings.append(finding)
+        if not console.json and not (console.quiet and finding.level == "ok"):
+            print(describe(finding), flush=True)
+    problems = sum(finding.level == "problem" for finding in findings)
+    if console.json:
+        console.answer({"problems": problems, "findings": [dataclasses.asdict(finding) for finding in findings]})
+    if problems:
+        raise click.exceptions.Exit(EXIT_PROBLEM)
+
+
+def read_target(
+    root: Path | None, kafka: str | None, redis: str | None, ledger: str | None, genesis_path: Path | None
+) -> DoctorTarget:
+    """Return the servers to examine. **Raises** UsageError if none is named."""
+    given: dict[str, Any] = {
+        "kafka": kafka,
+        "redis": redis,
+        "ledgers": None if ledger is None else split_addresses(ledger),
+        "genesis": None if genesis_path is None else read_genesis(genesis_path),
+    }
+    if root is None and all(given[name] is None for name in ("kafka", "redis", "ledgers")):
+        raise UsageError("flobc doctor needs something to check: --dir DIR, --kafka, --redis or --ledger.")
+    target = DoctorTarget() if root is None else find_subject(root)
+    return dataclasses.replace(target, **{name: value for name, value in given.items() if value is not None})
+
+
+def describe(finding: CheckResult) -> str:
+    """Return a finding as one line."""
+    fix = "" if finding.fix is None else f" Run: {finding.fix}"
+    return show_text(f"{finding.level:<7}  {finding.check}: {finding.message}{fix}")

@@ -1,0 +1,58 @@
+"""``flobc explorer``: show a chain as web pages until Ctrl-C."""
+
+from __future__ import annotations
+
+import importlib.util
+import threading
+from pathlib import Path
+
+from flobc.chain.annotations import Annotations, find_notes
+from flobc.cli.chain_location import ChainLocation, chain_argument, read_genesis
+from flobc.cli.framework import command, option
+from flobc.cli.options import PORT, genesis_option
+from flobc.cli.output import Console, require_packages
+from flobc.config.value_types import text
+from flobc.errors import UsageError
+
+EXPLORER_PACKAGES = ("jinja2", "starlette", "uvicorn")
+DEFAULT_PORT = 8080
+
+
+@command(example="explorer ledger-0:7100 --genesis chain")
+@chain_argument
+@genesis_option()
+@option("--host", text("a host", metavar="HOST"), "host to listen on", default="127.0.0.1")
+@option("--port", PORT, "port to listen on; 0 for any free port", default=DEFAULT_PORT)
+def explorer(location: ChainLocation, genesis_path: Path | None, host: str, port: int, console: Console) -> None:
+    """Show a chain and its training as web pages, until Ctrl-C.
+
+    PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
+    With ledgers, give --genesis too, or a dishonest ledger could show another chain.
+    """
+    require_packages("The explorer", "explorer", *EXPLORER_PACKAGES)
+    is_served = bool(location.addresses)
+    if genesis_path is not None and not is_served:
+        raise UsageError(
+            "--genesis is only for chains that ledgers serve. A directory or an export contains its genesis; leave "
+            "--genesis out."
+        )
+    genesis = None if genesis_path is None else read_genesis(genesis_path)
+    source = location.follow(genesis)
+    from flobc.explorer.server import WebServer  # noqa: PLC0415
+    from flobc.explorer.state import Explorer  # noqa: PLC0415 - loads the web's libraries
+
+    notes = Annotations() if location.path is None else find_notes(location.path)
+    server = WebServer(Explorer(source, is_trusted=genesis is not None or not is_served, notes=notes))
+    try:
+        address = server.start(f"{host}:{port}")
+        data = {"address": address, "source": source.name}
+        console.answer(data, f"Open {source.name} in a browser: {address}")
+        console.say("Press Ctrl-C to stop.")
+        threading.Event().wait()
+    finally:
+        server.stop()
+
+
+def is_web_installed() -> bool:
+    """Return whether the libraries of the extra ``explorer`` are installed."""
+    return all(importlib.util.find_spec(name) is not None for name in EXPLORER_PACKAGES)

@@ -1,0 +1,234 @@
+"""``flobc genesis``: create a chain's genesis, alone or with other parties."""
+
+from __future__ import annotations
+
+import dataclasses
+from pathlib import Path
+
+import click
+
+from flobc.adapters.filesystem.key_files import load_key_file
+from flobc.chain.run_directory import is_run_directory, load_genesis, validate_room
+from flobc.cli.framework import Group, argument, option
+from flobc.cli.options import DIR, FILE, KEY
+from flobc.cli.output import Console
+from flobc.cli.run_options import (
+    SERVICE_PARAMETERS,
+    OwnData,
+    add_own_data,
+    check_settings,
+    complete,
+    own_data_options,
+    parameter_options,
+    refuse_run_only,
+)
+from flobc.config.parameters import PARAMETERS, Given, build_settings
+from flobc.config.privacy_defaults import require_rounds
+from flobc.config.run_settings import RunSettings
+from flobc.config.value_types import digest, expand_path
+from flobc.errors import UsageError
+from flobc.ops.genesis_drafts import (
+    Draft,
+    Role,
+    add_member,
+    build_draft,
+    describe_beginning,
+    load_beginning,
+    load_draft,
+    save_draft,
+    seal_draft,
+)
+from flobc.ops.local.system import create_system
+from flobc.protocol.genesis import get_chain_id
+from flobc.protocol.identity import short_id
+from flobc.report.tables import show_count
+
+_MAX_KEY_BYTES = 4_096
+COMMON_OPTIONS = (
+    "--dir",
+    "--draft",
+    "--task",
+    "--data",
+    "--label",
+    "--trainers",
+    "--validators",
+    "--preset",
+    "--admission",
+    "--operator",
+)
+"""What ``flobc genesis new --help`` shows."""
+
+
+@click.group(cls=Group)
+def genesis() -> None:
+    """Create a chain's genesis, alone or with other parties."""
+
+
+@genesis.command(
+    common=COMMON_OPTIONS,
+    refused=refuse_run_only(),
+    example="genesis new --draft chain.json --task digits --admission invite",
+)
+@option("--dir", DIR, "write genesis, first model and every node's key here", "root")
+@option("--draft", FILE, "write a draft to which each party adds its public keys")
+@option("--operator", KEY, "public key of the operator, who signs invitations")
+@option("--rounds", PARAMETERS["rounds"].kind, "number of rounds for which --dp-epsilon must last")
+@parameter_options(SERVICE_PARAMETERS)
+@own_data_options
+def new(
+    root: Path | None,
+    draft: Path | None,
+    operator: str | None,
+    rounds: int | None,
+    given: Given,
+    own: OwnData,
+    console: Console,
+) -> None:
+    """Write a new chain's genesis, or a draft of it, without starting the chain."""
+    if (root is None) == (draft is None):
+        raise UsageError(
+            "flobc genesis new needs either --dir DIR, to create all keys here, or --draft FILE, to which each party "
+            "adds its own keys."
+        )
+    given = add_own_data(given, own, counts_trainers=draft is None)  # the trainers of a draft are its keys
+    if rounds is not None:
+        given = {**given, "rounds": rounds}
+    if "rounds" in given and "dp_epsilon" not in given:
+        raise UsageError(
+            "flobc genesis new takes --rounds only with --dp-epsilon, because flobc up sets when services stop "
+            "training; leave it out."
+        )
+    require_rounds(given)
+    settings = complete(build_settings(given))
+    if operator is not None:
+        key = read_public_key("--operator", operator)
+        admission = dataclasses.replace(settings.params.admission, operator=key)
+        settings = dataclasses.replace(settings, params=dataclasses.replace(settings.params, admission=admission))
+    if root is not None:
+        _write_chain(settings, root, console)
+    if draft is not None:
+        _write_draft(settings, given, draft, console)
+
+
+def _write_chain(settings: RunSettings, root: Path, console: Console) -> None:
+    """Write keys, genesis, first model and settings of a new chain; existing keys are kept."""
+    if is_run_directory(root):
+        raise UsageError(
+            f"The directory {root} already holds a chain, which is never overwritten; choose another --dir."
+        )
+    check_settings(settings, console)
+    if root.exists() and not (root / "nodes").exists():
+        validate_room(root)
+    create_system(root, settings, 0)
+    chain = get_chain_id(load_genesis(root)).hex()
+    counts = {"trainers": settings.trainers, "validators": settings.validators}
+    hint = (
+        f"The chain's genesis is in {root}. The nodes' secret keys are in {root / 'nodes'}; keep a copy of them in a "
+        "safe place."
+    )
+    console.answer({"directory": str(root), "chain": chain, **counts}, chain, hint=hint)
+
+
+def _write_draft(settings: RunSettings, given: Given, path: Path, console: Console) -> None:
+    counted = sorted({"trainers", "validators"} & set(given))
+    if counted:
+        raise UsageError(
+            f"--{counted[0]} cannot be used with --draft, because each party adds its keys with flobc genesis add; "
+            "leave it out."
+        )
+    if path.exists():
+        raise UsageError(f"{path} already exists, and a draft is never overwritten; choose another name.")
+    save_draft(path, build_draft(settings))
+    hint = (
+        f"Send {path} to the first party. Each party adds its keys and sends the file to the next party: "
+        f"flobc genesis add {path} --validator KEY --trainer KEY"
+    )
+    _print_draft(load_draft(path), path, console, hint)
+
+
+@genesis.command(example="genesis add chain.json --validator validator.pub --trainer trainer.pub")
+@argument("file", FILE)
+@option("--validator", KEY, "a validator's public key: hex, or a file with it; repeatable", multiple=True)
+@option("--trainer", KEY, "a trainer's public key: hex, or a file with it; repeatable", multiple=True)
+@option("--operator", KEY, "public key of the operator, who signs invitations", multiple=True)
+def add(
+    file: Path, validator: tuple[str, ...], trainer: tuple[str, ...], operator: tuple[str, ...], console: Console
+) -> None:
+    """Add public keys to the draft FILE: all of them, or none if one is invalid."""
+    keys: dict[Role, tuple[str, ...]] = {"validator": validator, "trainer": trainer, "operator": operator}
+    draft = load_draft(file)
+    given = [(role, key) for role in keys for key in keys[role]]
+    if not given:
+        raise UsageError("flobc genesis add needs a key; give --validator, --trainer or --operator.")
+    for role, key in given:
+        draft = add_member(draft, role, read_public_key(f"--{role}", key))
+    save_draft(file, draft)
+    _print_draft(draft, file, console)
+
+
+def _print_draft(draft: Draft, path: Path, console: Console, hint: str = "") -> None:
+    counts = {"validators": len(draft.validators), "trainers": len(draft.trainers)}
+    members = f"{show_count(len(draft.validators), 'validator')}, {show_count(len(draft.trainers), 'trainer')}"
+    operator = draft.operator.hex() if draft.operator else None
+    data = {"draft": str(path), **counts, "operator": operator}
+    console.answer(data, f"{path}: {members}, not sealed", hint=hint)
+
+
+@genesis.command(example="genesis seal chain.json --dir chain")
+@argument("file", FILE)
+@option("--dir", DIR, "directory for genesis and first model", "root", required=True)
+def seal(file: Path, root: Path, console: Console) -> None:
+    """Turn the draft FILE into a genesis. Every party gets the same bytes."""
+    sealed = seal_draft(load_draft(file), root)
+    chain = get_chain_id(sealed).hex()
+    counts = {"validators": len(sealed.validators), "trainers": len(sealed.trainers)}
+    hint = f"All parties must compare this chain id before they start a node; show it with: flobc genesis show {root}"
+    console.answer({"directory": str(root), "chain": chain, **counts}, chain, hint=hint)
+
+
+@genesis.command(example="genesis show chain")
+@argument("file", FILE)
+@option("--key", FILE, "also show which member this secret key belongs to", "key_file")
+def show(file: Path, key_file: Path | None, console: Console) -> None:
+    """Show a genesis, so that parties can compare it.
+
+    FILE is a chain's directory, a genesis, or a draft.
+    """
+    summary = load_beginning(file)
+    own = None if key_file is None else load_key_file(key_file).public_key
+    role = None if own is None else summary.find_role(own)
+    data = describe_beginning(summary)
+    fields = [
+        (name.replace("_", " "), "-" if value is None else value)
+        for name, value in data.items()
+        if not isinstance(value, list)
+    ]
+    rows = [(role, short_id(key), key.hex()) for role, key in summary.list_members()]
+    table = (("role", "id", "public key"), rows) if rows else None
+    console.answer({**data, **({} if own is None else {"own_role": role})}, fields, table)
+    if own is not None and not console.json:
+        print(f"\nYour key {short_id(own)} is {role or 'no member'} of this chain.")
+
+
+def read_public_key(flag: str, given: str) -> bytes:
+    """Return a public key. ``given`` is the key in hex, or the path of a file that holds it.
+
+    **Raises** UsageError if ``given`` is neither, or if the file holds a secret key.
+    """
+    path = expand_path(given)
+    if not path.is_file():
+        kind = dataclasses.replace(digest(), expected="a public key of 64 hex digits or a file that holds one")
+        return bytes(kind.read(flag, given))
+    with path.open("rb") as file:
+        text = file.read(_MAX_KEY_BYTES).decode(errors="replace").strip()
+    if text.startswith("flobc-ed25519-seed:"):
+        raise UsageError(
+            f"{path} is a secret key; never share it. {flag} takes the public key, which this command prints: "
+            f"flobc member public-key {path}"
+        )
+    try:
+        return bytes(digest().parse(text))
+    except ValueError:
+        raise UsageError(
+            f"{path} holds no public key; write one there with: flobc member public-key KEY > {path}"
+        ) from None

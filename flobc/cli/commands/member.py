@@ -1,0 +1,368 @@
+"""``flobc member``: a member's key, and its requests to a running chain: to join, to forget, to grant an audit."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import click
+
+from flobc.adapters.filesystem.key_files import create_key_file, create_private_file, is_private, load_key_file
+from flobc.adapters.filesystem.reading_keys import StoredSecrets
+from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.kafka import KafkaTopic
+from flobc.chain.audit_keys import encode_grant
+from flobc.chain.block_checks import read_certified_block, read_certified_state
+from flobc.chain.invitations import create_invitation, find_join, wait_for_admission
+from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.remote import LedgerReader
+from flobc.chain.run_directory import load_genesis
+from flobc.chain.submit_requests import send_request, send_requests
+from flobc.chain.system_directory import load_plan
+from flobc.cli.chain_location import read_genesis
+from flobc.cli.framework import Group, argument, bundle, flag, option, stack
+from flobc.cli.options import (
+    FILE,
+    HEIGHT,
+    PATH,
+    genesis_option,
+    kafka_option,
+    ledger_option,
+    system_option,
+    timeout_option,
+)
+from flobc.cli.output import Console
+from flobc.config.value_types import ValueType, digest, whole
+from flobc.errors import UsageError
+from flobc.node.retention import compute_updates_window_s
+from flobc.ports.topics import get_topic_names
+from flobc.protocol.consensus.access_grants import count_approvals
+from flobc.protocol.consensus.erasure import get_forgotten_before
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.identity import Identity, short_id
+from flobc.protocol.messages import Forget, Grant, Join, Request, sign
+from flobc.report.tables import show_count
+from flobc.runtime.settings import find_kafka, find_tls, split_addresses
+
+_CLOSE_S = 5.0
+
+
+@click.group(cls=Group)
+def member() -> None:
+    """Create a member's key, and send its requests to a running chain."""
+
+
+@member.command(example="member keygen trainer.key > trainer.pub")
+@argument("file", FILE)
+def keygen(file: Path, console: Console) -> None:
+    """Write a new secret key to FILE, and print its public key."""
+    hint = f"The secret key is in {file}; keep a copy of it in a safe place."
+    _print_key(create_key_file(file), file, console, hint)
+
+
+@member.command("public-key")
+@argument("file", FILE)
+def public_key(file: Path, console: Console) -> None:
+    """Print the public key of the secret key in FILE."""
+    identity = load_key_file(file)
+    hint = "" if is_private(file) else f"warning: other users may read the secret key; run: chmod 600 {file}"
+    _print_key(identity, file, console, hint)
+
+
+def _print_key(identity: Identity, file: Path, console: Console, hint: str) -> None:
+    key = identity.public_key.hex()
+    console.answer({"public_key": key, "file": str(file)}, key, hint=hint)
+
+
+@member.command(example="member invite --genesis chain --key operator --until-height 500 --out for-clinic.json")
+@genesis_option(required=True)
+@option("--key", FILE, "the operator's secret key", "key_file", required=True)
+@option("--until-height", whole(1, 2**63 - 1, "H"), "the invitation is valid below this height", "until", required=True)
+@option("--max-uses", whole(1, 2**32 - 1), "number of trainers that may join with the invitation", "joins", default=1)
+@option("--out", FILE, "file to write the invitation to; it contains a secret", required=True)
+def invite(genesis_path: Path, key_file: Path, until: int, joins: int, out: Path, console: Console) -> None:
+    """Sign an invitation for new trainers."""
+    operator = load_key_file(key_file)
+    invitation = create_invitation(out, read_genesis(genesis_path), operator, joins, until)
+    data = {
+        "invitation": str(out),
+        "chain": invitation.chain.hex(),
+        "invite_key": invitation.invite_key.hex(),
+        "max_joins": joins,
+        "until_height": until,
+    }
+    hint = (
+        f"{show_count(joins, 'trainer')} may join with {out} below height {until}; "
+        "send the file over a private channel."
+    )
+    console.answer(data, str(out), hint=hint)
+
+
+@member.command(example="member join --genesis chain --invitation for-clinic.json --key trainer --kafka kafka:9092")
+@genesis_option(required=True)
+@option("--key", FILE, "the trainer's secret key", "key_file", required=True)
+@option("--invitation", FILE, "the file that flobc member invite wrote; not needed if the chain's admission is open")
+@kafka_option(required=True)
+@flag("--wait", "wait until a block admits the trainer; requires --ledger")
+@ledger_option()
+@timeout_option(default=600.0)
+def join(
+    genesis_path: Path,
+    key_file: Path,
+    invitation: Path | None,
+    kafka: str,
+    wait: bool,
+    ledger: str | None,
+    timeout_s: float,
+    console: Console,
+) -> None:
+    """Ask a running chain to admit a trainer."""
+    genesis = read_genesis(genesis_path)
+    if wait != (ledger is not None):
+        raise UsageError(
+            "--wait and --ledger must be given together: --wait asks the ledger whether the trainer is admitted."
+        )
+    trainer = load_key_file(key_file)
+    name = short_id(trainer.public_key)
+    request = find_join(genesis, trainer, invitation)
+    if request is None:
+        raise UsageError(f"The key {name} belongs to a trainer in the genesis, so this trainer need not join.")
+    height = _publish(genesis, request, kafka, ledger, timeout_s, console)
+    shown = f"{name} is admitted by block {height}."
+    if height is None:
+        shown = f"{name} asked to join. A later block admits it; to wait for that block, use --wait and --ledger."
+    console.answer({"trainer": trainer.public_key.hex(), "joined": height is not None, "height": height}, shown)
+
+
+def _publish(
+    genesis: Genesis, request: Join, kafka: str, ledger: str | None, timeout_s: float, console: Console
+) -> int | None:
+    """Publish the request. Return the height that admits the trainer, or None without ``--wait``."""
+    topic = KafkaTopic(find_kafka(kafka, "join"), get_topic_names(genesis)[1])
+    try:
+        if ledger is None:
+            send_request(topic, request)
+            return None
+        with closing(LedgerClient(split_addresses(ledger), find_tls())) as client:
+            console.say("Waiting for a block that admits the trainer ...")
+            return wait_for_admission(genesis, client, topic, request, timeout_s)
+    finally:
+        topic.close(_CLOSE_S)
+
+
+@dataclass(frozen=True)
+class RunningChain:
+    """A running chain to which members send requests. ``root`` is the directory of a local system, or None."""
+
+    genesis: Genesis
+    kafka: str
+    ledgers: Sequence[str]
+    root: Path | None = None
+
+    def read_state(self) -> ChainState:
+        """Return the newest certified state. **Raises** TransientError."""
+        with closing(LedgerClient(self.ledgers, find_tls())) as ledger:
+            return read_certified_state(self.genesis, ledger)
+
+    def send(
+        self, requests: Sequence[Request], is_accepted: Callable[[ChainState, Request], bool], timeout_s: float
+    ) -> ChainState:
+        """Send requests until the chain has all of them; see ``send_requests``."""
+        with self._open_updates() as updates, closing(LedgerClient(self.ledgers, find_tls())) as ledger:
+            return send_requests(self.genesis, ledger, updates, requests, is_accepted, timeout_s)
+
+    @contextmanager
+    def _open_updates(self) -> Iterator[KafkaTopic]:
+        topic = KafkaTopic(find_kafka(self.kafka, "request"), get_topic_names(self.genesis)[1])
+        try:
+            yield topic
+        finally:
+            topic.close(_CLOSE_S)
+
+
+def find_running_chain(
+    root: Path | None, genesis_path: Path | None, kafka: str | None, ledger: str | None
+) -> RunningChain:
+    """Return the chain that the user means: a local system, or one that is given by its addresses.
+
+    **Raises** UsageError if the user gave neither or both, DataError if there is no system in the directory.
+    """
+    if root is not None and not (genesis_path or kafka or ledger):
+        plan = load_plan(root)
+        return RunningChain(load_genesis(root), plan.kafka, plan.ledgers, root)
+    if root is None and genesis_path and kafka and ledger:
+        return RunningChain(read_genesis(genesis_path), kafka, split_addresses(ledger))
+    raise UsageError("Give either --dir, or all of --genesis, --kafka and --ledger, to name the running chain.")
+
+
+_CHAIN = "the running chain"
+request_options = stack(
+    bundle(
+        "chain",
+        find_running_chain,
+        ("root", "genesis_path", "kafka", "ledger"),
+        system_option(section=_CHAIN),
+        genesis_option(section=_CHAIN),
+        kafka_option(section=_CHAIN),
+        ledger_option(section=_CHAIN),
+    ),
+    option("--key", FILE, "secret key of the member that asks; repeatable", "key_files", multiple=True, section=_CHAIN),
+    timeout_option(default=600.0, section=_CHAIN),
+)
+"""Gives a command ``chain: RunningChain``, ``key_files`` and ``timeout_s``."""
+
+
+def load_members(chain: RunningChain, paths: Sequence[Path] | None, trainer: bytes | None = None) -> list[Identity]:
+    """Return the members that sign requests: the key files ``paths``, or else members of a local system.
+
+    These are the trainer with the public key ``trainer``, or all validators. **Raises** UsageError, DataError.
+    """
+    if paths:
+        return [load_key_file(path) for path in paths]
+    if chain.root is None:
+        raise UsageError("Give the member's secret key with --key; keys are found by themselves only with --dir.")
+    role = "validator" if trainer is None else "trainer"
+    identities = [load_key_file(path) for path in sorted((chain.root / "nodes").glob(f"{role}-*/key"))]
+    members = [key for key in identities if trainer is None or key.public_key == trainer]
+    if not members:
+        raise UsageError(f"There is no key of this {role} in {chain.root}; give its file with --key.")
+    return members
+
+
+@member.command(example="member forget --genesis chain --key trainer --kafka kafka:9092 --ledger ledger:7100")
+@option("--trainer", digest("KEY"), "with --dir: public key of the trainer whose updates are forgotten")
+@option("--before", HEIGHT, "forget only updates that started from a block below height H")
+@request_options
+def forget(
+    trainer: bytes | None,
+    before: int | None,
+    chain: RunningChain,
+    key_files: tuple[Path, ...],
+    timeout_s: float,
+    console: Console,
+) -> None:
+    """Make updates unreadable, also in all copies."""
+    if trainer is None and before is None and not key_files:
+        raise UsageError("Say what to forget: --trainer KEY for one trainer's updates, or --before HEIGHT for all.")
+    if chain.genesis.params.payloads == "open":
+        raise UsageError("The updates of this chain are not encrypted, so copies of them can always be read.")
+    if compute_updates_window_s(chain.genesis.params.sync) is None:
+        raise UsageError(
+            "This chain accepts updates of any age, so validators keep the keys of all of them and can forget none; a "
+            "successor with another --max-staleness can."
+        )
+    members = load_members(chain, key_files, trainer)
+    height = chain.read_state().core.height
+    before = height + 1 if before is None else before
+    if before > height + 1:
+        raise UsageError(f"--before {before} is above the next block, {height + 1}; only existing updates can go.")
+    requests = [sign(Forget(get_chain_id(chain.genesis), key.public_key, before), key) for key in members]
+    console.say("Waiting for a block that contains the request ...")
+    state = chain.send(requests, is_asked, timeout_s)
+    effective = min(get_forgotten_before(state, key.public_key) for key in members)
+    names = ", ".join(short_id(key.public_key) for key in members)
+    shown = f"The validators will forget updates from bases below {before} as soon as no block can use them."
+    if effective < before:
+        shown = (
+            f"Noted for {names}. All updates below {before} will be forgotten when {state.quorum} of "
+            f"{show_count(len(state.genesis.validators), 'validator')} have asked for it."
+        )
+    console.answer({"before": before, "in_force": effective >= before, "height": state.height}, shown)
+
+
+def is_asked(state: ChainState, request: Request) -> bool:
+    """Return whether the chain has this request to forget updates, or a later one of the same member."""
+    request_entry = state.core.forgets.get(request.sender)
+    return isinstance(request, Forget) and request_entry is not None and request_entry.before >= request.before
+
+
+def _read_heights(given: str) -> tuple[int, int]:
+    first, _, last = given.partition("-")
+    heights = int(first), int(last or first)
+    if not 1 <= heights[0] <= heights[1]:
+        raise ValueError
+    return heights
+
+
+HEIGHTS = ValueType("A-B", "two heights such as 10-20, the lower one first", _read_heights)
+
+
+@member.command("grant-audit", example="member grant-audit --auditor KEY --blocks 10-20 --dir chain --out for-auditor")
+@option("--auditor", digest("KEY"), "the auditor's public key (flobc member keygen)", required=True)
+@option("--blocks", HEIGHTS, "heights of the first and last block", required=True)
+@option("--secrets", PATH, "directory in which the validator stored secrets (default with --dir: all)")
+@option("--out", FILE, "write a file that opens these updates for the auditor, once a quorum approves")
+@request_options
+def grant_audit(
+    auditor: bytes,
+    blocks: tuple[int, int],
+    secrets: Path | None,
+    out: Path | None,
+    chain: RunningChain,
+    key_files: tuple[Path, ...],
+    timeout_s: float,
+    console: Console,
+) -> None:
+    """Approve that an auditor reads the updates of some blocks. A quorum of validators must do so."""
+    first, last = blocks
+    if chain.genesis.params.payloads == "open":
+        raise UsageError("The updates of this chain are not encrypted, so every auditor can read them anyway.")
+    if out is not None and chain.root is None and secrets is None:
+        raise UsageError("--out needs the secrets of the updates; give FLOBC_DATA/secrets with --secrets.")
+    members = load_members(chain, key_files)
+    state = chain.read_state()
+    if last > state.height:
+        raise UsageError(f"The chain has only {state.height} blocks; choose --blocks up to there.")
+    requests = [sign(grant, key) for key in members if (grant := build_grant(state, key, auditor, first, last))]
+    console.say("Waiting for a block that contains the approval ...")
+    state = chain.send(requests, is_approved, timeout_s)
+    approvals = count_approvals(state, auditor, first, last)
+    data = {"approvals": approvals, "quorum": state.quorum, "in_force": approvals >= state.quorum}
+    if approvals < state.quorum:
+        shown = f"{approvals} validators approve this, but {state.quorum} must. Run this command again then."
+        console.answer(data, shown)
+        return
+    if out is None:
+        console.answer(data, f"{approvals} validators approve this, so it is in force.")
+        return
+    known = read_secrets(chain, secrets, first, last)
+    create_private_file(out, "audit", encode_grant(get_chain_id(chain.genesis), auditor, known))
+    shown = f"{out} opens {show_count(len(known), 'update')} for {short_id(auditor)}, and for nobody else."
+    console.answer(data | {"out": str(out), "updates": len(known)}, shown)
+
+
+def build_grant(state: ChainState, validator: Identity, auditor: bytes, first: int, last: int) -> Grant | None:
+    """Return a validator's unsigned approval, or None if its newest approval already says the same."""
+    before = state.core.grants.get(validator.public_key)
+    if before is not None and (before.auditor, before.first, before.last) == (auditor, first, last):
+        return None
+    number = 1 if before is None else before.number + 1
+    return Grant(state.chain, validator.public_key, number, auditor, first, last)
+
+
+def read_secrets(chain: RunningChain, directory: Path | None, first: int, last: int) -> dict[bytes, bytes]:
+    """Return the known secrets of the updates in these blocks, by update id.
+
+    **Raises** UsageError if none is known, VerificationError if the ledgers give a false block.
+    """
+    tls = find_tls()
+    archive = open_archive(chain.root) if chain.root is not None else LedgerReader(chain.ledgers, tls, chain.genesis)
+    with closing(archive):
+        secrets = archive.secrets
+        if directory is not None:
+            secrets = StoredSecrets([directory], get_chain_id(chain.genesis))
+        blocks = [read_certified_block(archive, height) for height in range(first, last + 1)]
+        updates = [decision.update for block in blocks for decision in block.body.decisions]
+        known = {update: secrets[update] for update in updates if update in secrets}
+    if not known:
+        raise UsageError("No secrets of these updates are stored; validators store them only with FLOBC_KEEP_UPDATES.")
+    return known
+
+
+def is_approved(state: ChainState, request: Request) -> bool:
+    """Return whether the chain has this approval of a validator."""
+    grant_entry = state.core.grants.get(request.sender)
+    return isinstance(request, Grant) and grant_entry is not None and grant_entry.number >= request.number

@@ -1,0 +1,128 @@
+"""``flobc model``: export a chain's model, and predict with it."""
+
+from __future__ import annotations
+
+import csv
+import io
+from pathlib import Path
+
+import click
+
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.chain.model_export import export_folder, export_model
+from flobc.chain.node_shards import find_source
+from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
+from flobc.cli.chain_location import let_read, local_chain_argument, open_local_chain, reader_options, require_height
+from flobc.cli.framework import Group, argument, option
+from flobc.cli.options import FILE, PATH, force_option
+from flobc.cli.output import Console
+from flobc.cli.run_directories import check_parent_folder
+from flobc.config.directories import get_data_directory
+from flobc.config.value_types import whole
+from flobc.errors import UsageError
+from flobc.learning.task import DataDependentTask, DataSource, Task
+from flobc.learning.tasks import get_task
+from flobc.protocol.genesis import Genesis
+
+
+@click.group(cls=Group)
+def model() -> None:
+    """Export a chain's model, and predict with it."""
+
+
+@model.command(example="model export chain --out model.safetensors")
+@local_chain_argument
+@option("--out", FILE, "the .safetensors file to write, or a new folder", required=True)
+@option("--height", whole(0, metavar="H"), "height of the model (default: the newest)")
+@reader_options
+@option("--sign", FILE, "sign the folder with this EC key (PEM), for model_signing verify")
+@force_option
+def export(
+    root: Path,
+    out: Path,
+    height: int | None,
+    key_file: Path | None,
+    secrets: Path | None,
+    sign: Path | None,
+    force: bool,
+    console: Console,
+) -> None:
+    """Write a model as safetensors, with a manifest for checking it against the chain.
+
+    PATH is a run, a system or an exported chain (default: the newest run).
+    """
+    check_parent_folder(out)
+    if out.suffix and sign:
+        raise UsageError(f"--sign writes a folder, but --out {out.name} names a file; leave out its extension.")
+    archive = let_read(open_local_chain(root), key_file, secrets)
+    if height:
+        require_height(height, "--height", archive.height)
+    task = find_task(archive.genesis, read_source(root), console)
+    if out.suffix:
+        manifest = export_model(archive, out, height, force=force, task=task)
+    else:
+        manifest = export_folder(archive, out, height, task, key=sign)
+    size = sum(path.stat().st_size for path in ([out] if out.suffix else out.iterdir()))
+    fields = (("written", out), ("height", manifest["height"]), ("bytes", size))
+    console.answer({"out": str(out), **manifest}, fields)
+
+
+def read_source(path: Path) -> DataSource:
+    """Return where a run's data is, which some tasks need to build their model."""
+    if not is_run_directory(path):
+        return DataSource(get_data_directory())
+    settings = load_settings(path, load_genesis(path).params)
+    return find_source(settings.data_directory, settings.seed)
+
+
+def find_task(genesis: Genesis, source: DataSource, console: Console) -> Task | None:
+    """Return the chain's task, which provides the frozen tensors.
+
+    If the task or the data that it needs is not available, warn and return None.
+    """
+    try:
+        task = get_task(genesis.task)
+        if isinstance(task, DataDependentTask):
+            task.describe_with(source)
+        if task.name == genesis.name:
+            task.model_info()
+            return task
+        why = f"the task {genesis.task} is called {task.name} here, but {genesis.name} on the chain"
+    except (UsageError, ImportError) as error:
+        why = str(error)
+    if any(tensor.kind == "frozen" for tensor in genesis.model.tensors):
+        console.warn(
+            f"The file lacks the model's frozen tensors, because the chain's task is not available here: {why}"
+        )
+    return None
+
+
+@model.command(example="model predict churn.safetensors customers.csv --out predicted.csv")
+@argument("model_file", FILE)
+@argument("file", PATH)
+@option("--out", FILE, "write the table with its predictions to this new file (default: stdout)")
+def predict(model_file: Path, file: Path, out: Path | None, console: Console) -> None:
+    """Predict the label of each line of a table, or of images, with an exported model.
+
+    FILE is an export of a model that was trained with --data. PATH is a table with the model's columns, or images.
+    """
+    from flobc.learning.tasks.predict import predict as run_model  # noqa: PLC0415 - loads torch
+
+    if out is not None and out.exists():
+        raise UsageError(f"{out} exists already and is never overwritten; choose another name.")
+    predictions = run_model(model_file, file)
+    if console.json:
+        probabilities = None if predictions.probabilities is None else list(predictions.probabilities)
+        data = {"label": predictions.label, "predictions": list(predictions.values), "probabilities": probabilities}
+        console.answer(data)
+        return
+    columns = {**predictions.columns, f"predicted {predictions.label}": predictions.values}
+    if predictions.probabilities is not None:
+        columns["probability"] = [f"{share:.4f}" for share in predictions.probabilities]
+    text = io.StringIO()
+    csv.writer(text, lineterminator="\n").writerows([list(columns), *zip(*columns.values(), strict=True)])
+    if out is None:
+        print(text.getvalue(), end="")
+        return
+    write_atomically(out, [text.getvalue().encode()])
+    console.answer({}, (("written", out), ("predictions", len(predictions.values))))

@@ -1,0 +1,13 @@
+"""``flobc ops``: the commands of those who operate a system."""
+
+import click
+
+from flobc.cli.commands.ops.recovery import backup, rebuild_ledger, restore
+from flobc.cli.commands.ops.scaling import load_test, scale
+from flobc.cli.commands.ops.trace import trace
+from flobc.cli.framework import Group
+
+
+@click.group(cls=Group, commands=[scale, load_test, trace, backup, restore, rebuild_ledger])
+def ops() -> None:
+    """Scale, measure, save and repair a system."""

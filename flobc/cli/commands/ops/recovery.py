@@ -1,0 +1,138 @@
+"""``flobc ops backup``, ``restore`` and ``rebuild-ledger``: save a system, and bring back what was lost."""
+
+from __future__ import annotations
+
+import os
+from contextlib import closing, suppress
+from dataclasses import asdict
+from pathlib import Path
+
+from flobc.adapters.grpc import BlobClient
+from flobc.adapters.redis.client import RedisClient, check_server
+from flobc.adapters.redis.stores import build_stores, get_prefix
+from flobc.chain.archive import open_object_store
+from flobc.chain.readers.remote import LedgerReader, open_kafka_log
+from flobc.chain.rebuild_ledger import open_rebuild_source, rebuild
+from flobc.cli.chain_location import ADDRESSES_PATTERN, read_genesis
+from flobc.cli.framework import argument, command, flag, option
+from flobc.cli.options import ADDRESSES, ANY_PATH, genesis_option, kafka_option, redis_option, system_option
+from flobc.cli.output import Console, show_steps
+from flobc.config.value_types import expand_path, text
+from flobc.errors import UsageError
+from flobc.ops.local.backup import back_up
+from flobc.ops.local.backup import restore as restore_system
+from flobc.ports.object_store import ObjectStore
+from flobc.ports.peers import ChainReader
+from flobc.protocol.genesis import get_chain_id
+from flobc.report.tables import show_count
+from flobc.runtime.settings import find_kafka, find_redis, find_tls, split_addresses
+
+_OWNER_ONLY = 0o600
+
+
+def split_address(address: str) -> tuple[ObjectStore, str]:
+    """Return the store and the name of a file. **Raises** UsageError."""
+    folder, slash, name = address.rpartition("/")
+    if not name or folder == "s3:/":
+        raise UsageError(f"{address} names no file; write for example {address.rstrip('/')}/chain.tar")
+    return open_object_store(folder or slash or "."), name
+
+
+@command(example="ops backup --dir chain --out chain.tar")
+@system_option(required=True)
+@option("--out", ANY_PATH, "a new file, also s3://BUCKET/PREFIX/FILE; it will contain secret keys", required=True)
+def backup(root: Path, out: str, console: Console) -> None:
+    """Save a stopped system of flobc up in one file that only its owner may read."""
+    store, name = split_address(out)
+    if name in store.list_names():
+        raise UsageError(f"{out} exists already; choose another name.")
+    with store.writing(name) as file:
+        with suppress(OSError):  # a file in a bucket has no mode
+            os.fchmod(file.fileno(), _OWNER_ONLY)
+        saved = back_up(root, file)
+    hint = "The backup contains secret keys. It is valid until the system is started again."
+    console.answer({"backup": out, "chain": saved.chain, "sealed": saved.sealed}, hint=hint)
+
+
+@command(example="ops restore chain.tar --dir chain --latest")
+@argument("address", text("a file", metavar="FILE"))
+@system_option(required=True)
+@flag("--latest", "declare that the system was not started again after this backup")
+def restore(address: str, root: Path, latest: bool, console: Console) -> None:
+    """Create a system's directory from a FILE that flobc ops backup wrote."""
+    store, name = split_address(address)
+    with store.open(name) as file:
+        saved = restore_system(file, root, is_latest=latest)
+    hint = f"Start the system with: flobc up --dir {root}"
+    console.answer({"directory": str(root), **asdict(saved)}, hint=hint)
+
+
+@command("rebuild-ledger", example="ops rebuild-ledger ledger-1:7100 --genesis chain --redis redis:6379")
+@argument("given", text("a path or an address", metavar="SOURCE"), required=False)
+@redis_option(required=True)
+@genesis_option()
+@kafka_option()
+@option("--validator-addresses", ADDRESSES, "with --kafka: validators that serve models, HOST:PORT,HOST:PORT")
+@flag("--wipe", "first delete this chain's data in Redis")
+def rebuild_ledger(
+    given: str | None,
+    redis: str,
+    genesis_path: Path | None,
+    kafka: str | None,
+    validator_addresses: str | None,
+    wipe: bool,
+    console: Console,
+) -> None:
+    """Rebuild a ledger's store in Redis.
+
+    SOURCE is an exported chain, a run, a system, or another ledger. Without it, the blocks are computed from the log
+    in --kafka. A ledger and Kafka need --genesis.
+    """
+    with closing(open_source(given, kafka, genesis_path, validator_addresses)) as source:
+        client = RedisClient(find_redis(redis, get_prefix(source.genesis)))
+        check_server(client)
+        if wipe:
+            console.say(f"Deleted {show_count(client.forget_all(), 'key')} of this chain in Redis at {client.address}.")
+        stores = build_stores(client, source.genesis)
+        with show_steps("rebuilding", console) as progress:
+            report = rebuild(source, stores, progress)
+        beyond = stores.blocks.height - report.height
+        if beyond > 0:
+            console.warn(
+                f"the store has {show_count(beyond, 'newer block')} that the source does not have; none was deleted"
+            )
+        client.close()
+    fields = {
+        "chain": report.chain.hex(),
+        "height": report.height,
+        "head": report.head.hex(),
+        "written": report.written,
+        "found": report.found,
+        "models": report.models,
+    }
+    console.answer(fields, fields.items())
+
+
+def open_source(given: str | None, kafka: str | None, genesis_path: Path | None, validators: str | None) -> ChainReader:
+    """Return the source to read the chain from. **Raises** UsageError, DataError, TransientError."""
+    if (given is None) == (kafka is None):
+        raise UsageError("flobc ops rebuild-ledger needs one source: a path, a ledger's address, or --kafka ADDRESS.")
+    if given is not None and (expand_path(given).exists() or not ADDRESSES_PATTERN.fullmatch(given)):
+        source = open_rebuild_source(expand_path(given))
+        if genesis_path is not None and get_chain_id(read_genesis(genesis_path)) != get_chain_id(source.genesis):
+            source.close()
+            raise UsageError(
+                f"{given} holds chain {get_chain_id(source.genesis).hex()[:12]}, not the chain of --genesis."
+            )
+        return source
+    if genesis_path is None:
+        raise UsageError("--genesis PATH is missing; a chain from a server is checked against its genesis.")
+    genesis = read_genesis(genesis_path)
+    if kafka is None:
+        return LedgerReader(split_addresses(given or ""), find_tls(), genesis)
+    if validators is None:
+        raise UsageError(
+            "--validator-addresses is missing; Kafka stores no models, so name validators that serve them."
+        )
+    peers = BlobClient(split_addresses(validators), find_tls())
+    return open_kafka_log(find_kafka(kafka, "rebuild"), genesis, peers.get_model, peers.get_checkpoint)

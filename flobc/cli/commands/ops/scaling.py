@@ -1,0 +1,236 @@
+"""``flobc ops scale`` and ``flobc ops load-test``: set the number of running nodes, and measure different numbers."""
+
+from __future__ import annotations
+
+import contextlib
+import tempfile
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, fields
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from flobc.chain.system_directory import get_server
+from flobc.cli.framework import argument, bundle, command, flag, option
+from flobc.cli.options import DIR, NAME, PATH, kafka_option, ledger_option, system_option, timeout_option
+from flobc.cli.output import Console, require_packages
+from flobc.cli.run_options import check_settings, complete
+from flobc.config.parameters import build_settings
+from flobc.config.value_types import path, text, whole
+from flobc.errors import UsageError
+from flobc.ops.load_test import local_scaler
+from flobc.ops.polling import wait_until
+from flobc.ports.scaler import ScaledRole, Scaler
+from flobc.protocol.genesis import get_chain_id
+from flobc.report.tables import show_count
+
+if TYPE_CHECKING:
+    from flobc.ops.load_test.plan import LoadPlan
+    from flobc.ops.load_test.targets import Target
+
+
+@dataclass(frozen=True)
+class ScalingTarget:
+    """What to scale: the directory of a system on this machine, or a Helm release."""
+
+    root: Path | None
+    release: str | None
+    namespace: str
+    kubeconfig: str | None
+    context: str | None
+
+    def refuse_cluster_options(self, **more: str | None) -> None:
+        """Check that no option for Kubernetes is given, also none of ``more``. **Raises** UsageError."""
+        given = {"namespace": self.namespace, "release": self.release, "kubeconfig": self.kubeconfig}
+        for name, value in (given | {"context": self.context} | more).items():
+            if value not in (None, "default"):
+                raise UsageError(
+                    f"--{name} is only for a release on Kubernetes; leave it out, or give --release NAME instead of "
+                    "--dir."
+                )
+
+
+_TARGET = "what to scale"
+target_options = bundle(
+    "target",
+    ScalingTarget,
+    [item.name for item in fields(ScalingTarget)],
+    system_option(section=_TARGET),
+    option("--release", NAME, "a Helm release on Kubernetes", section=_TARGET),
+    option("--namespace", NAME, "its namespace", "-n", default="default", section=_TARGET),
+    option("--kubeconfig", text("a path", metavar="FILE"), "the kubeconfig file, as for kubectl", section=_TARGET),
+    option("--context", NAME, "context in the kubeconfig (default: the current one)", section=_TARGET),
+)
+
+
+@command(example="ops scale --trainers 6 --release lab --namespace flobc")
+@option("--trainers", whole(0), "number of trainers (default: unchanged)")
+@option("--validators", whole(0), "number of validators (default: unchanged)")
+@option("--successor", DIR, "with --dir and --validators: directory for the successor chain")
+@option("--chart", PATH, "with --release and --validators: Helm chart for the successor chain")
+@timeout_option(default=300.0)
+@target_options
+def scale(
+    trainers: int | None,
+    validators: int | None,
+    successor: Path | None,
+    chart: Path | None,
+    timeout_s: float,
+    target: ScalingTarget,
+    console: Console,
+) -> None:
+    """Set the number of running trainers or validators, and wait until that many run."""
+    counts: dict[ScaledRole, int | None] = {"trainer": trainers, "validator": validators}
+    wanted = {role: count for role, count in counts.items() if count is not None}
+    if not wanted:
+        raise UsageError("flobc ops scale needs a number of nodes; give --trainers N or --validators N.")
+    if successor is not None or chart is not None:
+        succeed(target, wanted, successor, chart, timeout_s, console)
+        return
+    scaler = build_scaler(target, console)
+    before = {role: scaler.get_replicas(role) for role in wanted}
+    local_scaler.scale(scaler, wanted, timeout_s)
+    shown = "; ".join(f"{show_running(now, role)}, {before[role]} before" for role, now in wanted.items())
+    console.answer({"before": before, "now": wanted}, f"{shown}.")
+
+
+def show_running(count: int, role: str) -> str:
+    """Return a clause such as ``4 trainers run``."""
+    return f"{show_count(count, role)} {'runs' if count == 1 else 'run'}"
+
+
+def succeed(
+    target: ScalingTarget,
+    wanted: Mapping[ScaledRole, int],
+    successor: Path | None,
+    chart: Path | None,
+    timeout_s: float,
+    console: Console,
+) -> None:
+    """Start a successor chain with another number of validators, and wait until they run."""
+    if list(wanted) != ["validator"]:
+        raise UsageError("A successor changes only the number of validators; give --validators N without --trainers.")
+    validators = wanted["validator"]
+    if successor is not None:
+        if target.root is None or chart is not None:
+            raise UsageError(
+                "--successor is only for a system on this machine. Use it with --dir and without --chart. "
+                "For a Helm release, use --chart with --release."
+            )
+        from flobc.ops.local.reconfiguration import succeed_system  # noqa: PLC0415 - loads clients of servers
+
+        genesis = succeed_system(target.root, successor, validators, console.say)
+        description: dict[str, object] = {"successor": get_chain_id(genesis).hex(), "directory": str(successor)}
+    else:
+        if chart is None or target.release is None or target.root is not None:
+            raise UsageError(
+                "--chart is only for a release on Kubernetes. Use it with --release and without --dir. "
+                "For a system on this machine, use --successor with --dir."
+            )
+        succeed_release(target, target.release, chart, validators, timeout_s, console)
+        description = {"release": target.release}
+    shown = f"{show_running(validators, 'validator')}; the successor is {' in '.join(map(str, description.values()))}."
+    console.answer({"now": wanted, **description}, shown)
+
+
+def succeed_release(
+    target: ScalingTarget, name: str, chart: Path, validators: int, timeout_s: float, console: Console
+) -> None:
+    """Upgrade a release to a successor chain with this number of validators. **Raises** UsageError, TransientError."""
+    require_packages("flobc ops scale on Kubernetes", "operator", "kubernetes")
+    from flobc.adapters.kubernetes import HelmRelease  # noqa: PLC0415 - an optional package
+
+    scaler = build_scaler(target, console)
+    reached = (target.kubeconfig, target.context)
+    approving = show_count(scaler.get_replicas("validator"), "validator")
+    console.say(f"Running helm upgrade {name}, which waits for the approvals of {approving} ...")
+    release = HelmRelease(str(chart), name, target.namespace, *reached)
+    release.upgrade({"validators.replicas": str(validators)}, timeout_s)
+    console.say(f"The successor exists; starting {show_count(validators, 'validator')} ...")
+    wait_until(
+        lambda: scaler.get_replicas("validator") == validators and scaler.is_ready("validator"),
+        f"{show_count(validators, 'validator')} to come up",
+        timeout_s,
+    )
+
+
+def build_scaler(target: ScalingTarget, console: Console) -> Scaler:
+    """Return the object that scales the given system or release. **Raises** UsageError."""
+    if target.root is not None:
+        target.refuse_cluster_options()
+        root = target.root
+        scaler = local_scaler.LocalScaler(root, console.say)
+        if get_server(root, "kafka").pid is None:
+            raise UsageError(f"The system in {root} is not running; start it with: flobc up --dir {target.root}")
+        return scaler
+    if target.release is None:
+        raise UsageError("Say what to scale: --dir DIR on this machine, or --release NAME on Kubernetes.")
+    require_packages("flobc ops scale on Kubernetes", "operator", "kubernetes")
+    from flobc.adapters.kubernetes import KubernetesScaler, connect  # noqa: PLC0415 - an optional package
+
+    return KubernetesScaler(connect(target.kubeconfig, target.context), target.namespace, target.release)
+
+
+@command("load-test", example="ops load-test examples/load/ratio.yaml --out load-ratio")
+@argument("plan_file", path("PLAN"))
+@option("--out", DIR, "directory for measurements and report; repeat the command to resume", required=True)
+@flag("--keep", "keep the directories of the systems that this command starts")
+@target_options
+@ledger_option(section=_TARGET)
+@kafka_option(section=_TARGET)
+def load_test(
+    plan_file: Path,
+    out: Path,
+    keep: bool,
+    target: ScalingTarget,
+    ledger: str | None,
+    kafka: str | None,
+    console: Console,
+) -> None:
+    """Measure a system with each number of trainers and validators in a plan, and write a report.
+
+    docs/load.md describes the YAML file PLAN. For a release, --ledger is the address at which this machine reaches a
+    ledger (default: through the Kubernetes API), and --kafka is required to detect lost updates.
+    """
+    require_packages("flobc ops load-test", "operator", "yaml", "matplotlib")
+    from flobc.ops.load_test.plan import load_load_plan  # noqa: PLC0415
+    from flobc.ops.load_test.report import describe, describe_finding  # noqa: PLC0415
+    from flobc.ops.load_test.runner import run_load  # noqa: PLC0415 - optional packages
+
+    plan = load_load_plan(plan_file)
+    with open_system(plan, target, ledger, kafka, keep, console) as system:
+        figures = run_load(plan, system, out, console.say)
+    finding = describe_finding(plan, figures).replace("**", "")
+    console.answer(describe(plan, system.name, figures), f"{finding}\nThe report is in {out / 'report.md'}.")
+
+
+@contextmanager
+def open_system(
+    plan: LoadPlan, target: ScalingTarget, ledger: str | None, kafka: str | None, keep: bool, console: Console
+) -> Iterator[Target]:
+    """Yield the system to measure: a release, a running system, or new systems to start. **Raises** UsageError."""
+    from flobc.ops.load_test.targets import OwnSystems, RunningSystem  # noqa: PLC0415 - optional packages
+
+    if target.root is not None:
+        target.refuse_cluster_options(ledger=ledger, kafka=kafka)
+        yield RunningSystem(target.root, plan, console.say)
+    elif target.release is not None:
+        require_packages("flobc ops load-test on Kubernetes", "operator", "kubernetes")
+        from flobc.adapters.kubernetes import connect  # noqa: PLC0415
+        from flobc.ops.load_test.targets import Release  # noqa: PLC0415
+
+        cluster = connect(target.kubeconfig, target.context)
+        yield Release(cluster, target.namespace, target.release, plan, console.say, ledger, kafka)
+    else:
+        target.refuse_cluster_options(ledger=ledger, kafka=kafka)
+        settings = complete(build_settings(plan.given))
+        check_settings(settings, console)
+        folder = Path(tempfile.mkdtemp(prefix="flobc-load-"))
+        try:
+            yield OwnSystems(folder, settings, plan.ledgers, console.say, keep=keep)
+        finally:
+            if keep:
+                console.say(f"The systems' directories are in {folder}.")
+            else:
+                with contextlib.suppress(OSError):  # not empty if it keeps a failed system
+                    folder.rmdir()

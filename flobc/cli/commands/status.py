@@ -1,0 +1,149 @@
+"""``flobc status``: show a chain's members, parameters and height."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from flobc.chain.annotations import find_last_height, find_notes
+from flobc.chain.callbacks import describe_block
+from flobc.chain.notices import Notice, describe_notice, list_sentences, read_notices
+from flobc.chain.privacy_budget import describe_spending, read_spending
+from flobc.chain.run_directory import find_holder, is_run_directory, load_settings
+from flobc.chain.system_directory import is_system_directory, list_processes
+from flobc.cli.chain_location import ChainLocation, chain_argument
+from flobc.cli.framework import command
+from flobc.cli.output import Console, describe_fields, describe_test
+from flobc.errors import DataError, VerificationError
+from flobc.protocol.consensus.erasure import count_forgetting
+from flobc.protocol.consensus.state import decode_state
+from flobc.protocol.genesis import Genesis, get_chain_id, get_quorum
+from flobc.protocol.identity import short_id
+from flobc.protocol.parameter_fields import PPM
+from flobc.runtime.disk_usage import UsageRecord, find_records, show_record
+from flobc.runtime.health import read_health_issues
+
+if TYPE_CHECKING:
+    from flobc.ports.peers import ChainReader
+
+MAX_SPENT = 20
+"""``flobc status`` prints the spent epsilon of at most this many trainers; ``--json`` prints all."""
+
+
+@command()
+@chain_argument
+def status(location: ChainLocation, console: Console) -> None:
+    """Show a chain's members, parameters and height, and whether it is running.
+
+    PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
+    """
+    archive = location.open()
+    path = location.path
+    data = describe_chain(archive, path)
+    records = {} if path is None else find_records(path)
+    spent = read_spending(archive)
+    shown = [*describe_fields(data), *((store, show_record(record)) for store, record in records.items())]
+    first_spent = sorted(spent.items())[:MAX_SPENT]
+    shown += [(f"epsilon spent by {short_id(key)}", f"{epsilon:.4g}") for key, epsilon in first_spent]
+    notices = find_status_notices(archive)
+    names = {} if path is None else find_notes(path).names
+    shown += [("notice", sentence) for sentence in list_sentences(notices, names)]
+    data["notices"] = [describe_notice(notice, names) for notice in notices]
+    console.answer({**data, **describe_stores(records), **describe_spending(spent)}, shown)
+
+
+def find_status_notices(archive: ChainReader) -> list[Notice]:
+    """Return the chain's notices, or none if its last blocks are damaged. ``flobc verify`` reports such damage."""
+    try:
+        return read_notices(archive.genesis, archive.block, archive.height)
+    except (DataError, VerificationError) as error:
+        Console().warn(f"Notices are not shown, because a recent block is invalid ({error}); run flobc verify.")
+        return []
+
+
+def describe_stores(records: Mapping[str, UsageRecord]) -> dict[str, object]:
+    """Return as JSON data how full the stores of a system are; nothing for a run, whose stores nobody measures."""
+    stores = {
+        name: {
+            "used_bytes": record.usage.used_bytes,
+            "limit_bytes": record.usage.limit_bytes or None,
+            "days_left": record.days_left,
+        }
+        for name, record in records.items()
+    }
+    return {"stores": stores} if stores else {}
+
+
+def describe_chain(archive: ChainReader, path: Path | None) -> dict[str, object]:
+    """Return a chain's status as JSON data; ``path`` is None if ledgers serve the chain."""
+    tests = archive.tests()
+    height = archive.height
+    genesis = archive.genesis
+    params = archive.genesis.params
+    head = read_block(archive, height) if height else None
+    rounds = None if path is None else find_last_height(path)
+    return {
+        "height": height,
+        "head": None if head is None else head["header"],
+        "chain_id": get_chain_id(genesis).hex(),
+        **describe_test(tests[max(tests)] if tests else {}),
+        **({} if path is None else describe_run(path, genesis)),
+        **({} if rounds is None else {"finished": height >= rounds}),
+        "task": genesis.task,
+        "parameters": genesis.model.size,
+        "trainers": len(genesis.trainers),
+        "validators": len(genesis.validators),
+        "quorum": get_quorum(len(genesis.validators)),
+        "sync": params.sync.scheme,
+        "majority_ratio": params.sync.majority_ratio_ppm / PPM,
+        "round_timeout_s": params.sync.round_timeout_ms / 1000,
+        "trust": params.trust.policy,
+        "aggregator": params.aggregation.rule,
+        "codec": params.codec,
+        "scoring": params.scoring.mode,
+        **({"lone_validator": params.scoring.lone_validator} if params.scoring.mode == "joint" else {}),
+        "score_metric": params.scoring.metric,
+        **describe_state(archive),
+        "path": archive.name if path is None else str(path),
+    }
+
+
+def describe_state(archive: ChainReader) -> dict[str, object]:
+    """Return what only the newest state tells, as JSON data: the trainers that joined so far, and what was forgotten.
+
+    The result is empty if the archive stores no states.
+    """
+    block = archive.block(archive.height) if archive.height else None
+    state = None if block is None else archive.state(block.header.state)
+    if block is None or state is None:
+        return {}
+    core = decode_state(state, block.header.state)
+    requests, done = count_forgetting(core)
+    forgetting = {"forget_requests": requests, "forgotten_by_validators": done} if requests else {}
+    return {"trainers": len(core.trainers), **forgetting}
+
+
+def describe_run(path: Path, genesis: Genesis) -> dict[str, object]:
+    """Return the part of the status that only a run's or system's directory contains, as JSON data."""
+    if not is_run_directory(path):
+        return {"running": False}
+    settings = load_settings(path, genesis.params)
+    description = {"seed": settings.seed, "preset": settings.preset, "partition": settings.partition}
+    description["attacks"] = list(settings.attacks)
+    description["rounds"] = find_last_height(path)
+    if not is_system_directory(path):
+        return {"running": find_holder(path) is not None, **description}
+    processes = list_processes(path)
+    stopped = [name for name, number in processes.items() if number is None]
+    unhealthy = [line.partition(":")[0] for name in processes for line in read_health_issues(path / "nodes" / name)]
+    counts = {"running": len(stopped) < len(processes), "services": len(processes)}
+    return {**counts, "stopped": stopped, "not_taking_part": unhealthy, **description}
+
+
+def read_block(archive: ChainReader, height: int) -> dict[str, Any]:
+    """Return a block as JSON data. **Raises** DataError if it is missing."""
+    block = archive.block(height)
+    if block is None:
+        raise DataError(f"Block {height} is missing although the chain has height {archive.height}; run flobc verify.")
+    return describe_block(block)

@@ -1,0 +1,162 @@
+"""``flobc up`` and ``flobc down``: run a whole system on this machine."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings, validate_room
+from flobc.chain.system_directory import is_system_directory, list_processes, load_plan
+from flobc.cli.commands.explorer import is_web_installed
+from flobc.cli.framework import command, flag, option
+from flobc.cli.options import system_option
+from flobc.cli.output import Console
+from flobc.cli.run_options import (
+    SERVICE_PARAMETERS,
+    OwnData,
+    add_own_data,
+    check_settings,
+    complete,
+    own_data_options,
+    parameter_options,
+    refuse_run_only,
+)
+from flobc.config.parameters import Given, build_settings, find_conflict
+from flobc.config.privacy_defaults import require_rounds
+from flobc.config.value_types import whole
+from flobc.errors import UsageError
+from flobc.ops.local.system import create_system, start_system, stop_system
+from flobc.report.tables import show_count
+
+COMMON_OPTIONS = (
+    "--dir",
+    "--task",
+    "--data",
+    "--label",
+    "--trainers",
+    "--validators",
+    "--ledgers",
+    "--rounds",
+    "--partition",
+    "--preset",
+    "--traces",
+)
+"""What ``flobc up --help`` shows."""
+_SERVICES = "services"
+
+
+@command(common=COMMON_OPTIONS, refused=refuse_run_only(), example="up --dir chain --trainers 6 --validators 4")
+@system_option(required=True, section=_SERVICES)
+@option(
+    "--rounds",
+    whole(0),
+    "height at which training ends; 0: it does not end (default: as before, or 0)",
+    section=_SERVICES,
+)
+@option("--ledgers", whole(1), "number of ledgers (default: 1)", section=_SERVICES)
+@option(
+    "--trainers-per-process", whole(1), "number of trainers per process (default: 1)", "together", section=_SERVICES
+)
+@flag("--no-explorer", "do not start the explorer, which shows the chain as web pages", section=_SERVICES)
+@flag("--traces", "write traces to DIR/traces; services that already run are not affected", section=_SERVICES)
+@option("--keep-blocks", whole(1), "keep only this many of the newest blocks (default: all)", section=_SERVICES)
+@flag("--forget-updates", "let Kafka delete old updates; old models can then not be recomputed", section=_SERVICES)
+@parameter_options(SERVICE_PARAMETERS)
+@own_data_options
+def up(
+    root: Path,
+    rounds: int | None,
+    ledgers: int | None,
+    together: int | None,
+    no_explorer: bool,
+    traces: bool,
+    keep_blocks: int | None,
+    forget_updates: bool,
+    given: Given,
+    own: OwnData,
+    console: Console,
+) -> None:
+    """Start Kafka, Redis and every service of a chain on this machine, and return when all are ready."""
+    given = add_own_data(given, own)
+    if rounds:  # 0 means no end, and no privacy budget can last for that
+        given = {**given, "rounds": rounds}
+    if is_run_directory(root):
+        require_same(root, given, ledgers, together)
+    else:
+        create(root, given, ledgers or 1, console)
+    try:
+        plan = start_system(
+            root,
+            ledgers or 1,
+            console.say,
+            together or 1,
+            not no_explorer and is_web_installed(),
+            traces,
+            keep_updates=not forget_updates,
+            keep_blocks=keep_blocks or 0,
+            rounds=rounds,
+        )
+    except KeyboardInterrupt:
+        if is_system_directory(root):
+            console.say(
+                "Interrupted; services that were started keep running. Start the others with the same command, "
+                f"or stop all with: flobc down --dir {root}"
+            )
+        raise
+    explorer = f"http://{plan.explorer}" if plan.explorer else None
+    data = {"directory": str(root), "processes": list_processes(root), "explorer": explorer}
+    lines = (
+        f"The system in {root} is running: Kafka {plan.kafka}, Redis {plan.redis}, ledger {plan.ledgers[0]}.",
+        *([f"Open it in a browser: {explorer}"] if explorer else []),
+        f"Show its state with: flobc status {root}   Stop it with: flobc down --dir {root}",
+    )
+    console.answer(data, "\n".join(lines))
+
+
+def create(root: Path, given: Given, ledgers: int, console: Console) -> None:
+    """Write the genesis, keys and settings of a new system. **Raises** UsageError, DataError."""
+    require_rounds(given)
+    settings = complete(build_settings(given))
+    check_settings(settings, console)
+    if root.exists() and not (root / "nodes").exists():
+        validate_room(root)
+    create_system(root, settings, ledgers)
+
+
+def require_same(root: Path, given: Given, ledgers: int | None, together: int | None) -> None:
+    """Check that a stored system has the requested settings. **Raises** UsageError."""
+    if not (root / "nodes").is_dir():
+        raise UsageError(f"The directory {root} holds a run of flobc run, not a system; choose another --dir.")
+    conflict = find_conflict(load_settings(root, load_genesis(root).params), given)
+    if conflict:
+        name, stored, asked = conflict
+        raise UsageError(
+            f"The system in {root} has {name} {stored}, but you asked for {name} {asked}; leave {name} out, "
+            "or choose another --dir."
+        )
+    if not is_system_directory(root):
+        return
+    plan = load_plan(root)
+    if ledgers not in (None, 1, len(plan.ledgers)):
+        raise UsageError(f"The system in {root} has {show_count(len(plan.ledgers), 'ledger')}; leave --ledgers out.")
+    if together not in (None, 1, plan.trainers_per_process):
+        raise UsageError(
+            f"The system in {root} has {show_count(plan.trainers_per_process, 'trainer')} in a process; "
+            "leave --trainers-per-process out."
+        )
+
+
+@command(example="down --dir chain")
+@system_option(required=True)
+def down(root: Path, console: Console) -> None:
+    """Stop a system that flobc up started. Its data stays, and flobc up starts it again."""
+    is_running = any(number is not None for number in list_processes(root).values())
+    killed = stop_system(root, console.say) if is_running else []
+    shown = f"Stopped. Start it again with: flobc up --dir {root}"
+    if not is_running:
+        shown = f"The system in {root} is not running, so nothing was stopped. Start it with: flobc up --dir {root}"
+    elif killed:
+        shown = (
+            f"Stopped. These services took too long and were killed: {', '.join(killed)}. "
+            f"Start the system again with: flobc up --dir {root}"
+        )
+    console.answer({"directory": str(root), "killed": killed}, shown)

@@ -1,0 +1,79 @@
+"""The top-level words of ``flobc``, as ``flobc --help`` lists them. Each has a module in ``commands/``."""
+
+from __future__ import annotations
+
+import click
+from click.shell_completion import shell_complete
+
+from flobc.cli.framework import LazyCommand, Program, option
+from flobc.config.value_types import choice
+from flobc.version import __version__
+
+COMPLETION_VARIABLE = "_FLOBC_COMPLETE"
+"""The shell sets it when it calls the program for completions."""
+
+SECTIONS = {
+    "Train in one process": (
+        LazyCommand("init", "flobc.cli.commands.init:init", "Write a small project with a task to edit"),
+        LazyCommand("run", "flobc.cli.commands.run:run", "Train a model with trainers and validators"),
+        LazyCommand("simulate", "flobc.cli.commands.simulate:simulate", "Simulate a network, faults and attackers"),
+        LazyCommand(
+            "experiment", "flobc.cli.commands.experiment:experiment", "Compare many simulations, and write a report"
+        ),
+    ),
+    "Data and models": (
+        LazyCommand("data", "flobc.cli.commands.data:data", "describe | split | fetch | list"),
+        LazyCommand("model", "flobc.cli.commands.model:model", "export | predict"),
+        LazyCommand("list", "flobc.cli.commands.listing:listing", "tasks | presets"),
+    ),
+    "Inspect a chain": (
+        LazyCommand("status", "flobc.cli.commands.status:status", "Show a chain's members, parameters and height"),
+        LazyCommand("verify", "flobc.cli.commands.verify:verify", "Verify a chain from its genesis to its head"),
+        LazyCommand("explorer", "flobc.cli.commands.explorer:explorer", "Show a chain and its training as web pages"),
+        LazyCommand(
+            "chain", "flobc.cli.commands.chain:chain", "blocks | watch | contribution | report | export | archive"
+        ),
+    ),
+    "Run the services": (
+        LazyCommand("up", "flobc.cli.commands.up_down:up", "Start Kafka, Redis and every service on this machine"),
+        LazyCommand("down", "flobc.cli.commands.up_down:down", "Stop them"),
+        LazyCommand(
+            "doctor", "flobc.cli.commands.doctor:doctor", "Find faults of a chain's servers, and say how to fix them"
+        ),
+        LazyCommand(
+            "ops", "flobc.cli.commands.ops:ops", "scale | load-test | trace | backup | restore | rebuild-ledger"
+        ),
+    ),
+    "Learn with other organisations": (
+        LazyCommand("genesis", "flobc.cli.commands.genesis:genesis", "new | add | seal | show"),
+        LazyCommand(
+            "member", "flobc.cli.commands.member:member", "keygen | public-key | invite | join | forget | grant-audit"
+        ),
+        LazyCommand("reconfigure", "flobc.cli.commands.reconfigure:reconfigure", "propose | approve | assemble"),
+    ),
+}
+
+
+def print_completion(context: click.Context, _: click.Parameter, shell: str | None) -> None:
+    """Print the script that teaches ``shell`` to complete commands and options, and end the program."""
+    if shell is not None and not context.resilient_parsing:
+        context.exit(shell_complete(context.command, {}, "flobc", COMPLETION_VARIABLE, f"{shell}_source"))
+
+
+@click.group(
+    cls=Program,
+    sections=SECTIONS,
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120},
+    epilog="Start with: flobc run   More about a command: flobc COMMAND --help",
+)
+@click.version_option(__version__, message="flobc %(version)s")
+@option(
+    "--completion",
+    choice("bash", "zsh", "fish"),
+    "Print a script for shell completion and exit.",
+    callback=print_completion,
+    expose_value=False,
+    is_eager=True,
+)
+def program() -> None:
+    """Federated learning on a chain that anyone can verify."""

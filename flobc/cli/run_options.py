@@ -1,0 +1,172 @@
+"""The options that set the parameters of a run or chain, and those for own data without code.
+
+The former come from the declarations that :mod:`flobc.config.parameters` collects. ``--data`` is short for three
+parameters: the task, the data directory and the partition.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from flobc.cli.framework import Decorator, bundle, flag, option
+from flobc.cli.options import NAME, PATH
+from flobc.cli.output import Console
+from flobc.config.directories import get_data_directory
+from flobc.config.parameters import PARAMETERS, Given, Parameter
+from flobc.config.run_settings import RunSettings, build_train_settings, validate_settings
+from flobc.config.value_types import accept_plain, expand_path
+from flobc.did_you_mean import suggest
+from flobc.errors import UsageError
+from flobc.learning.data.loader import TABLES, DataOptions, count_groups
+from flobc.learning.task_uri import TaskUri
+from flobc.learning.tasks import shipped_names
+
+_MAX_TRAINERS = 50
+"""With more groups, each trainer gets several, unless ``--trainers`` says otherwise."""
+SERVICE_PARAMETERS = tuple(item for item in PARAMETERS.values() if not item.run_only)
+CHAIN_PARAMETERS = tuple(item for item in PARAMETERS.values() if item.is_of_chain)
+
+
+def parameter_options(parameters: Iterable[Parameter]) -> Decorator:
+    """Declare an option for each parameter. The command gets ``given: Given``, with the values that the user gave."""
+    by_name = {item.name: item for item in parameters}
+
+    def collect(**values: Any) -> Given:
+        given = {name: value for name, value in values.items() if value not in (None, ())}
+        return {name: by_name[name].read(value) if by_name[name].is_switch else value for name, value in given.items()}
+
+    return bundle("given", collect, list(by_name), *map(_declare, by_name.values()))
+
+
+def _declare(item: Parameter) -> Decorator:
+    if item.is_switch:
+        return flag("/".join(item.flags), item.description, item.name, default=None, section=item.group)
+    value_type = accept_plain(item.kind)
+    return option(item.flag, value_type, item.description, item.name, multiple=item.repeatable, section=item.group)
+
+
+def refuse_run_only() -> dict[str, str]:
+    """Return the options of ``flobc run`` that commands for services do not take, each with the reason."""
+    return {item.flag: item.run_only for item in PARAMETERS.values() if item.run_only and item.name != "rounds"}
+
+
+@dataclass(frozen=True)
+class OwnData:
+    """The values of ``--data`` and its companions."""
+
+    data: Path | None
+    label: str | None
+    partition_by: str | None
+    model: str | None
+    schema: Path | None
+
+
+_OWN = "your own data, without code"
+label_option = partial(option, "--label", NAME, "the column to predict")
+partition_by_option = partial(option, "--partition-by", NAME, "a column such as hospital; each party gets whole groups")
+own_data_options = bundle(
+    "own",
+    OwnData,
+    [item.name for item in dataclasses.fields(OwnData)],
+    option("--data", PATH, "a table, a folder with one file per party, or a folder of images", section=_OWN),
+    label_option(section=_OWN),
+    partition_by_option(section=_OWN),
+    option("--model", NAME, "mlp or linear; for images also cnn or resnet18", section=_OWN),
+    option("--schema", PATH, "how columns are encoded, from flobc data describe; beside the data", section=_OWN),
+)
+"""Gives a command ``own: OwnData``."""
+
+
+def add_own_data(given: Given, own: OwnData, what: str | None = None, *, counts_trainers: bool = True) -> Given:
+    """Return ``given`` with the parameters that ``--data`` stands for.
+
+    Args:
+        given: The parameters that the user gave as options.
+        own: The values of ``--data`` and its companions.
+        what: A task or a path of data that the user gave without an option.
+        counts_trainers: Whether data in groups sets the number of trainers.
+
+    Raises:
+        UsageError: Options contradict each other.
+        DataError: The data cannot be read.
+    """
+    data = own.data
+    if what is not None:
+        if "task" in given or data is not None:
+            raise UsageError(f"{what!r} and {'--data' if data else '--task'} both say what to train; give only one.")
+        data = find_data(what)
+        if data is None:
+            given = {**given, "task": what}
+    if data is None:
+        for name, value in dataclasses.asdict(own).items():
+            if value is not None:
+                raise UsageError(f"--{name.replace('_', '-')} needs your own data; name it with --data PATH.")
+        return given
+    for name in ("task", "data_dir"):
+        if name in given:
+            raise UsageError(f"--data already says what to train on; leave {PARAMETERS[name].flag} out.")
+    implied: dict[str, Any] = {}
+    groups = count_groups(data, DataOptions(own.label or "", own.partition_by or ""))
+    if groups:
+        implied["partition"] = "groups"
+        if counts_trainers and groups <= _MAX_TRAINERS:
+            implied["trainers"] = groups
+    return {**implied, **given, "task": str(name_task(own, data)), "data_dir": data.parent}
+
+
+def find_data(what: str) -> Path | None:
+    """Return the path if ``what`` is a file or folder of data, or None if it names a task."""
+    is_task = what.partition(":")[0] in (*shipped_names(), "flower", "data")
+    if is_task or what.endswith(".py") or ".py:" in what:
+        return None
+    path = expand_path(what)
+    if path.exists():
+        return path
+    if path.suffix in (*TABLES, ".npz") or "/" in what:
+        raise UsageError(f"There is no file or folder {path}; check the path.")
+    return None
+
+
+def name_task(own: OwnData, data: Path) -> TaskUri:
+    """Return the name of the task for the data. **Raises** UsageError if the schema is not beside it."""
+    if not data.exists():
+        near = suggest(data.name, [item.name for item in data.parent.iterdir()] if data.parent.is_dir() else [])
+        raise UsageError(f"There is no file or folder {data}{near}")
+    schema = own.schema
+    if schema is not None and schema.parent != data.parent:
+        raise UsageError(
+            f"Put the schema {schema.name} into {data.parent}, because each party looks for it beside its data."
+        )
+    chosen = {name: getattr(own, name) or "" for name in ("label", "partition_by", "model")}
+    return TaskUri(data.name, schema=schema.name if schema else "", **chosen)
+
+
+def complete(settings: RunSettings) -> RunSettings:
+    """Return the settings. If they name no data directory, add the user's default data directory."""
+    return dataclasses.replace(settings, data_directory=settings.data_directory or get_data_directory())
+
+
+def check_settings(settings: RunSettings, console: Console) -> None:
+    """Check all settings that can be checked without the data set, and warn if updates would reveal most of the data.
+
+    **Raises** UsageError.
+    """
+    # These load torch, which the commands for keys and invitations do not need.
+    from flobc.learning.pytorch.device import set_device  # noqa: PLC0415
+    from flobc.learning.tasks import get_task  # noqa: PLC0415
+    from flobc.simulation.attackers import build_attacks  # noqa: PLC0415
+
+    validate_settings(settings)
+    build_attacks(settings)
+    set_device(settings.device)
+    training = build_train_settings(get_task(settings.task).default_settings, settings.training)
+    if training.steps == 1 and not settings.params.privacy.noise:
+        console.warn(
+            "After a single step, updates reveal most examples from which they were learnt, and public models reveal "
+            "some of them. For private data, use more steps, or --dp-epsilon (docs/leakage.md)."
+        )
