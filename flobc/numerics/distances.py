@@ -22,7 +22,7 @@ from typing import Any, TypeAlias
 import numpy as np
 import numpy.typing as npt
 
-from flobc.numerics.kernels import Float64s, Int32s, Int64s, exact_kernel, kernel, row_at
+from flobc.numerics.kernels import Float64s, Int32s, Int64s, kernel, row_at
 from flobc.numerics.vectors import DISCOUNT_ONE, NORM_BITS, WEIGHT_ONE, Addresses, UpdateRows
 
 _BLOCK = 256
@@ -88,7 +88,7 @@ def _multiply_many(
         block_products += values[:, :count] @ values[:, :count].T
 
 
-@exact_kernel
+@kernel
 def _multiply_few(
     addresses: Int64s,
     discounts: Int32s,

@@ -1,136 +1,66 @@
-"""Compiled loops, called *kernels*, and how Python calls them (``docs/adr/0002-numba.md``).
+"""Loops that numba compiles, called *kernels* (``docs/adr/0002-numba.md``).
 
-**Theory of operation.** Kernels are written in Python, and numba compiles them at their first call. Importing numba and
-preparing it takes a second, but most commands only need machine code that an earlier one has already compiled. So the
-machine code is kept in a cache, and loaded without numba (``machine_code.py``).
-
-Machine code knows neither Python nor numpy. It gets only numbers: for each array, the address of its description. So a
-kernel cannot raise an error, and it cannot create an array. Its caller passes all arrays that it needs.
+Kernels check no bounds, so their callers check the arrays with ``checked``.
 """
 
 from __future__ import annotations
 
-import ctypes
-import functools
-import threading
 from collections.abc import Callable
-from contextlib import suppress
-from typing import Any, Generic, ParamSpec, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar, cast
 
+import numba
 import numpy as np
 import numpy.typing as npt
+from numba.extending import intrinsic
 
 from flobc.errors import LocalProtocolError
-from flobc.numerics.machine_code import Kind, get_path, link, write
+from flobc.numerics.kernel_cache import open_kernel_cache
 
 Int32s: TypeAlias = npt.NDArray[np.int32]
 Int64s: TypeAlias = npt.NDArray[np.int64]
 Float32s: TypeAlias = npt.NDArray[np.float32]
 Float64s: TypeAlias = npt.NDArray[np.float64]
 
-P = ParamSpec("P")
-R = TypeVar("R")
+Function = TypeVar("Function", bound=Callable[..., Any])
 Scalar = TypeVar("Scalar", bound=np.generic)
 
-_lock = threading.Lock()
 
+def kernel(function: Function) -> Function:
+    """Compile ``function`` at its first call. Other threads run Python code while it computes.
 
-class Kernel(Generic[P, R]):
-    """A compiled loop. Other threads run Python code while it is called from Python.
-
-    Arguments are contiguous arrays, numbers, and tuples of them. A kernel that Python calls returns an integer or None;
-    other kernels may call it with any arguments, and get any results.
+    Its result is the same on all processors, down to the last bit, because ``fastmath`` is off.
     """
-
-    def __init__(self, function: Callable[P, R], *, reorders: bool) -> None:
-        self._function = function
-        self._reorders = reorders
-        self._loaded: dict[tuple[Kind, ...], Callable[..., Any]] = {}
-        functools.update_wrapper(self, function)
-
-    def __call__(self, *arguments: P.args, **_: P.kwargs) -> R:
-        """Run the kernel, and compile it before if there is no machine code for arguments of these types."""
-        numbers: list[Any] = []
-        kinds = tuple([_flatten(argument, numbers) for argument in arguments])
-        run = self._loaded.get(kinds)
-        if run is None:
-            with _lock:
-                run = self._loaded[kinds] = self._loaded.get(kinds) or self._load(kinds)
-        result: R = run(*numbers)
-        return result
-
-    def _load(self, kinds: tuple[Kind, ...]) -> Callable[..., Any]:
-        """Return the machine code. If the cache cannot be written, each process compiles it again."""
-        path = get_path(self, kinds)
-        with suppress(OSError, RuntimeError):  # the file is missing, or a power failure has damaged it
-            return link(path.read_bytes(), self, kinds)
-        from flobc.numerics.compiler import compile_kernel  # noqa: PLC0415 - this takes a second
-
-        code = compile_kernel(self, kinds)
-        with suppress(OSError):
-            write(path, code)
-        return link(code, self, kinds)
-
-    @functools.cached_property
-    def _numba_type_(self) -> Any:
-        """Where numba looks for the type of an unknown object. It lets kernels call each other."""
-        from flobc.numerics.compiler import make_callable  # noqa: PLC0415 - numba itself asks for it
-
-        return make_callable(self._function, reorders=self._reorders)
+    folder = open_kernel_cache()
+    config: Any = numba.config
+    # numba reads this setting when it decorates a function. Other users of numba in this process keep their folder.
+    previous = config.CACHE_DIR
+    config.CACHE_DIR = str(folder or previous)
+    try:
+        return cast(Function, numba.njit(cache=folder is not None, nogil=True, error_model="numpy")(function))
+    finally:
+        config.CACHE_DIR = previous
 
 
-def kernel(function: Callable[P, R]) -> Kernel[P, R]:
-    """Make a kernel from ``function``. Its result is the same on all processors, down to the last bit."""
-    return Kernel(function, reorders=False)
+def _type_pointer(_context: Any, _address: Any) -> Any:
+    """Tell numba how to turn an address into a pointer, for which it has no function of its own."""
+
+    def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        return builder.inttoptr(arguments[0], context.get_value_type(signature.return_type))
+
+    return numba.types.voidptr(numba.types.int64), generate
 
 
-def exact_kernel(function: Callable[P, R]) -> Kernel[P, R]:
-    """Like ``kernel``, but the compiler may reorder additions, and so compute several sums at once.
+_to_pointer: Any = intrinsic(_type_pointer)
 
-    Use this only if floating-point numbers hold all products and sums exactly, whatever their order.
+
+@kernel
+def array_at(address: int, count: int, dtype: np.dtype[Any] | type[np.generic]) -> npt.NDArray[Any]:
+    """Return the ``count`` numbers of this type that start at ``address``.
+
+    This lets kernels use many separate arrays or bytes, which need not be copied into a matrix. The caller must keep
+    them alive (see ``UpdateRows``).
     """
-    return Kernel(function, reorders=True)
-
-
-_NUMBERS = {int: "q", np.int64: "q", float: "d", np.float64: "d", np.float32: "f"}
-"""The types of numbers that kernels accept, and the characters that numpy uses for them."""
-_HEAD = object.__basicsize__
-"""Every Python object begins with so many bytes. An array's description follows them: the address of its data, the
-number of its dimensions, and the address of its shape, with 8 bytes each (``PyArrayObject`` in numpy's C interface)."""
-
-
-def _flatten(argument: Any, numbers: list[Any]) -> Kind:
-    """Append the numbers that stand for an argument to ``numbers``, and return its kind."""
-    if isinstance(argument, np.ndarray):
-        if not argument.flags.c_contiguous:
-            raise LocalProtocolError("AGG-1", "a contiguous array", f"strides {argument.strides}")
-        numbers.append(id(argument) + _HEAD)  # asking numpy for the address of the data would take longer
-        return argument.dtype.char, argument.ndim
-    if isinstance(argument, tuple):
-        return type(argument), tuple([_flatten(part, numbers) for part in argument])
-    numbers.append(argument)
-    return _NUMBERS[type(argument)]
-
-
-class _ArrayReader:
-    """The function ``array_at``, which only kernels can call."""
-
-    def __call__(self, address: int, count: int, dtype: npt.DTypeLike) -> npt.NDArray[Any]:
-        """Return the ``count`` numbers of this type that start at ``address``.
-
-        This lets kernels use many separate arrays or bytes, which need not be copied into a matrix. The caller must
-        keep them alive (see ``UpdateRows``).
-        """
-        raise NotImplementedError("only kernels can call array_at")
-
-    @functools.cached_property
-    def _numba_type_(self) -> Any:
-        from flobc.numerics.compiler import make_callable, read_array  # noqa: PLC0415 - numba itself asks for it
-
-        return make_callable(read_array)
-
-
-array_at = _ArrayReader()
+    return numba.carray(_to_pointer(address), (count,), dtype)  # type: ignore[attr-defined]
 
 
 @kernel
@@ -141,32 +71,13 @@ def row_at(address: int, first: int, count: int) -> Float32s:
 
 @kernel
 def view_part(array: npt.NDArray[Any], first: int, count: int) -> npt.NDArray[Any]:
-    """Return ``array[first : first + count]``, which must be within the array, unless the array is empty.
-
-    A slice would check its bounds. For 256 numbers, that takes as long as computing with them.
-    """
-    return array_at(np.int64(array.ctypes.data) + array.itemsize * first, count if len(array) else 0, array.dtype)  # type: ignore[arg-type]
+    """Return ``count`` numbers of ``array`` from index ``first`` on. The part of an empty array is empty."""
+    return array[first : first + count]
 
 
-_new_bytes = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_char_p, ctypes.c_ssize_t)(
-    ("PyBytes_FromStringAndSize", ctypes.pythonapi)
-)
-_find_bytes = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.py_object)(("PyBytes_AsString", ctypes.pythonapi))
-
-
-def allocate_bytes(size_bytes: int) -> bytes:
-    """Return uninitialised bytes. A kernel must fill all of them before any other code sees them.
-
-    Python's C interface allows this for new bytes. It saves a copy, during which no other thread could run.
-    """
-    data: bytes = _new_bytes(None, size_bytes)
-    return data
-
-
-def get_address(data: bytes) -> int:
-    """Return the address of the first byte, for ``array_at``. It is a multiple of 8."""
-    address: int = _find_bytes(data)
-    return address
+def get_address(data: bytes | bytearray) -> int:
+    """Return the address of the first byte, for ``array_at``."""
+    return np.frombuffer(data, np.uint8).ctypes.data
 
 
 def read_only(array: npt.NDArray[Scalar]) -> npt.NDArray[Scalar]:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from flobc.numerics.kernels import Float32s, Float64s, Int64s, checked, exact_kernel, kernel, row_at
+from flobc.numerics.kernels import Float32s, Float64s, Int64s, checked, kernel, row_at
 from flobc.numerics.vectors import LARGEST, SMALLEST, Addresses, Target, UpdateRows, find_units
 
 # Number of coordinates that are summed at a time. Their working memory (20 KiB) fits into the first-level cache.
@@ -95,7 +95,7 @@ def _add_weighted_mean(addresses: Int64s, scales: tuple[Float64s, Float64s, int]
             add_step(target, start + j, np.floor(sums[j] * _WEIGHT_UNIT), units[j])
 
 
-@exact_kernel
+@kernel
 def _add_rows(
     addresses: Int64s, scales: tuple[Float64s, Float64s, int], start: int, factors: Float32s, sums: Float64s
 ) -> None:

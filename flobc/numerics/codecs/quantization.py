@@ -16,7 +16,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import LocalProtocolError, PayloadFault, UsageError
-from flobc.numerics.kernels import Float32s, Int64s, allocate_bytes, array_at, get_address, kernel, view_part
+from flobc.numerics.kernels import Float32s, Int64s, array_at, get_address, kernel, view_part
 from flobc.numerics.vectors import MAX_NORM, NO_MODEL, NO_SUM, NORM_BITS, NOTHING, SMALLEST, Sum, find_fault
 
 Squares: TypeAlias = npt.NDArray[np.uint64]
@@ -108,14 +108,14 @@ class BlockCodec:
 
         **Raises** PayloadFault: ``non_finite`` or ``out_of_range``.
         """
-        chunks = [allocate_bytes(self.count_bytes(stop - start)) for start, stop in ranges]
+        chunks = [bytearray(self.count_bytes(stop - start)) for start, stop in ranges]
         located = self._locate(chunks, ranges, (*wanted, decoded.out, decoded.model))
         bad = _encode_chunks(wanted, located, decoded, squares, np.empty(self.block, np.float32))
         if bad >= 0:
             fault = find_fault(wanted.cut(*ranges[bad]).compute())
             assert fault is not None
             raise fault
-        return chunks
+        return [bytes(chunk) for chunk in chunks]
 
     def decode(self, chunks: Sequence[bytes], ranges: Ranges, decoded: Sum, squares: Squares) -> None:
         """Decode the start of each chunk, whose length the caller has checked, and add it to its range of ``decoded``.
@@ -132,7 +132,7 @@ class BlockCodec:
                 f"the exponent must be 0 or from {MIN_EXPONENT} to {LARGEST_EXPONENT}",
             )
 
-    def _locate(self, chunks: Sequence[bytes], ranges: Ranges, vectors: Sequence[Float32s]) -> _Chunks:
+    def _locate(self, chunks: Sequence[bytes | bytearray], ranges: Ranges, vectors: Sequence[Float32s]) -> _Chunks:
         """Return where kernels find the chunks.
 
         **Raises** LocalProtocolError if a range exceeds its chunk or one of the ``vectors``. Kernels check no bounds.

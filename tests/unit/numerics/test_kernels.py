@@ -1,70 +1,62 @@
-"""Kernels: compiled once, then loaded without the compiler."""
+"""Kernels are compiled once, and a damaged cache never changes a result."""
 
 from __future__ import annotations
 
 import os
+import struct
 import subprocess
 import sys
 from pathlib import Path
 
-import numpy as np
 import pytest
 
-from flobc.errors import LocalProtocolError
-from flobc.numerics.kernels import Float32s, kernel
+pytestmark = pytest.mark.slow
 
-SUM = """
-import sys
-import numpy as np
-from flobc.numerics.vectors import Layout, build_candidate
-ones = np.ones(5, np.float32)
-print(build_candidate(ones, ones, Layout.uniform(5), shift=1).tolist(), "numba" in sys.modules)
+CONSTANT = 1234.5678
+PROGRAM = f"""
+import numba
+from flobc.numerics.kernels import kernel
+
+@kernel
+def shift(value):
+    return value + {CONSTANT}
+
+print(shift(0.0), "loaded" if shift.stats.cache_hits else "compiled", numba.config.CACHE_DIR)
 """
+COMPILED = [str(CONSTANT), "compiled"]
+LOADED = [str(CONSTANT), "loaded"]
 
 
-def run_sum(cache: Path) -> tuple[str, bool]:
-    """Return the result of a kernel in a new process, and whether the process loaded the compiler."""
-    environment = {**os.environ, "XDG_CACHE_HOME": str(cache)}
-    done = subprocess.run([sys.executable, "-c", SUM], env=environment, check=True, capture_output=True, text=True)
-    result, _, compiled = done.stdout.strip().rpartition(" ")
-    return result, compiled == "True"
+def run_kernel(folder: Path) -> subprocess.CompletedProcess[str]:
+    """Call a kernel in a new process, whose cache is ``folder / "cache"``."""
+    program = folder / "program.py"
+    if not program.exists():
+        program.write_text(PROGRAM)
+    environment = {**os.environ, "XDG_CACHE_HOME": str(folder / "cache"), "NUMBA_CACHE_DIR": ""}
+    return subprocess.run([sys.executable, program], env=environment, check=True, capture_output=True, text=True)
 
 
-def test_a_second_process_needs_no_compiler(tmp_path: Path) -> None:
-    result = str([1.5] * 5)
-    assert run_sum(tmp_path) == (result, True)
-    assert run_sum(tmp_path) == (result, False)
-    (code,) = tmp_path.rglob("*.o")
-    for damage in (code.read_bytes()[:500], b""):  # as after a power failure
-        code.write_bytes(damage)
-        assert run_sum(tmp_path) == (result, True)
-        assert run_sum(tmp_path) == (result, False)
+def test_a_changed_constant_in_the_cache_is_not_used(tmp_path: Path) -> None:
+    assert run_kernel(tmp_path).stdout.split() == COMPILED
+    (code,) = tmp_path.rglob("*.nbc")
+    constant = struct.pack("d", CONSTANT)
+    assert constant in code.read_bytes()
+    code.write_bytes(code.read_bytes().replace(constant, struct.pack("d", 7.0)))
+    assert run_kernel(tmp_path).stdout.split() == COMPILED
+    assert run_kernel(tmp_path).stdout.split() == LOADED
 
 
-def test_works_without_a_cache(tmp_path: Path) -> None:
-    (tmp_path / "file").touch()
-    assert run_sum(tmp_path / "file") == (str([1.5] * 5), True)
+@pytest.mark.parametrize("pattern", ["*.nbi", "checksums.json"])
+def test_a_truncated_file_is_replaced(tmp_path: Path, pattern: str) -> None:
+    run_kernel(tmp_path)
+    (path,) = tmp_path.rglob(pattern)
+    path.write_bytes(path.read_bytes()[:30])
+    assert run_kernel(tmp_path).stdout.split() == COMPILED
 
 
-@kernel
-def _double(values: Float32s) -> None:
-    for place in range(len(values)):
-        values[place] *= 2
-
-
-@kernel
-def _copy(values: Float32s) -> int:
-    return len(values.copy())
-
-
-def test_rejects_arrays_with_gaps() -> None:
-    values = np.ones((4, 2), np.float32)
-    with pytest.raises(LocalProtocolError, match="contiguous"):
-        _double(values[:, 0])
-    _double(values[1])
-    assert values.tolist() == [[1, 1], [2, 2], [1, 1], [1, 1]]
-
-
-def test_a_kernel_creates_no_array() -> None:
-    with pytest.raises(AssertionError, match="_copy creates arrays"):
-        _copy(np.ones(3, np.float32))
+def test_without_a_writable_cache_there_is_a_warning_and_no_file(tmp_path: Path) -> None:
+    (tmp_path / "cache").touch()
+    done = run_kernel(tmp_path)
+    assert done.stdout.split() == COMPILED
+    assert "set XDG_CACHE_HOME to a writable folder" in done.stderr
+    assert not list(tmp_path.rglob("*.nbc"))

@@ -1,0 +1,82 @@
+"""The folder in which numba keeps compiled kernels, with two checks that numba lacks.
+
+numba runs whatever machine code it finds, so a damaged file can give wrong numbers without an error. It also keeps a
+kernel's code after a kernel that it calls has changed in another module. So the folder has a list of checksums, and its
+name depends on the source code of this whole package.
+"""
+
+from __future__ import annotations
+
+import atexit
+import functools
+import hashlib
+import json
+import logging
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+from flobc.cache_directory import get_cache
+
+_CODE_SUFFIX = ".nbc"
+_INDEX_SUFFIX = ".nbi"
+_CHECKSUMS = "checksums.json"
+
+logger = logging.getLogger(__name__)
+
+
+@functools.cache
+def open_kernel_cache() -> Path | None:
+    """Return the folder after checking its files, or None if it cannot be written."""
+    sources = b"".join(path.read_bytes() for path in sorted(Path(__file__).parent.rglob("*.py")))
+    try:
+        folder = get_cache() / "kernels" / hashlib.sha256(sources).hexdigest()[:16]
+        folder.mkdir(parents=True, exist_ok=True)
+        _check_files(folder)
+    except (OSError, RuntimeError) as error:  # RuntimeError: the user has no home directory
+        logger.warning(
+            "Compiled code cannot be cached (%s), so each start takes longer; set XDG_CACHE_HOME to a writable folder.",
+            error,
+        )
+        return None
+    atexit.register(_check_at_exit, folder)
+    return folder
+
+
+def _check_at_exit(folder: Path) -> None:
+    """Record the checksums of what this process has compiled. If that fails, the next process does it."""
+    with suppress(OSError):
+        _check_files(folder)
+
+
+def _check_files(folder: Path) -> None:
+    """Empty the cache if a file differs from its checksum, and record the checksums of new files."""
+    actual = _compute_checksums(folder)
+    try:
+        recorded = json.loads((folder / _CHECKSUMS).read_bytes())
+    except (FileNotFoundError, ValueError):
+        recorded = None
+    if recorded is None or _has_changed(recorded, actual):
+        for name in actual:
+            (folder / name).unlink(missing_ok=True)
+        actual = {}
+    # Other processes may read the list meanwhile, so it is replaced in one step.
+    with tempfile.NamedTemporaryFile("w", dir=folder, delete=False) as file:
+        json.dump(actual, file)
+    Path(file.name).replace(folder / _CHECKSUMS)
+
+
+def _compute_checksums(folder: Path) -> dict[str, str]:
+    checksums = {}
+    for path in folder.glob("*/*"):
+        if path.suffix in (_CODE_SUFFIX, _INDEX_SUFFIX):
+            with suppress(FileNotFoundError):  # another process empties the cache
+                checksums[str(path.relative_to(folder))] = hashlib.sha256(path.read_bytes()).hexdigest()
+    return checksums
+
+
+def _has_changed(recorded: dict[str, str], actual: dict[str, str]) -> bool:
+    # A kernel has one index, NAME.nbi, which numba rewrites whenever it adds a file NAME.NUMBER.nbc.
+    added = [name for name in actual if name not in recorded and name.endswith(_CODE_SUFFIX)]
+    rewritten = {name.rsplit(".", 2)[0] + _INDEX_SUFFIX for name in added}
+    return any(checksum != recorded.get(name, checksum) for name, checksum in actual.items() if name not in rewritten)
