@@ -4,8 +4,7 @@ For a small model, function calls take more time than arithmetic. One pass for e
 pass for one model. Torch's ``vmap`` applies the module's operations to a stack of weights.
 
 Some models cannot be computed like this, for instance because they draw random numbers or branch on values. A trial run
-detects these models, and their copies are computed one by one. Perceptrons have a faster path of their own with
-bit-identical results (:mod:`~flobc.learning.pytorch.perceptrons`).
+detects these models, and their copies are computed one by one.
 """
 
 from __future__ import annotations
@@ -21,10 +20,9 @@ import torch
 from torch import Tensor, nn
 from torch.func import functional_call, vmap
 
-from flobc.learning.objectives import OBJECTIVES, Objective, fits_stack
+from flobc.learning.objectives import Objective, fits_stack
 from flobc.learning.pytorch.batches import Batch, iterate_orders, load_batch, split_for_evaluation
 from flobc.learning.pytorch.determinism import build_generator
-from flobc.learning.pytorch.perceptrons import recognise
 from flobc.learning.pytorch.training import Optimizer, build_optimizer
 from flobc.learning.task import Evaluation, Examples, ModelInfo, TrainResult, TrainSettings, Vector
 
@@ -61,7 +59,6 @@ class BatchedModel:
     ) -> None:
         self._module = module.to(device)
         self._info = info
-        self._perceptrons = recognise(self._module, info) if device.type == "cpu" else None
         self._device = device
         self._input_shape = input_shape
 
@@ -122,13 +119,6 @@ class BatchedModel:
 
     def evaluate(self, stack: Tensor, features: Tensor, labels: Tensor, objective: Objective) -> Tensor:
         """Return mean loss and share of correct answers of each model on one shared batch: (M, 2)."""
-        by_hand = self._perceptrons
-        if by_hand is not None and objective.evaluate_stack is not None and by_hand.fits(features, labels, 1):
-            scores = []
-            for part in by_hand.split(stack, len(features)):
-                losses, right = objective.evaluate_stack(by_hand.score(self.split(part), features), labels)
-                scores.append(torch.stack([losses.double(), right], dim=1))
-            return torch.cat(scores)
         self._module.eval()
         outputs = vmap(lambda weights: functional_call(self._module, weights, (features,)))(self.split(stack))
         if objective.evaluate_stack is not None and fits_stack(outputs, labels):
@@ -146,10 +136,6 @@ class BatchedModel:
 
         **Shapes**: features (M, B, ...), labels (M, B, ...), each of ``weights`` and ``tensors`` (M, ...).
         """
-        if self._computes_by_hand(features, labels, loss):
-            assert self._perceptrons is not None
-            with torch.no_grad():
-                return self._perceptrons.compute_gradients(weights, features, labels, tensors)
         self._module.train()
         weights = {name: tensor.detach().requires_grad_() for name, tensor in weights.items()}
 
@@ -161,16 +147,6 @@ class BatchedModel:
         for name, gradient in zip(weights, gradients, strict=True):
             tensors[name].copy_(gradient)
         return losses.detach()
-
-    def _computes_by_hand(self, features: Tensor, labels: Tensor, loss: Loss) -> bool:
-        """Return whether the fast path for perceptrons applies. It requires cross entropy and no negative labels."""
-        by_hand = self._perceptrons
-        return (
-            by_hand is not None
-            and loss is OBJECTIVES["cross_entropy"].loss
-            and by_hand.fits(features, labels, 2)
-            and bool(labels.min() >= 0)
-        )
 
     def can_train(self, vector: Vector, examples: Examples, loss: Loss) -> bool:
         """Return whether one pass over two models gives the same results as two separate passes.
