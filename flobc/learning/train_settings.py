@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import cos, pi
 from typing import Literal, get_args
 
 from flobc.errors import UsageError
-from flobc.protocol.copying import replace
 from flobc.protocol.parameter_fields import convert_parameters, declare, validate_parameters
 
 OptimizerName = Literal["sgd", "adam", "adamw"]

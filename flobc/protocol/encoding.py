@@ -30,14 +30,13 @@ import functools
 import hashlib
 import itertools
 import operator
+import struct
 import types
 import typing
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from typing import Annotated, Any, Literal, TypeVar
 
 from flobc.errors import LocalProtocolError, RemoteProtocolError
-from flobc.protocol.copying import build_creator
-from flobc.protocol.packing import Packed, PackedFields
 
 T = TypeVar("T")
 
@@ -103,6 +102,63 @@ class _Reader:
 
 
 @dataclasses.dataclass(frozen=True)
+class _Packed:
+    """How one field is packed.
+
+    - ``code``: its ``struct`` code.
+    - ``length``: the length in bytes, if it is a byte string.
+    - ``members``: the members by their number, if it is an enumeration.
+    """
+
+    code: str
+    length: int | None = None
+    members: Mapping[int, Any] | None = None
+
+
+class _PackedFields:
+    """Two or more adjacent fields of fixed width, which one ``struct`` call writes or reads.
+
+    Most of a log consists of such fields, and a call for each would take most of the time of reading it. This class
+    reports no errors. If a value does not fit, the caller goes field by field, which raises an error that names it.
+    """
+
+    def __init__(self, members: Sequence[tuple[str, _Packed]]) -> None:
+        names, fields = zip(*members, strict=True)
+        self._struct = struct.Struct(">" + "".join(field.code for field in fields))
+        self._get = operator.attrgetter(*names)
+        # struct silently pads or truncates byte strings and does not know enumerations, so both are checked here
+        self._lengths = [(index, field.length) for index, field in enumerate(fields) if field.length is not None]
+        self._members = [(index, field.members) for index, field in enumerate(fields) if field.members is not None]
+        self.size = self._struct.size
+
+    def pack(self, value: Any) -> bytes | None:
+        """Return the bytes of ``value``'s fields, or None if one of them does not fit."""
+        values = self._get(value)
+        try:
+            for index, length in self._lengths:  # a plain loop, because this runs several times per vote
+                if len(values[index]) != length:
+                    return None
+            return self._struct.pack(*values)
+        except (struct.error, TypeError):
+            return None
+
+    def unpack(self, data: bytes, offset: int) -> Sequence[Any] | None:
+        """Return the fields that start at ``offset``. Return None if bytes are missing or an enum code is unknown."""
+        if offset + self.size > len(data):
+            return None
+        unpacked = self._struct.unpack_from(data, offset)
+        if not self._members:
+            return unpacked
+        values = list(unpacked)
+        for index, members in self._members:
+            member = members.get(values[index])
+            if member is None:
+                return None
+            values[index] = member
+        return values
+
+
+@dataclasses.dataclass(frozen=True)
 class _Form:
     """The functions that write and read values of one annotation. ``minimum`` is the smallest size of a value in bytes.
 
@@ -112,7 +168,7 @@ class _Form:
     write: Callable[[list[bytes], Any], None]
     read: Callable[[_Reader], Any]
     minimum: int
-    packed: Packed | None = None
+    packed: _Packed | None = None
 
 
 _INTEGER_CODES = {1: "B", 2: "H", 4: "I", 8: "Q"}
@@ -132,7 +188,7 @@ def _integer(width: _Width) -> _Form:
             raise LocalProtocolError("WIRE-1", f"a {kind} {8 * size}-bit integer", repr(value)) from error
 
     code = _INTEGER_CODES.get(size)
-    packed = Packed(code.lower() if signed else code) if code is not None else None
+    packed = _Packed(code.lower() if signed else code) if code is not None else None
     return _Form(write, lambda reader: int.from_bytes(reader.take(size), "big", signed=signed), size, packed)
 
 
@@ -142,7 +198,7 @@ def _fixed(size: int) -> _Form:
             raise LocalProtocolError("WIRE-1", f"{size} bytes", f"{len(value)} bytes")
         out.append(bytes(value))
 
-    return _Form(write, lambda reader: reader.take(size), size, Packed(f"{size}s", length=size))
+    return _Form(write, lambda reader: reader.take(size), size, _Packed(f"{size}s", length=size))
 
 
 def _write_bool(out: list[bytes], value: bool) -> None:
@@ -203,7 +259,7 @@ def _enumeration(cls: type[enum.IntEnum]) -> _Form:
     def write(out: list[bytes], value: enum.IntEnum) -> None:
         out.append(int(value).to_bytes(1, "big"))
 
-    return _Form(write, read, 1, Packed("B", members={int(member): member for member in cls}))
+    return _Form(write, read, 1, _Packed("B", members={int(member): member for member in cls}))
 
 
 def _sequence(item: _Form) -> _Form:
@@ -282,13 +338,12 @@ def _build_record_form(cls: type[Any], skip_last: bool) -> _Form:
     if skip_last:
         names = names[:-1]
     fields = [(name, _form(hints[name])) for name in names]
-    parts: list[tuple[list[tuple[str, _Form]], PackedFields | None]] = []
+    parts: list[tuple[list[tuple[str, _Form]], _PackedFields | None]] = []
     for is_fixed, group in itertools.groupby(fields, lambda item: item[1].packed is not None):
         members = list(group)
         packed = [(name, form.packed) for name, form in members if form.packed is not None]
-        parts.append((members, PackedFields(packed) if is_fixed and len(members) > 1 else None))
+        parts.append((members, _PackedFields(packed) if is_fixed and len(members) > 1 else None))
 
-    create = build_creator(cls)
     is_covered = issubclass(cls, Signable) and not skip_last
     last_name, last = fields[-1] if fields else ("", _TEXT)
 
@@ -316,7 +371,7 @@ def _build_record_form(cls: type[Any], skip_last: bool) -> _Form:
             else:
                 for _, form in members:
                     values.append(form.read(reader))
-        made = create(values)
+        made = cls(*values)
         if is_covered:  # these bytes are the only encoding of the message, so it need not be encoded again
             made.__dict__["covered"] = reader.data[start : reader.offset - last.minimum]
         return made

@@ -27,7 +27,7 @@ from __future__ import annotations
 import enum
 import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from flobc.errors import RemoteProtocolError
@@ -40,7 +40,6 @@ from flobc.protocol.consensus.round_closing import close_if_due
 from flobc.protocol.consensus.scoring_phase import apply_assessment, apply_scoring_timeout
 from flobc.protocol.consensus.state import ChainState, ClosedRound
 from flobc.protocol.consensus.voting import apply_vote_batch
-from flobc.protocol.copying import replace
 from flobc.protocol.messages import (
     Assessment,
     Evidence,

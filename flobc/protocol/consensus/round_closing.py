@@ -18,6 +18,7 @@ lie, they cannot move a median outside the range of the honest votes.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 from flobc.protocol.blocks import (
     NO_DIGEST,
@@ -43,7 +44,6 @@ from flobc.protocol.consensus.state import (
     is_decided,
 )
 from flobc.protocol.consensus.update_weights import clip, weigh
-from flobc.protocol.copying import replace
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.individual_scoring import compute_tolerance

@@ -18,6 +18,7 @@ from __future__ import annotations
 import dataclasses
 import functools
 import hashlib
+from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.blocks import (
@@ -32,7 +33,6 @@ from flobc.protocol.blocks import (
     compute_evidence_root,
     compute_header_digest,
 )
-from flobc.protocol.copying import replace
 from flobc.protocol.encoding import I32, I64, U16, U32, U64, Digest, Key, compute_digest, decode, tagged
 from flobc.protocol.genesis import Genesis, Parent, get_chain_id, get_quorum, validate_genesis
 from flobc.protocol.joint_scoring import LossHistory

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from flobc.protocol.blocks import FACTOR_ONE, Body, Decision, Reason
 from flobc.protocol.consensus.state import ChainState, get_active_trainers
-from flobc.protocol.copying import replace
 from flobc.protocol.parameter_fields import PPM, compute_lower_median
 from flobc.protocol.trust import Standing, compute_weights
 from flobc.protocol.trust_policies import effective_trust

@@ -12,6 +12,8 @@ payloads.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.consensus.state import (
     MAX_UPDATES,
@@ -22,7 +24,6 @@ from flobc.protocol.consensus.state import (
     VoteEntry,
     build_identity_key,
 )
-from flobc.protocol.copying import replace
 from flobc.protocol.genesis import SCORE_ONE, Genesis
 from flobc.protocol.messages import BaseReport, Fault, UpdateHeader, Vote, VoteBatch, compute_update_id, verify_header
 from flobc.protocol.parameter_fields import count_keys_bytes

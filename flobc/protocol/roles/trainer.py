@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.voting import is_base_open
-from flobc.protocol.copying import replace
 from flobc.protocol.messages import Join, UpdateHeader
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.duties import Duty, Publish, Train

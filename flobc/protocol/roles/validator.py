@@ -13,7 +13,7 @@ stores each seal durably before it publishes it, and ``build_role`` reads it bac
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import islice, zip_longest
 
 from flobc.errors import RemoteProtocolError, UsageError
@@ -30,7 +30,6 @@ from flobc.protocol.consensus.state import (
     is_decided,
 )
 from flobc.protocol.consensus.voting import is_base_open, is_well_formed
-from flobc.protocol.copying import replace
 from flobc.protocol.genesis import SCORE_ONE, Genesis, get_chain_id
 from flobc.protocol.messages import (
     Assessment,
