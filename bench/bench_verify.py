@@ -103,7 +103,7 @@ def measure(checkouts: dict[str, Path], folder: Path, options: argparse.Namespac
 
 
 def measure_stages(chain: Path) -> Report:
-    """Verify a chain in this process alone. Return the CPU seconds of the process and of its stages."""
+    """Verify a chain in this process. Return the CPU seconds of the process and of its stages."""
     start_s = time.process_time()
     watch = Stopwatch(STAGES)
     keep_freed_memory()

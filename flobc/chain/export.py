@@ -113,15 +113,6 @@ class ExportReader(ChainReader):
                 f"block is {self.height}; export the chain again."
             )
 
-    def copy(self) -> ChainReader | None:
-        """See ``ChainReader``. Both processes need their own file, because they read it at different places."""
-        if self._file is not None:
-            return None
-        copy = ExportReader(self.name)
-        copy.keys = self.keys
-        copy.secrets = self.secrets
-        return copy
-
     def _index(self) -> frozenset[str]:
         entries = self._zip.infolist()
         names = frozenset(entry.filename for entry in entries)

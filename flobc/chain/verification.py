@@ -20,9 +20,7 @@ from dataclasses import dataclass
 from flobc.chain.block_checks import require_body, require_same, require_template
 from flobc.chain.model_replay import ModelReplay, damage_breaks, load_model
 from flobc.chain.privacy_budget import compute_spending, read_spending
-from flobc.chain.replay_queue import ReplayQueue, count_helpers
-from flobc.chain.signatures import start_checker
-from flobc.errors import DataError, FlobcError, VerificationError
+from flobc.errors import DataError, VerificationError
 from flobc.learning.task import Vector
 from flobc.node.aggregation import UpdateEngine, find_result_defect, get_used
 from flobc.ports.peers import ChainReader
@@ -146,8 +144,6 @@ class Verification:
 
     ``gaps`` has more about each skipped model, by height. ``state`` is the newest state that the log gives.
     ``base`` has the model and the moments to start from, if the archive continues one that was verified just before.
-    With ``apart``, other processes check signatures and recompute models if that saves time. No other thread may run
-    Python code then, and ``close`` must be called at the end.
     """
 
     def __init__(
@@ -156,7 +152,6 @@ class Verification:
         full: bool,
         progress: Progress | None = None,
         base: Mapping[bytes, Vector] | None = None,
-        apart: bool = False,
     ) -> None:
         self._archive = archive
         self._progress = progress
@@ -167,9 +162,7 @@ class Verification:
             self._light.jump(before.header, before.certificate)
         self._engine = UpdateEngine(archive.genesis)
         self._base_height = 0
-        helpers = count_helpers(archive.height - archive.first) if apart else 0
-        self._replay = self._begin_replay(base, apart=helpers > 0) if full else None
-        self._signatures = start_checker(archive) if helpers > int(full) else None  # models get the first spare core
+        self._replay = self._begin_replay(base) if full else None
         self._parent = before.header
         self._checked: tuple[bytes, ...] = ()
         self._stored: Block | None = None
@@ -185,39 +178,25 @@ class Verification:
     @property
     def vectors(self) -> dict[bytes, Vector]:
         """The model and the moments of the newest block by digest, if they were recomputed."""
-        return {} if self._replay is None else self._replay.get_vectors()
+        return {} if self._replay is None else self._replay.vectors
 
-    def close(self) -> None:
-        """End the other processes, if there are any."""
-        for helper in (self._signatures, self._replay):
-            if helper is not None:
-                helper.close()
-
-    def _begin_replay(self, base: Mapping[bytes, Vector] | None, apart: bool) -> ReplayQueue:
+    def _begin_replay(self, base: Mapping[bytes, Vector] | None) -> ModelReplay:
         """Return what recomputes the models after the genesis, or after the block of a later checkpoint."""
-        archive = self._archive
         start = self._archive.checkpoint
-        copy = archive.copy() if apart else None
         if start is None or (start.height == 1 and not base):
-            replay = ModelReplay(copy or archive)
-        else:
-            self._base_height = start.height
-            replay = ModelReplay(copy or archive, start.block.header)
-            replay.vectors = dict(base or {})
-        return ReplayQueue(replay, apart=copy is not None)
+            return ModelReplay(self._archive)
+        self._base_height = start.height
+        replay = ModelReplay(self._archive, start.block.header)
+        replay.vectors = dict(base or {})
+        return replay
 
     def run(self) -> VerifyReport:
         """Check everything. **Raises** like ``verify_chain``."""
         self._require_chain_id()
         self._check_stored_vectors(0, (self._archive.genesis.initial_model,))
-        try:
-            self._fold_log()
-            if self.state.height < self._archive.height:
-                self._check_unlogged()
-        except FlobcError:
-            self._note_models(wait=True)  # if a model of an earlier block is wrong, report that error
-            raise
-        self._note_models(wait=True)
+        self._fold_log()
+        if self.state.height < self._archive.height:
+            self._check_unlogged()
         head = self.state.head.header if self._unstored else self._light.head
         return VerifyReport(
             chain=self.state.chain,
@@ -280,10 +259,7 @@ class Verification:
 
     def _read_records(self) -> Iterator[bytes]:
         try:
-            for data in self._archive.records():
-                if self._signatures is not None:
-                    self._signatures.take_next()
-                yield data
+            yield from self._archive.records()
         except DataError as error:  # unlike ``damage_breaks``, this reads the height after the error
             raise VerificationError(self.state.height + 1, "CHAIN-11", str(error)) from error
 
@@ -354,29 +330,22 @@ class Verification:
         if defect is not None:
             raise VerificationError(block.height, *defect)
         self._parent = block.header
-        is_replayed = self._replay is not None and block.height > self._base_height
-        if self._replay is not None and is_replayed:
-            self._replay.add(block)
-            self._note_models(wait=False)
+        if self._replay is not None and block.height > self._base_height:
+            self._recompute_model(self._replay, block)
         self._check_stored_vectors(block.height, block.header.vectors)
-        if not is_replayed:
-            self._show(block.height)
-
-    def _show(self, height: int) -> None:
         if self._progress is not None:
-            self._progress(height, max(height, self._archive.height))
+            self._progress(block.height, max(block.height, self._archive.height))
 
-    def _note_models(self, *, wait: bool) -> None:
-        """Note which models were recomputed. **Raises** VerificationError for the first one that is wrong."""
-        for block, outcome in () if self._replay is None else self._replay.take(wait=wait):
-            if outcome.missing is None:
-                self._recomputed.append(block.height)
-            else:
-                self._certificate_only.append(block.height)
-                self.missing = self.missing or outcome.missing
-                used = tuple((header.trainer, header.base_height) for _, header in get_used(block.body))
-                self.gaps[block.height] = Gap(outcome.lacks_base, used)
-            self._show(block.height)
+    def _recompute_model(self, replay: ModelReplay, block: Block) -> None:
+        """Recompute a block's model, or note what is missing for that. **Raises** VerificationError if it is wrong."""
+        missing = replay.advance(block)
+        if missing is None:
+            self._recomputed.append(block.height)
+            return
+        self._certificate_only.append(block.height)
+        self.missing = self.missing or missing
+        used = tuple((header.trainer, header.base_height) for _, header in get_used(block.body))
+        self.gaps[block.height] = Gap(replay.lacks_base, used)
 
     def _check_stored_vectors(self, height: int, digests: tuple[bytes, ...]) -> None:
         for digest in digests:

@@ -91,9 +91,8 @@ class _JoinedSegments:
             self._check_joint(self._newest, archive)
         top = self._reach
         base = self._vectors if archive.first == top else None
-        with closing(Verification(archive, self._full, self._progress, base, apart=True)) as verification:
-            report = verification.run()
-            vectors = verification.vectors
+        verification = Verification(archive, self._full, self._progress, base)
+        report = verification.run()
         self._add(report)
         self._missing = self._missing or verification.missing
         self._gaps |= verification.gaps
@@ -105,7 +104,7 @@ class _JoinedSegments:
         self._top = report
         self._reach = reach
         self._state = verification.state
-        self._vectors = vectors
+        self._vectors = verification.vectors
         return True
 
     def _begin(self, archive: ChainReader) -> None:

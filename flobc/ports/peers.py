@@ -85,10 +85,6 @@ class ChainReader:
         """The height of the oldest block that is surely stored."""
         return 1 if self.checkpoint is None else self.checkpoint.height
 
-    def copy(self) -> ChainReader | None:
-        """Return an archive of the same chain for another process, or None if only one process can read it."""
-        return None
-
     def begin(self) -> ChainState:
         """Return the state of the chain before the first of ``records``.
 

@@ -11,7 +11,6 @@ Curve25519. Thormarker (2021) proves that one key pair may be used for both.
 from __future__ import annotations
 
 import hmac
-from collections.abc import Iterable
 from functools import lru_cache
 
 from nacl.bindings import (
@@ -41,10 +40,10 @@ SIGNATURE_BYTES: int = crypto_sign_BYTES
 _RULE = "WIRE-13"
 
 # Roles that share a process verify the same small records repeatedly. A cache hit costs 1 % of a verification.
-# There are two caches: one for signatures verified here, and one for other valid ones. Longer messages are not cached,
+# There are two caches: one for signatures verified here, and one for those made here. Longer messages are not cached,
 # so each cache takes at most 4096 * (4096 + 96) bytes, 17 MB.
 _CACHE_ENTRIES = 4096
-CACHED_MESSAGE_BYTES = 4096
+_CACHED_MESSAGE_BYTES = 4096
 
 
 class Identity:
@@ -70,7 +69,7 @@ class Identity:
     def sign(self, message: bytes) -> bytes:
         """Return the 64-byte signature of the message."""
         signature = crypto_sign(message, self._secret)[:SIGNATURE_BYTES]
-        if len(message) <= CACHED_MESSAGE_BYTES:
+        if len(message) <= _CACHED_MESSAGE_BYTES:
             # The secret contains the seed and then its public key. Use this key, because self.public_key may differ.
             _known_valid.add((self._secret[SEED_BYTES:], message, signature))
         return signature
@@ -138,18 +137,9 @@ def verify_signature(key: PublicKey, message: bytes, signature: bytes) -> bool:
 
     A malformed key or signature gives False, not an error.
     """
-    if len(message) > CACHED_MESSAGE_BYTES:
+    if len(message) > _CACHED_MESSAGE_BYTES:
         return _verify(key, message, signature)
     return _known_valid.holds((key, message, signature)) or _verify_cached(key, message, signature)
-
-
-def remember_valid(signatures: Iterable[ValidSignature]) -> None:
-    """Let ``verify_signature`` accept these signatures without a check, as long as they stay in its cache.
-
-    Pass only signatures that ``verify_signature`` has accepted in a copy of this process.
-    """
-    for each in signatures:
-        _known_valid.add(each)
 
 
 def short_id(key: PublicKey) -> str:
@@ -171,7 +161,7 @@ _verify_cached = lru_cache(maxsize=_CACHE_ENTRIES)(_verify)
 
 
 class _KnownValid:
-    """Cache of signatures that need no verification, because this process made them or a copy of it verified them.
+    """Cache of signatures that need no verification, because this process made them.
 
     Entries are in two generations. When the young generation is full, it replaces the old one. There is no lock: if two
     threads race, an entry may be lost, and its signature is then verified normally.

@@ -3,7 +3,6 @@
 import dataclasses
 import shutil
 from collections.abc import Callable
-from contextlib import closing
 from pathlib import Path
 
 import numpy as np
@@ -12,12 +11,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.adapters.filesystem.stores import get_block_path
-from flobc.chain import replay_queue, verification
 from flobc.chain.readers.directory import open_archive
 from flobc.chain.verification import Verification, VerifyReport, verify_chain
 from flobc.errors import DataError, FlobcError, VerificationError
 from flobc.protocol.blocks import Block
 from flobc.protocol.identity import Identity
+from flobc.protocol.messages import VoteBatch, decode_record, encode_record
 from tests.support import small_chain as chain
 
 
@@ -272,51 +271,24 @@ BROKEN: list[tuple[str, Callable[[Path], None], int, str]] = [
 def test_invalid_chain_is_named(
     small_chain: Path,
     tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
     damage: Callable[[Path], None],
     height: int,
     rule: str,
 ) -> None:
-    """One process and three processes report the same error."""
     root = chain.copy_chain(small_chain, tmp_path / "run")
     damage(root)
     with pytest.raises(VerificationError) as caught:
         verify(root)
     assert (caught.value.height, caught.value.rule) == (height, rule)
-    monkeypatch.setattr(verification, "count_helpers", lambda _: 2)
-    with (
-        closing(Verification(open_archive(root), full=True, apart=True)) as apart,
-        pytest.raises(VerificationError) as again,
-    ):
-        apart.run()
-    assert str(again.value) == str(caught.value)
 
 
-@pytest.mark.parametrize("batch", [1, 8])
-def test_second_process_recomputes_all_models(small_chain: Path, monkeypatch: pytest.MonkeyPatch, batch: int) -> None:
-    """The chain has more blocks than the second process gets at first, or fewer."""
-    monkeypatch.setattr(verification, "count_helpers", lambda _: 2)
-    monkeypatch.setattr(replay_queue, "BATCH", batch)
-    monkeypatch.setattr(replay_queue, "MAX_SENT", 1)
-    with closing(Verification(open_archive(small_chain), full=True, apart=True)) as apart:
-        assert apart.run() == verify(small_chain)
-        actual = apart.vectors
-    stored = {digest: open_archive(small_chain).model(digest) for digest in apart.state.head.header.vectors}
+def test_the_newest_model_and_moments_are_recomputed(small_chain: Path) -> None:
+    archive = open_archive(small_chain)
+    verification = Verification(archive, full=True)
+    verification.run()
+    stored = {digest: archive.model(digest) for digest in verification.state.head.header.vectors}
     assert len(stored) == 2
-    np.testing.assert_equal(actual, stored)
-
-
-def test_a_second_process_that_was_killed_is_told_in_one_sentence(
-    small_chain: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(verification, "count_helpers", lambda _: 2)
-    with closing(Verification(open_archive(small_chain), full=True, apart=True)) as apart:
-        assert apart._replay is not None
-        assert apart._replay._process is not None
-        apart._replay._process.kill()
-        apart._replay._process.wait()
-        with pytest.raises(DataError, match="has ended; free some memory"):
-            apart.run()
+    np.testing.assert_equal(verification.vectors, stored)
 
 
 def test_a_model_file_that_is_longer_than_the_model_is_not_read(small_chain: Path, tmp_path: Path) -> None:
@@ -435,6 +407,18 @@ def test_foreign_records_are_counted_and_change_nothing(small_chain: Path, tmp_p
     chain.write_records(root, [b"\xff", *records[:5], b"garbage", records[0], *records[5:]])
     after = verify(root)
     assert (after.head, after.rejected_records) == (before.head, before.rejected_records + 3)
+
+
+def test_a_signature_does_not_count_for_a_changed_record(small_chain: Path, tmp_path: Path) -> None:
+    """WIRE-9, although the signature is cached as valid for the unchanged record."""
+    sound = verify(small_chain, full=False)
+    root = chain.copy_chain(small_chain, tmp_path / "run")
+    records = chain.read_records(root)
+    index, batch = next(each for each in enumerate(map(decode_record, records)) if isinstance(each[1], VoteBatch))
+    forged = dataclasses.replace(batch, votes=batch.votes[:1])
+    chain.write_records(root, [*records[:index], encode_record(forged), *records[index:]])
+    report = verify(root, full=False)
+    assert (report.head, report.rejected_records) == (sound.head, sound.rejected_records + 1)
 
 
 def test_genesis_that_is_none_is_a_data_error(small_chain: Path, tmp_path: Path) -> None:

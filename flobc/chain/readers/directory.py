@@ -44,10 +44,6 @@ class DirectoryReader(ChainReader):
         with suppress(DataError):  # only --full needs the keys, and says so if they are missing
             self.keys = [derive_identity(load_settings(root, self.genesis.params).seed, "validator", 0)]
 
-    def copy(self) -> ChainReader:
-        """See ``ChainReader``. No file stays open, so both processes can use the same object."""
-        return self
-
     @contextmanager
     def _damage_named(self) -> Iterator[None]:
         try:
