@@ -49,9 +49,6 @@ class SerialTask(Protocol):
     def is_serial(self) -> bool:
         """Whether calls wait for each other."""
 
-    def warm_up(self) -> None:
-        """Load what the first training would load. Forked processes then have it already."""
-
 
 # Up to Python 3.11, isinstance takes 20 us to compare an object with a protocol. That is too long for each score.
 

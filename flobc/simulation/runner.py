@@ -171,7 +171,6 @@ def open_processes(name: str, task: Task, workers: int) -> Iterator[Task | None]
     if workers == 1 or not (isinstance(task, SerialTask) and task.is_serial) or not can_fork():
         yield None
         return
-    task.warm_up()
     with closing(TaskInProcesses(task, name, workers)) as lent:
         yield lent
 

@@ -138,7 +138,6 @@ def test_a_run_is_the_same_with_and_without_processes(monkeypatch: pytest.Monkey
         LocalScorer, "evaluate_ahead", lambda self, *rest: ahead.append(rest[0]) or evaluate(self, *rest)
     )
     task = get_task("examples.numpy_task:task")
-    monkeypatch.setattr(type(task), "warm_up", lambda self: None, raising=False)
     monkeypatch.setattr(type(task), "is_serial", True, raising=False)
     heads = []
     for workers in (1, 2):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 from collections.abc import Callable
 
 from torch import nn
@@ -16,7 +15,7 @@ TrainModel = Callable[[nn.Module, Batches, TrainSettings], object]
 
 
 class CustomLoopMixin:
-    """The methods of :class:`~flobc.learning.batched_task.SerialTask`, for a task with its own training loop."""
+    """The property of :class:`~flobc.learning.batched_task.SerialTask`, for a task with its own training loop."""
 
     train_model: TrainModel | None
 
@@ -24,10 +23,6 @@ class CustomLoopMixin:
     def is_serial(self) -> bool:
         """Whether trainings wait for each other, because the loop may draw from the process's random generators."""
         return self.train_model is not None
-
-    def warm_up(self) -> None:
-        """Load torch's compiler. Every optimizer of torch loads it at its first step."""
-        importlib.import_module("torch._dynamo")
 
 
 def train_with(train_model: TrainModel, replica: FlatModule, batches: Batches, settings: TrainSettings) -> None:

@@ -191,8 +191,8 @@ def _fill_twister(generator: torch.Generator, words: npt.NDArray[np.uint32]) -> 
     start = state.find(standard)
     if start < 0:
         raise UsageError(
-            f"FLoBC cannot give the random generator of torch {torch.__version__} a secret state, so others could "
-            "compute a task's noise; install the version of torch in requirements/torch.txt."
+            f"FLoBC cannot give the random generator of torch {torch.version.__version__} a secret state, so others "
+            "could compute a task's noise; install the version of torch in requirements/torch.txt."
         )
     state[start : start + len(standard)] = words.astype(np.uint64).tobytes()
     generator.set_state(torch.frombuffer(state, dtype=torch.uint8))

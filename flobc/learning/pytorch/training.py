@@ -1,8 +1,7 @@
 """Train one model locally: forward pass, backward pass, and gradient descent on the flat vector of a replica.
 
-The optimizers here replace those of ``torch.optim``, for two reasons. Creating an optimizer of ``torch.optim`` imports
-torch's compiler, which takes three seconds in every process. And for a small model, such an optimizer's overhead is as
-large as the computation itself.
+The optimizers here are not the classes of ``torch.optim``. Creating one of those imports torch's compiler, which takes
+three seconds in every process.
 """
 
 from __future__ import annotations
@@ -13,7 +12,8 @@ from typing import Any
 
 import torch
 from torch import Tensor, nn
-from torch.nn.modules.batchnorm import _NormBase
+from torch.optim.adam import adam
+from torch.optim.adamw import adamw
 
 from flobc.learning.objectives import Objective, count_answers
 from flobc.learning.pytorch.batches import Batch
@@ -45,7 +45,7 @@ class Sgd:
 
 
 class Adam:
-    """Adam with the usual constants. It calls the same kernels as ``torch.optim.Adam(fused=True)`` and ``AdamW``.
+    """Adam with the usual constants. It calls the same functions as ``torch.optim.Adam(fused=True)`` and ``AdamW``.
 
     **Source**: Kingma and Ba 2015, algorithm 1; Loshchilov and Hutter 2019, algorithm 2.
     """
@@ -60,9 +60,7 @@ class Adam:
 
     def step(self) -> None:
         """Take one step."""
-        for steps in self._steps:
-            steps.add_(1)
-        apply = torch._fused_adamw_ if self._settings.optimizer == "adamw" else torch._fused_adam_
+        apply = adamw if self._settings.optimizer == "adamw" else adam
         apply(
             self._parameters,
             self._gradients,
@@ -70,6 +68,7 @@ class Adam:
             self._second_moments,
             [],
             self._steps,
+            fused=True,
             lr=self._settings.learning_rate,
             beta1=0.9,
             beta2=0.999,
@@ -176,7 +175,7 @@ def normalise_by_examples(module: nn.Module) -> bool:
     Running statistics need several rounds to approach the data. Until then, a trained model scores worse than an
     untrained one, and validators would reject every update. Return whether there is such a layer.
     """
-    layers = [layer for layer in module.modules() if isinstance(layer, _NormBase) and layer.track_running_stats]
+    layers = [layer for layer in module.modules() if getattr(layer, "track_running_stats", False)]
     for layer in layers:
         layer.train()
     return bool(layers)

@@ -6,7 +6,6 @@ loads its data itself. So the ``Examples`` of this task only say which partition
 
 from __future__ import annotations
 
-import importlib
 import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -132,11 +131,6 @@ class FlowerTask:
             return ()
         lost = ", so nothing adds its noise for differential privacy" if name.startswith("DifferentialPrivacy") else ""
         return (f"the chain's aggregation replaces that of the app's strategy {name}{lost}",)
-
-    def warm_up(self) -> None:
-        """Load torch's compiler, if the app uses torch. Every optimizer loads it at its first step."""
-        if "torch" in sys.modules:
-            importlib.import_module("torch._dynamo")
 
     def model_info(self) -> ModelInfo:
         """Return the arrays that the ServerApp sends."""
