@@ -20,6 +20,7 @@ from bench.stopwatch import Stopwatch, TimedFunctions
 from flobc.chain.callbacks import Observer, RoundReport
 from flobc.config.run_settings import RunSettings
 from flobc.learning import model_digest
+from flobc.memory import keep_freed_memory
 from flobc.node import chain_followers, learning_engine, local_update, schedulers, trainer, validator
 from flobc.numerics import weighted_mean
 from flobc.numerics.codecs.chunking import EncodedSource
@@ -110,6 +111,7 @@ def main() -> None:
     parser.add_argument("--protected", action="store_true", help="also measure with encryption and server optimiser")
     parser.add_argument("--stages", action="store_true", help="add the stages to the JSON object")
     options = parser.parse_args()
+    keep_freed_memory()  # as the command line does
     seconds, cpu = measure(options)
     report = {"round_s": statistics.median(seconds), "round_s_min": min(seconds), "round_cpu_s": cpu}
     if options.protected:

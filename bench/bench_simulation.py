@@ -15,6 +15,7 @@ import time
 
 from bench.virtual_trainers import BATCH_SIZE, EPOCHS, ROUNDS, SHARDING, TASK, TRAINERS
 from flobc.chain.callbacks import Observer, RoundReport
+from flobc.memory import keep_freed_memory, sparing_collector
 from flobc.simulation.scenario_loader import read_simulation
 from flobc.simulation.simulate import simulate
 
@@ -40,7 +41,8 @@ def measure(trainers: int, rounds: int, workers: int, validators: int = VALIDATO
     start_s = time.monotonic()
     start_cpu_s = time.process_time()
     observer = Rounds()
-    result = simulate(read_simulation("bench", text), observer=observer, workers=workers)
+    with sparing_collector():
+        result = simulate(read_simulation("bench", text), observer=observer, workers=workers)
     return {
         "simulation_s": time.monotonic() - start_s,
         "round_s": statistics.median(observer.seconds),
@@ -58,6 +60,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=ROUNDS)
     parser.add_argument("--workers", type=int, default=0)
     options = parser.parse_args()
+    keep_freed_memory()  # as the command line does
     report = measure(options.trainers, options.rounds, options.workers)
     single = measure(options.trainers, options.rounds, options.workers, validators=1)
     report["single_round_s"] = single["round_s"]

@@ -1,4 +1,8 @@
-"""How much memory is free, and settings of the memory allocator and of the garbage collector."""
+"""How much memory is free, and settings of the memory allocator and of the garbage collector.
+
+These settings affect the whole process. So only FLoBC's own programs and worker processes choose them, never a function
+that other programs call.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +22,7 @@ _LARGEST_MMAP_THRESHOLD = 32 * 1024 * 1024  # the most that glibc accepts
 KEPT_BYTES = 1 << 30
 _GROWTH_BYTES = 64 * 1024 * 1024
 _COLLECT_AFTER = 200_000
+_is_allocator_tuned = False
 
 
 _CGROUP_FILES = {
@@ -58,22 +63,30 @@ def _measure_cgroups(root: Path) -> Iterator[int]:
                 yield max(0, int((folder / limit).read_text()) - sum(int(statistics.get(each, 0)) for each in used))
 
 
-def keep_freed_memory(kept_bytes: int = KEPT_BYTES) -> bool:
-    """Make glibc keep and reuse up to ``kept_bytes`` of freed arrays.
+def keep_freed_memory() -> bool:
+    """Make glibc keep and reuse up to ``KEPT_BYTES`` of freed arrays.
 
     By default, every array above 128 KiB is mapped, zeroed page by page and unmapped again, which takes a third of the
     time of training a small network. Returns False, without any change, if the allocator is not glibc's.
     """
+    global _is_allocator_tuned  # noqa: PLW0603 - a setting of the process
     if platform.libc_ver()[0] != "glibc":
         return False
+    _is_allocator_tuned = True
     mallopt = ctypes.CDLL(None).mallopt
     options = {
         _MMAP_THRESHOLD: _LARGEST_MMAP_THRESHOLD,
-        _TRIM_THRESHOLD: kept_bytes,
+        _TRIM_THRESHOLD: KEPT_BYTES,
         _TOP_PAD: _GROWTH_BYTES,
         _ARENA_MAX: 1,  # other arenas ignore these settings and return their memory to the kernel
     }
     return all(mallopt(option, value) for option, value in options.items())
+
+
+def limit_kept_memory(kept_bytes: int) -> None:
+    """Keep at most ``kept_bytes`` of freed arrays. This does nothing unless ``keep_freed_memory`` was called."""
+    if _is_allocator_tuned:
+        ctypes.CDLL(None).mallopt(_TRIM_THRESHOLD, kept_bytes)
 
 
 RELEASE_S = 600.0

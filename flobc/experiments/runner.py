@@ -32,6 +32,7 @@ from flobc.experiments.metrics import Outcome, Record, measure
 from flobc.experiments.report import Summary, write_report
 from flobc.experiments.statistics import Points, choose_worst, gather, judge
 from flobc.experiments.trials import Cell, CellStore, Extent, Run, count_seeds, has_cell, list_cells
+from flobc.memory import keep_freed_memory, sparing_collector
 from flobc.node.thread_limits import limit_threads
 from flobc.numerics.thread_pool import inline
 from flobc.numerics.vectors import Layout, build_candidate
@@ -109,11 +110,13 @@ def _carry_out(connection: Connection, cell: Cell, data_directory: Path | None) 
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the whole process group; the parent ends its workers
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     limit_threads()
+    keep_freed_memory()
     started_s = time.process_time()
     record: Record | None = None
     reason = ""
     try:
-        record = measure(cell.text, cell.centralised, cell.leakage, data_directory)
+        with sparing_collector():
+            record = measure(cell.text, cell.centralised, cell.leakage, data_directory)
     except FlobcError as error:
         reason = str(error)
     except Exception:  # report a bug with its location, and continue with the other cells

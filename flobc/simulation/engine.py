@@ -27,7 +27,7 @@ from flobc.config.privacy_defaults import count_affordable
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, FlobcError
 from flobc.learning.task import Task, measure
-from flobc.memory import keep_freed_memory
+from flobc.memory import limit_kept_memory
 from flobc.node.aggregation import is_genuine
 from flobc.node.chain_followers import Environment, SharedLog
 from flobc.node.learning_engine import LearningEngine
@@ -95,7 +95,7 @@ class SimulationEngine:
         # If worker processes compute, half of the threads only wait for them. The others can encode.
         self._executor = executor = build_executor(deps.workers if deps.computing is None else 2 * deps.workers)
         if not self._holds_updates:
-            keep_freed_memory(_KEPT_IF_LARGE_BYTES)
+            limit_kept_memory(_KEPT_IF_LARGE_BYTES)
         self._is_virtual = settings.clock == "virtual"
         self._scores_ahead = scores_ahead(
             genesis, is_virtual=self._is_virtual, in_processes=deps.computing is not None, lags=self.lags
@@ -397,5 +397,4 @@ def build_executor(workers: int) -> ThreadPoolExecutor:
 
     In each thread, libraries compute without further threads.
     """
-    keep_freed_memory()
     return ThreadPoolExecutor(workers or available_cores(), "flobc-worker", initializer=prepare_worker)

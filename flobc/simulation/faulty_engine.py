@@ -14,7 +14,6 @@ from concurrent.futures import Future
 
 from flobc.chain.genesis import derive_identity, derive_operator
 from flobc.errors import FlobcError
-from flobc.memory import sparing_collector
 from flobc.node.chain_followers import Appender, Environment, LiveFollower
 from flobc.node.scorer import Scorer
 from flobc.node.validator import ValidatorNode
@@ -63,11 +62,6 @@ class FaultyEngine(SimulationEngine):
         )
         self.log.on_append = self._on_append
         self._awake = self._choose_awake(0)
-
-    def run(self, rounds: int) -> None:
-        """Like ``SimulationEngine.run``. **Raises** FlobcError if the chain stops, or at the scenario's time limit."""
-        with sparing_collector():
-            super().run(rounds)
 
     def _build_join(self, index: int) -> Join | None:
         run = self._scenario.run

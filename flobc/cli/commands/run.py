@@ -45,6 +45,7 @@ from flobc.config.parameters import PARAMETERS, Given, build_settings, change_se
 from flobc.config.run_settings import RunSettings, end_schedule
 from flobc.config.value_types import text
 from flobc.errors import DataError, UsageError
+from flobc.memory import keep_freed_memory
 from flobc.protocol.blocks import Reason, compute_header_digest
 from flobc.report.tables import show_count
 from flobc.simulation import runner
@@ -126,6 +127,7 @@ def run(
             pages.start(root)
             console.say(f"Open the run in a browser: {pages.address}")
         progress, shown = build_progress(console, describe_opening(plan.settings, f"kept in {root}", moved))
+        keep_freed_memory()
         try:
             with shown:
                 result = runner.run(plan.settings, directory=root, observer=progress)

@@ -15,6 +15,7 @@ from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import path
 from flobc.errors import UsageError
+from flobc.memory import keep_freed_memory, sparing_collector
 from flobc.simulation.results import JSON_NAME, RoundRow
 from flobc.simulation.scenario_loader import SimulationSpec, load_simulation
 from flobc.simulation.simulate import simulate as run_simulation
@@ -56,8 +57,9 @@ def simulate(
     moved = move_aside(root) if root is not None and is_run_directory(root) else None
     kept = "in memory" if root is None else f"kept in {root}"
     progress, shown = build_progress(console, describe_opening(simulation.settings, kept, moved, "a simulation of "))
+    keep_freed_memory()
     try:
-        with shown:
+        with shown, sparing_collector():
             result = run_simulation(simulation, directory=root, out=out, observer=progress, workers=workers)
     except KeyboardInterrupt:
         console.say(describe_stop(simulation, root, out))
