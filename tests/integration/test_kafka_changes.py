@@ -13,8 +13,7 @@ from kafka.admin import ConfigResource, KafkaAdminClient
 from kafka.errors import InvalidTimestampError
 
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic
-from flobc.adapters.kafka.patches import prepare_library
-from flobc.errors import DataError, FlobcError, TransientError, UsageError
+from flobc.errors import DataError, FlobcError, TransientError
 from tests.support.topics import PATIENCE_S, append_all, append_one, keep_trying, read_entries
 
 pytestmark = pytest.mark.slow
@@ -162,8 +161,3 @@ def test_a_process_whose_next_consumer_gets_nothing_either_ends(
     assert not isinstance(caught.value, TransientError)
     assert time.monotonic() - begun_s < 12
     topic.close(1)
-
-
-def test_invalid_version_of_the_library_is_refused_with_the_right_one() -> None:
-    with pytest.raises(UsageError, match=r"kafka-python 4.0.0 .* pip install kafka-python==3"):
-        prepare_library("4.0.0")

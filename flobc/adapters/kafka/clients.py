@@ -158,7 +158,7 @@ def _open_client(kind: Callable[..., Client], settings: KafkaSettings, options: 
 
     def open_connections(**configs: Any) -> Any:
         opened.append(KafkaNetClient(**configs))
-        raise_refusals(opened[-1]._manager)
+        raise_refusals(opened[-1])
         return opened[-1]
 
     with in_our_words(settings, "connect"):

@@ -1,125 +1,34 @@
-"""Changes the library kafka-python at run time, after checking that its version was tested with these changes.
-
-Each process makes all changes once, before it opens its first client. They do not affect the protocol:
+"""Fixes three faults of the library kafka-python at run time. They do not affect the protocol.
 
 - **Only one thread at a time compiles a decoder.** When the library receives the first answer of a type, it compiles a
   decoder for this type. Meanwhile it replaces an attribute that all threads share. If another thread reads the
   attribute at that moment, that thread keeps a broken decoder. After that, no consumer in this process receives
   records, not even a new consumer.
-- **Records are copied less often.** The library copies each value twice. It creates a tuple for every header, and a
-  record may have half a million headers. It also fails permanently if a header's name is not text. With this change,
-  each value is copied once. Only the first few headers are read, because they contain the record's traces.
-- **Answers are read from the socket in large pieces.** This takes less CPU time.
+- **Only the first few headers of a record are read**, because they contain its traces. The library creates a tuple for
+  every header, and a record may have half a million. It also fails permanently if a header's name is not text.
+- **A refused login raises an error.** The library would try again until its timeout, and never name the cause.
+
+The fixes replace private parts of the library. If another version lacks such a part, its fix is skipped with a warning.
 """
 
 from __future__ import annotations
 
 import functools
-import socket
+import logging
+import pkgutil
 import threading
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import kafka  # type: ignore[import-untyped]
-import numpy as np
 from kafka import errors
 from kafka.errors import CorruptRecordError  # type: ignore[import-untyped]
-from kafka.net.transport import KafkaTCPTransport  # type: ignore[import-untyped]
-from kafka.protocol import parser  # type: ignore[import-untyped]
-from kafka.protocol.schemas.fields.struct import StructField  # type: ignore[import-untyped]
 from kafka.record.default_records import ControlRecord, DefaultRecord, DefaultRecordBatch  # type: ignore[import-untyped]
 from kafka.record.util import decode_varint  # type: ignore[import-untyped]
 
-from flobc.errors import UsageError
 from flobc.ports.telemetry import MAX_TRACES, read_traceparent
 
-V = TypeVar("V", bytes, int)
-
-PIECE_BYTES = 64 * 1024
-
-
-class Frame:
-    """The buffer for a broker's answer. It replaces the library's ``KafkaBytes`` and avoids its copies."""
-
-    def __init__(self, size_bytes: int) -> None:
-        self._bytes = np.empty(size_bytes, np.uint8).data
-        self._at = 0
-
-    def __len__(self) -> int:
-        return len(self._bytes)
-
-    def tell(self) -> int:
-        """Return the current position."""
-        return self._at
-
-    def seek(self, at: int) -> None:
-        """Set the current position."""
-        self._at = at
-
-    def write(self, data: bytes) -> None:
-        """Write the next bytes."""
-        self._bytes[self._at : self._at + len(data)] = data
-        self._at += len(data)
-
-    def read(self, size_bytes: int | None = None) -> bytes | memoryview:
-        """Return the next bytes, or a view of all remaining ones."""
-        rest = self._bytes[self._at :]
-        if size_bytes is None:
-            self._at = len(self)
-            return rest
-        data = bytes(rest[:size_bytes])
-        self._at += len(data)
-        return data
-
-    def receive(self, connection: socket.socket) -> int:
-        """Receive bytes from a connection, except for the frame's last byte. Return the number of received bytes."""
-        size_bytes = connection.recv_into(self._bytes[self._at : -1])
-        self._at += size_bytes
-        return size_bytes
-
-
-def read_in_large_pieces(transport: Any) -> None:
-    """Make an unencrypted connection read up to 64 KiB at a time. Long answers are read directly into their buffer.
-
-    This halves the work of receiving a round's payloads. Encrypted connections are not changed, because TLS returns at
-    most one TLS record at a time.
-    """
-    if type(transport) is not KafkaTCPTransport:
-        return
-
-    def receive() -> tuple[bytes, BaseException | None]:
-        """Replace the library's ``_sock_recv``: return the next bytes, or an error if the connection ended."""
-        try:
-            while _receive_frame(transport):
-                pass
-            # Only one piece: it tells the library the answer's size, so that the next call can fill the buffer.
-            return _require_some(transport._sock.recv(PIECE_BYTES)), None
-        except (BlockingIOError, InterruptedError):
-            return b"", None
-        except OSError as error:
-            return b"", errors.KafkaConnectionError(error)
-
-    transport._sock_recv = receive
-
-
-def _receive_frame(transport: Any) -> bool:
-    """Receive more of the current answer.
-
-    Return False if no answer is expected, or if only its last bytes are missing.
-    """
-    current = getattr(transport._protocol, "parser", None)
-    frame = current._rbuffer if current is not None and current._receiving else None
-    if not isinstance(frame, Frame) or len(frame) - frame.tell() <= PIECE_BYTES:
-        return False
-    _require_some(frame.receive(transport._sock))
-    return True
-
-
-def _require_some(received: V) -> V:
-    if not received:
-        raise ConnectionError("socket disconnected")
-    return received
-
+logger = logging.getLogger(__name__)
 
 LOGIN_REFUSED = (
     errors.SaslAuthenticationFailedError,
@@ -128,12 +37,16 @@ LOGIN_REFUSED = (
 )
 
 
-def raise_refusals(manager: Any) -> None:
+def raise_refusals(client: Any) -> None:
     """Make the library raise an error if a broker refused the login. It does so at the next attempt to connect.
 
     The library intends to do this, but forgets each refusal at once. It also loses a broker's last message ("the
     password is wrong") if the message arrives together with the end of the connection.
     """
+    manager: Any = getattr(client, "_manager", None)
+    if not (hasattr(manager, "get_connection") and hasattr(manager, "_build_transport")):
+        _warn_of_skipped_fix("refused logins")
+        return
     refused: dict[Any, BaseException] = {}
     get_connection = manager.get_connection
     build_transport = manager._build_transport
@@ -151,7 +64,6 @@ def raise_refusals(manager: Any) -> None:
 
     async def build_listening(*arguments: Any, **options: Any) -> Any:
         transport = await build_transport(*arguments, **options)
-        read_in_large_pieces(transport)
         _hear_last_words(transport)
         return transport
 
@@ -160,6 +72,9 @@ def raise_refusals(manager: Any) -> None:
 
 
 def _hear_last_words(transport: Any) -> None:
+    if not hasattr(transport, "_sock_recv"):
+        _warn_of_skipped_fix("a broker's last message")
+        return
     receive = transport._sock_recv
     ends: list[BaseException] = []
 
@@ -199,19 +114,12 @@ _LONGEST = 256
 """Longest valid ``traceparent``. A longer value counts as an empty one."""
 
 
-def read_records_sparingly() -> None:
-    """Make the library read records with the function ``read_record``, which copies less."""
-    DefaultRecordBatch._read_msg = read_record
-    DefaultRecordBatch.__init__ = _open_batch
-
-
-_copy_batch = DefaultRecordBatch.__init__
-
-
-def _open_batch(batch: Any, buffer: memoryview) -> None:
-    """Replace the constructor of a batch, which copies all records although it reads only the batch's header."""
-    _copy_batch(batch, buffer[: batch.HEADER_STRUCT.size])
-    batch._buffer = buffer
+def limit_headers() -> None:
+    """Make the library read records with the function ``read_record``."""
+    if hasattr(DefaultRecordBatch, "_read_msg"):
+        DefaultRecordBatch._read_msg = read_record
+    else:
+        _warn_of_skipped_fix("records with many headers")
 
 
 def read_record(batch: Any) -> Any:
@@ -268,20 +176,30 @@ _compiling = threading.RLock()
 
 @functools.cache
 def prepare_library(version: str = kafka.__version__) -> None:
-    """Apply all changes to the library. Further calls do nothing.
-
-    **Raises** UsageError for a version that was not tested.
-    """
+    """Apply the fixes that concern the whole process, and warn of an untested version. Further calls do nothing."""
     if version not in TESTED_VERSIONS:
-        newest = TESTED_VERSIONS[-1]
-        raise UsageError(
-            f"kafka-python {version} is installed, but FLoBC was tested with {' and '.join(TESTED_VERSIONS)} only; "
-            f"install it with: pip install kafka-python=={newest}"
+        logger.warning(
+            "FLoBC was not tested with kafka-python %s; if Kafka fails, run: pip install kafka-python==%s",
+            version,
+            TESTED_VERSIONS[-1],
         )
-    read_records_sparingly()
-    parser.KafkaBytes = Frame
+    limit_headers()
     for name in ("compiled_decode_from", "compiled_encode_into"):
-        setattr(StructField, name, _build_locked(getattr(StructField, name)))
+        try:
+            field = pkgutil.resolve_name("kafka.protocol.schemas.fields.struct:StructField")
+            setattr(field, name, _build_locked(getattr(field, name)))
+        except (ImportError, AttributeError):
+            _warn_of_skipped_fix("decoders that threads share")
+
+
+@functools.cache  # one warning for each fix, although each connection applies some of them
+def _warn_of_skipped_fix(subject: str) -> None:
+    logger.warning(
+        "The fix for %s does not fit kafka-python %s and is skipped; to get it, run: pip install kafka-python==%s",
+        subject,
+        kafka.__version__,
+        TESTED_VERSIONS[-1],
+    )
 
 
 def _build_locked(compile_codec: Callable[..., Any]) -> Callable[..., Any]:

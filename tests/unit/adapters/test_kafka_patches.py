@@ -14,9 +14,10 @@ import pytest
 from kafka.net.transport import KafkaSSLTransport
 from kafka.protocol.metadata import MetadataResponse
 from kafka.protocol.schemas.fields.struct import StructField
+from kafka.record.default_records import DefaultRecordBatch
 
 from flobc.adapters.kafka import KafkaSettings
-from flobc.adapters.kafka.patches import prepare_library
+from flobc.adapters.kafka.patches import prepare_library, raise_refusals
 from tests.support.certificates import build_authority, build_tls
 
 VERSIONS = range(1, 5)
@@ -45,6 +46,23 @@ def test_no_two_threads_compile_decoders_at_once(monkeypatch: pytest.MonkeyPatch
         compiled = list(executor.map(struct.compiled_decode_from, VERSIONS))
     assert len(set(compiled)) == len(VERSIONS)
     assert not two_inside.is_set()
+
+
+def test_an_untested_version_gives_one_warning(caplog: pytest.LogCaptureFixture) -> None:
+    prepare_library("3.9.0")
+    prepare_library("3.9.0")
+    (message,) = caplog.messages
+    assert "not tested with kafka-python 3.9.0" in message
+    assert "pip install kafka-python==3" in message
+
+
+def test_a_fix_without_its_target_is_skipped(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(DefaultRecordBatch, "_read_msg")
+    monkeypatch.delattr(StructField, "compiled_decode_from")
+    prepare_library("3.9.1")
+    raise_refusals(object())
+    assert not hasattr(DefaultRecordBatch, "_read_msg")
+    assert sum("is skipped" in message for message in caplog.messages) == 3
 
 
 def test_each_connection_reads_the_certificate_again(tmp_path: Path) -> None:
