@@ -8,17 +8,14 @@ from __future__ import annotations
 
 import dataclasses
 import fnmatch
-import multiprocessing
 import resource
-import signal
 import sys
 import time
 import traceback
 from collections.abc import Generator, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import closing
 from dataclasses import dataclass
-from multiprocessing.connection import Connection, wait
-from multiprocessing.process import BaseProcess
 from pathlib import Path
 from typing import Protocol
 
@@ -36,9 +33,9 @@ from flobc.memory import keep_freed_memory, sparing_collector
 from flobc.node.thread_limits import limit_threads
 from flobc.numerics.thread_pool import inline
 from flobc.numerics.vectors import Layout, build_candidate
+from flobc.process_pool import ProcessPool, WorkerDied
 from flobc.report.tables import describe_machine
 
-_GRACE_S = 5.0
 _KIB = 1024
 
 
@@ -53,62 +50,35 @@ class Finished:
     memory_bytes: int
 
 
-class Worker:
-    """A process that runs one cell."""
-
-    def __init__(self, cell: Cell, data_directory: Path | None) -> None:
-        context = multiprocessing.get_context("forkserver")
-        context.set_forkserver_preload([__name__])  # load torch once instead of in each worker
-        self.cell = cell
-        self.connection, theirs = context.Pipe(duplex=False)
-        arguments = (theirs, cell, data_directory)
-        self._process: BaseProcess = context.Process(target=_carry_out, args=arguments, daemon=True)
-        self._process.start()
-        theirs.close()
-
-    def collect(self) -> Finished:
-        """Return the cell's result. This blocks until the connection has data or is closed."""
-        try:
-            record, reason, seconds, memory_bytes = self.connection.recv()
-        except EOFError:
-            self._process.join()
-            how = f"its process ended with code {self._process.exitcode}; is there too little memory?"
-            return Finished(self.cell, None, how, 0.0, 0)
-        finally:
-            self.connection.close()
-        self._process.join()
-        return Finished(self.cell, record, reason, seconds, memory_bytes)
-
-    def stop(self) -> None:
-        """Kill the process. The result of its cell is lost."""
-        self._process.terminate()
-        self._process.join(_GRACE_S)
-        if self._process.is_alive():
-            self._process.kill()
-            self._process.join()
-        self.connection.close()
-
-
 def carry_out(cells: Sequence[Cell], workers: int, data_directory: Path | None) -> Generator[Finished, None, None]:
-    """Run cells in ``workers`` processes. Yield each cell when it ends. Closing the generator stops all processes."""
+    """Run cells in ``workers`` processes. Yield each cell when it ends. Closing the generator stops all processes.
+
+    Each cell has a pool of its own. So a killed process loses only its cell, and its peak memory is that of the cell.
+    """
     waiting = list(reversed(cells))
-    running: dict[Connection, Worker] = {}
+    running: dict[Future[Finished], tuple[Cell, ProcessPool]] = {}
     try:
         while waiting or running:
             while waiting and len(running) < workers:
-                worker = Worker(waiting.pop(), data_directory)
-                running[worker.connection] = worker
-            ready = wait(list(running))
-            for connection in [connection for connection in running if connection in ready]:
-                yield running.pop(connection).collect()
+                cell = waiting.pop()
+                pool = ProcessPool(1, preload=[__name__])  # load torch once instead of in each worker
+                running[pool.submit(_carry_out, cell, data_directory)] = (cell, pool)
+            for future in wait(running, return_when=FIRST_COMPLETED).done:
+                yield _collect(future, *running.pop(future))
     finally:
-        for worker in running.values():
-            worker.stop()
+        for _, pool in running.values():
+            pool.kill()
 
 
-def _carry_out(connection: Connection, cell: Cell, data_directory: Path | None) -> None:
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the whole process group; the parent ends its workers
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+def _collect(future: Future[Finished], cell: Cell, pool: ProcessPool) -> Finished:
+    with pool:
+        try:
+            return pool.get_result(future)
+        except WorkerDied as error:
+            return Finished(cell, None, str(error), 0.0, 0)
+
+
+def _carry_out(cell: Cell, data_directory: Path | None) -> Finished:
     limit_threads()
     keep_freed_memory()
     started_s = time.process_time()
@@ -121,8 +91,7 @@ def _carry_out(connection: Connection, cell: Cell, data_directory: Path | None) 
         reason = str(error)
     except Exception:  # report a bug with its location, and continue with the other cells
         reason = traceback.format_exc(limit=-3)
-    connection.send((record, reason, round(time.process_time() - started_s, 3), get_max_memory()))
-    connection.close()
+    return Finished(cell, record, reason, round(time.process_time() - started_s, 3), get_max_memory())
 
 
 def get_max_memory() -> int:

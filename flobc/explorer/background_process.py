@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import multiprocessing
 import os
 import signal
 import socket
 import threading
-from multiprocessing.connection import Connection, wait
 from pathlib import Path
 
 from flobc.chain.annotations import find_notes
@@ -15,6 +13,7 @@ from flobc.chain.readers.following import DirectorySource
 from flobc.chain.run_directory import is_run_directory
 from flobc.explorer.server import WebServer, describe_listener, open_listener
 from flobc.explorer.state import Explorer
+from flobc.process_pool import Process, start_process
 
 HOST = "127.0.0.1"
 NICENESS = 10
@@ -32,23 +31,12 @@ class BackgroundExplorer:
     def __init__(self, port: int) -> None:
         self._listener = open_listener(f"{HOST}:{port}")
         self.address = describe_listener(self._listener, HOST)
-        # Spawn, because a forked process would inherit locks that the run's threads hold.
-        self._context = multiprocessing.get_context("spawn")
-        self._process: multiprocessing.process.BaseProcess | None = None
-        self._ending, self._end = self._context.Pipe(duplex=False)
+        self._process: Process | None = None
+        self._ending, self._end = socket.socketpair()
 
     def start(self, root: Path) -> None:
-        """Serve the run in ``root`` as soon as it exists.
-
-        Call this on the main thread, because it sets signal handlers.
-        """
-        arguments = (root, self._listener, self._ending)
-        self._process = self._context.Process(target=_serve, args=arguments, name="flobc-explorer", daemon=True)
-        before = signal.signal(signal.SIGINT, signal.SIG_IGN)  # the new process inherits this and ignores Ctrl-C
-        try:
-            self._process.start()
-        finally:
-            signal.signal(signal.SIGINT, before)
+        """Serve the run in ``root`` as soon as it exists."""
+        self._process = start_process(_serve, root, self._listener, self._ending)
         self._listener.close()
         self._ending.close()
 
@@ -69,10 +57,10 @@ class BackgroundExplorer:
                 self._process.join()
 
 
-def _serve(root: Path, listener: socket.socket, ending: Connection) -> None:
-    """Run the explorer until the run's process ends or closes its end of the pipe."""
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        # Ctrl-C reaches this process too, but only the run's process decides when to stop
+def _serve(root: Path, listener: socket.socket, ending: socket.socket) -> None:
+    """Run the explorer until the run's process ends or closes its end of the socket pair."""
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        # signals to the process group reach this process too, but only the run's process decides when to stop
         signal.signal(number, signal.SIG_IGN)
     os.nice(NICENESS)
     is_over = threading.Event()
@@ -88,7 +76,7 @@ def _serve(root: Path, listener: socket.socket, ending: Connection) -> None:
         server.stop()
 
 
-def _watch(ending: Connection, is_over: threading.Event) -> None:
-    """Wait until the run's process closes the pipe or ends, then set ``is_over``."""
-    wait([ending])
+def _watch(ending: socket.socket, is_over: threading.Event) -> None:
+    """Wait until the run's process closes the socket pair or ends, then set ``is_over``."""
+    ending.recv(1)
     is_over.set()

@@ -43,8 +43,8 @@ def prepare_worker() -> None:
 def renew_default_generators() -> None:
     """Seed the default generators of numpy and torch from the operating system.
 
-    A forked process inherits their states. Two workers would otherwise add the same noise to different updates, and
-    the difference of these updates would have no noise.
+    A task's module may have seeded them. Two workers would then add the same noise to different updates, and the
+    difference of these updates would have no noise.
     """
     np.random.seed()
     if "torch" in sys.modules:

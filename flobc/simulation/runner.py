@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import dataclasses
+import logging
 import secrets
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -39,7 +41,7 @@ from flobc.config.privacy_defaults import validate_budget
 from flobc.config.run_settings import RunSettings, end_schedule, validate_settings
 from flobc.errors import UsageError
 from flobc.learning.batched_task import SerialTask
-from flobc.learning.pytorch.device import can_fork, set_device
+from flobc.learning.pytorch.device import set_device
 from flobc.learning.task import Task
 from flobc.learning.tasks import get_task
 from flobc.node.task_workers import TaskInProcesses
@@ -50,6 +52,8 @@ from flobc.report.tables import describe_machine
 from flobc.simulation.engine import EngineDeps, SimulationEngine
 from flobc.simulation.memory_budget import count_workers, has_room, move_to_disk, move_to_file
 from flobc.simulation.run_result import Callback, RunResult, build_round_row
+
+logger = logging.getLogger(__name__)
 
 KEPT_BYTES = 2**30
 """A run in memory keeps its updates if they need at most about this much. Its models can then be recomputed."""
@@ -125,6 +129,7 @@ def run(
 
     **Raises** UsageError if a name or value is invalid, DataError if data is missing.
     """
+    is_named = task is None or isinstance(task, str)
     settings, task = choose_settings(settings, task, parameters)
     validate_settings(settings)
     validate_budget(settings)
@@ -139,10 +144,11 @@ def run(
     root = None if directory is None else Path(directory)
     trackers = [open_tracker(name, root) for name in settings.track]
     recorder = Recorder(observer, [callbacks] if callable(callbacks) else callbacks, trackers)
+    is_serial = isinstance(task, SerialTask) and task.is_serial
     with (
         open_stores(root, settings, federation) as stores,
         tracking(trackers, settings, federation) as results,
-        open_processes(settings.task, task, workers) as computing,
+        open_processes(settings, task, workers if is_serial else 1, is_named=is_named) as computing,
     ):
         simulation = SimulationEngine(settings, EngineDeps(federation, shards, stores, recorder, workers, computing))
         try:
@@ -166,13 +172,39 @@ def run(
 
 
 @contextmanager
-def open_processes(name: str, task: Task, workers: int) -> Iterator[Task | None]:
-    """Yield a task that computes in worker processes, or None if threads are enough."""
-    if workers == 1 or not (isinstance(task, SerialTask) and task.is_serial) or not can_fork():
-        yield None
-        return
-    with closing(TaskInProcesses(task, name, workers)) as lent:
-        yield lent
+def open_processes(settings: RunSettings, task: Task, workers: int, *, is_named: bool) -> Iterator[Task | None]:
+    """Yield a task that computes in ``workers`` processes, or None if this process computes alone.
+
+    If the task ``is_named`` by the settings, workers load it themselves. Otherwise they get a copy of the object.
+    """
+    computing = None
+    if workers > 1:
+        try:
+            computing = TaskInProcesses(
+                task, partial(_build_worker_task, settings, None if is_named else task), workers
+            )
+        except Exception as error:  # copying or loading a user's task may raise anything
+            logger.warning(
+                "The task %s computes in one process, because worker processes cannot get it (%s: %s); to use all "
+                "cores, give a task that can be pickled, or its name as package.module:object.",
+                task.name,
+                type(error).__name__,
+                error,
+            )
+    try:
+        yield computing
+    finally:
+        if computing is not None:
+            computing.close()
+
+
+def _build_worker_task(settings: RunSettings, task: Task | None) -> Task:
+    """In a worker process, return ``task``, or else the task that the settings name."""
+    set_device(settings.device)
+    if task is None:
+        task = get_task(settings.task)
+        build_shards(settings, task)  # some tasks build their model from examples
+    return task
 
 
 @contextmanager

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator
-from contextlib import closing, contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.chain.callbacks import Observer
 from flobc.chain.genesis import Federation, build_genesis, derive_identities
-from flobc.chain.node_shards import Shards, build_shards, find_source
+from flobc.chain.node_shards import Shards, build_shards
 from flobc.chain.run_directory import StoresReader, settings_to_json
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.config.run_settings import build_train_settings
@@ -18,14 +16,13 @@ from flobc.learning.batched_task import prefers_many
 from flobc.learning.pytorch.device import get_device, set_device
 from flobc.learning.task import Task
 from flobc.learning.tasks import get_task
-from flobc.node.task_workers import TaskInProcesses
 from flobc.numerics.thread_pool import available_cores
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.parameter_fields import PPM
 from flobc.simulation.engine import EngineDeps
 from flobc.simulation.faulty_engine import FaultyEngine
 from flobc.simulation.results import Results, save_results
-from flobc.simulation.runner import open_stores
+from flobc.simulation.runner import open_processes, open_stores
 from flobc.simulation.scenario_loader import SimulationSpec, list_joiners
 
 MIN_FOR_PROCESSES = 200
@@ -68,7 +65,8 @@ def simulate(
     shards = build_shards(settings, task)  # before the model, because some tasks build it from examples
     observer.on_data(shards.describe(task))
     federation = build_federation(simulation, task)
-    processes = open_processes(simulation, task, shards, workers) if named else nullcontext(None)
+    uses_processes = named and workers > 1 and gains_from_processes(simulation, task, shards)
+    processes = open_processes(settings, task, workers if uses_processes else 1, is_named=named)
     with open_stores(directory, settings, federation, simulation.text) as stores, processes as computing:
         deps = EngineDeps(federation, shards, stores, observer, workers, computing)
         simulated = FaultyEngine(simulation, deps)
@@ -84,18 +82,10 @@ def simulate(
         return SimulationResult(results, simulated.state, verified)
 
 
-@contextmanager
-def open_processes(simulation: SimulationSpec, task: Task, shards: Shards, workers: int) -> Iterator[Task | None]:
-    """Yield a task that computes in worker processes, or None if worker processes would not be faster."""
-    settings = simulation.settings
-    source = find_source(settings.data_directory, settings.seed)
+def gains_from_processes(simulation: SimulationSpec, task: Task, shards: Shards) -> bool:
+    """Return whether worker processes would make the simulation faster."""
     awake = simulation.settings.trainers * simulation.scenario.run.participation // PPM
-    pays = workers > 1 and awake >= MIN_FOR_PROCESSES and get_device().type == "cpu"
-    if not pays or not prefers_many(task, shards.test):
-        yield None
-        return
-    with closing(TaskInProcesses(task, settings.task, workers, source)) as lent:
-        yield lent
+    return awake >= MIN_FOR_PROCESSES and get_device().type == "cpu" and prefers_many(task, shards.test)
 
 
 def build_federation(simulation: SimulationSpec, task: Task) -> Federation:

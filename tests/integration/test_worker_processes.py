@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-import errno
 import os
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -19,7 +21,6 @@ from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, FlobcError
 from flobc.learning.task import DataSource, Examples
 from flobc.learning.tasks import get_task
-from flobc.node import task_workers
 from flobc.node.scorer import LocalScorer
 from flobc.node.task_workers import TaskInProcesses
 from flobc.simulation.runner import run
@@ -37,13 +38,14 @@ attacks: {{trainers: ["sign_flip@0.2", "nan@0.1"]}}
 """
 
 
-@pytest.fixture(scope="module", params=["fork", "program"])
-def lent(request: pytest.FixtureRequest) -> Iterator[TaskInProcesses]:
-    with pytest.MonkeyPatch.context() as patched:
-        if request.param == "program":
-            patched.setattr(task_workers, "can_fork", lambda: False)
-        with closing(TaskInProcesses(get_task(SPEC), SPEC, 2)) as task:
-            yield task
+def start_workers(count: int) -> TaskInProcesses:
+    return TaskInProcesses(get_task(SPEC), partial(get_task, SPEC), count)
+
+
+@pytest.fixture(scope="module")
+def lent() -> Iterator[TaskInProcesses]:
+    with closing(start_workers(2)) as task:
+        yield task
 
 
 def test_results_are_the_tasks_own_to_the_last_bit(lent: TaskInProcesses) -> None:
@@ -70,49 +72,63 @@ def test_what_a_task_refuses_is_refused_in_its_own_words(lent: TaskInProcesses) 
 
 
 def test_a_process_that_was_killed_is_told_in_one_sentence() -> None:
-    with closing(TaskInProcesses(get_task(SPEC), SPEC, 1)) as lent:
+    with closing(start_workers(1)) as lent:
         test = lent.load(DataSource()).test
-        os.kill(lent._workers[0]._process.pid, signal.SIGKILL)
-        with pytest.raises(FlobcError, match=r"code -9\. The machine may have too little memory"):
+        os.kill(lent._pool.list_pids()[0], signal.SIGKILL)
+        with pytest.raises(FlobcError, match=r"code -9; the machine may have too little memory"):
             lent.evaluate_many([lent.initial_vector(1)] * 2, test)
 
 
-def test_memory_that_cannot_be_had_is_told_in_one_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
-    with closing(TaskInProcesses(get_task(SPEC), SPEC, 1)) as lent:
-        test = lent.load(DataSource()).test
-
-        def refuse(descriptor: int, size: int) -> None:
-            raise OSError(errno.ENOSPC, "No space left on device")
-
-        with monkeypatch.context() as patched:
-            patched.setattr(os, "ftruncate", refuse)
-            with pytest.raises(FlobcError, match=r"No space left on device.*try again with --workers 1"):
-                lent.evaluate_many([lent.initial_vector(1)] * 2, test)
-
-
 def test_no_process_outlives_its_owner() -> None:
-    lent = TaskInProcesses(get_task(SPEC), SPEC, 2)
-    workers = [worker._process.pid for worker in lent._workers]
+    lent = start_workers(2)
+    workers = lent._pool.list_pids()
+    assert len(workers) == 2
     lent.close()
     wait_until(lambda: not any(os.path.exists(f"/proc/{worker}") for worker in workers))
 
 
-OWNER = f"""
+SCRIPT = """
+import os
+import torch
+import flobc
 from flobc.learning.tasks import get_task
-from flobc.node.task_workers import TaskInProcesses
-lent = TaskInProcesses(get_task("{SPEC}"), "{SPEC}", 2)
-print(*(worker._process.pid for worker in lent._workers), flush=True)
-input()
+from flobc.learning.pytorch.task import TorchTask
+
+class Model(torch.nn.Sequential):
+    def __init__(self):
+        super().__init__(torch.nn.Flatten(), torch.nn.LazyLinear(8), torch.nn.BatchNorm1d(8), torch.nn.Linear(8, 10))
+
+def train_model(module, batches, settings):
+    print("in a worker" if os.getpid() != PARENT else "in the parent")
+    for inputs, labels in batches:
+        module.zero_grad()
+        torch.nn.functional.cross_entropy(module(inputs), labels).backward()
+        for parameter in module.parameters():
+            parameter.data -= 0.1 * parameter.grad
+
+PARENT = os.getpid()
+for workers in (1, 2):
+    task = TorchTask("mine", Model, get_task("digits").load_splits, train_model=train_model)
+    print("head", flobc.run(task=task, trainers=2, validators=1, rounds=2, workers=workers).state.head_digest.hex())
 """
 
 
-def test_no_process_outlives_an_owner_that_was_killed() -> None:
-    with subprocess.Popen([sys.executable, "-c", OWNER], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as owner:
-        assert owner.stdout is not None
-        workers = owner.stdout.readline().split()
-        owner.kill()
-    assert len(workers) == 2
-    wait_until(lambda: not any(os.path.exists(f"/proc/{int(worker)}") for worker in workers))
+def test_a_task_of_a_script_without_a_guard_trains_in_workers(tmp_path: Path) -> None:
+    script = tmp_path / "script.py"
+    script.write_text(SCRIPT)
+    done = subprocess.run([sys.executable, script], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    alone, together = (line for line in done.stdout.splitlines() if line.startswith("head"))
+    assert alone == together
+    assert set(done.stderr.splitlines()) == {"in a worker"}
+
+
+def test_a_task_that_cannot_be_copied_computes_in_one_process(caplog: pytest.LogCaptureFixture) -> None:
+    task = type(get_task("examples.numpy_task:task"))()
+    task.is_serial = True
+    task.lock = threading.Lock()
+    assert run(task=task, trainers=2, validators=1, rounds=1, workers=2).state.height == 1
+    assert "computes in one process, because worker processes cannot get it (TypeError" in caplog.text
 
 
 @pytest.mark.parametrize(("sync", "codec"), [("bap", "int16"), ("ssp", "int8")])

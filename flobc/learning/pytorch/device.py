@@ -7,7 +7,6 @@ load it.
 from __future__ import annotations
 
 import functools
-import sys
 from typing import TYPE_CHECKING
 
 from flobc.errors import UsageError
@@ -49,9 +48,3 @@ def _find_device(name: str) -> torch.device:
     torch.backends.cudnn.deterministic = True
     torch.backends.cudnn.benchmark = False
     return torch.device("cuda")
-
-
-def can_fork() -> bool:
-    """Return whether a copy of this process can go on working. A GPU's driver does not survive a fork."""
-    has_used_gpu = "torch" in sys.modules and bool(sys.modules["torch"].cuda.is_initialized())
-    return sys.platform == "linux" and not has_used_gpu

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 import torch
@@ -95,6 +95,17 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         self._trains_together: dict[tuple[int, ...], bool] = {}
         self._evaluates_together = True
         self._watched_steps = 0
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Return what a worker process needs. It builds its own locks and modules, and makes its own trial steps."""
+        rebuilt = ("_blueprint", "_local", "_lock", "_frozen", "_traits", "_watched_steps")
+        return {name: value for name, value in vars(self).items() if name not in rebuilt}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Restore the result of ``__getstate__``."""
+        vars(self).update(state)
+        TorchTask.__post_init__(self)
+        vars(self).update(state)  # ``__post_init__`` has reset what the task knew about its data
 
     def model_info(self) -> ModelInfo:
         """Return the module's tensors, in the order of its state dict.

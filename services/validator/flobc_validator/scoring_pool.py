@@ -5,15 +5,11 @@ from __future__ import annotations
 import functools
 import gc
 import logging
-import multiprocessing
-import os
-import signal
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
-from concurrent.futures import CancelledError, ProcessPoolExecutor
-from concurrent.futures.process import BrokenProcessPool
-from multiprocessing.connection import wait
+from concurrent.futures import CancelledError
 from typing import TypeVar
 
 import psutil
@@ -35,6 +31,7 @@ from flobc.node.peer_fetching import FetchedModels, get_payload
 from flobc.node.scorer import LocalScorer
 from flobc.node.thread_limits import prepare_worker
 from flobc.ports.telemetry import get_current_trace, within
+from flobc.process_pool import ProcessPool, WorkerDied
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ClosedRound
 from flobc.protocol.genesis import Genesis, get_chain_id
@@ -136,13 +133,13 @@ class ScoringProcesses:
     def list_workers(self) -> list[int]:
         """Return the process ids of the workers."""
         with self._lock:
-            return list(self._pool._processes or {})
+            return self._pool.list_pids()
 
     def close(self) -> None:
         """Kill the workers."""
         with self._lock:
             self._closed = True
-            _kill(self._pool)
+            self._pool.kill()
 
     def _call(self, work: Callable[..., T], *arguments: object) -> T:
         with self._lock:
@@ -151,30 +148,20 @@ class ScoringProcesses:
                 raise TransientError("The scoring processes are closed.", RETRY_S)
         try:
             with self._metrics.time_job(work.__name__.strip("_")):
-                return pool.submit(_do, get_current_trace(), work, *arguments).result()
-        except (BrokenProcessPool, CancelledError) as error:
+                result: T = pool.call(_do, get_current_trace(), work, *arguments)
+                return result
+        except (WorkerDied, CancelledError) as error:
             self._replace(pool)
             raise TransientError("A scoring process ended unexpectedly; a new one replaces it.", RETRY_S) from error
 
-    def _replace(self, broken: ProcessPoolExecutor) -> None:
+    def _replace(self, broken: ProcessPool) -> None:
         with self._lock:
             if self._pool is broken and not self._closed:
-                _kill(broken)
+                broken.kill()
                 self._pool = self._build_pool()
 
-    def _build_pool(self) -> ProcessPoolExecutor:
-        # Spawn, because a forked process would inherit locks that the clients' threads hold.
-        context = multiprocessing.get_context("spawn")
-        return ProcessPoolExecutor(
-            self._settings.scorers, context, initializer=_begin, initargs=(self._settings, self._genesis)
-        )
-
-
-def _kill(pool: ProcessPoolExecutor) -> None:
-    processes = list((pool._processes or {}).values())  # replace by pool.kill_workers() when Python 3.14 is required
-    pool.shutdown(wait=False, cancel_futures=True)
-    for process in processes:
-        process.kill()
+    def _build_pool(self) -> ProcessPool:
+        return ProcessPool(self._settings.scorers, _begin, (self._settings, self._genesis))
 
 
 def watch_workers(list_workers: Callable[[], Sequence[int]], loop: EventLoop) -> None:
@@ -210,7 +197,6 @@ class _Worker:
     engine: LearningEngine
     scorer: LocalScorer
     find_gap: Callable[[], str | None]
-    failure: UsageError | None = None
 
 
 def open_reading_stores(settings: ValidatorSettings, genesis: Genesis) -> ReadingStores | None:
@@ -234,12 +220,8 @@ def build_reader(settings: ValidatorSettings, genesis: Genesis) -> PayloadReader
 
 
 def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
-    """Load the worker's task and shard.
-
-    An exception here would break the process pool without a message. So the failure is stored, and every job raises it.
-    """
-    threading.Thread(target=_end_with_parent, name="flobc-parent", daemon=True).start()
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the whole process group; the parent decides
+    """Load the worker's task and shard. **Raises** UsageError, which the pool raises again for every job."""
+    threading.Thread(target=_release_memory_regularly, name="flobc-memory", daemon=True).start()
     set_up_logging(settings.log_level)
     keep_freed_memory()
     try:
@@ -264,23 +246,19 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
         _Worker.find_gap = lambda: find_validation_gap(task, settings.get_place(), len(genesis.trainers))
         gc.freeze()  # the task's library is large and stays
     except FlobcError as error:
-        _Worker.failure = UsageError(str(error))
+        raise UsageError(str(error)) from error
     except Exception as error:  # a user's task may raise any exception
-        _Worker.failure = UsageError(f"A scoring process cannot start ({describe_origin(error)}).")
+        raise UsageError(f"A scoring process cannot start ({describe_origin(error)}).") from error
 
 
-def _end_with_parent() -> None:
-    parent = multiprocessing.parent_process()
-    assert parent is not None
-    while not wait([parent.sentinel], RELEASE_S):
+def _release_memory_regularly() -> None:
+    while True:
+        time.sleep(RELEASE_S)
         release_freed_memory()
-    os._exit(0)
 
 
 def _do(trace: str, work: Callable[..., T], *arguments: object) -> T:
-    """Run a job within a trace of the parent process. **Raises** UsageError if the worker could not start."""
-    if _Worker.failure is not None:
-        raise _Worker.failure
+    """Run a job within a trace of the parent process."""
     try:
         with within(trace):
             return work(*arguments)

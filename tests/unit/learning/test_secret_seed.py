@@ -21,7 +21,7 @@ from flobc.learning.privacy.secret_seed import SecretSeed, get_public_seed
 from flobc.learning.pytorch.determinism import own_randomness, seed_generator
 from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import DataSource, Examples, Task, TrainResult, TrainSettings
-from flobc.node.task_workers import TaskInProcesses, can_fork
+from flobc.node.task_workers import TaskInProcesses
 
 OPTIONS: dict[str, Any] = {"trainers": 2, "validators": 1, "workers": 1}
 SETTINGS = TrainSettings(optimizer="sgd", learning_rate=0.1, batch_size=32, epochs=1)
@@ -123,10 +123,19 @@ class UnseededTask(NoisyTask):
         return TrainResult(np.float32([np.random.rand(), torch.rand(1).item()]), 1, 0.0)
 
 
-@pytest.mark.skipif(not can_fork(), reason="needs fork")
-def test_worker_processes_do_not_inherit_the_same_noise() -> None:
+@pytest.mark.slow
+def test_worker_processes_do_not_draw_the_same_noise() -> None:
+    """Even if the task's module seeds the default generators when it is loaded."""
+
+    def build_task() -> Task:
+        np.random.seed(0)
+        torch.manual_seed(0)
+        return UnseededTask()
+
     task = UnseededTask()
     shard: Examples = task.load(DataSource()).train
-    with closing(TaskInProcesses(task, "examples.numpy_task:task", 2)) as lent:
-        one, other = (lent.train_many([task.initial_vector(0)], [shard], SETTINGS, [0])[0].vector for _ in range(2))
-    assert (one != other).all()
+    drawn = []
+    for _ in range(2):
+        with closing(TaskInProcesses(task, build_task, 1)) as lent:
+            drawn.append(lent.train_many([task.initial_vector(0)], [shard], SETTINGS, [0])[0].vector)
+    assert (drawn[0] != drawn[1]).all()

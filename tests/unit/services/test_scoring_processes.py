@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
 import pytest
 
 from flobc.adapters.filesystem.key_files import create_key_file
@@ -50,9 +51,8 @@ def test_a_worker_finds_what_this_process_finds_and_a_killed_one_is_replaced(
     expected = LocalScorer(engine, build_shards(RUN, TASK).validators[1], FEDERATION.genesis).evaluate(DUTY)
     processes.prepare()
     assert processes.evaluate(DUTY) == expected
-    for worker in list(processes._pool._processes.values()):
+    for worker in map(psutil.Process, processes.list_workers()):
         worker.kill()
-        worker.join()
     with pytest.raises(TransientError, match="a new one replaces it"):
         processes.evaluate(DUTY)
     assert processes.evaluate(DUTY) == expected

@@ -1,0 +1,215 @@
+"""The only module that starts worker processes (``docs/adr/0032-one-process-pool.md``).
+
+A worker is never a fork of its parent, because it would inherit locks that other threads hold. It ignores Ctrl-C, so
+that the parent decides when to stop. It does not run the parent's script, so scripts need no
+``if __name__ == "__main__"``. For the same reason, a function that a worker calls must be in an importable module.
+"""
+
+from __future__ import annotations
+
+import multiprocessing
+import os
+import pickle
+import signal
+import sys
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future, ProcessPoolExecutor
+from concurrent.futures.process import BrokenProcessPool
+from contextlib import contextmanager
+from multiprocessing import resource_tracker
+from multiprocessing.context import BaseContext, ForkServerProcess, SpawnProcess
+from multiprocessing.process import BaseProcess
+from types import ModuleType
+from typing import Any, ParamSpec, TypeAlias, TypeVar, cast
+
+from flobc.errors import FlobcError
+
+P = ParamSpec("P")
+T = TypeVar("T")
+Process: TypeAlias = BaseProcess
+
+_EXIT_TIMEOUT_S = 5.0
+
+_starting = threading.Lock()
+_initializer_error: Exception | None = None
+"""In a worker: why it could not start. Each of its jobs raises this error."""
+
+
+class WorkerDied(FlobcError):
+    """A worker process ended before its job. Its pool takes no more jobs."""
+
+
+class ProcessPool(ProcessPoolExecutor):
+    """A ``ProcessPoolExecutor`` whose workers end when this process ends, even if it is killed.
+
+    Up to ``workers`` processes start when jobs need them. Each first calls ``initializer`` with ``initargs``. If that
+    raises an exception, the worker's jobs raise it. What workers print goes to stderr, because stdout is for results.
+
+    With ``preload``, workers are forks of a server process that has imported these modules once. This suits many
+    short-lived pools. There is one such server, so only the first ``preload`` of a process counts.
+    """
+
+    def __init__(
+        self,
+        workers: int,
+        initializer: Callable[..., object] | None = None,
+        initargs: tuple[Any, ...] = (),
+        *,
+        preload: Sequence[str] = (),
+    ) -> None:
+        self._recording_context = _RecordingContext(preload)
+        context = cast(BaseContext, self._recording_context)
+        super().__init__(workers, context, _initialize_worker, (initializer, initargs))
+
+    def submit(self, function: Callable[P, T], /, *arguments: P.args, **options: P.kwargs) -> Future[T]:
+        """Schedule a call in a worker. The function, its arguments and its result must be picklable."""
+        return super().submit(_run_job, function, arguments, options)
+
+    def call(self, function: Callable[..., T], *arguments: object) -> T:
+        """Call a function in a worker and return its result. **Raises** the function's exception, or WorkerDied."""
+        with self._explaining_death():
+            return self.submit(function, *arguments).result()
+
+    def get_result(self, future: Future[T]) -> T:
+        """Wait for a job of this pool and return its result. **Raises** like ``call``."""
+        with self._explaining_death():
+            return future.result()
+
+    def list_pids(self) -> list[int]:
+        """Return the process ids of the workers that were started."""
+        return [process.pid for process in self._recording_context.processes if process.pid is not None]
+
+    def kill(self) -> None:
+        """End the workers at once. Their jobs are lost."""
+        self.shutdown(wait=False, cancel_futures=True)
+        started = [process for process in self._recording_context.processes if process.pid is not None]
+        for process in started:
+            process.kill()
+        for process in started:
+            process.join(_EXIT_TIMEOUT_S)
+
+    @contextmanager
+    def _explaining_death(self) -> Iterator[None]:
+        try:
+            yield
+        except BrokenProcessPool as error:
+            self.shutdown()  # waits until the exit codes are known
+            # The executor ends the other workers with SIGTERM.
+            codes = [process.exitcode for process in self._recording_context.processes]
+            code = min(
+                (each for each in codes if each is not None and each != -signal.SIGTERM), default=-signal.SIGTERM.value
+            )
+            advice = "the machine may have too little memory, so use fewer workers" if code < 0 else "see its output"
+            raise WorkerDied(f"A worker process ended with exit code {code}; {advice}.") from error
+
+
+def start_process(function: Callable[..., object], *arguments: object) -> Process:
+    """Call a function that serves until it is told to stop, in a process of its own. Arguments may be sockets.
+
+    Unlike a pool's worker, the function must itself notice the end of this process, so that it can clean up.
+    """
+    process = _SpawnedProcess(target=_run_alone, args=(function, arguments), daemon=True)
+    process.start()
+    return process
+
+
+@contextmanager
+def _starting_worker() -> Iterator[None]:
+    """Context manager: start a process that gets no Ctrl-C and does not run the script of this process."""
+    with _starting:
+        script = sys.modules["__main__"]
+        # multiprocessing has no option for this: it lets each new process run the file of the module ``__main__``.
+        stand_in = ModuleType("__main__")
+        vars(stand_in).update(vars(script), __spec__=None, __file__=None)
+        sys.modules["__main__"] = stand_in
+        # The new process inherits the mask. Otherwise Ctrl-C during its imports would print a traceback.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+        try:
+            yield
+        finally:
+            sys.modules["__main__"] = script
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+class _SpawnedProcess(SpawnProcess):
+    def start(self) -> None:
+        # Starting the tracker unblocks Ctrl-C, so it must not be left to the start of the process.
+        resource_tracker.ensure_running()
+        with _starting_worker():
+            super().start()
+
+
+class _PreloadedProcess(ForkServerProcess):
+    def start(self) -> None:
+        with _starting_worker():
+            super().start()
+
+
+class _RecordingContext:
+    """A context of ``multiprocessing`` that remembers its processes, which an executor does not show."""
+
+    def __init__(self, preload: Sequence[str]) -> None:
+        self._context = multiprocessing.get_context("forkserver" if preload else "spawn")
+        self._process_class = _PreloadedProcess if preload else _SpawnedProcess
+        self.processes: list[BaseProcess] = []
+        if preload:
+            self._context.set_forkserver_preload(list(preload))
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._context, name)
+
+    def Process(self, **options: Any) -> BaseProcess:  # noqa: N802 - the name that the executor calls
+        process = self._process_class(**options)
+        self.processes.append(process)
+        return process
+
+
+def _ignore_interrupts() -> None:
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
+
+
+def _run_alone(function: Callable[..., object], arguments: tuple[Any, ...]) -> None:
+    _ignore_interrupts()
+    function(*arguments)
+
+
+def _initialize_worker(initializer: Callable[..., object] | None, arguments: tuple[Any, ...]) -> None:
+    global _initializer_error  # noqa: PLW0603 - the state of this worker
+    _ignore_interrupts()
+    threading.Thread(target=_exit_with_parent, name="flobc-parent", daemon=True).start()
+    os.dup2(2, 1)
+    sys.stdout = sys.stderr  # unlike stdout it is flushed at each line, so a killed worker loses no output
+    try:
+        if initializer is not None:
+            initializer(*arguments)
+    except Exception as error:  # it would break the pool without a message
+        _initializer_error = error
+
+
+def _exit_with_parent() -> None:
+    parent = multiprocessing.parent_process()
+    assert parent is not None
+    parent.join()
+    os._exit(0)
+
+
+def _run_job(function: Callable[..., T], arguments: tuple[Any, ...], options: dict[str, Any]) -> T:
+    try:
+        if _initializer_error is not None:
+            raise _initializer_error
+        return function(*arguments, **options)
+    except Exception as error:
+        if _survives_pickling(error):
+            raise
+        # An exception that the parent cannot rebuild would break the pool.
+        raise RuntimeError(f"{type(error).__name__}: {error}") from error
+
+
+def _survives_pickling(error: Exception) -> bool:
+    try:
+        pickle.loads(pickle.dumps(error))
+    except Exception:  # the exception's own constructor may raise anything
+        return False
+    return True
