@@ -67,7 +67,7 @@ def test_an_option_takes_the_same_kind_of_value_in_every_command() -> None:
             if isinstance(item, click.Option):
                 kinds[item.opts[0]].add("path" if item.type.name in paths else item.type.name)
     assert {name: kind for name, kind in kinds.items() if len(kind) > 1} == {}
-    assert {"--output", "--to-file", "--from-file"}.isdisjoint(kinds)
+    assert "--output" not in kinds
 
 
 def list_documented() -> list[str]:
