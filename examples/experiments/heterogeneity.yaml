@@ -16,7 +16,7 @@ notes:
   - >
     The accuracy at a site is that of the last model on test data that is distributed like the site's own: the site's test
     images, or all test images weighted by the site's class frequencies.
-  - FedAvg does not use the validators' scores, so both parts share its cells.
+  - FedAvg does not use the validators' scores, so both parts share its trials.
 simulation:
   run: {task: "fashion-mnist:small", trainers: 10, validators: 4, rounds: 40}
 parts:

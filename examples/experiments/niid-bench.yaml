@@ -17,7 +17,7 @@ notes:
     The partitions are drawn like those of NIID-Bench, but with other random numbers. With two labels, the result depends
     much on the draw; see the published spread.
   - >
-    A cell takes more than an hour of one core. With --rounds, the best accuracy of fewer rounds is a lower bound for that of 50.
+    A trial takes more than an hour of one core. With --rounds, the best accuracy of fewer rounds is a lower bound for that of 50.
 simulation:
   run: {task: "fashion-mnist:niid-bench", trainers: 10, validators: 4, rounds: 50}
 quick:

@@ -35,7 +35,7 @@ from flobc.protocol.identity import short_id
 from flobc.report.tables import show_count
 
 if TYPE_CHECKING:
-    from flobc.experiments.runner import Finished  # loads matplotlib, which only experiments need
+    from flobc.experiments.runner import FinishedTrial  # loads matplotlib, which only experiments need
 
 TRAINER_TITLES = ("trainer", "key", "trust", "weight", "score", "outcome", "attack")
 
@@ -108,25 +108,25 @@ def describe_opening(settings: RunSettings, kept: str, moved: Path | None, what:
     return f"{settings.task}: {what}{counted}, seed {settings.seed}, {kept}{aside}"
 
 
-class CellWatcher:
-    """Prints one line per finished cell. With ``bars`` it moves a bar instead, and prints failed cells only."""
+class TrialProgress:
+    """Prints one line per finished trial. With ``bars`` it moves a bar instead, and prints failed trials only."""
 
     def __init__(self, console: Console, bars: Progress | None = None) -> None:
         self._console = console
         self._bars = bars
         self._done = self._missing = 0
 
-    def on_start(self, cells: int, missing: int) -> None:
-        """Print the number of cells."""
+    def on_start(self, trials: int, missing: int) -> None:
+        """Print the number of trials."""
         self._missing = missing
-        self._console.say(f"{show_count(cells, 'cell')}, {missing} of them to compute")
+        self._console.say(f"{show_count(trials, 'trial')}, {missing} of them to compute")
         if self._bars is not None:
-            self._bars.add_task("cells", total=missing)
+            self._bars.add_task("trials", total=missing)
 
-    def on_cell(self, finished: Finished) -> None:
-        """Print a finished cell."""
+    def on_trial(self, finished: FinishedTrial) -> None:
+        """Print a finished trial."""
         self._done += 1
-        name = finished.cell.name
+        name = finished.trial.name
         has_failed = finished.record is None
         if self._bars is not None:
             self._bars.update(self._bars.task_ids[0], advance=1, description=name)
@@ -240,7 +240,7 @@ def build_progress(console: Console, opening: str) -> tuple[Observer, AbstractCo
 
 
 class RateColumn(ProgressColumn):
-    """Shows cells per minute."""
+    """Shows trials per minute."""
 
     def render(self, task: Task) -> Text:
         """Return the rate, or an empty text before it is known."""
@@ -248,15 +248,15 @@ class RateColumn(ProgressColumn):
 
 
 @contextmanager
-def open_watcher(console: Console) -> Iterator[CellWatcher]:
-    """Yield a watcher that shows an experiment's progress: a bar on a terminal, otherwise plain lines."""
+def open_trial_progress(console: Console) -> Iterator[TrialProgress]:
+    """Yield an observer that shows an experiment's progress: a bar on a terminal, otherwise plain lines."""
     if console.quiet or is_plain():
-        yield CellWatcher(console)
+        yield TrialProgress(console)
         return
     above = LiveConsole()
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), RateColumn(), TimeRemainingColumn())
     with Progress(*columns, console=above.terminal, speed_estimate_period=600.0) as bars:
-        yield CellWatcher(above, bars)
+        yield TrialProgress(above, bars)
 
 
 class LiveWatch:

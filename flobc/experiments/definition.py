@@ -113,7 +113,7 @@ class Chart:
 
 @dataclass(frozen=True, eq=False)
 class Part:
-    """A set of cells. With ``vary: grid``, it has every combination of points.
+    """A set of trials. With ``vary: grid``, it has every combination of points.
 
     With ``one_at_a_time``, one axis varies and all others stay at their first point.
     """
@@ -125,7 +125,7 @@ class Part:
     target: float | None = key(number(above=True), None)
     """Test accuracy in percent that ``target_round`` and ``target_s`` refer to."""
     baseline: tuple[tuple[str, str], ...] = custom(_read_choices, ())
-    """The points with which ``rounds_to_baseline`` compares a cell. On all other axes, it keeps the cell's points."""
+    """The points with which ``rounds_to_baseline`` compares a trial. On all other axes, it keeps the trial's points."""
     fixed_time: bool = key(switch(True, False), False)
     """Whether every simulation is meant to run until its ``time_limit``. If not, reaching the limit is a failure."""
     simulation: Node | None = tree()
@@ -213,7 +213,7 @@ CURVE_XS = ("round", "time")
 
 
 @dataclass(frozen=True, eq=False)
-class Loaded:
+class ExperimentFile:
     """An experiment with its name and its file's text."""
 
     name: str
@@ -223,8 +223,8 @@ class Loaded:
 
 def find_folders() -> list[Path]:
     """Return the directories of the shipped experiments, in the source tree or in the installed package."""
-    places = [Path(flobc.__file__).parent.parent / "examples", Path(sysconfig.get_path("data")) / "share" / "flobc"]
-    return [folder / "experiments" for folder in places if (folder / "experiments").is_dir()]
+    roots = [Path(flobc.__file__).parent.parent / "examples", Path(sysconfig.get_path("data")) / "share" / "flobc"]
+    return [folder / "experiments" for folder in roots if (folder / "experiments").is_dir()]
 
 
 def list_experiments() -> dict[str, Path]:
@@ -233,7 +233,7 @@ def list_experiments() -> dict[str, Path]:
     return dict(sorted(paths.items()))
 
 
-def load_experiment(given: str) -> Loaded:
+def load_experiment(given: str) -> ExperimentFile:
     """Load an experiment. ``given`` is the name of a shipped experiment or the path of a file.
 
     **Raises** UsageError for an unknown name or an invalid file, DataError if the file cannot be read.
@@ -251,7 +251,7 @@ def load_experiment(given: str) -> Loaded:
     return read_experiment(path.name, load_text(path, "experiment", PAGE))
 
 
-def read_experiment(name: str, text: str) -> Loaded:
+def read_experiment(name: str, text: str) -> ExperimentFile:
     """Like ``load_experiment``, but parse ``text``. **Raises** UsageError that names the file, line and key."""
     source, root = parse_document(name, text, "experiment", PAGE)
     experiment = read_record(source, "", root, Experiment)
@@ -261,7 +261,7 @@ def read_experiment(name: str, text: str) -> Loaded:
     experiment = dataclasses.replace(experiment, parts=parts)
     for index, claim in enumerate(experiment.paper):
         _check_claim(source, f"paper.{index}", claim, experiment)
-    return Loaded(Path(name).stem, text, experiment)
+    return ExperimentFile(Path(name).stem, text, experiment)
 
 
 def _check_names(source: SourceFile, path: str, names: Iterable[str]) -> None:
@@ -303,7 +303,7 @@ def _check_axis(source: SourceFile, path: str, axis: Axis) -> Axis:
 
 
 def _check_leakage(source: SourceFile, path: str, part: Part) -> None:
-    """Check that every cell has both an attack and a position, or that no cell has either."""
+    """Check that every trial has both an attack and a position, or that no trial has either."""
     attacked, seen = (
         any(all(getattr(point, name) is not None for point in axis.points) for axis in part.axes)
         for name in ("leakage", "position")

@@ -1,4 +1,4 @@
-"""The measures of experiments. A measure computes one number from a cell's record."""
+"""The measures of experiments. A measure computes one number from a trial's record."""
 
 from __future__ import annotations
 
@@ -46,11 +46,11 @@ _MINUTE_MS = 60_000
 
 
 @dataclass(frozen=True)
-class Outcome:
-    """The result of one cell: its record, and the time and memory of the run that produced it.
+class TrialResult:
+    """The result of one trial: its record, and the time and memory of the run that produced it.
 
-    ``position`` selects an attacker's results, if the cell measures leakage. ``attack`` is the attack
-    that was selected as the worst, if the cell's point has ``worst_of``.
+    ``position`` selects an attacker's results, if the trial measures leakage. ``attack`` is the attack
+    that was selected as the worst, if the trial's point has ``worst_of``.
     """
 
     record: Record
@@ -74,14 +74,14 @@ class Outcome:
         ]
 
 
-Compute = Callable[[Outcome, float | None], float | None]
+Compute = Callable[[TrialResult, float | None], float | None]
 
 
 @dataclass(frozen=True)
 class Measure:
-    """A number about a cell.
+    """A number about a trial.
 
-    ``compute`` gets the cell's outcome and the target accuracy in percent. It returns the number, or None if the cell
+    ``compute`` gets the trial's result and the target accuracy in percent. It returns the number, or None if the trial
     does not have this number.
     """
 
@@ -103,36 +103,36 @@ class Measure:
 
 
 def _of_tests(choose: Callable[[list[tuple[int, int, float]]], float], *, at_target: bool = False) -> Compute:
-    """Return a function that applies ``choose`` to a cell's tests. If there are no tests, the function returns None.
+    """Return a function that applies ``choose`` to a trial's tests. If there are no tests, the function returns None.
 
     With ``at_target``, only tests with at least the target accuracy count.
     """
 
-    def compute(cell: Outcome, target: float | None) -> float | None:
-        tests = [test for test in cell.list_tests() if not at_target or (target is not None and test[2] >= target)]
+    def compute(trial: TrialResult, target: float | None) -> float | None:
+        tests = [test for test in trial.list_tests() if not at_target or (target is not None and test[2] >= target)]
         return choose(tests) if tests else None
 
     return compute
 
 
-def _ratio(value: Callable[[Outcome], float | None], count: Callable[[Outcome], float]) -> Compute:
+def _ratio(value: Callable[[TrialResult], float | None], count: Callable[[TrialResult], float]) -> Compute:
     """Return a function that divides ``value`` by ``count``. It returns None if ``value`` is None or ``count`` is 0."""
 
-    def compute(cell: Outcome, _: float | None) -> float | None:
-        numerator = value(cell)
-        by = count(cell)
+    def compute(trial: TrialResult, _: float | None) -> float | None:
+        numerator = value(trial)
+        by = count(trial)
         return None if numerator is None or not by else numerator / by
 
     return compute
 
 
-def _per_round(value: Callable[[Outcome], float | None]) -> Compute:
-    return _ratio(value, lambda cell: cell.record["height"])
+def _per_round(value: Callable[[TrialResult], float | None]) -> Compute:
+    return _ratio(value, lambda trial: trial.record["height"])
 
 
 def _of_record(name: str, factor: int = 1) -> Compute:
     return _ratio(
-        lambda cell: None if cell.record.get(name) is None else factor * float(cell.record[name]), lambda _: 1
+        lambda trial: None if trial.record.get(name) is None else factor * float(trial.record[name]), lambda _: 1
     )
 
 
@@ -142,8 +142,8 @@ def _of_trainers(name: str, choose: Callable[[str], bool], combine: Callable[[li
     ``choose`` selects trainers by the name of their attack, which is empty for honest trainers.
     """
 
-    def compute(cell: Outcome, _: float | None) -> float | None:
-        columns = cell.record["trainers"]
+    def compute(trial: TrialResult, _: float | None) -> float | None:
+        columns = trial.record["trainers"]
         values = [value for value, attack in zip(columns[name], columns["attack"], strict=True) if choose(attack)]
         return _PERCENT * combine(values) if values else None
 
@@ -156,26 +156,26 @@ def _of_leakage(*names: str) -> Compute:
     With two names, it subtracts the second value from the first.
     """
 
-    def compute(cell: Outcome, _: float | None) -> float | None:
-        leakage = [cell.record.get("leakage", {}).get(name, {}).get(cell.position) for name in names]
+    def compute(trial: TrialResult, _: float | None) -> float | None:
+        leakage = [trial.record.get("leakage", {}).get(name, {}).get(trial.position) for name in names]
         return None if None in leakage else float(leakage[0] - sum(leakage[1:]))
 
     return compute
 
 
-def _count_rounds_to_baseline(cell: Outcome, baseline: float | None) -> float | None:
+def _count_rounds_to_baseline(trial: TrialResult, baseline: float | None) -> float | None:
     """Return the first round with the accuracy ``baseline``. Without one, return the last round plus 1.
 
     Leaving out the seeds that never reach the baseline would make the mean look better.
     """
-    tests = cell.list_tests()
+    tests = trial.list_tests()
     if baseline is None or not tests:
         return None
     return next((height for height, _, accuracy in tests if accuracy >= baseline), tests[-1][0] + 1)
 
 
-def _count_rejected(cell: Outcome) -> int:
-    return sum(sum(counts.values()) for counts in cell.get_column("rejected"))
+def _count_rejected(trial: TrialResult) -> int:
+    return sum(sum(counts.values()) for counts in trial.get_column("rejected"))
 
 
 MEASURES: dict[str, Measure] = {
@@ -191,24 +191,24 @@ MEASURES: dict[str, Measure] = {
     BASELINE_MEASURE: Measure("rounds to the baseline's final accuracy", "", _count_rounds_to_baseline),
     "target_round": Measure("first round at the target", "", _of_tests(lambda tests: tests[0][0], at_target=True)),
     "target_s": Measure("virtual time to the target", "s", _of_tests(lambda tests: tests[0][1] / 1000, at_target=True)),
-    "virtual_s": Measure("virtual time in all", "s", lambda cell, _: float(cell.record["virtual_ms"]) / 1000),
+    "virtual_s": Measure("virtual time in all", "s", lambda trial, _: float(trial.record["virtual_ms"]) / 1000),
     "rounds_per_minute": Measure(
         "rounds a virtual minute",
         "1/min",
-        _ratio(lambda cell: _MINUTE_MS * cell.record["height"], lambda cell: cell.record["virtual_ms"]),
+        _ratio(lambda trial: _MINUTE_MS * trial.record["height"], lambda trial: trial.record["virtual_ms"]),
     ),
     "height": Measure("blocks", "", _of_record("height")),
-    "accepted": Measure("updates accepted a round", "", _per_round(lambda cell: sum(cell.get_column("accepted")))),
+    "accepted": Measure("updates accepted a round", "", _per_round(lambda trial: sum(trial.get_column("accepted")))),
     "rejected_share": Measure(
         "updates rejected",
         "%",
         _ratio(
-            lambda cell: _PERCENT * _count_rejected(cell),
-            lambda cell: _count_rejected(cell) + sum(cell.get_column("accepted")),
+            lambda trial: _PERCENT * _count_rejected(trial),
+            lambda trial: _count_rejected(trial) + sum(trial.get_column("accepted")),
         ),
     ),
-    "payload_bytes": Measure("payload a round", "B", _per_round(lambda cell: sum(cell.get_column("payload_bytes")))),
-    "log_bytes": Measure("log a round", "B", _per_round(lambda cell: sum(cell.get_column("log_bytes")))),
+    "payload_bytes": Measure("payload a round", "B", _per_round(lambda trial: sum(trial.get_column("payload_bytes")))),
+    "log_bytes": Measure("log a round", "B", _per_round(lambda trial: sum(trial.get_column("log_bytes")))),
     "backdoor_success": Measure("backdoor success", "%", _of_record("backdoor", _PERCENT)),
     "attackers_trust": Measure("attackers' share of trust", "%", _of_trainers("trust_share", bool, sum)),
     "attackers_weight": Measure("attackers' weight in a block", "%", _of_trainers("weight_share", bool, sum)),
@@ -220,16 +220,16 @@ MEASURES: dict[str, Measure] = {
     "stopped": Measure(
         "chains that did not reach the last round",
         "%",
-        lambda cell, _: _PERCENT * float(cell.record["status"] != "finished"),
+        lambda trial, _: _PERCENT * float(trial.record["status"] != "finished"),
     ),
     "forks": Measure("heights with two certificates", "", _of_record("forks")),
     "evidence": Measure("keys convicted", "", _of_record("evidence")),
     "found": Measure("private data found", "%", _of_leakage("found")),
     "guessed": Measure("found by guessing", "%", _of_leakage("guessed")),
     "advantage": Measure("more than guessing", _POINTS, _of_leakage("found", "guessed")),
-    "seconds": Measure("processor time", "s", lambda cell, _: cell.seconds, timed=True),
-    "seconds_per_round": Measure("processor time a round", "s", _per_round(lambda cell: cell.seconds), timed=True),
-    "memory_mib": Measure("most memory", "MiB", _ratio(lambda cell: cell.memory_bytes, lambda _: 2**20), timed=True),
+    "seconds": Measure("processor time", "s", lambda trial, _: trial.seconds, timed=True),
+    "seconds_per_round": Measure("processor time a round", "s", _per_round(lambda trial: trial.seconds), timed=True),
+    "memory_mib": Measure("most memory", "MiB", _ratio(lambda trial: trial.memory_bytes, lambda _: 2**20), timed=True),
 }
 
 
@@ -242,7 +242,7 @@ _ROUND_NAMES = tuple(item.name for item in dataclasses.fields(RoundRow) if item.
 _TRAINER_NAMES = ("examples", "training_ms", "trust_share", "weight_share", "accepted", "rejected", "attack")
 
 
-class TrustWatcher(Observer):
+class TrustRecorder(Observer):
     """Records each trainer's trust after each round."""
 
     def __init__(self) -> None:
@@ -258,18 +258,18 @@ LEAKAGE_MEASURES = ("found", "guessed", "advantage")
 
 
 def measure(text: str, centralised: str | None, leakage: str | None, data_directory: Path | None) -> Record:
-    """Run a cell and return its record. ``leakage`` names a privacy attack on the finished chain.
+    """Run a trial and return its record. ``leakage`` names a privacy attack on the finished chain.
 
     **Raises** UsageError for an invalid simulation, DataError if data is missing, VerificationError if the chain is
     invalid.
     """
-    simulation = read_simulation("cell.yaml", text, data_directory=data_directory)
+    simulation = read_simulation("trial.yaml", text, data_directory=data_directory)
     task = get_task(simulation.settings.task)
     if centralised is not None:
         return measure_central(simulation, task, keeps=centralised == "kept")
     if leakage is None:
         return measure_simulation(simulation, task)
-    with TemporaryDirectory(prefix="flobc-cell-") as folder:
+    with TemporaryDirectory(prefix="flobc-trial-") as folder:
         record = measure_simulation(simulation, task, Path(folder))
         parties = build_federation(simulation, task), build_shards(simulation.settings, task)
         return record | {"leakage": attack_chain(Path(folder), *parties, simulation.settings.seed, leakage)}
@@ -282,9 +282,9 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
     """
     federation = build_federation(simulation, task)
     shards = build_shards(simulation.settings, task)
-    watcher = TrustWatcher()
+    recorder = TrustRecorder()
     with open_stores(directory, simulation.settings, federation, simulation.text) as stores:
-        simulated = FaultyEngine(simulation, EngineDeps(federation, shards, stores, watcher, workers=1))
+        simulated = FaultyEngine(simulation, EngineDeps(federation, shards, stores, recorder, workers=1))
         stopped = ""
         try:
             simulated.run(simulation.settings.rounds)
@@ -299,7 +299,7 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
         is_over = simulated.clock.now_ms >= simulation.scenario.run.time_limit  # otherwise no node could continue
         vector = stores.models.get(simulated.state.head.header.model)
         return {
-            **_describe(results, watcher),
+            **_describe(results, recorder),
             "status": ("time over" if is_over else "stopped") if stopped else "finished",
             "reason": stopped,
             "backdoor": None if vector is None else measure_backdoor(simulation, task, vector, shards.test),
@@ -309,7 +309,7 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
         }
 
 
-def _describe(results: Results, watcher: TrustWatcher) -> Record:
+def _describe(results: Results, recorder: TrustRecorder) -> Record:
     trainers = results.trainers if len(results.trainers) <= MAX_NAMED else ()
     followed = len(results.trainers) <= MAX_FOLLOWED
     return {
@@ -320,7 +320,7 @@ def _describe(results: Results, watcher: TrustWatcher) -> Record:
         "network_bytes": results.network_bytes,
         "rounds": {name: [_get_value(row, name) for row in results.rounds] for name in _ROUND_NAMES},
         "trainers": {name: [_get_value(row, name) for row in trainers] for name in _TRAINER_NAMES},
-        "trust": [shares for _, shares in sorted(watcher.shares.items())] if followed else [],
+        "trust": [shares for _, shares in sorted(recorder.shares.items())] if followed else [],
     }
 
 

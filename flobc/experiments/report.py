@@ -56,9 +56,9 @@ def _draw_images(chart: Chart, part_results: PartResults, path: Path) -> bool:
     for title, chosen in _vary(chart.panels, part_results, dict(chart.only)):
         rows: dict[str, Pictures] = {}
         for name, points in _vary(chart.y, part_results, chosen):
-            for outcome in list(part_results.get_seeds(part_results.place(points)).values())[:1]:
-                images = decode_pictures(outcome.record.get("leakage", {}))
-                shown = {ORIGINAL: ORIGINAL, SAMPLE: SAMPLE, name: outcome.position}
+            for result in list(part_results.get_seeds(part_results.select_points(points)).values())[:1]:
+                images = decode_pictures(result.record.get("leakage", {}))
+                shown = {ORIGINAL: ORIGINAL, SAMPLE: SAMPLE, name: result.position}
                 rows |= {label: images[row] for label, row in shown.items() if row in images}
         if rows:
             galleries.append(Gallery(title, rows))
@@ -95,14 +95,14 @@ def _vary(name: str | None, part_results: PartResults, chosen: dict[str, str]) -
 
 def _build_curves(chart: Chart, part_results: PartResults, chosen: dict[str, str]) -> Iterator[Line]:
     for name, points in _vary(chart.lines, part_results, chosen):
-        outcomes = list(part_results.get_seeds(part_results.place(points)).values())
-        curve = build_time_curve(outcomes, chart.until) if chart.x == "time" else build_round_curve(outcomes)
+        results = list(part_results.get_seeds(part_results.select_points(points)).values())
+        curve = build_time_curve(results, chart.until) if chart.x == "time" else build_round_curve(results)
         if curve.xs:
             yield _build_line(name, curve)
 
 
 def _build_trust(_: Chart, part_results: PartResults, chosen: dict[str, str]) -> Iterator[Line]:
-    curves = build_trust_curves(list(part_results.get_seeds(part_results.place(chosen)).values()))
+    curves = build_trust_curves(list(part_results.get_seeds(part_results.select_points(chosen)).values()))
     for trainer, curve in enumerate(curves):
         yield _build_line(f"trainer {trainer}", curve)
 
@@ -115,7 +115,7 @@ def _build_points(chart: Chart, part_results: PartResults, chosen: dict[str, str
             for index, point in enumerate(axis.points)
             if (
                 estimate := part_results.estimate(
-                    part_results.place({**points, axis.name: point.name}), str(chart.measure)
+                    part_results.select_points({**points, axis.name: point.name}), str(chart.measure)
                 )
             )
         ]
@@ -133,7 +133,7 @@ def _draw_heat_map(chart: Chart, part_results: PartResults, path: Path) -> bool:
     row_names, column_names = (tuple(point.name for point in axis.points) for axis in (rows, columns))
 
     def get_mean(chosen: dict[str, str], row: str, column: str) -> float | None:
-        points = part_results.place({**chosen, columns.name: column, rows.name: row})
+        points = part_results.select_points({**chosen, columns.name: column, rows.name: row})
         estimate = part_results.estimate(points, str(chart.measure))
         return None if estimate is None else estimate.mean
 
@@ -158,23 +158,23 @@ _MAX_FAILURES = 20
 
 
 @dataclass(frozen=True)
-class Summary:
-    """The verdicts of an experiment and how it was run: command, seeds, machines, and missing or failed cells."""
+class ExperimentSummary:
+    """The verdicts of an experiment and how it was run: command, seeds, machines, and missing or failed trials."""
 
     verdicts: Sequence[Verdict]
     command: str
     seeds: str
     machines: Sequence[str]
-    cells: int
+    trials: int
     missing: int
     failures: Sequence[Failure]
     seconds: float
 
 
 def write_report(
-    directory: Path, name: str, experiment: Experiment, all_results: Sequence[PartResults], finding: Summary
+    directory: Path, name: str, experiment: Experiment, all_results: Sequence[PartResults], summary: ExperimentSummary
 ) -> None:
-    """Write ``report.md``, ``report.csv``, ``cells.csv``, ``report.json`` and the pictures into ``directory``."""
+    """Write ``report.md``, ``report.csv``, ``trials.csv``, ``report.json`` and the pictures into ``directory``."""
     rows = [row for part in all_results for row in _iterate_rows(part)]
     measures = list(dict.fromkeys(name for part in experiment.parts for name in part.measures))
     titles = [
@@ -183,13 +183,13 @@ def write_report(
     ]
     texts = {
         f"{REPORT}.csv": build_csv(titles, rows),
-        "cells.csv": build_csv(
+        "trials.csv": build_csv(
             ["part", "point", "seed", "status", "height", "head", *measures],
-            [row for part in all_results for row in _iterate_cells(part)],
+            [row for part in all_results for row in _iterate_trials(part)],
         ),
-        f"{REPORT}.json": json.dumps(_describe(name, experiment, rows, finding.verdicts), indent=1) + "\n",
+        f"{REPORT}.json": json.dumps(_describe(name, experiment, rows, summary.verdicts), indent=1) + "\n",
         f"{REPORT}.md": _build_markdown(
-            name, experiment, all_results, list(_draw_all(directory, all_results)), finding
+            name, experiment, all_results, list(_draw_all(directory, all_results)), summary
         ),
     }
     for file, text in texts.items():
@@ -206,9 +206,9 @@ def _iterate_rows(part_results: PartResults) -> Iterator[dict[str, Any]]:
     It contains each measure's mean, the ends of its confidence interval, and its number of seeds.
     """
     for points in _list_points(part_results):
-        outcomes = part_results.get_seeds(points)
-        row: dict[str, Any] = {"part": part_results.part.name, "point": "/".join(points), "seeds": len(outcomes)}
-        row["unfinished"] = sum(outcome.record["status"] != "finished" for outcome in outcomes.values())
+        results = part_results.get_seeds(points)
+        row: dict[str, Any] = {"part": part_results.part.name, "point": "/".join(points), "seeds": len(results)}
+        row["unfinished"] = sum(result.record["status"] != "finished" for result in results.values())
         for name in part_results.part.measures:
             if MEASURES[name].timed:
                 continue
@@ -221,11 +221,11 @@ def _iterate_rows(part_results: PartResults) -> Iterator[dict[str, Any]]:
         yield row
 
 
-def _iterate_cells(part_results: PartResults) -> Iterator[dict[str, Any]]:
+def _iterate_trials(part_results: PartResults) -> Iterator[dict[str, Any]]:
     for points in _list_points(part_results):
-        for seed, outcome in part_results.get_seeds(points).items():
-            record = outcome.record
-            point = "/".join(points if outcome.attack is None else (*points, outcome.attack))
+        for seed, result in part_results.get_seeds(points).items():
+            record = result.record
+            point = "/".join(points if result.attack is None else (*points, result.attack))
             row = {"part": part_results.part.name, "point": point, "seed": seed}
             row |= {name: record[name] for name in ("status", "height", "head")}
             for name in part_results.part.measures:
@@ -243,7 +243,12 @@ def _describe(
         "version": __version__,
         "title": experiment.title,
         "claims": [
-            {"claim": verdict.claim.claim, "met": verdict.met, "found": verdict.words, "source": verdict.claim.source}
+            {
+                "claim": verdict.claim.claim,
+                "met": verdict.met,
+                "found": verdict.explanation,
+                "source": verdict.claim.source,
+            }
             for verdict in verdicts
         ],
         "points": rows,
@@ -264,12 +269,12 @@ def _build_markdown(
     experiment: Experiment,
     all_results: Sequence[PartResults],
     pictures: Sequence[tuple[str, str, str]],
-    finding: Summary,
+    summary: ExperimentSummary,
 ) -> str:
     lines = [f"# {experiment.title}", "", experiment.question, ""]
-    if finding.missing:
-        lines += [f"**Incomplete: {finding.missing} of {finding.cells} cells are missing.**", ""]
-    lines += _build_claims(finding.verdicts)
+    if summary.missing:
+        lines += [f"**Incomplete: {summary.missing} of {summary.trials} trials are missing.**", ""]
+    lines += _build_claims(summary.verdicts)
     for part in all_results:
         lines += [f"## {part.part.title or part.part.name}", "", *_build_part(part), ""]
         for owner, title, file in pictures:
@@ -277,8 +282,8 @@ def _build_markdown(
                 lines += [f"![{title}]({file}.png)", "", f"[as SVG]({file}.svg)", ""]
     if experiment.notes:
         lines += ["## What to keep in mind", "", *(f"- {note}" for note in experiment.notes), ""]
-    lines += _build_failures(finding.failures)
-    lines += ["## How it was measured", "", *_build_conditions(name, finding)]
+    lines += _build_failures(summary.failures)
+    lines += ["## How it was measured", "", *_build_conditions(name, summary)]
     return "\n".join(lines) + "\n"
 
 
@@ -289,7 +294,7 @@ def _build_claims(verdicts: Sequence[Verdict]) -> list[str]:
     for verdict in verdicts:
         claim = verdict.claim
         said = f"{claim.claim}" + (f" Published: {claim.published}." if claim.published else "")
-        here = verdict.words + (f". {claim.differs}" if claim.differs else "")
+        here = verdict.explanation + (f". {claim.differs}" if claim.differs else "")
         rows.append((said, claim.source, here, f"**{_WORDS[verdict.met]}**"))
     return ["## What was claimed, and what is found here", "", *build_table(("claim", "source", "here", ""), rows), ""]
 
@@ -300,10 +305,10 @@ def _build_part(part_results: PartResults) -> list[str]:
     is_searched = any(point.worst_of for axis in part_results.part.axes for point in axis.points)
     rows = []
     for points in _list_points(part_results):
-        outcomes = part_results.get_seeds(points)
-        cells = [_show(part_results, points, name, len(outcomes)) for name in part_results.part.measures]
-        worst = next((outcome.attack for outcome in outcomes.values()), None) or "-"
-        rows.append([*points, *cells, str(len(outcomes))] + [worst] * is_searched)
+        results = part_results.get_seeds(points)
+        shown = [_show(part_results, points, name, len(results)) for name in part_results.part.measures]
+        worst = next((result.attack for result in results.values()), None) or "-"
+        rows.append([*points, *shown, str(len(results))] + [worst] * is_searched)
     lines = build_table(titles + ["worst attack tried"] * is_searched, rows)
     if part_results.part.baseline:
         named = ", ".join(point for _, point in part_results.part.baseline)
@@ -311,10 +316,10 @@ def _build_part(part_results: PartResults) -> list[str]:
     if part_results.part.target is not None:
         lines += ["", f"The target is a test accuracy of {part_results.part.target:g} %."]
     stopped = [
-        f"- {'/'.join(points)}, seed {seed}: {outcome.record['reason']}"
+        f"- {'/'.join(points)}, seed {seed}: {result.record['reason']}"
         for points in _list_points(part_results)
-        for seed, outcome in part_results.get_seeds(points).items()
-        if outcome.record["status"] != "finished"
+        for seed, result in part_results.get_seeds(points).items()
+        if result.record["status"] != "finished"
     ]
     if stopped and not part_results.part.fixed_time:
         more = [f"- and {len(stopped) - _MAX_FAILURES} more"] if len(stopped) > _MAX_FAILURES else []
@@ -335,19 +340,19 @@ def _build_failures(failures: Sequence[Failure]) -> list[str]:
         return []
     rows = [(failure.name, " ".join(failure.reason.split())) for failure in failures[:_MAX_FAILURES]]
     more = f"{len(failures) - _MAX_FAILURES} more are in failures.jsonl." if len(failures) > _MAX_FAILURES else ""
-    return ["## Cells that failed", "", *build_table(("cell", "why"), rows), "", more, ""]
+    return ["## Trials that failed", "", *build_table(("trial", "why"), rows), "", more, ""]
 
 
-def _build_conditions(name: str, finding: Summary) -> list[str]:
+def _build_conditions(name: str, summary: ExperimentSummary) -> list[str]:
     return [
-        f"- experiment `{name}`; repeat it with: `{finding.command}`",
-        f"- {finding.cells - finding.missing} of {finding.cells} cells, {finding.seeds}; each cell is one "
+        f"- experiment `{name}`; repeat it with: `{summary.command}`",
+        f"- {summary.trials - summary.missing} of {summary.trials} trials, {summary.seeds}; each trial is one "
         "simulation in a process of its own with one thread",
         f"- {INTERVALS} Each seed gives one value, and differences are taken seed by seed. `(3 of 5)` says how many "
         "seeds have a value, if not all do. All seeds share one test set.",
-        f"- {finding.seconds / 60:.1f} minutes of one core for all cells together",
-        *(f"- machine: {machine}" for machine in finding.machines),
-        "- `cells.csv` has one line per cell, with the head of its chain. It depends only on scenario, seed, version "
-        "and processor family. The command's output directory also contains each cell's record with its scenario, "
-        "which `flobc simulate` accepts (`cells/`), and the means (`report.csv`, `report.json`).",
+        f"- {summary.seconds / 60:.1f} minutes of one core for all trials together",
+        *(f"- machine: {machine}" for machine in summary.machines),
+        "- `trials.csv` has one line per trial, with the head of its chain. It depends only on scenario, seed, version "
+        "and processor family. The command's output directory also contains each trial's record with its scenario, "
+        "which `flobc simulate` accepts (`trials/`), and the means (`report.csv`, `report.json`).",
     ]

@@ -1,4 +1,4 @@
-"""Run an experiment: compute missing cells in parallel processes, then write the report.
+"""Run an experiment: compute missing trials in parallel processes, then write the report.
 
 Importing this module must not start a thread or compute gradients, because both break the processes that are forked
 later.
@@ -24,11 +24,11 @@ import numpy as np
 from flobc.chain.run_directory import lock_directory
 from flobc.did_you_mean import suggest
 from flobc.errors import DataError, FlobcError, UsageError
-from flobc.experiments.definition import Loaded
-from flobc.experiments.metrics import Outcome, Record, measure
-from flobc.experiments.report import Summary, write_report
-from flobc.experiments.statistics import Points, choose_worst, gather, judge
-from flobc.experiments.trials import Cell, CellStore, Extent, Run, count_seeds, has_cell, list_cells
+from flobc.experiments.definition import ExperimentFile
+from flobc.experiments.metrics import Record, TrialResult, measure
+from flobc.experiments.report import ExperimentSummary, write_report
+from flobc.experiments.statistics import Points, check_claim, choose_worst, group_by_part
+from flobc.experiments.trials import Overrides, ResourceUsage, Trial, TrialStore, count_seeds, has_trial, list_trials
 from flobc.memory import keep_freed_memory, sparing_collector
 from flobc.node.thread_limits import limit_threads
 from flobc.numerics.thread_pool import inline
@@ -40,29 +40,32 @@ _KIB = 1024
 
 
 @dataclass(frozen=True)
-class Finished:
-    """A cell that ended. It has a record, or the reason why it failed. ``seconds`` is its processor time."""
+class FinishedTrial:
+    """A trial that ended. It has a record, or the reason why it failed. ``seconds`` is its processor time."""
 
-    cell: Cell
+    trial: Trial
     record: Record | None
     reason: str
     seconds: float
     memory_bytes: int
 
 
-def carry_out(cells: Sequence[Cell], workers: int, data_directory: Path | None) -> Generator[Finished, None, None]:
-    """Run cells in ``workers`` processes. Yield each cell when it ends. Closing the generator stops all processes.
+def carry_out(
+    trials: Sequence[Trial], workers: int, data_directory: Path | None
+) -> Generator[FinishedTrial, None, None]:
+    """Run trials in ``workers`` processes. Yield each trial when it ends. Closing the generator stops all processes.
 
-    Each cell has a pool of its own. So a killed process loses only its cell, and its peak memory is that of the cell.
+    Each trial has a pool of its own. So a killed process loses only its trial, and its peak memory is that of the
+    trial.
     """
-    waiting = list(reversed(cells))
-    running: dict[Future[Finished], tuple[Cell, ProcessPool]] = {}
+    waiting = list(reversed(trials))
+    running: dict[Future[FinishedTrial], tuple[Trial, ProcessPool]] = {}
     try:
         while waiting or running:
             while waiting and len(running) < workers:
-                cell = waiting.pop()
+                trial = waiting.pop()
                 pool = ProcessPool(1, preload=[__name__])  # load torch once instead of in each worker
-                running[pool.submit(_carry_out, cell, data_directory)] = (cell, pool)
+                running[pool.submit(_carry_out, trial, data_directory)] = (trial, pool)
             for future in wait(running, return_when=FIRST_COMPLETED).done:
                 yield _collect(future, *running.pop(future))
     finally:
@@ -70,15 +73,15 @@ def carry_out(cells: Sequence[Cell], workers: int, data_directory: Path | None) 
             pool.kill()
 
 
-def _collect(future: Future[Finished], cell: Cell, pool: ProcessPool) -> Finished:
+def _collect(future: Future[FinishedTrial], trial: Trial, pool: ProcessPool) -> FinishedTrial:
     with pool:
         try:
             return pool.get_result(future)
         except WorkerDied as error:
-            return Finished(cell, None, str(error), 0.0, 0)
+            return FinishedTrial(trial, None, str(error), 0.0, 0)
 
 
-def _carry_out(cell: Cell, data_directory: Path | None) -> Finished:
+def _carry_out(trial: Trial, data_directory: Path | None) -> FinishedTrial:
     limit_threads()
     keep_freed_memory()
     started_s = time.process_time()
@@ -86,12 +89,12 @@ def _carry_out(cell: Cell, data_directory: Path | None) -> Finished:
     reason = ""
     try:
         with sparing_collector():
-            record = measure(cell.text, cell.centralised, cell.leakage, data_directory)
+            record = measure(trial.text, trial.centralised, trial.leakage, data_directory)
     except FlobcError as error:
         reason = str(error)
-    except Exception:  # report a bug with its location, and continue with the other cells
+    except Exception:  # report a bug with its location, and continue with the other trials
         reason = traceback.format_exc(limit=-3)
-    return Finished(cell, record, reason, round(time.process_time() - started_s, 3), get_max_memory())
+    return FinishedTrial(trial, record, reason, round(time.process_time() - started_s, 3), get_max_memory())
 
 
 def get_max_memory() -> int:
@@ -100,120 +103,129 @@ def get_max_memory() -> int:
     return maximum if sys.platform == "darwin" else maximum * _KIB
 
 
-class Watcher(Protocol):
+class TrialObserver(Protocol):
     """The interface of objects that follow the progress of an experiment."""
 
-    def on_start(self, cells: int, missing: int) -> None:
-        """Called before the first cell: ``cells`` are requested, and ``missing`` of them have no result yet."""
+    def on_start(self, trials: int, missing: int) -> None:
+        """Called before the first trial: ``trials`` are requested, and ``missing`` of them have no result yet."""
 
-    def on_cell(self, finished: Finished) -> None:
-        """Called when a cell ended."""
+    def on_trial(self, finished: FinishedTrial) -> None:
+        """Called when a trial ended."""
 
 
 @dataclass(frozen=True)
 class RunOptions:
-    """The options with which an experiment is run: its extent, the selected cells, and the number of processes."""
+    """The options with which an experiment is run: its overrides, the selected trials, and the number of processes."""
 
-    extent: Extent
+    overrides: Overrides
     only: str | None = None
     workers: int = 1
     command: str = ""
 
 
-def run_experiment(loaded: Loaded, order: RunOptions, directory: Path, watcher: Watcher) -> Summary:
-    """Run all cells that have no result in ``directory`` yet, then write a report about all cells.
+def run_experiment(
+    experiment_file: ExperimentFile, options: RunOptions, directory: Path, observer: TrialObserver
+) -> ExperimentSummary:
+    """Run all trials that have no result in ``directory`` yet, then write a report about all trials.
 
-    An interrupt loses only the cells in progress. The same command continues with the missing cells.
+    An interrupt loses only the trials in progress. The same command continues with the missing trials.
 
     **Raises** UsageError if a simulation is invalid or ``directory`` contains other files, DataError if a data set is
     missing.
     """
-    cells = list_cells(f"{loaded.name}.yaml", loaded.experiment, order.extent)
-    chosen = choose_cells(cells, order.only)
-    require_data_sets([cell for cell in chosen if not has_cell(directory, cell)])
-    store = CellStore(directory, loaded.text)
+    trials = list_trials(f"{experiment_file.name}.yaml", experiment_file.experiment, options.overrides)
+    chosen = choose_trials(trials, options.only)
+    require_data_sets([trial for trial in chosen if not has_trial(directory, trial)])
+    store = TrialStore(directory, experiment_file.text)
     with lock_directory(directory):
-        missing = [cell for cell in unite(chosen) if store.find(cell) is None]
-        watcher.on_start(len(unite(chosen)), len(missing))
+        missing = [trial for trial in deduplicate(chosen) if store.load(trial) is None]
+        observer.on_start(len(deduplicate(chosen)), len(missing))
         machine = describe_machine()
-        with closing(carry_out(missing, order.workers, order.extent.data_directory)) as ended:
+        with closing(carry_out(missing, options.workers, options.overrides.data_directory)) as ended:
             for finished in ended:
                 if finished.record is None:
-                    store.keep_failure(finished.cell, finished.reason)
+                    store.save_failure(finished.trial, finished.reason)
                 else:
-                    run = Run(finished.cell.digest, finished.seconds, finished.memory_bytes, machine)
-                    store.keep(finished.cell, finished.record, run)
-                watcher.on_cell(finished)
+                    run = ResourceUsage(finished.trial.digest, finished.seconds, finished.memory_bytes, machine)
+                    store.save(finished.trial, finished.record, run)
+                observer.on_trial(finished)
         store.finish()
-        return report(loaded, order, cells, store)
+        return report(experiment_file, options, trials, store)
 
 
-def require_data_sets(cells: Sequence[Cell]) -> None:
+def require_data_sets(trials: Sequence[Trial]) -> None:
     """Check that all data sets exist, before anything is computed or written. **Raises** DataError."""
-    for folder in sorted({cell.data_set for cell in cells if cell.data_set is not None}):
+    for folder in sorted({trial.data_set for trial in trials if trial.data_set is not None}):
         if not folder.is_dir():
             raise DataError(
-                f"The data set {folder.name} is not in {folder.parent}. Cells such as "
-                f"{next(cell.name for cell in cells if cell.data_set == folder)} need it; run: flobc data fetch "
-                f"{folder.name} --data-dir {folder.parent} (or select other cells with --only)."
+                f"The data set {folder.name} is not in {folder.parent}. Trials such as "
+                f"{next(trial.name for trial in trials if trial.data_set == folder)} need it; run: flobc data fetch "
+                f"{folder.name} --data-dir {folder.parent} (or select other trials with --only)."
             )
 
 
-def report(loaded: Loaded, order: RunOptions, cells: Sequence[Cell], store: CellStore) -> Summary:
-    """Write the report about every cell that has a result."""
-    tried: dict[tuple[str, Points], dict[str | None, dict[int, Outcome]]] = {}
-    spent: dict[str, float] = {}
-    for cell in cells:
-        outcome = store.find(cell)
-        points = tuple(point for _, point in cell.points)
-        by_seed = tried.setdefault((cell.part, points), {}).setdefault(cell.attack, {})
-        if outcome is not None:
-            by_seed[cell.seed] = dataclasses.replace(outcome, position=cell.position)
-            spent[cell.digest] = outcome.seconds or 0.0
-    outcomes = {
-        (part, points, seed): outcome
-        for (part, points), attacks in tried.items()
-        for seed, outcome in choose_worst(attacks).items()
+def report(
+    experiment_file: ExperimentFile, options: RunOptions, trials: Sequence[Trial], store: TrialStore
+) -> ExperimentSummary:
+    """Write the report about every trial that has a result."""
+    by_attack: dict[tuple[str, Points], dict[str | None, dict[int, TrialResult]]] = {}
+    seconds: dict[str, float] = {}
+    for trial in trials:
+        result = store.load(trial)
+        points = tuple(point for _, point in trial.points)
+        by_seed = by_attack.setdefault((trial.part, points), {}).setdefault(trial.attack, {})
+        if result is not None:
+            by_seed[trial.seed] = dataclasses.replace(result, position=trial.position)
+            seconds[trial.digest] = result.seconds or 0.0
+    results = {
+        (part, points, seed): result
+        for (part, points), attacks in by_attack.items()
+        for seed, result in choose_worst(attacks).items()
     }
-    all_results = gather(loaded.experiment, outcomes)
+    all_results = group_by_part(experiment_file.experiment, results)
     parts = {part.part.name: part for part in all_results}
-    finding = Summary(
-        verdicts=[judge(claim, parts[claim.part]) for claim in loaded.experiment.paper],
-        command=order.command,
-        seeds=describe_seeds(loaded, order.extent),
+    summary = ExperimentSummary(
+        verdicts=[check_claim(claim, parts[claim.part]) for claim in experiment_file.experiment.paper],
+        command=options.command,
+        seeds=describe_seeds(experiment_file, options.overrides),
         machines=store.machines,
-        cells=len(unite(cells)),
-        missing=len(unite(cells)) - len(spent),
+        trials=len(deduplicate(trials)),
+        missing=len(deduplicate(trials)) - len(seconds),
         failures=[failure for _, failure in sorted(store.failures.items())],
-        seconds=sum(spent.values()),
+        seconds=sum(seconds.values()),
     )
-    write_report(store.directory, loaded.name, loaded.experiment, all_results, finding)
-    return finding
+    write_report(store.directory, experiment_file.name, experiment_file.experiment, all_results, summary)
+    return summary
 
 
-def unite(cells: Sequence[Cell]) -> list[Cell]:
-    """Return the cells without duplicates.
+def deduplicate(trials: Sequence[Trial]) -> list[Trial]:
+    """Return the trials without duplicates.
 
-    Two cells with the same digest are duplicates, even if their names differ.
+    Two trials with the same digest are duplicates, even if their names differ.
     """
-    return list({cell.digest: cell for cell in reversed(cells)}.values())[::-1]
+    return list({trial.digest: trial for trial in reversed(trials)}.values())[::-1]
 
 
-def choose_cells(cells: Sequence[Cell], only: str | None) -> list[Cell]:
-    """Return the cells whose name contains or matches the pattern ``only``. **Raises** UsageError if there are none."""
+def choose_trials(trials: Sequence[Trial], only: str | None) -> list[Trial]:
+    """Return the trials whose name contains or matches the pattern ``only``.
+
+    **Raises** UsageError if there are none.
+    """
     if only is None:
-        return list(cells)
+        return list(trials)
     pattern = only if any(sign in only for sign in "*?[") else f"*{only}*"
-    chosen = [cell for cell in cells if fnmatch.fnmatchcase(cell.name, pattern)]
+    chosen = [trial for trial in trials if fnmatch.fnmatchcase(trial.name, pattern)]
     if not chosen:
-        names = [cell.name for cell in cells]
-        raise UsageError(f"No cell matches --only {only}{suggest(only, names)} --list shows all {len(names)}.")
+        names = [trial.name for trial in trials]
+        raise UsageError(f"No trial matches --only {only}{suggest(only, names)} --list shows all {len(names)}.")
     return chosen
 
 
-def describe_seeds(loaded: Loaded, extent: Extent) -> str:
+def describe_seeds(experiment_file: ExperimentFile, overrides: Overrides) -> str:
     """Return a description of the seeds."""
-    counts = {part.name: count_seeds(loaded.experiment, part, extent) for part in loaded.experiment.parts}
+    counts = {
+        part.name: count_seeds(experiment_file.experiment, part, overrides) for part in experiment_file.experiment.parts
+    }
     if len(set(counts.values())) == 1:
         return f"seeds 1 to {next(iter(counts.values()))}"
     return "seeds from 1 on: " + ", ".join(f"{count} for {name}" for name, count in counts.items())

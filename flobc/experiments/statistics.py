@@ -1,4 +1,4 @@
-"""Compute means with confidence intervals, curves and verdicts from the results of cells."""
+"""Compute means with confidence intervals, curves and verdicts from the results of trials."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from flobc.experiments.definition import Claim, Experiment, Part
-from flobc.experiments.metrics import BASELINE_MEASURE, MEASURES, Outcome
+from flobc.experiments.metrics import BASELINE_MEASURE, MEASURES, TrialResult
 from flobc.report.tables import PERCENT, Estimate, estimate_mean, show_count
 
 Points = tuple[str, ...]
@@ -18,40 +18,38 @@ _STEPS = 200
 
 @dataclass(frozen=True)
 class PartResults:
-    """A part of an experiment with the results of its cells, by points and seed."""
+    """A part of an experiment with the results of its trials, by points and seed."""
 
     part: Part
-    outcomes: Mapping[tuple[Points, int], Outcome]
+    results: Mapping[tuple[Points, int], TrialResult]
 
-    def get_seeds(self, points: Points) -> dict[int, Outcome]:
-        """Return the results of the cell at ``points``, by seed."""
+    def get_seeds(self, points: Points) -> dict[int, TrialResult]:
+        """Return the results of the trial at ``points``, by seed."""
         return {
-            seed: outcome
-            for (outcome_points, seed), outcome in sorted(self.outcomes.items())
-            if outcome_points == points
+            seed: result for (result_points, seed), result in sorted(self.results.items()) if result_points == points
         }
 
     def get_values(self, points: Points, measure: str) -> dict[int, float]:
-        """Return a measure's value at ``points`` by seed. Seeds whose cell lacks the measure are left out."""
-        outcomes = self.get_seeds(points)
-        targets: Mapping[int, float | None] = dict.fromkeys(outcomes, self.part.target)
+        """Return a measure's value at ``points`` by seed. Seeds whose trial lacks the measure are left out."""
+        results = self.get_seeds(points)
+        targets: Mapping[int, float | None] = dict.fromkeys(results, self.part.target)
         if measure == BASELINE_MEASURE:
             own = {axis.name: point for axis, point in zip(self.part.axes, points, strict=True)}
-            targets = self.get_values(self.place(own | dict(self.part.baseline)), "final_accuracy")
-        values = {seed: MEASURES[measure].compute(outcome, targets.get(seed)) for seed, outcome in outcomes.items()}
+            targets = self.get_values(self.select_points(own | dict(self.part.baseline)), "final_accuracy")
+        values = {seed: MEASURES[measure].compute(result, targets.get(seed)) for seed, result in results.items()}
         return {seed: value for seed, value in values.items() if value is not None}
 
     def estimate(self, points: Points, measure: str) -> Estimate | None:
-        """Return the mean of a measure over all seeds at ``points``, or None if no cell has this measure."""
+        """Return the mean of a measure over all seeds at ``points``, or None if no trial has this measure."""
         values = list(self.get_values(points, measure).values())
         return estimate_mean(values, MEASURES[measure].possible) if values else None
 
-    def place(self, chosen: Mapping[str, str]) -> Points:
+    def select_points(self, chosen: Mapping[str, str]) -> Points:
         """Return one point for every axis: the selected point, or the axis's first point if none is selected."""
         return tuple(chosen.get(axis.name, axis.points[0].name) for axis in self.part.axes)
 
 
-def choose_worst(attacks: Mapping[str | None, Mapping[int, Outcome]]) -> dict[int, Outcome]:
+def choose_worst(attacks: Mapping[str | None, Mapping[int, TrialResult]]) -> dict[int, TrialResult]:
     """Return the results, by seed, of the attack that does the most harm. ``attacks`` has the results of each attack.
 
     A backdoor's harm is its success rate, and that of other attacks the loss of settled accuracy. The mean over the
@@ -63,16 +61,16 @@ def choose_worst(attacks: Mapping[str | None, Mapping[int, Outcome]]) -> dict[in
     return {seed: replace(attacks[worst][seed], attack=worst) for seed in seeds}
 
 
-def _measure_harm(outcome: Outcome) -> float:
-    success = MEASURES["backdoor_success"].compute(outcome, None)
-    return -(MEASURES["settled_accuracy"].compute(outcome, None) or 0.0) if success is None else success
+def _measure_harm(result: TrialResult) -> float:
+    success = MEASURES["backdoor_success"].compute(result, None)
+    return -(MEASURES["settled_accuracy"].compute(result, None) or 0.0) if success is None else success
 
 
-def gather(experiment: Experiment, outcomes: Mapping[tuple[str, Points, int], Outcome]) -> list[PartResults]:
-    """Return each part of an experiment with the results of its cells."""
+def group_by_part(experiment: Experiment, results: Mapping[tuple[str, Points, int], TrialResult]) -> list[PartResults]:
+    """Return each part of an experiment with the results of its trials."""
     return [
         PartResults(
-            part, {(points, seed): outcome for (name, points, seed), outcome in outcomes.items() if name == part.name}
+            part, {(points, seed): result for (name, points, seed), result in results.items() if name == part.name}
         )
         for part in experiment.parts
     ]
@@ -86,9 +84,9 @@ class Curve:
     estimates: tuple[Estimate, ...]
 
 
-def build_round_curve(outcomes: Sequence[Outcome]) -> Curve:
+def build_round_curve(results: Sequence[TrialResult]) -> Curve:
     """Return the test accuracy in percent by round. Rounds that some seeds did not reach are left out."""
-    tests = [{height: accuracy for height, _, accuracy in outcome.list_tests()} for outcome in outcomes]
+    tests = [{height: accuracy for height, _, accuracy in result.list_tests()} for result in results]
     heights = sorted(set.intersection(*(set(curve) for curve in tests))) if tests else []
     return Curve(
         tuple(map(float, heights)),
@@ -96,12 +94,12 @@ def build_round_curve(outcomes: Sequence[Outcome]) -> Curve:
     )
 
 
-def build_time_curve(outcomes: Sequence[Outcome], until_s: float | None) -> Curve:
+def build_time_curve(results: Sequence[TrialResult], until_s: float | None) -> Curve:
     """Return the mean test accuracy in percent by virtual seconds.
 
     The mean at a time covers the newest model of each seed.
     """
-    tests = [[(at_ms / 1000, accuracy) for _, at_ms, accuracy in outcome.list_tests()] for outcome in outcomes]
+    tests = [[(at_ms / 1000, accuracy) for _, at_ms, accuracy in result.list_tests()] for result in results]
     if not tests or not all(tests):
         return Curve((), ())
     start = max(curve[0][0] for curve in tests)
@@ -121,9 +119,9 @@ def build_time_curve(outcomes: Sequence[Outcome], until_s: float | None) -> Curv
     return Curve(tuple(xs), estimates)
 
 
-def build_trust_curves(outcomes: Sequence[Outcome]) -> list[Curve]:
+def build_trust_curves(results: Sequence[TrialResult]) -> list[Curve]:
     """Return a curve for each trainer: its share of all trust in percent, round by round."""
-    tables = [outcome.record["trust"] for outcome in outcomes]
+    tables = [result.record["trust"] for result in results]
     if not tables or not all(tables):
         return []
     trainers = min(len(table) for table in tables)
@@ -139,70 +137,70 @@ def build_trust_curves(outcomes: Sequence[Outcome]) -> list[Curve]:
 
 @dataclass(frozen=True)
 class Verdict:
-    """A claim and the result of its check; ``met`` is None if too few cells were measured to decide."""
+    """A claim and the result of its check; ``met`` is None if too few trials were measured to decide."""
 
     claim: Claim
     met: bool | None
-    words: str
+    explanation: str
 
 
-def judge(claim: Claim, part_results: PartResults) -> Verdict:
+def check_claim(claim: Claim, part_results: PartResults) -> Verdict:
     """Check a claim against the results."""
-    estimates = {name: _estimate(claim, part_results, name) for name in _list_places(claim, part_results)}
+    estimates = {name: _estimate(claim, part_results, name) for name in _list_claimed_points(claim, part_results)}
     known = {name: estimate for name, estimate in estimates.items() if estimate is not None}
     wanted = claim.highest if claim.highest is not None else claim.lowest
     if not known or (wanted is not None and wanted not in known):
         return Verdict(claim, None, "not measured yet")
     missing = len(estimates) - len(known)
     if wanted is not None:
-        return _judge_best(claim, part_results, wanted, known, missing)
-    return _judge_bound(claim, known, missing)
+        return _check_best(claim, part_results, wanted, known, missing)
+    return _check_bound(claim, known, missing)
 
 
-def _judge_bound(claim: Claim, known: dict[str, Estimate], missing: int) -> Verdict:
+def _check_bound(claim: Claim, known: dict[str, Estimate], missing: int) -> Verdict:
     is_upper = claim.at_most is not None
     bound = claim.at_most if claim.at_most is not None else claim.at_least or 0.0
     name, worst = (max if is_upper else min)(known.items(), key=lambda item: item[1].mean)
     met = worst.mean <= bound if is_upper else worst.mean >= bound
     unit = _get_unit(claim)
-    words = f"{worst}{unit}{f' at {name}, the worst of {len(known)}' if name else ''}; "
-    words += f"wanted at {'most' if is_upper else 'least'} {bound:g}{unit}"
+    explanation = f"{worst}{unit}{f' at {name}, the worst of {len(known)}' if name else ''}; "
+    explanation += f"wanted at {'most' if is_upper else 'least'} {bound:g}{unit}"
     broken = [
         f"{points} ({estimate})"
         for points, estimate in known.items()
         if points and not (estimate.mean <= bound if is_upper else estimate.mean >= bound)
     ]
     if len(broken) > 1:
-        words += f"; missed at {', '.join(broken)}"
+        explanation += f"; missed at {', '.join(broken)}"
     edge = worst.high if is_upper else worst.low
     if met and edge is not None:
         whole = edge <= bound if is_upper else edge >= bound
-        words += ", by the whole interval" if whole else ", by the mean, not by the whole interval"
+        explanation += ", by the whole interval" if whole else ", by the mean, not by the whole interval"
     if missing:
-        words += f"; {missing} of {missing + len(known)} points are not measured"
-        return Verdict(claim, None if met else False, words)
-    return Verdict(claim, met, words)
+        explanation += f"; {missing} of {missing + len(known)} points are not measured"
+        return Verdict(claim, None if met else False, explanation)
+    return Verdict(claim, met, explanation)
 
 
-def _judge_best(
+def _check_best(
     claim: Claim, part_results: PartResults, wanted: str, known: dict[str, Estimate], missing: int
 ) -> Verdict:
     best = (max if claim.highest is not None else min)(known, key=lambda name: known[name].mean)
     unit = MEASURES[claim.measure].unit
-    words = f"{best} with {known[best]} {unit}"
+    explanation = f"{best} with {known[best]} {unit}"
     if best != wanted:
-        places = (part_results.place({**dict(claim.of), str(claim.over): name}) for name in (best, wanted))
-        gap = _subtract(*(part_results.get_values(points, claim.measure) for points in places))
+        compared = (part_results.select_points({**dict(claim.of), str(claim.over): name}) for name in (best, wanted))
+        gap = _subtract(*(part_results.get_values(points, claim.measure) for points in compared))
         is_clear = gap is not None and gap.low is not None and gap.high is not None and not gap.low <= 0 <= gap.high
-        words += (
+        explanation += (
             f"; {wanted} has {known[wanted]} {unit}, {f'{gap} {unit} apart' if is_clear else 'no clear difference'}"
         )
     if missing:
-        words += f"; {show_count(missing, 'point')} not measured"
-    return Verdict(claim, best == wanted, words)
+        explanation += f"; {show_count(missing, 'point')} not measured"
+    return Verdict(claim, best == wanted, explanation)
 
 
-def _list_places(claim: Claim, part_results: PartResults) -> list[str]:
+def _list_claimed_points(claim: Claim, part_results: PartResults) -> list[str]:
     if claim.over is None:
         return [""]
     left_out = dict(claim.less or ()).get(claim.over)
@@ -215,10 +213,12 @@ def _estimate(claim: Claim, part_results: PartResults, name: str) -> Estimate | 
     It is the mean over all seeds.
     """
     over = {} if claim.over is None else {claim.over: name}
-    values = part_results.get_values(part_results.place({**dict(claim.of), **over}), claim.measure)
+    values = part_results.get_values(part_results.select_points({**dict(claim.of), **over}), claim.measure)
     if claim.less is None:
         return estimate_mean(list(values.values()), MEASURES[claim.measure].possible) if values else None
-    return _subtract(values, part_results.get_values(part_results.place({**over, **dict(claim.less)}), claim.measure))
+    return _subtract(
+        values, part_results.get_values(part_results.select_points({**over, **dict(claim.less)}), claim.measure)
+    )
 
 
 def _subtract(values: Mapping[int, float], others: Mapping[int, float]) -> Estimate | None:

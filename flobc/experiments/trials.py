@@ -1,9 +1,9 @@
-"""The cells of an experiment: each is one simulation with one seed, identified by a digest of all its inputs.
+"""The trials of an experiment: each is one simulation with one seed, identified by a digest of all its inputs.
 
 ::
 
-    DIR/experiment.yaml   the experiment      DIR/runs.jsonl       seconds, memory and machine of each cell's run
-    DIR/cells/            results             DIR/failures.jsonl   cells that failed, with the reason
+    DIR/experiment.yaml   the experiment      DIR/runs.jsonl       seconds, memory and machine of each trial's run
+    DIR/trials/            results             DIR/failures.jsonl   trials that failed, with the reason
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from flobc.chain.run_directory import settings_to_json
 from flobc.config.yaml_loader import SourceFile, build_node, merge, write_node
 from flobc.errors import DataError, UsageError
 from flobc.experiments.definition import Experiment, Part, Point
-from flobc.experiments.metrics import Outcome, Record
+from flobc.experiments.metrics import Record, TrialResult
 from flobc.learning.data.download import SOURCES
 from flobc.learning.data.idx import find_image_set
 from flobc.simulation.scenario_loader import SimulationSpec, check_simulation
@@ -36,11 +36,11 @@ _MACHINE = ("data_directory", "workers", "device")
 
 
 @dataclass(frozen=True)
-class Cell:
+class Trial:
     """One simulation of a part of an experiment.
 
-    ``points``: the name of each axis with the name of the cell's point on this axis. ``text`` is the whole scenario as
-    YAML. ``leakage`` and ``position`` are those of the points. Cells that differ only in the position are one cell,
+    ``points``: the name of each axis with the name of the trial's point on this axis. ``text`` is the whole scenario as
+    YAML. ``leakage`` and ``position`` are those of the points. Trials that differ only in the position are one trial,
     because an attack is measured from all positions at once.
     """
 
@@ -55,7 +55,7 @@ class Cell:
     data_set: Path | None = None
     """Directory of the public data set that the task reads; None if the task has its own data."""
     attack: str | None = None
-    """The attack that this cell tries, if its point has ``worst_of``."""
+    """The attack that this trial tries, if its point has ``worst_of``."""
 
     @property
     def name(self) -> str:
@@ -65,8 +65,8 @@ class Cell:
 
 
 @dataclass(frozen=True)
-class Extent:
-    """How much of an experiment to run.
+class Overrides:
+    """Values that replace those of an experiment's file.
 
     ``seeds``: number of seeds instead of the experiment's own. ``quick``: few rounds. ``rounds``: number of rounds
     instead of each simulation's own.
@@ -78,9 +78,12 @@ class Extent:
     rounds: int | None = None
 
 
-def list_cells(name: str, experiment: Experiment, extent: Extent) -> list[Cell]:
-    """Return every cell of every part. **Raises** UsageError that names file, line and key of an invalid simulation."""
-    return [cell for part in experiment.parts for cell in _iterate_cells(name, experiment, part, extent)]
+def list_trials(name: str, experiment: Experiment, overrides: Overrides) -> list[Trial]:
+    """Return every trial of every part.
+
+    **Raises** UsageError that names file, line and key of an invalid simulation.
+    """
+    return [trial for part in experiment.parts for trial in _iterate_trials(name, experiment, part, overrides)]
 
 
 def list_combinations(part: Part) -> list[tuple[Point, ...]]:
@@ -100,9 +103,9 @@ def list_combinations(part: Part) -> list[tuple[Point, ...]]:
     return [first, *others]
 
 
-def count_seeds(experiment: Experiment, part: Part, extent: Extent) -> int:
+def count_seeds(experiment: Experiment, part: Part, overrides: Overrides) -> int:
     """Return the number of seeds per point."""
-    return extent.seeds or (1 if extent.quick else part.seeds or experiment.seeds)
+    return overrides.seeds or (1 if overrides.quick else part.seeds or experiment.seeds)
 
 
 def _iterate_attacks(part: Part) -> Iterator[tuple[tuple[Point, ...], str | None]]:
@@ -113,17 +116,17 @@ def _iterate_attacks(part: Part) -> Iterator[tuple[tuple[Point, ...], str | None
             yield points, attack
 
 
-def _iterate_cells(name: str, experiment: Experiment, part: Part, extent: Extent) -> Iterator[Cell]:
+def _iterate_trials(name: str, experiment: Experiment, part: Part, overrides: Overrides) -> Iterator[Trial]:
     names = [axis.name for axis in part.axes]
     for points, attack in _iterate_attacks(part):
         pieces = [experiment.simulation, part.simulation, *(point.simulation for point in points)]
         if attack is not None:
             pieces.append(build_node({"attacks": {"trainers": [attack]}}))
-        if extent.quick:
+        if overrides.quick:
             pieces += [build_node({"run": {"rounds": _QUICK_ROUNDS}}), experiment.quick]
-        if extent.rounds is not None:
-            pieces.append(build_node({"run": {"rounds": extent.rounds}}))
-        for seed in range(1, count_seeds(experiment, part, extent) + 1):
+        if overrides.rounds is not None:
+            pieces.append(build_node({"run": {"rounds": overrides.rounds}}))
+        for seed in range(1, count_seeds(experiment, part, overrides) + 1):
             node = build_node({})
             for piece in (*pieces, build_node({"run": {"seed": seed}})):
                 node = node if piece is None else merge(node, piece)
@@ -132,10 +135,10 @@ def _iterate_cells(name: str, experiment: Experiment, part: Part, extent: Extent
                 for name in ("centralised", "leakage", "position")
             )
             named = tuple(zip(names, (point.name for point in points), strict=True))
-            simulation = check_simulation(SourceFile(name), node, data_directory=extent.data_directory)
+            simulation = check_simulation(SourceFile(name), node, data_directory=overrides.data_directory)
             digest = compute_digest(simulation, centralised, leakage)
             kinds = centralised, leakage, position
-            yield Cell(part.name, named, seed, write_node(node), *kinds, digest, find_data_set(simulation), attack)
+            yield Trial(part.name, named, seed, write_node(node), *kinds, digest, find_data_set(simulation), attack)
 
 
 def find_data_set(simulation: SimulationSpec) -> Path | None:
@@ -148,7 +151,7 @@ def find_data_set(simulation: SimulationSpec) -> Path | None:
 
 
 def compute_digest(simulation: SimulationSpec, centralised: str | None, leakage: str | None = None) -> str:
-    """Return a digest of everything that a cell's result depends on, except the machine."""
+    """Return a digest of everything that a trial's result depends on, except the machine."""
     settings = settings_to_json(simulation.settings)
     for name in (*_MACHINE, "preset"):
         del settings[name]
@@ -162,23 +165,23 @@ def compute_digest(simulation: SimulationSpec, centralised: str | None, leakage:
         "run": [scenario.run.participation, scenario.run.admission, scenario.run.time_limit],
         "simulation": [repr(part) for part in parts],
         "centralised": centralised,
-        **({} if leakage is None else {"leakage": leakage}),  # results of cells without it stay valid
+        **({} if leakage is None else {"leakage": leakage}),  # results of trials without it stay valid
     }
     return hashlib.sha256(json.dumps(data, sort_keys=True).encode()).hexdigest()[:32]
 
 
 SOURCE = "experiment.yaml"
-CELLS = "cells"
+TRIALS = "trials"
 RUNS = "runs.jsonl"
 FAILURES = "failures.jsonl"
 _MAX_BYTES = 1 << 28
 
 
 @dataclass(frozen=True)
-class Run:
-    """Resources that one cell used on its machine. They are not part of the results, which must be reproducible."""
+class ResourceUsage:
+    """Resources that one trial used on its machine. They are not part of the results, which must be reproducible."""
 
-    cell: str
+    trial: str
     seconds: float
     memory_bytes: int
     machine: str
@@ -186,19 +189,22 @@ class Run:
 
 @dataclass(frozen=True)
 class Failure:
-    """A cell that ended without a result."""
+    """A trial that ended without a result."""
 
-    cell: str
+    trial: str
     name: str
     reason: str
 
 
-def has_cell(directory: Path, cell: Cell) -> bool:
-    """Return whether an experiment's directory contains the result of a cell. Return False if there is no directory."""
-    return (directory / CELLS / f"{cell.digest}.json").is_file()
+def has_trial(directory: Path, trial: Trial) -> bool:
+    """Return whether an experiment's directory contains the result of a trial.
+
+    Return False if there is no directory.
+    """
+    return (directory / TRIALS / f"{trial.digest}.json").is_file()
 
 
-class CellStore:
+class TrialStore:
     """The files of one experiment. **Raises** UsageError if the directory contains other files."""
 
     def __init__(self, directory: Path, text: str) -> None:
@@ -207,45 +213,45 @@ class CellStore:
             raise UsageError(f"{directory} is not empty and holds no experiment; choose another --out.")
         self.directory = directory
         write_atomically(directory / SOURCE, [text.encode()])
-        (directory / CELLS).mkdir(exist_ok=True)
-        remove_unfinished(directory / CELLS)
-        self._runs = {run.cell: run for run in self._load_runs()}
+        (directory / TRIALS).mkdir(exist_ok=True)
+        remove_unfinished(directory / TRIALS)
+        self._runs = {run.trial: run for run in self._load_runs()}
         self.failures: dict[str, Failure] = {}
 
     @property
     def machines(self) -> list[str]:
-        """All machines on which cells were measured."""
+        """All machines on which trials were measured."""
         return sorted({run.machine for run in self._runs.values()})
 
-    def find(self, cell: Cell) -> Outcome | None:
-        """Return a cell's result, or None if the cell was not run. **Raises** DataError if its file is damaged."""
-        path = self._get_path(cell.digest)
+    def load(self, trial: Trial) -> TrialResult | None:
+        """Return a trial's result, or None if the trial was not run. **Raises** DataError if its file is damaged."""
+        path = self._get_path(trial.digest)
         data = read_regular(path, _MAX_BYTES)
         if data is None:
             return None
         try:
             record: Record = json.loads(data)
-            if record["cell"] != cell.digest:
-                raise ValueError(f"it belongs to the cell {record['cell']}")
+            if record["trial"] != trial.digest:
+                raise ValueError(f"it belongs to the trial {record['trial']}")
         except (ValueError, KeyError, TypeError) as error:
             raise DataError(f"{path} is damaged ({error}); delete it and repeat the command.") from error
-        run = self._runs.get(cell.digest)
-        return Outcome(record, None if run is None else run.seconds, None if run is None else run.memory_bytes)
+        run = self._runs.get(trial.digest)
+        return TrialResult(record, None if run is None else run.seconds, None if run is None else run.memory_bytes)
 
-    def keep(self, cell: Cell, record: Record, run: Run) -> None:
-        """Store a cell's result.
+    def save(self, trial: Trial, record: Record, usage: ResourceUsage) -> None:
+        """Store a trial's result.
 
-        The cell's own file is written last, so if this file exists, the result is complete.
+        The trial's own file is written last, so if this file exists, the result is complete.
         """
-        self._runs[run.cell] = run
+        self._runs[usage.trial] = usage
         write_lines(self.directory / RUNS, [asdict(each) for _, each in sorted(self._runs.items())])
-        if self.failures.pop(cell.digest, None) is not None:
+        if self.failures.pop(trial.digest, None) is not None:
             self._write_failures()
-        write_atomically(self._get_path(cell.digest), [encode_record(cell, record)])
+        write_atomically(self._get_path(trial.digest), [encode_record(trial, record)])
 
-    def keep_failure(self, cell: Cell, reason: str) -> None:
-        """Store why a cell failed. The next run of the experiment tries the cell again."""
-        self.failures[cell.digest] = Failure(cell.digest, cell.name, reason)
+    def save_failure(self, trial: Trial, reason: str) -> None:
+        """Store why a trial failed. The next run of the experiment tries the trial again."""
+        self.failures[trial.digest] = Failure(trial.digest, trial.name, reason)
         self._write_failures()
 
     def finish(self) -> None:
@@ -260,20 +266,20 @@ class CellStore:
             path.unlink(missing_ok=True)
 
     def _get_path(self, digest: str) -> Path:
-        return self.directory / CELLS / f"{digest}.json"
+        return self.directory / TRIALS / f"{digest}.json"
 
-    def _load_runs(self) -> list[Run]:
+    def _load_runs(self) -> list[ResourceUsage]:
         runs = []
         text = (read_regular(self.directory / RUNS, _MAX_BYTES) or b"").decode(errors="replace")
         for line in text.splitlines():
             with contextlib.suppress(ValueError, TypeError):
-                runs.append(Run(**json.loads(line)))
+                runs.append(ResourceUsage(**json.loads(line)))
         return runs
 
 
-def encode_record(cell: Cell, record: Record) -> bytes:
-    """Return the content of a cell's file: its result, and the scenario with which anyone can repeat the cell."""
-    data = {"cell": cell.digest, "centralised": cell.centralised, "scenario": cell.text, **record}
+def encode_record(trial: Trial, record: Record) -> bytes:
+    """Return the content of a trial's file: its result, and the scenario with which anyone can repeat the trial."""
+    data = {"trial": trial.digest, "centralised": trial.centralised, "scenario": trial.text, **record}
     lines = ",\n".join(f'"{name}": {json.dumps(data[name], separators=(",", ":"))}' for name in data)
     return f"{{\n{lines}\n}}\n".encode()
 

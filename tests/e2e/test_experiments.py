@@ -1,4 +1,4 @@
-"""``flobc experiment`` from the command line: a cell that is there is not computed again, and nothing is hidden."""
+"""``flobc experiment`` from the command line: a trial that is there is not computed again, and nothing is hidden."""
 
 import csv
 import io
@@ -13,8 +13,8 @@ import pytest
 
 from flobc.cli.main import main
 from flobc.experiments.definition import read_experiment
-from flobc.experiments.runner import Finished, RunOptions, run_experiment
-from flobc.experiments.trials import Extent
+from flobc.experiments.runner import FinishedTrial, RunOptions, run_experiment
+from flobc.experiments.trials import Overrides
 from tests.support.dying_task import EXIT_CODE
 from tests.support.experiments import TINY
 
@@ -31,15 +31,15 @@ def experiment(*arguments: str) -> int:
     return main(["experiment", *arguments, "--quiet", "--workers", "1"])
 
 
-def read_cells(output: Path) -> dict[str, bytes]:
-    return {path.name: path.read_bytes() for path in (output / "cells").iterdir()}
+def read_trials(output: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in (output / "trials").iterdir()}
 
 
 def test_an_experiment_from_file_to_page(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     output = tmp_path / "out"
     assert experiment(write(tmp_path), "--out", str(output), "--json") == 0
     actual = json.loads(capsys.readouterr().out)
-    assert (actual["cells"], actual["missing"], actual["failed"]) == (4, 0, [])
+    assert (actual["trials"], actual["missing"], actual["failed"]) == (4, 0, [])
     assert [claim["met"] for claim in actual["claims"]] == [True]
     page = (output / "report.md").read_text()
     for words in ("# Tiny", "| It learns. |", "**met**", "| flobc_plus |", "one-4.png", "seeds 1 to 2", "FLoBC"):
@@ -47,22 +47,22 @@ def test_an_experiment_from_file_to_page(tmp_path: Path, capsys: pytest.CaptureF
     assert {path.name for path in output.glob("*.png")} == {f"one-{number}.png" for number in range(1, 5)}
     assert all((output / f"one-{number}.svg").read_bytes().startswith(b"<?xml") for number in range(1, 5))
     rows = list(csv.DictReader(io.StringIO((output / "report.csv").read_text())))
-    cells = list(csv.DictReader(io.StringIO((output / "cells.csv").read_text())))
+    trials = list(csv.DictReader(io.StringIO((output / "trials.csv").read_text())))
     assert [row["point"] for row in rows] == ["none", "flobc_plus"]
     for row in rows:
-        values = [float(cell["final_accuracy"]) for cell in cells if cell["point"] == row["point"]]
+        values = [float(trial["final_accuracy"]) for trial in trials if trial["point"] == row["point"]]
         assert float(row["final_accuracy"]) == pytest.approx(sum(values) / len(values))
-    assert len({cell["head"] for cell in cells}) == 4
+    assert len({trial["head"] for trial in trials}) == 4
     # what a file says it did, anybody can do again
-    record = json.loads(next(iter(read_cells(output).values())))
-    (tmp_path / "cell.yaml").write_text(record["scenario"])
-    assert main(["simulate", str(tmp_path / "cell.yaml"), "--quiet", "--json"]) == 0
+    record = json.loads(next(iter(read_trials(output).values())))
+    (tmp_path / "trial.yaml").write_text(record["scenario"])
+    assert main(["simulate", str(tmp_path / "trial.yaml"), "--quiet", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["head"] == record["head"]
 
 
 @pytest.mark.slow
 def test_an_experiment_that_was_killed_goes_on_and_ends_with_the_same_bytes(tmp_path: Path) -> None:
-    """SIGKILL leaves whole cells only; the next run computes the others."""
+    """SIGKILL leaves whole trials only; the next run computes the others."""
     text = TINY.replace("seeds: 2", "seeds: 4")
     file, output = write(tmp_path, text), tmp_path / "killed"
     program = [sys.executable, "-m", "flobc.cli.main", "experiment", file, "--out", str(output), "--workers", "1"]
@@ -74,44 +74,44 @@ def test_an_experiment_that_was_killed_goes_on_and_ends_with_the_same_bytes(tmp_
     os.killpg(process.pid, signal.SIGKILL)
     process.wait()
     process.stderr.close()
-    before = read_cells(output)
+    before = read_trials(output)
     assert 2 <= len(before) < 8
     assert experiment(file, "--out", str(output)) == 0
     assert experiment(file, "--out", str(tmp_path / "whole")) == 0
-    after = read_cells(output)
+    after = read_trials(output)
     assert len(after) == 8
     assert before.items() <= after.items()
-    assert after == read_cells(tmp_path / "whole")
-    for name in ("report.csv", "cells.csv", "report.json", "one-1.png", "one-1.svg"):
+    assert after == read_trials(tmp_path / "whole")
+    for name in ("report.csv", "trials.csv", "report.json", "one-1.png", "one-1.svg"):
         assert (output / name).read_bytes() == (tmp_path / "whole" / name).read_bytes()
 
 
 class Interrupting:
-    """Interrupts when the first cell is there."""
+    """Interrupts when the first trial is there."""
 
-    def on_start(self, cells: int, missing: int) -> None:
+    def on_start(self, trials: int, missing: int) -> None:
         self.missing = missing
 
-    def on_cell(self, finished: Finished) -> None:
+    def on_trial(self, finished: FinishedTrial) -> None:
         raise KeyboardInterrupt
 
 
-def test_an_interrupted_experiment_keeps_whole_cells_and_ends_its_workers(tmp_path: Path) -> None:
-    loaded, order = read_experiment("tiny.yaml", TINY), RunOptions(Extent(), workers=2)
+def test_an_interrupted_experiment_keeps_whole_trials_and_ends_its_workers(tmp_path: Path) -> None:
+    experiment_file, options = read_experiment("tiny.yaml", TINY), RunOptions(Overrides(), workers=2)
     with pytest.raises(KeyboardInterrupt):
-        run_experiment(loaded, order, tmp_path / "out", Interrupting())
-    kept = read_cells(tmp_path / "out")
+        run_experiment(experiment_file, options, tmp_path / "out", Interrupting())
+    kept = read_trials(tmp_path / "out")
     assert len(kept) == 1
     assert json.loads(next(iter(kept.values())))["status"] == "finished"
-    watcher = Interrupting()
+    observer = Interrupting()
     with pytest.raises(KeyboardInterrupt):
-        run_experiment(loaded, order, tmp_path / "out", watcher)
-    assert watcher.missing == 3
+        run_experiment(experiment_file, options, tmp_path / "out", observer)
+    assert observer.missing == 3
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("task", "why"), [("dying", f"code {EXIT_CODE}"), ("failing", "this task fails")])
-def test_a_cell_that_fails_is_told_and_tried_again(
+def test_a_trial_that_fails_is_told_and_tried_again(
     task: str, why: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """One point of two fails: the other is there, the page names the failure, and the exit code is 1."""
@@ -122,22 +122,22 @@ def test_a_cell_that_fails_is_told_and_tried_again(
     for _ in range(2):
         assert experiment(write(tmp_path, text), "--out", str(output), "--json") == 1
         actual = json.loads(capsys.readouterr().out)
-        assert (actual["cells"], actual["missing"], actual["failed"]) == (2, 1, ["one/bad/seed-1"])
+        assert (actual["trials"], actual["missing"], actual["failed"]) == (2, 1, ["one/bad/seed-1"])
     page = (output / "report.md").read_text()
-    assert "1 of 2 cells are missing" in page
-    assert "## Cells that failed" in page
+    assert "1 of 2 trials are missing" in page
+    assert "## Trials that failed" in page
     assert why in page
     assert actual["claims"][0]["met"] is None
-    assert len(read_cells(output)) == 1
+    assert len(read_trials(output)) == 1
 
 
 @pytest.mark.slow
-def test_only_some_cells(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_only_some_trials(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     output = tmp_path / "out"
     assert experiment(write(tmp_path), "--out", str(output), "--only", "one/none/seed-1", "--json") == 0
     assert json.loads(capsys.readouterr().out)["missing"] == 3
     assert experiment(write(tmp_path), "--out", str(output), "--only", "none/two") == 2
-    assert "No cell matches --only none/two" in capsys.readouterr().err
+    assert "No trial matches --only none/two" in capsys.readouterr().err
 
 
 def test_a_directory_of_something_else_is_left_alone(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

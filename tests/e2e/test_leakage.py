@@ -85,6 +85,6 @@ def test_an_experiment_shows_what_comes_back(tmp_path: Path, capsys: pytest.Capt
     arguments = ["experiment", str(tmp_path / "small.yaml"), "--out", str(output), "--workers", "1", "--quiet"]
     assert main([*arguments, "--json"]) == 0
     actual = json.loads(capsys.readouterr().out)
-    assert (actual["cells"], [claim["met"] for claim in actual["claims"]]) == (1, [True])
+    assert (actual["trials"], [claim["met"] for claim in actual["claims"]]) == (1, [True])
     assert "| a validator |" in (output / "report.md").read_text()
     assert (output / "digits-1.png").is_file()

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from flobc.experiments.definition import read_experiment
-from flobc.experiments.metrics import Outcome
+from flobc.experiments.metrics import TrialResult
 from flobc.experiments.statistics import PartResults, Points
 
 TINY = """
@@ -36,8 +36,8 @@ paper:
 """
 
 
-def make_outcome(accuracies: Sequence[float], **others: Any) -> Outcome:
-    """What a cell with these test accuracies (shares) by round might have found, a second for each round."""
+def make_result(accuracies: Sequence[float], **others: Any) -> TrialResult:
+    """What a trial with these test accuracies (shares) by round might have found, a second for each round."""
     heights = list(range(1, len(accuracies) + 1))
     record = {
         "status": "finished",
@@ -56,9 +56,9 @@ def make_outcome(accuracies: Sequence[float], **others: Any) -> Outcome:
         "trainers": {"trust_share": [0.6, 0.3, 0.1], "weight_share": [0.5, 0.5, 0.0], "attack": ["", "", "nan"]},
         "trust": [],
     }
-    return Outcome({**record, **others})
+    return TrialResult({**record, **others})
 
 
-def make_found(text: str, values: dict[tuple[Points, int], Outcome]) -> PartResults:
-    """The first part of an experiment, with outcomes by points and seed."""
+def make_part_results(text: str, values: dict[tuple[Points, int], TrialResult]) -> PartResults:
+    """The first part of an experiment, with results by points and seed."""
     return PartResults(read_experiment("made.yaml", text).experiment.parts[0], values)

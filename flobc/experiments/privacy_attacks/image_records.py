@@ -1,4 +1,4 @@
-"""Store small images in the JSON record of a cell."""
+"""Store small images in the JSON record of a trial."""
 
 from __future__ import annotations
 

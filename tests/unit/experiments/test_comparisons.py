@@ -16,10 +16,10 @@ from flobc.experiments.definition import read_experiment
 from flobc.experiments.metrics import measure
 from flobc.experiments.runner import RunOptions, report
 from flobc.experiments.statistics import choose_worst
-from flobc.experiments.trials import CellStore, Extent, Run, list_cells
+from flobc.experiments.trials import Overrides, ResourceUsage, TrialStore, list_trials
 from flobc.node.seeds import derive_seed
 from flobc.simulation.scenario_loader import read_simulation
-from tests.support.experiments import make_found, make_outcome
+from tests.support.experiments import make_part_results, make_result
 
 WEAK, STRONG = "sign_flip:factor=1@0.25", "sign_flip:factor=9@0.25"
 SEARCH = f"""
@@ -40,31 +40,35 @@ parts:
 """
 
 
-def test_each_attack_is_a_cell_and_the_report_shows_the_worst(tmp_path: Path) -> None:
-    loaded, extent = read_experiment("search.yaml", SEARCH), Extent(seeds=1, rounds=7)
-    cells = list_cells("search.yaml", loaded.experiment, extent)
-    assert [cell.name for cell in cells] == ["one/none/seed-1", f"one/flip/{WEAK}/seed-1", f"one/flip/{STRONG}/seed-1"]
-    assert STRONG in cells[2].text
-    assert read_simulation("cell.yaml", cells[2].text).settings.rounds == 7
-    store = CellStore(tmp_path, SEARCH)
-    for cell, accuracy in zip(cells, (0.9, 0.4, 0.8), strict=True):  # a weak attack may pass where a strong one fails
-        store.keep(cell, make_outcome([accuracy]).record, Run(cell.digest, 1.0, 1, "here"))
-    assert report(loaded, RunOptions(extent), cells, store).missing == 0
+def test_each_attack_is_a_trial_and_the_report_shows_the_worst(tmp_path: Path) -> None:
+    experiment_file, overrides = read_experiment("search.yaml", SEARCH), Overrides(seeds=1, rounds=7)
+    trials = list_trials("search.yaml", experiment_file.experiment, overrides)
+    assert [trial.name for trial in trials] == [
+        "one/none/seed-1",
+        f"one/flip/{WEAK}/seed-1",
+        f"one/flip/{STRONG}/seed-1",
+    ]
+    assert STRONG in trials[2].text
+    assert read_simulation("trial.yaml", trials[2].text).settings.rounds == 7
+    store = TrialStore(tmp_path, SEARCH)
+    for trial, accuracy in zip(trials, (0.9, 0.4, 0.8), strict=True):  # a weak attack may pass where a strong one fails
+        store.save(trial, make_result([accuracy]).record, ResourceUsage(trial.digest, 1.0, 1, "here"))
+    assert report(experiment_file, RunOptions(overrides), trials, store).missing == 0
     (row,) = (line for line in (tmp_path / "report.md").read_text().splitlines() if line.startswith("| flip"))
     assert "| 40" in row
     assert WEAK in row
 
 
 def test_the_mean_over_seeds_decides_and_only_complete_seeds_count() -> None:
-    first = {1: make_outcome([0.5]), 2: make_outcome([0.9]), 3: make_outcome([0.0])}
-    second = {1: make_outcome([0.6]), 2: make_outcome([0.6])}
+    first = {1: make_result([0.5]), 2: make_result([0.9]), 3: make_result([0.0])}
+    second = {1: make_result([0.6]), 2: make_result([0.6])}
     assert {seed: each.attack for seed, each in choose_worst({"a": first, "b": second}).items()} == {1: "b", 2: "b"}
     assert choose_worst({"a": first, "b": {}}) == {}
 
 
 def test_a_chain_without_blocks_and_a_successful_backdoor_are_the_worst() -> None:
-    assert choose_worst({"a": {1: make_outcome([0.1])}, "b": {1: make_outcome([])}})[1].attack == "b"
-    backdoors = {"loud": {1: make_outcome([0.5], backdoor=0.1)}, "quiet": {1: make_outcome([0.9], backdoor=0.8)}}
+    assert choose_worst({"a": {1: make_result([0.1])}, "b": {1: make_result([])}})[1].attack == "b"
+    backdoors = {"loud": {1: make_result([0.5], backdoor=0.1)}, "quiet": {1: make_result([0.9], backdoor=0.8)}}
     assert choose_worst(backdoors)[1].attack == "quiet"
 
 
@@ -76,7 +80,9 @@ def test_rounds_to_the_baseline_of_the_same_seed() -> None:
         ("flip", 2): [0.4, 0.5, 0.6],
         ("flip", 3): [0.4, 0.5, 0.6],
     }
-    actual = make_found(SEARCH, {((name,), seed): make_outcome(each) for (name, seed), each in accuracies.items()})
+    actual = make_part_results(
+        SEARCH, {((name,), seed): make_result(each) for (name, seed), each in accuracies.items()}
+    )
     assert actual.get_values(("flip",), "rounds_to_baseline") == {1: 2, 2: 4}
 
 

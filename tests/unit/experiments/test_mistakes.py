@@ -4,7 +4,7 @@ import pytest
 
 from flobc.errors import DataError, UsageError
 from flobc.experiments.definition import load_experiment, read_experiment
-from flobc.experiments.trials import Extent, list_cells
+from flobc.experiments.trials import Overrides, list_trials
 from tests.support.experiments import TINY
 
 AXIS = "      - {name: trust, key: run.trust, values: [none, flobc_plus]}"
@@ -66,12 +66,12 @@ def test_invalid_experiment(mistake: str) -> None:
 
 
 @pytest.mark.parametrize("mistake", SIMULATIONS)
-def test_invalid_simulation_of_a_cell(mistake: str) -> None:
+def test_invalid_simulation_of_a_trial(mistake: str) -> None:
     """Each simulation is checked as a scenario's, before anything is computed."""
     old, new, line, key, words = SIMULATIONS[mistake]
     assert old in TINY
     with pytest.raises(UsageError) as caught:
-        list_cells("bad.yaml", read_experiment("bad.yaml", TINY.replace(old, new)).experiment, Extent())
+        list_trials("bad.yaml", read_experiment("bad.yaml", TINY.replace(old, new)).experiment, Overrides())
     assert str(caught.value).startswith(f"bad.yaml:{line}: {key} "), str(caught.value)
     assert words in str(caught.value)
 

@@ -1,4 +1,4 @@
-"""Which cells an experiment has, what their simulations are, and what makes two of them one."""
+"""Which trials an experiment has, what their simulations are, and what makes two of them one."""
 
 import dataclasses
 from pathlib import Path
@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 
 from flobc.errors import DataError
-from flobc.experiments import trials as cells_module
+from flobc.experiments import trials as trials_module
 from flobc.experiments.definition import list_experiments, load_experiment, read_experiment
-from flobc.experiments.runner import Finished, RunOptions, require_data_sets, run_experiment
-from flobc.experiments.trials import Cell, Extent, has_cell, list_cells
+from flobc.experiments.runner import FinishedTrial, RunOptions, require_data_sets, run_experiment
+from flobc.experiments.trials import Overrides, Trial, has_trial, list_trials
 from flobc.simulation.scenario_loader import read_simulation
 from tests.support.experiments import TINY
 
@@ -34,23 +34,23 @@ parts:
 """
 
 
-def list_all(text: str, extent: Extent | None = None) -> list[Cell]:
-    return list_cells("made.yaml", read_experiment("made.yaml", text).experiment, extent or Extent())
+def list_all(text: str, overrides: Overrides | None = None) -> list[Trial]:
+    return list_trials("made.yaml", read_experiment("made.yaml", text).experiment, overrides or Overrides())
 
 
 def test_a_grid_has_every_point_with_every_other() -> None:
-    cells = list_all(TWO_AXES.replace("VARY", "grid"))
-    assert [cell.points for cell in cells] == [
+    trials = list_all(TWO_AXES.replace("VARY", "grid"))
+    assert [trial.points for trial in trials] == [
         (("trust", trust), ("attack", attack))
         for trust in ("none", "flobc_plus")
         for attack in ("nobody", "a quarter", "half")
     ]
-    assert len({cell.digest for cell in cells}) == 6
+    assert len({trial.digest for trial in trials}) == 6
 
 
 def test_one_axis_at_a_time_starts_from_the_first_points() -> None:
-    cells = list_all(TWO_AXES.replace("VARY", "one_at_a_time"))
-    assert [tuple(point for _, point in cell.points) for cell in cells] == [
+    trials = list_all(TWO_AXES.replace("VARY", "one_at_a_time"))
+    assert [tuple(point for _, point in trial.points) for trial in trials] == [
         ("none", "nobody"),
         ("flobc_plus", "nobody"),
         ("none", "a quarter"),
@@ -58,41 +58,41 @@ def test_one_axis_at_a_time_starts_from_the_first_points() -> None:
     ]
 
 
-def test_a_cell_s_text_is_its_whole_simulation() -> None:
-    """What stands in a cell's file is a scenario that ``flobc simulate`` takes."""
-    cell = next(
-        cell
-        for cell in list_all(TWO_AXES.replace("VARY", "grid"))
-        if cell.points == (("trust", "none"), ("attack", "half"))
+def test_a_trial_s_text_is_its_whole_simulation() -> None:
+    """What stands in a trial's file is a scenario that ``flobc simulate`` takes."""
+    trial = next(
+        trial
+        for trial in list_all(TWO_AXES.replace("VARY", "grid"))
+        if trial.points == (("trust", "none"), ("attack", "half"))
     )
-    simulation = read_simulation("cell.yaml", cell.text)
+    simulation = read_simulation("trial.yaml", trial.text)
     assert (simulation.settings.rounds, simulation.settings.trainers, simulation.settings.seed) == (5, 4, 1)
     assert simulation.settings.params.trust.policy == "none"
     assert simulation.settings.attacks == ("nan@0.5",)
 
 
 def test_quick_is_one_seed_and_few_rounds_of_a_smaller_simulation() -> None:
-    cells = list_all(TWO_AXES.replace("VARY", "grid").replace("seeds: 1", "seeds: 4"), Extent(quick=True))
-    settings = [read_simulation("cell.yaml", cell.text).settings for cell in cells]
+    trials = list_all(TWO_AXES.replace("VARY", "grid").replace("seeds: 1", "seeds: 4"), Overrides(quick=True))
+    settings = [read_simulation("trial.yaml", trial.text).settings for trial in trials]
     assert {(each.rounds, each.trainers, each.seed) for each in settings} == {(3, 2, 1)}
-    assert len(cells) == 6
+    assert len(trials) == 6
 
 
 def test_the_digest_covers_simulation_seed_and_version(monkeypatch: pytest.MonkeyPatch) -> None:
     first = list_all(TINY)
-    assert [cell.digest for cell in first] == [
-        cell.digest for cell in list_all(TINY.replace("title: Tiny", "title: T"))
+    assert [trial.digest for trial in first] == [
+        trial.digest for trial in list_all(TINY.replace("title: Tiny", "title: T"))
     ]
     others = [list_all(TINY.replace("sync: bsp", "sync: ssp")), list_all(TINY.replace("rounds: 2", "rounds: 3"))]
-    monkeypatch.setattr(cells_module, "__version__", "another")
+    monkeypatch.setattr(trials_module, "__version__", "another")
     others.append(list_all(TINY))
-    digests = [cell.digest for cells in (first, *others) for cell in cells]
+    digests = [trial.digest for trials in (first, *others) for trial in trials]
     assert len(set(digests)) == len(digests) == 16
 
 
-def test_a_default_written_out_is_the_same_cell() -> None:
-    written = [cell.digest for cell in list_all(TINY.replace("rounds: 2", "rounds: 2, preset: default"))]
-    assert written == [cell.digest for cell in list_all(TINY)]
+def test_a_default_written_out_is_the_same_trial() -> None:
+    written = [trial.digest for trial in list_all(TINY.replace("rounds: 2", "rounds: 2, preset: default"))]
+    assert written == [trial.digest for trial in list_all(TINY)]
 
 
 @pytest.mark.parametrize(
@@ -101,45 +101,45 @@ def test_a_default_written_out_is_the_same_cell() -> None:
 )
 def test_shipped_experiment(name: str) -> None:
     """Each of its simulations can be, and every part has seeds, measures and charts."""
-    loaded = load_experiment(name)
-    experiment = dataclasses.replace(loaded.experiment, seeds=1)
-    cells = list_cells(f"{name}.yaml", experiment, Extent(seeds=1))
-    assert {cell.part for cell in cells} == {part.name for part in experiment.parts}
+    experiment_file = load_experiment(name)
+    experiment = dataclasses.replace(experiment_file.experiment, seeds=1)
+    trials = list_trials(f"{name}.yaml", experiment, Overrides(seeds=1))
+    assert {trial.part for trial in trials} == {part.name for part in experiment.parts}
     assert all(part.measures and part.charts for part in experiment.parts)
-    quick = list_cells(f"{name}.yaml", experiment, Extent(quick=True))
-    assert len(quick) == len(cells)
+    quick = list_trials(f"{name}.yaml", experiment, Overrides(quick=True))
+    assert len(quick) == len(trials)
 
 
 def test_a_data_set_that_is_not_here_is_told_before_anything_is_done(tmp_path: Path) -> None:
-    """Else cells fail one after the other, and half a page is written."""
+    """Else trials fail one after the other, and half a page is written."""
     data, out = tmp_path / "data", tmp_path / "out"
     text = TINY.replace("examples.numpy_task:task", "mnist:mlp")
-    loaded = read_experiment("tiny.yaml", text)
-    cells = list_all(text, Extent(data_directory=data))
-    assert {cell.data_set for cell in cells} == {data / "mnist"}
+    experiment_file = read_experiment("tiny.yaml", text)
+    trials = list_all(text, Overrides(data_directory=data))
+    assert {trial.data_set for trial in trials} == {data / "mnist"}
     with pytest.raises(
         DataError, match=r"data set mnist is not in .*one/none/seed-1 .* flobc data fetch mnist --data-dir"
     ):
-        run_experiment(loaded, RunOptions(Extent(data_directory=data)), out, RefusingWatcher())
+        run_experiment(experiment_file, RunOptions(Overrides(data_directory=data)), out, RefusingObserver())
     assert not out.exists()
 
 
-class RefusingWatcher:
+class RefusingObserver:
     """Whom nothing may be told."""
 
-    def on_start(self, cells: int, missing: int) -> None:
-        pytest.fail(f"began with {missing} of {cells}")
+    def on_start(self, trials: int, missing: int) -> None:
+        pytest.fail(f"began with {missing} of {trials}")
 
-    def on_cell(self, finished: Finished) -> None:
-        pytest.fail(f"{finished.cell.name} was carried out")
+    def on_trial(self, finished: FinishedTrial) -> None:
+        pytest.fail(f"{finished.trial.name} was carried out")
 
 
-def test_cells_that_are_there_need_no_data_set(tmp_path: Path) -> None:
+def test_trials_that_are_there_need_no_data_set(tmp_path: Path) -> None:
     data = tmp_path / "data"
-    cells = list_all(TINY.replace("examples.numpy_task:task", "mnist:mlp"), Extent(data_directory=data))
-    (tmp_path / "cells").mkdir()
-    (tmp_path / "cells" / f"{cells[0].digest}.json").touch()
-    assert [has_cell(tmp_path, cell) for cell in cells[:2]] == [True, False]
+    trials = list_all(TINY.replace("examples.numpy_task:task", "mnist:mlp"), Overrides(data_directory=data))
+    (tmp_path / "trials").mkdir()
+    (tmp_path / "trials" / f"{trials[0].digest}.json").touch()
+    assert [has_trial(tmp_path, trial) for trial in trials[:2]] == [True, False]
     (data / "mnist").mkdir(parents=True)
-    require_data_sets(cells)
-    assert {cell.data_set for cell in list_all(TINY)} == {None}
+    require_data_sets(trials)
+    assert {trial.data_set for trial in list_all(TINY)} == {None}
