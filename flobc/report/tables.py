@@ -96,13 +96,6 @@ def find_version(package: str) -> str:
 
 
 CONFIDENCE = 0.95
-_QUANTILES = (
-    *(12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262, 2.228),
-    *(2.201, 2.179, 2.160, 2.145, 2.131, 2.120, 2.110, 2.101, 2.093, 2.086),
-)
-"""Student's t for 95 %, by degrees of freedom from 1; **Source**: Student 1908."""
-_NORMAL = 1.959964
-
 
 Range = tuple[float, float]
 UNBOUNDED: Range = (-math.inf, math.inf)
@@ -153,7 +146,10 @@ def estimate_mean(values: Sequence[float], possible: Range = UNBOUNDED) -> Estim
     (minimum, maximum) = possible
     if len(values) < 2:
         return Estimate(mean, None, None)
-    half = get_quantile(len(values) - 1) * statistics.stdev(values) / math.sqrt(len(values))
+    from scipy import stats  # noqa: PLC0415 - the images of ledger and explorer use this module, but have no scipy
+
+    quantile = float(stats.t.ppf((1 + CONFIDENCE) / 2, df=len(values) - 1))
+    half = quantile * statistics.stdev(values) / math.sqrt(len(values))
     if not half or math.isinf(maximum - minimum):
         return Estimate(mean, max(minimum, mean - half), min(maximum, mean + half))
     share = (mean - minimum) / (maximum - minimum)
@@ -168,17 +164,6 @@ def estimate_mean(values: Sequence[float], possible: Range = UNBOUNDED) -> Estim
 def _invert_logit(value: float) -> float:
     """Return the share with this logit. Both forms avoid numbers that are too large for a float."""
     return 1 / (1 + math.exp(-value)) if value >= 0 else 1 - 1 / (1 + math.exp(value))
-
-
-def get_quantile(freedom: int) -> float:
-    """Return Student's t for 95 %. Beyond the table, it is approximated from the normal distribution.
-
-    **Source**: Abramowitz and Stegun 1964, 26.7.5.
-    """
-    if freedom <= len(_QUANTILES):
-        return _QUANTILES[freedom - 1]
-    z = _NORMAL
-    return z + (z**3 + z) / (4 * freedom) + (5 * z**5 + 16 * z**3 + 3 * z) / (96 * freedom**2)
 
 
 def show_count(count: int, thing: str) -> str:

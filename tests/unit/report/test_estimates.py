@@ -1,17 +1,11 @@
-"""Means and intervals against scipy, which scikit-learn brings along."""
+"""Means and intervals of shares and of other numbers."""
 
 import random
 
 import pytest
+from scipy import stats
 
-from flobc.report.tables import CONFIDENCE, NOT_NEGATIVE, PERCENT, estimate_mean, get_interval, get_quantile
-
-stats = pytest.importorskip("scipy.stats")
-
-
-@pytest.mark.parametrize("freedom", [1, 2, 5, 10, 20, 21, 25, 40, 100, 1000])
-def test_the_quantile_is_student_s(freedom: int) -> None:
-    assert get_quantile(freedom) == pytest.approx(stats.t.ppf((1 + CONFIDENCE) / 2, freedom), rel=3e-4)
+from flobc.report.tables import CONFIDENCE, NOT_NEGATIVE, PERCENT, estimate_mean, get_interval
 
 
 @pytest.mark.parametrize("count", [2, 3, 5, 30])

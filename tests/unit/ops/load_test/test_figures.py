@@ -34,10 +34,10 @@ def measure(step: LoadStep, repeat: int = 1, round_s: float | None = None, share
 
 
 def test_the_interval_is_students() -> None:
-    """Five values of standard deviation sqrt(2.5): 2.776 is Student's quantile for four degrees of freedom."""
+    """Five values of standard deviation sqrt(2.5): 2.776445 is Student's quantile for four degrees of freedom."""
     estimate = estimate_mean([1, 2, 3, 4, 5])
     assert estimate.mean == 3
-    assert estimate.high == pytest.approx(3 + 2.776 * math.sqrt(2.5) / math.sqrt(5))
+    assert estimate.high == pytest.approx(3 + 2.776445 * math.sqrt(2.5) / math.sqrt(5))
     assert estimate_mean([4.0]).high is None
     assert estimate_mean([float(number % 2) for number in range(40)]).high == pytest.approx(
         0.5 + 2.0227 * 0.50637 / 40**0.5, 1e-4
