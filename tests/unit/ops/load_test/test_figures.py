@@ -112,4 +112,4 @@ def test_repeats_make_one_point() -> None:
     (point,) = figures.points
     assert (point.repeats, point.rounds, point.round_p50_s, point.round_p99_s) == (2, 8, 3.0, 4.5)
     assert point.updates_per_s.mean == pytest.approx((3.0 + 2.0) / 2)
-    assert (point.updates_per_s.low, point.updates_per_s.high) == pytest.approx((0, 2.5 + 12.706 * 0.5))
+    assert (point.updates_per_s.low, point.updates_per_s.high) == pytest.approx((0, 2.5 + 12.706205 * 0.5))
