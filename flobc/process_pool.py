@@ -125,9 +125,15 @@ def _starting_worker() -> Iterator[None]:
         sys.modules["__main__"] = stand_in
         # The new process inherits the mask. Otherwise Ctrl-C during its imports would print a traceback.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+        # multiprocessing forbids children of a daemonic process, such as a Dask worker, because they could outlive it.
+        # Ours end with their parent.
+        process = multiprocessing.current_process()
+        is_daemonic = process.daemon
+        process.daemon = False
         try:
             yield
         finally:
+            process.daemon = is_daemonic
             sys.modules["__main__"] = script
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 

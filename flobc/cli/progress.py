@@ -35,7 +35,7 @@ from flobc.protocol.identity import short_id
 from flobc.report.tables import show_count
 
 if TYPE_CHECKING:
-    from flobc.experiments.runner import FinishedTrial  # loads matplotlib, which only experiments need
+    from flobc.experiments.trials import ResourceUsage, Trial  # loads torch
 
 TRAINER_TITLES = ("trainer", "key", "trust", "weight", "score", "outcome", "attack")
 
@@ -123,16 +123,21 @@ class TrialProgress:
         if self._bars is not None:
             self._bars.add_task("trials", total=missing)
 
-    def on_trial(self, finished: FinishedTrial) -> None:
+    def on_result(self, trial: Trial, usage: ResourceUsage) -> None:
         """Print a finished trial."""
+        self._advance(trial)
+        if self._bars is None:
+            self._console.say(f"{self._done}/{self._missing}  {trial.name}  {usage.seconds:.1f} s")
+
+    def on_failure(self, trial: Trial, reason: str) -> None:
+        """Print a failed trial."""
+        self._advance(trial)
+        self._console.say(f"{self._done}/{self._missing}  {trial.name}  FAILED: {reason}")
+
+    def _advance(self, trial: Trial) -> None:
         self._done += 1
-        name = finished.trial.name
-        has_failed = finished.record is None
         if self._bars is not None:
-            self._bars.update(self._bars.task_ids[0], advance=1, description=name)
-        if self._bars is None or has_failed:
-            ended = f"FAILED: {finished.reason}" if has_failed else f"{finished.seconds:.1f} s"
-            self._console.say(f"{self._done}/{self._missing}  {name}  {ended}")
+            self._bars.update(self._bars.task_ids[0], advance=1, description=trial.name)
 
 
 def answer_end(

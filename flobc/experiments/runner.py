@@ -1,154 +1,102 @@
-"""Run an experiment: compute missing trials in parallel processes, then write the report.
-
-Importing this module must not start a thread or compute gradients, because both break the processes that are forked
-later.
-"""
+"""Run an experiment: compute the trials that have no result yet, store them, and write the report."""
 
 from __future__ import annotations
 
 import dataclasses
 import fnmatch
-import resource
-import sys
-import time
-import traceback
-from collections.abc import Generator, Sequence
-from concurrent.futures import FIRST_COMPLETED, Future, wait
+import shlex
+from collections.abc import Sequence
+from concurrent.futures import Executor
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Protocol
-
-import numpy as np
 
 from flobc.chain.run_directory import lock_directory
+from flobc.config.directories import get_data_directory
 from flobc.did_you_mean import suggest
-from flobc.errors import DataError, FlobcError, UsageError
+from flobc.errors import DataError, UsageError
 from flobc.experiments.definition import ExperimentFile
-from flobc.experiments.metrics import Record, TrialResult, measure
+from flobc.experiments.execution import FailedTrial, run_locally, run_on_executor
+from flobc.experiments.metrics import TrialResult
 from flobc.experiments.report import ExperimentSummary, write_report
 from flobc.experiments.statistics import Points, check_claim, choose_worst, group_by_part
-from flobc.experiments.trials import Overrides, ResourceUsage, Trial, TrialStore, count_seeds, has_trial, list_trials
-from flobc.memory import keep_freed_memory, sparing_collector
-from flobc.node.thread_limits import limit_threads
-from flobc.numerics.thread_pool import inline
-from flobc.numerics.vectors import Layout, build_candidate
-from flobc.process_pool import ProcessPool, WorkerDied
-from flobc.report.tables import describe_machine
-
-_KIB = 1024
-
-
-@dataclass(frozen=True)
-class FinishedTrial:
-    """A trial that ended. It has a record, or the reason why it failed. ``seconds`` is its processor time."""
-
-    trial: Trial
-    record: Record | None
-    reason: str
-    seconds: float
-    memory_bytes: int
-
-
-def carry_out(
-    trials: Sequence[Trial], workers: int, data_directory: Path | None
-) -> Generator[FinishedTrial, None, None]:
-    """Run trials in ``workers`` processes. Yield each trial when it ends. Closing the generator stops all processes.
-
-    Each trial has a pool of its own. So a killed process loses only its trial, and its peak memory is that of the
-    trial.
-    """
-    waiting = list(reversed(trials))
-    running: dict[Future[FinishedTrial], tuple[Trial, ProcessPool]] = {}
-    try:
-        while waiting or running:
-            while waiting and len(running) < workers:
-                trial = waiting.pop()
-                pool = ProcessPool(1, preload=[__name__])  # load torch once instead of in each worker
-                running[pool.submit(_carry_out, trial, data_directory)] = (trial, pool)
-            for future in wait(running, return_when=FIRST_COMPLETED).done:
-                yield _collect(future, *running.pop(future))
-    finally:
-        for _, pool in running.values():
-            pool.kill()
-
-
-def _collect(future: Future[FinishedTrial], trial: Trial, pool: ProcessPool) -> FinishedTrial:
-    with pool:
-        try:
-            return pool.get_result(future)
-        except WorkerDied as error:
-            return FinishedTrial(trial, None, str(error), 0.0, 0)
-
-
-def _carry_out(trial: Trial, data_directory: Path | None) -> FinishedTrial:
-    limit_threads()
-    keep_freed_memory()
-    started_s = time.process_time()
-    record: Record | None = None
-    reason = ""
-    try:
-        with sparing_collector():
-            record = measure(trial.text, trial.centralised, trial.leakage, data_directory)
-    except FlobcError as error:
-        reason = str(error)
-    except Exception:  # report a bug with its location, and continue with the other trials
-        reason = traceback.format_exc(limit=-3)
-    return FinishedTrial(trial, record, reason, round(time.process_time() - started_s, 3), get_max_memory())
-
-
-def get_max_memory() -> int:
-    """Return this process's peak memory in bytes."""
-    maximum = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    return maximum if sys.platform == "darwin" else maximum * _KIB
-
-
-class TrialObserver(Protocol):
-    """The interface of objects that follow the progress of an experiment."""
-
-    def on_start(self, trials: int, missing: int) -> None:
-        """Called before the first trial: ``trials`` are requested, and ``missing`` of them have no result yet."""
-
-    def on_trial(self, finished: FinishedTrial) -> None:
-        """Called when a trial ended."""
+from flobc.experiments.trials import (
+    SOURCE,
+    Overrides,
+    Trial,
+    TrialObserver,
+    TrialStore,
+    count_seeds,
+    has_trial,
+    list_trials,
+)
 
 
 @dataclass(frozen=True)
 class RunOptions:
-    """The options with which an experiment is run: its overrides, the selected trials, and the number of processes."""
+    """The options with which an experiment is run.
 
-    overrides: Overrides
+    ``only``: a part of the names of the trials to run, or a pattern. ``workers``: how many trials run at a time, if
+    there is no executor. ``command``: the command line that the report names; by default, one for the copy of the
+    experiment beside the report.
+    """
+
+    overrides: Overrides = field(default_factory=Overrides)
     only: str | None = None
     workers: int = 1
     command: str = ""
 
 
+class _SilentObserver(TrialObserver):
+    """Ignores all progress."""
+
+
 def run_experiment(
-    experiment_file: ExperimentFile, options: RunOptions, directory: Path, observer: TrialObserver
+    experiment_file: ExperimentFile,
+    directory: Path,
+    options: RunOptions | None = None,
+    *,
+    executor: Executor | None = None,
+    observer: TrialObserver | None = None,
 ) -> ExperimentSummary:
     """Run all trials that have no result in ``directory`` yet, then write a report about all trials.
 
-    An interrupt loses only the trials in progress. The same command continues with the missing trials.
+    Without ``executor``, the trials run on this machine. With one, each trial is a picklable call that returns its
+    result, so only the caller needs ``directory``. The caller also shuts the executor down. If ``options`` name no data
+    directory, each machine uses its own default.
 
-    **Raises** UsageError if a simulation is invalid or ``directory`` contains other files, DataError if a data set is
-    missing.
+    A trial that fails is listed in the summary, and the others continue. An interrupt loses only the trials in
+    progress. The same call continues with the missing trials.
+
+    **Raises** UsageError if a simulation is invalid, ``directory`` contains other files, or a worker has another
+    version of FLoBC. Without an executor, **raises** DataError if a data set is missing.
     """
-    trials = list_trials(f"{experiment_file.name}.yaml", experiment_file.experiment, options.overrides)
-    chosen = choose_trials(trials, options.only)
-    require_data_sets([trial for trial in chosen if not has_trial(directory, trial)])
+    options = options or RunOptions()
+    observer = observer or _SilentObserver()
+    data_directory = options.overrides.data_directory
+    if executor is None:
+        data_directory = data_directory or get_data_directory()
+    overrides = dataclasses.replace(options.overrides, data_directory=data_directory)
+    trials = list_trials(f"{experiment_file.name}.yaml", experiment_file.experiment, overrides)
+    chosen = deduplicate(choose_trials(trials, options.only))
+    if executor is None:  # the data of an executor's workers need not be on this machine
+        require_data_sets([trial for trial in chosen if not has_trial(directory, trial)])
     store = TrialStore(directory, experiment_file.text)
     with lock_directory(directory):
-        missing = [trial for trial in deduplicate(chosen) if store.load(trial) is None]
-        observer.on_start(len(deduplicate(chosen)), len(missing))
-        machine = describe_machine()
-        with closing(carry_out(missing, options.workers, options.overrides.data_directory)) as ended:
-            for finished in ended:
-                if finished.record is None:
-                    store.save_failure(finished.trial, finished.reason)
+        missing = [trial for trial in chosen if store.load(trial) is None]
+        observer.on_start(len(chosen), len(missing))
+        if executor is None:
+            ending = run_locally(missing, options.workers, data_directory)
+        else:
+            ending = run_on_executor(missing, executor, data_directory)
+        with closing(ending):
+            for ended in ending:
+                if isinstance(ended, FailedTrial):
+                    store.save_failure(ended.trial, ended.reason, ended.host)
+                    observer.on_failure(ended.trial, ended.reason)
                 else:
-                    run = ResourceUsage(finished.trial.digest, finished.seconds, finished.memory_bytes, machine)
-                    store.save(finished.trial, finished.record, run)
-                observer.on_trial(finished)
+                    store.save(ended.trial, ended.record, ended.usage)
+                    observer.on_result(ended.trial, ended.usage)
         store.finish()
         return report(experiment_file, options, trials, store)
 
@@ -186,9 +134,9 @@ def report(
     parts = {part.part.name: part for part in all_results}
     summary = ExperimentSummary(
         verdicts=[check_claim(claim, parts[claim.part]) for claim in experiment_file.experiment.paper],
-        command=options.command,
+        command=options.command or build_command(SOURCE, options.overrides, options.only),
         seeds=describe_seeds(experiment_file, options.overrides),
-        machines=store.machines,
+        machines=store.describe_machines(seconds),
         trials=len(deduplicate(trials)),
         missing=len(deduplicate(trials)) - len(seconds),
         failures=[failure for _, failure in sorted(store.failures.items())],
@@ -231,6 +179,10 @@ def describe_seeds(experiment_file: ExperimentFile, overrides: Overrides) -> str
     return "seeds from 1 on: " + ", ".join(f"{count} for {name}" for name, count in counts.items())
 
 
-# Load the compiled numerics now, so that every worker inherits them when it is forked.
-with inline():
-    build_candidate(np.zeros(1, np.float32), np.zeros(1, np.float32), Layout.uniform(1))
+def build_command(name: str, overrides: Overrides, only: str | None) -> str:
+    """Return the command line that repeats this experiment, without ``--out``."""
+    words = ["flobc", "experiment", Path(name).name]
+    for option_name, value in (("--seeds", overrides.seeds), ("--rounds", overrides.rounds), ("--only", only)):
+        if value is not None:
+            words += [option_name, str(value)]
+    return shlex.join([*words, *(["--quick"] if overrides.quick else [])])

@@ -13,10 +13,10 @@ import dataclasses
 import hashlib
 import itertools
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from flobc.adapters.filesystem.atomic_files import read_regular, remove_unfinished, write_atomically
 from flobc.chain.run_directory import settings_to_json
@@ -26,10 +26,11 @@ from flobc.experiments.definition import Experiment, Part, Point
 from flobc.experiments.metrics import Record, TrialResult
 from flobc.learning.data.download import SOURCES
 from flobc.learning.data.idx import find_image_set
+from flobc.report.tables import show_count
 from flobc.simulation.scenario_loader import SimulationSpec, check_simulation
 from flobc.version import __version__
 
-FORMAT = 2
+FORMAT = 3
 """Increase this when the content of records changes, so that older records are not reused."""
 _QUICK_ROUNDS = 3
 _MACHINE = ("data_directory", "workers", "device")
@@ -185,6 +186,8 @@ class ResourceUsage:
     seconds: float
     memory_bytes: int
     machine: str
+    """Processor, system and versions."""
+    host: str
 
 
 @dataclass(frozen=True)
@@ -194,6 +197,20 @@ class Failure:
     trial: str
     name: str
     reason: str
+    host: str | None
+
+
+class TrialObserver(Protocol):
+    """The interface of objects that follow the progress of an experiment."""
+
+    def on_start(self, trials: int, missing: int) -> None:
+        """Called before the first trial: ``trials`` are requested, and ``missing`` of them have no result yet."""
+
+    def on_result(self, trial: Trial, usage: ResourceUsage) -> None:
+        """Called when the result of a trial is stored."""
+
+    def on_failure(self, trial: Trial, reason: str) -> None:
+        """Called when a trial ended without a result."""
 
 
 def has_trial(directory: Path, trial: Trial) -> bool:
@@ -218,10 +235,19 @@ class TrialStore:
         self._runs = {run.trial: run for run in self._load_runs()}
         self.failures: dict[str, Failure] = {}
 
-    @property
-    def machines(self) -> list[str]:
-        """All machines on which trials were measured."""
-        return sorted({run.machine for run in self._runs.values()})
+    def describe_machines(self, digests: Iterable[str]) -> list[str]:
+        """Describe each kind of machine that computed one of these trials. If there were several, say how many each."""
+        hosts: dict[str, list[str]] = {}
+        for digest in digests:
+            usage = self._runs.get(digest)
+            if usage is not None:
+                hosts.setdefault(usage.machine, []).append(usage.host)
+        if len({(machine, host) for machine, names in hosts.items() for host in names}) == 1:
+            return list(hosts)
+        return [
+            f"{machine} ({show_count(len(names), 'trial')} on {show_count(len(set(names)), 'host')})"
+            for machine, names in sorted(hosts.items())
+        ]
 
     def load(self, trial: Trial) -> TrialResult | None:
         """Return a trial's result, or None if the trial was not run. **Raises** DataError if its file is damaged."""
@@ -249,9 +275,9 @@ class TrialStore:
             self._write_failures()
         write_atomically(self._get_path(trial.digest), [encode_record(trial, record)])
 
-    def save_failure(self, trial: Trial, reason: str) -> None:
+    def save_failure(self, trial: Trial, reason: str, host: str | None) -> None:
         """Store why a trial failed. The next run of the experiment tries the trial again."""
-        self.failures[trial.digest] = Failure(trial.digest, trial.name, reason)
+        self.failures[trial.digest] = Failure(trial.digest, trial.name, reason, host)
         self._write_failures()
 
     def finish(self) -> None:

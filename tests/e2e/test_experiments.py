@@ -13,8 +13,8 @@ import pytest
 
 from flobc.cli.main import main
 from flobc.experiments.definition import read_experiment
-from flobc.experiments.runner import FinishedTrial, RunOptions, run_experiment
-from flobc.experiments.trials import Overrides
+from flobc.experiments.runner import RunOptions, run_experiment
+from flobc.experiments.trials import Overrides, ResourceUsage, Trial, TrialObserver
 from tests.support.dying_task import EXIT_CODE
 from tests.support.experiments import TINY
 
@@ -86,26 +86,26 @@ def test_an_experiment_that_was_killed_goes_on_and_ends_with_the_same_bytes(tmp_
         assert (output / name).read_bytes() == (tmp_path / "whole" / name).read_bytes()
 
 
-class Interrupting:
+class Interrupting(TrialObserver):
     """Interrupts when the first trial is there."""
 
     def on_start(self, trials: int, missing: int) -> None:
         self.missing = missing
 
-    def on_trial(self, finished: FinishedTrial) -> None:
+    def on_result(self, trial: Trial, usage: ResourceUsage) -> None:
         raise KeyboardInterrupt
 
 
 def test_an_interrupted_experiment_keeps_whole_trials_and_ends_its_workers(tmp_path: Path) -> None:
     experiment_file, options = read_experiment("tiny.yaml", TINY), RunOptions(Overrides(), workers=2)
     with pytest.raises(KeyboardInterrupt):
-        run_experiment(experiment_file, options, tmp_path / "out", Interrupting())
+        run_experiment(experiment_file, tmp_path / "out", options, observer=Interrupting())
     kept = read_trials(tmp_path / "out")
     assert len(kept) == 1
     assert json.loads(next(iter(kept.values())))["status"] == "finished"
     observer = Interrupting()
     with pytest.raises(KeyboardInterrupt):
-        run_experiment(experiment_file, options, tmp_path / "out", observer)
+        run_experiment(experiment_file, tmp_path / "out", options, observer=observer)
     assert observer.missing == 3
 
 

@@ -52,7 +52,7 @@ def test_each_attack_is_a_trial_and_the_report_shows_the_worst(tmp_path: Path) -
     assert read_simulation("trial.yaml", trials[2].text).settings.rounds == 7
     store = TrialStore(tmp_path, SEARCH)
     for trial, accuracy in zip(trials, (0.9, 0.4, 0.8), strict=True):  # a weak attack may pass where a strong one fails
-        store.save(trial, make_result([accuracy]).record, ResourceUsage(trial.digest, 1.0, 1, "here"))
+        store.save(trial, make_result([accuracy]).record, ResourceUsage(trial.digest, 1.0, 1, "a machine", "here"))
     assert report(experiment_file, RunOptions(overrides), trials, store).missing == 0
     (row,) = (line for line in (tmp_path / "report.md").read_text().splitlines() if line.startswith("| flip"))
     assert "| 40" in row
@@ -116,3 +116,16 @@ def test_the_worst_site_is_below_the_mean_and_never_an_attacker() -> None:
     alone = measure(text + 'attacks: {trainers: ["absent@1"]}', None, None, None)
     assert alone["worst_site"] is None
     assert record["worst_site"] < record["rounds"]["test_accuracy"][-1]
+
+
+def test_the_report_counts_the_trials_of_each_machine(tmp_path: Path) -> None:
+    """A trial in the directory that the experiment no longer has does not count."""
+    experiment_file = read_experiment("search.yaml", SEARCH)
+    trials = list_trials("search.yaml", experiment_file.experiment, Overrides())
+    store = TrialStore(tmp_path, SEARCH)
+    machines = [("Xeon", "a"), ("Xeon", "b"), ("Xeon", "b"), ("Epyc", "c"), ("Epyc", "c"), ("Graviton", "d")]
+    for trial, (machine, host) in zip(trials, machines, strict=True):
+        store.save(trial, make_result([0.5]).record, ResourceUsage(trial.digest, 1.0, 1, machine, host))
+    report(experiment_file, RunOptions(), trials[:-1], store)
+    lines = [line for line in (tmp_path / "report.md").read_text().splitlines() if line.startswith("- machine")]
+    assert lines == ["- machine: Epyc (2 trials on 1 host)", "- machine: Xeon (3 trials on 2 hosts)"]

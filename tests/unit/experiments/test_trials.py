@@ -8,7 +8,7 @@ import pytest
 from flobc.errors import DataError
 from flobc.experiments import trials as trials_module
 from flobc.experiments.definition import list_experiments, load_experiment, read_experiment
-from flobc.experiments.runner import FinishedTrial, RunOptions, require_data_sets, run_experiment
+from flobc.experiments.runner import RunOptions, require_data_sets, run_experiment
 from flobc.experiments.trials import Overrides, Trial, has_trial, list_trials
 from flobc.simulation.scenario_loader import read_simulation
 from tests.support.experiments import TINY
@@ -120,18 +120,8 @@ def test_a_data_set_that_is_not_here_is_told_before_anything_is_done(tmp_path: P
     with pytest.raises(
         DataError, match=r"data set mnist is not in .*one/none/seed-1 .* flobc data fetch mnist --data-dir"
     ):
-        run_experiment(experiment_file, RunOptions(Overrides(data_directory=data)), out, RefusingObserver())
+        run_experiment(experiment_file, out, RunOptions(Overrides(data_directory=data)))
     assert not out.exists()
-
-
-class RefusingObserver:
-    """Whom nothing may be told."""
-
-    def on_start(self, trials: int, missing: int) -> None:
-        pytest.fail(f"began with {missing} of {trials}")
-
-    def on_trial(self, finished: FinishedTrial) -> None:
-        pytest.fail(f"{finished.trial.name} was carried out")
 
 
 def test_trials_that_are_there_need_no_data_set(tmp_path: Path) -> None:
