@@ -1,46 +1,53 @@
-"""Read YAML files as trees of nodes. Each node knows its line number, so that error messages can name the line."""
+"""Parse YAML files into nodes, which know their line numbers, and turn nodes into the data that pydantic checks."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
 
 import yaml
 
-from flobc.adapters.filesystem.atomic_files import read_regular
-from flobc.did_you_mean import suggest
-from flobc.errors import DataError, UsageError
+from flobc.config.value_types import MAX_CHARACTERS
+from flobc.errors import UsageError
 
-_MAX_BYTES = 1 << 20
 _WIDTH = 120
+# With aliases, a short file can describe a tree that is far larger and deeper than its text.
+_MAX_VALUES = 100_000
+_MAX_DEPTH = 50
 
 Node = yaml.Node
 
 
-def is_plain(node: Node) -> bool:
-    """Return whether a node is a scalar."""
-    return isinstance(node, yaml.ScalarNode)
+class Located:
+    """A value of a file that remembers its node."""
+
+    node: Node
 
 
-def is_list(node: Node) -> bool:
-    """Return whether a node is a list."""
-    return isinstance(node, yaml.SequenceNode)
+class _Text(str, Located):
+    pass
+
+
+class _List(list[Any], Located):
+    pass
+
+
+class _Map(dict[str, Any], Located):
+    pass
 
 
 @dataclass(frozen=True)
 class SourceFile:
-    """A YAML file: its name and the line of each key. ``what`` names the kind of file in error messages."""
+    """A YAML file: its name and the line of each key.
+
+    For error messages, ``what`` names the kind of file, and ``page`` the documentation about it.
+    """
 
     name: str
     lines: dict[str, int] = field(default_factory=dict)
     what: str = "scenario"
-
-    def note(self, path: str, node: Node) -> None:
-        """Remember the line of the value at ``path``."""
-        self.lines[path] = node.start_mark.line + 1
+    page: str = "docs/simulation.md"
 
     def build_error(self, path: str, sentence: str) -> UsageError:
         """Return an error that names file, line and key.
@@ -56,64 +63,6 @@ class SourceFile:
         """Check a condition. **Raises** the UsageError of ``build_error`` if it is false."""
         if not holds:
             raise self.build_error(path, sentence)
-
-    def read_map(self, path: str, node: Node, known: tuple[str, ...]) -> Iterator[tuple[str, Node]]:
-        """Yield each key of a map with its value, and record its line.
-
-        **Raises** UsageError for unknown or duplicate keys.
-        """
-        if not isinstance(node, yaml.MappingNode):
-            raise self.build_error(path, f"must be a map of keys, which are {', '.join(known)}.")
-        seen: set[str] = set()
-        for name, value in node.value:
-            key = str(name.value) if isinstance(name, yaml.ScalarNode) else "?"
-            key_path = f"{path}.{key}" if path else key
-            self.note(key_path, name)
-            if key not in known:
-                of = f"{path} has" if path else f"{'An' if self.what[0] in 'aeiou' else 'A'} {self.what} has"
-                sentence = f"is not a known key{suggest(key, known)} {of} {', '.join(known)}."
-                raise self.build_error(key_path, sentence)
-            if key in seen:
-                raise self.build_error(key_path, "is given twice; leave one of them out.")
-            seen.add(key)
-            yield key, value
-
-    def read_list(self, path: str, node: Node, of: str) -> Iterator[tuple[str, Node]]:
-        """Yield each item of a list with its path. **Raises** UsageError if the node is not a list."""
-        if not isinstance(node, yaml.SequenceNode):
-            raise self.build_error(path, f"must be a list of {of}.")
-        for index, item in enumerate(node.value):
-            key_path = f"{path}.{index}"
-            self.note(key_path, item)
-            yield key_path, item
-
-    def read_text(self, path: str, node: Node, expected: str) -> str:
-        """Return a scalar as text. **Raises** UsageError for a map, a list or an empty value."""
-        if not isinstance(node, yaml.ScalarNode):
-            actual = "a list" if isinstance(node, yaml.SequenceNode) else "a map"
-            raise self.build_error(path, f"must be {expected}, not {actual}.")
-        if not node.value:
-            raise self.build_error(path, f"must be {expected}, but nothing is given.")
-        return str(node.value)
-
-
-def load_text(path: Path, what: str = "scenario", page: str = "docs/simulation.md") -> str:
-    """Return the text of a file. **Raises** DataError if it cannot be read.
-
-    Error messages contain ``what``, the kind of file, and ``page``, the documentation page with an example.
-    """
-    if path.is_dir():
-        raise DataError(f"{path} is a directory, not a {what}; name the file in it.")
-    try:
-        data = read_regular(path, _MAX_BYTES)
-    except OSError as error:
-        raise DataError(f"Cannot read the {what} {path}: {error.strerror}; check the path.") from error
-    if data is None:
-        raise DataError(f"There is no {what} {path}; {page} shows one.")
-    try:
-        return data.decode()
-    except UnicodeDecodeError as error:
-        raise DataError(f"The {what} {path} is not UTF-8 text ({error}); save it as UTF-8.") from error
 
 
 def parse_document(
@@ -134,23 +83,51 @@ def parse_document(
         raise UsageError(f"{name}:1: the {what} is nested too deeply; use fewer levels.") from error
     if root is None:
         raise UsageError(f"{name}:1: the {what} is empty; {page} shows one.")
-    return SourceFile(name, what=what), root
+    return SourceFile(name, what=what, page=page), root
 
 
-def require_tree(source: SourceFile, path: str, node: Node) -> Node:
-    """Return ``node`` if it is a map, and record its lines. **Raises** UsageError for other nodes or duplicate keys."""
-    if not isinstance(node, yaml.MappingNode):
-        raise source.build_error(path, "must be a map of keys.")
-    names = tuple(str(name.value) for name, _ in node.value)
-    for name, value in source.read_map(path, node, names):
-        if isinstance(value, yaml.MappingNode):
-            require_tree(source, f"{path}.{name}", value)
-    return node
+def join_path(path: str, key: object) -> str:
+    """Return the path of a key or an index below ``path``, such as ``run.sync``. The root's path is empty."""
+    return f"{path}.{key}" if path else str(key)
 
 
-def list_items(node: Node) -> list[tuple[Node, Node]]:
-    """Return the keys and values of a map as nodes; an empty list for any other node."""
-    return list(node.value) if isinstance(node, yaml.MappingNode) else []
+def build_data(source: SourceFile, root: Node) -> Located:
+    """Return a node as dicts, lists and texts, and record the line of each path in ``source``.
+
+    Scalars stay text, because YAML's own types would turn ``7:3`` into 423 and ``no`` into False.
+
+    **Raises** UsageError for a duplicate key, or a tree that contains itself or is too large.
+    """
+    count = 0
+
+    def convert(path: str, node: Node, parents: tuple[Node, ...]) -> Located:
+        nonlocal count
+        count += 1
+        if count > _MAX_VALUES:
+            raise source.build_error("", f"has more than {_MAX_VALUES} values; use fewer.")
+        source.require(len(parents) < _MAX_DEPTH, "", "is nested too deeply; use fewer levels.")
+        source.require(node not in parents, path, "contains itself; remove the alias.")
+        data: _Text | _List | _Map
+        if isinstance(node, yaml.MappingNode):
+            data = _Map()
+            for name, value in node.value:
+                key = str(name.value)[:MAX_CHARACTERS] if isinstance(name, yaml.ScalarNode) else "?"
+                key_path = join_path(path, key)
+                source.lines[key_path] = name.start_mark.line + 1
+                source.require(key not in data, key_path, "is given twice; leave one of them out.")
+                data[key] = convert(key_path, value, (*parents, node))
+        elif isinstance(node, yaml.SequenceNode):
+            data = _List()
+            for index, item in enumerate(node.value):
+                item_path = join_path(path, index)
+                source.lines[item_path] = item.start_mark.line + 1
+                data.append(convert(item_path, item, (*parents, node)))
+        else:
+            data = _Text(node.value)
+        data.node = node
+        return data
+
+    return convert("", root, ())
 
 
 def merge(base: Node, over: Node) -> Node:

@@ -1,20 +1,22 @@
-"""The definition of an experiment as a tree of frozen dataclasses: simulations, measures, charts and claims."""
+"""The definition of an experiment as a tree of pydantic models: simulations, measures, charts and claims."""
 
 from __future__ import annotations
 
-import dataclasses
 import re
 import sysconfig
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Annotated
+
+from pydantic import BeforeValidator, Field, PlainValidator
 
 import flobc
+from flobc.adapters.filesystem.text_files import load_text
+from flobc.config.file_models import FileModel, parsed, read_model, require_text
 from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import ValueType, choice, number, switch, text, whole
-from flobc.config.yaml_fields import custom, key, keys, listed, read_plain, read_record, sections
-from flobc.config.yaml_loader import Node, SourceFile, list_items, load_text, nest, parse_document, require_tree
+from flobc.config.yaml_loader import Located, Node, SourceFile, nest, parse_document
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.experiments.metrics import BASELINE_MEASURE, LEAKAGE_MEASURES, MEASURES
@@ -29,31 +31,33 @@ _NAME = ValueType("NAME", "a name", str)
 _MEASURE = choice(*MEASURES)
 
 
-def _read_prose(source: SourceFile, path: str, node: Node) -> str:
-    """Return a text of one or more sentences as one line."""
-    return " ".join(source.read_text(path, node, "sentences").split())
+def _join_lines(value: object) -> str:
+    return " ".join(require_text(value, "sentences").split())
 
 
-def _read_choices(source: SourceFile, path: str, node: Node) -> tuple[tuple[str, str], ...]:
-    """Return pairs of axis name and point name. ``_check_choices`` checks later that they exist."""
-    require_tree(source, path, node)
-    return tuple(
-        (str(name.value), read_plain(source, f"{path}.{name.value}", value, _NAME)) for name, value in list_items(node)
-    )
+def _get_map_node(value: Located) -> Node:
+    if not isinstance(value, dict):
+        raise ValueError("must be a map of keys.")
+    return value.node
 
 
-def tree() -> Any:
-    """Return a field for a part of a scenario, which is kept as a YAML node."""
-    return custom(require_tree, None)
+def _get_node(value: Located) -> Node:
+    if isinstance(value, dict):
+        raise ValueError("must be a value or a list, not a map; use points instead.")
+    return value.node
 
 
-def prose(default: Any = dataclasses.MISSING) -> Any:
-    """Return a field for sentences."""
-    return custom(_read_prose, default)
+Prose = Annotated[str, BeforeValidator(_join_lines)]
+"""One or more sentences, as one line."""
+Name = Annotated[str, parsed(_NAME)]
+Choices = dict[str, Name]
+"""The name of a point for some axes. ``_check_choices`` checks that they exist."""
+# Parts of scenarios stay YAML nodes. They are checked when they are merged, and errors must still name their lines.
+ScenarioPart = Annotated[Node, PlainValidator(_get_map_node)]
+ScenarioValue = Annotated[Node, PlainValidator(_get_node)]
 
 
-@dataclass(frozen=True, eq=False)
-class Point:
+class Point(FileModel):
     """One value of an axis. ``at``: its position, if the axis has numbers. ``simulation``: its changes to the scenario.
 
     ``centralised`` replaces the federation by a single trainer that has all shards. With ``kept``, the optimizer keeps
@@ -66,23 +70,22 @@ class Point:
     the one that does the most harm.
     """
 
-    name: str = key(_NAME)
-    at: float | None = key(number(), None)
-    centralised: str | None = key(choice("kept", "restarted"), None)
-    leakage: str | None = key(choice(*PRIVACY_ATTACKS), None)
-    position: str | None = key(choice(*POSITIONS), None)
-    worst_of: tuple[str, ...] = keys(PARAMETERS["attack"].kind)
-    simulation: Node | None = tree()
+    name: Name
+    at: Annotated[float | None, parsed(number())] = None
+    centralised: Annotated[str | None, parsed(choice("kept", "restarted"))] = None
+    leakage: Annotated[str | None, parsed(choice(*PRIVACY_ATTACKS))] = None
+    position: Annotated[str | None, parsed(choice(*POSITIONS))] = None
+    worst_of: tuple[Annotated[str, parsed(PARAMETERS["attack"].kind)], ...] = ()
+    simulation: ScenarioPart | None = None
 
 
-@dataclass(frozen=True, eq=False)
-class Axis:
+class Axis(FileModel):
     """A varied quantity: either ``points``, or the ``values`` of one ``key`` of the scenario."""
 
-    name: str = key(_NAME)
-    key_: str | None = key(text("a key of a scenario, such as run.sync"), None)
-    values: tuple[Node, ...] = listed(lambda _source, _path, node: node, "values")
-    points: tuple[Point, ...] = sections(Point)
+    name: Name
+    key: Annotated[str | None, parsed(text("a key of a scenario, such as run.sync"))] = None
+    values: tuple[ScenarioValue, ...] = ()
+    points: tuple[Point, ...] = ()
 
     @property
     def numbers(self) -> bool:
@@ -90,56 +93,53 @@ class Axis:
         return all(point.at is not None for point in self.points)
 
 
-@dataclass(frozen=True, kw_only=True)
-class Chart:
+class Chart(FileModel):
     """A chart. ``x`` names an axis of the part; for curves it is ``round`` or ``time``.
 
     ``lines`` names the axis whose points become lines, ``panels`` the axis whose points become panels. In a heat map
     and for images, ``y`` names the axis for the rows. ``only`` selects one point of each other axis.
     """
 
-    kind: str = key(choice(*CHARTS))
-    title: str = key(text("a title"))
-    measure: str | None = key(_MEASURE, None)
-    x: str | None = key(_NAME, None)
-    y: str | None = key(_NAME, None)
-    lines: str | None = key(_NAME, None)
-    panels: str | None = key(_NAME, None)
-    only: tuple[tuple[str, str], ...] = custom(_read_choices, ())
-    scale: str = key(choice("linear", "log", "log_log"), "linear")
-    until: float | None = key(number(above=True), None)
+    kind: Annotated[str, parsed(choice(*CHARTS))]
+    title: Annotated[str, parsed(text("a title"))]
+    measure: Annotated[str | None, parsed(_MEASURE)] = None
+    x: Name | None = None
+    y: Name | None = None
+    lines: Name | None = None
+    panels: Name | None = None
+    only: Choices = Field(default_factory=dict)
+    scale: Annotated[str, parsed(choice("linear", "log", "log_log"))] = "linear"
+    until: Annotated[float | None, parsed(number(above=True))] = None
     """For curves over time: virtual seconds at which the chart ends."""
 
 
-@dataclass(frozen=True, eq=False)
-class Part:
+class Part(FileModel):
     """A set of trials. With ``vary: grid``, it has every combination of points.
 
     With ``one_at_a_time``, one axis varies and all others stay at their first point.
     """
 
-    name: str = key(_NAME)
-    title: str = key(text("a title"), "")
-    vary: str = key(choice(*VARIES), "grid")
-    seeds: int | None = key(whole(1, MAX_SEEDS), None)
-    target: float | None = key(number(above=True), None)
+    name: Name
+    title: Annotated[str, parsed(text("a title"))] = ""
+    vary: Annotated[str, parsed(choice(*VARIES))] = "grid"
+    seeds: Annotated[int | None, parsed(whole(1, MAX_SEEDS))] = None
+    target: Annotated[float | None, parsed(number(above=True))] = None
     """Test accuracy in percent that ``target_round`` and ``target_s`` refer to."""
-    baseline: tuple[tuple[str, str], ...] = custom(_read_choices, ())
+    baseline: Choices = Field(default_factory=dict)
     """The points with which ``rounds_to_baseline`` compares a trial. On all other axes, it keeps the trial's points."""
-    fixed_time: bool = key(switch(True, False), False)
+    fixed_time: Annotated[bool, parsed(switch(True, False))] = False
     """Whether every simulation is meant to run until its ``time_limit``. If not, reaching the limit is a failure."""
-    simulation: Node | None = tree()
-    axes: tuple[Axis, ...] = sections(Axis)
-    measures: tuple[str, ...] = keys(_MEASURE)
-    charts: tuple[Chart, ...] = sections(Chart)
+    simulation: ScenarioPart | None = None
+    axes: tuple[Axis, ...] = ()
+    measures: tuple[Annotated[str, parsed(_MEASURE)], ...] = ()
+    charts: tuple[Chart, ...] = ()
 
     def get_axis(self, name: str) -> Axis:
         """Return the axis with this name, which must exist."""
         return next(axis for axis in self.axes if axis.name == name)
 
 
-@dataclass(frozen=True, kw_only=True)
-class Claim:
+class Claim(FileModel):
     """A published or wanted property, and how to check it.
 
     The checked value is ``measure`` at the points ``of``. ``less`` names other points. For each seed, the value there
@@ -149,35 +149,34 @@ class Claim:
     ``lowest`` name the point of the axis ``over`` that must have the highest or lowest value.
     """
 
-    claim: str = prose()
-    source: str = prose()
-    published: str = prose("")
-    differs: str = prose("")
+    claim: Prose
+    source: Prose
+    published: Prose = ""
+    differs: Prose = ""
     """Why our setting differs from the published one, or why our result must differ."""
-    part: str = key(_NAME)
-    measure: str = key(_MEASURE)
-    of: tuple[tuple[str, str], ...] = custom(_read_choices, ())
-    less: tuple[tuple[str, str], ...] | None = custom(_read_choices, None)
-    over: str | None = key(_NAME, None)
-    at_most: float | None = key(number(-1e9), None)
-    at_least: float | None = key(number(-1e9), None)
-    highest: str | None = key(_NAME, None)
-    lowest: str | None = key(_NAME, None)
+    part: Name
+    measure: Annotated[str, parsed(_MEASURE)]
+    of: Choices = Field(default_factory=dict)
+    less: Choices | None = None
+    over: Name | None = None
+    at_most: Annotated[float | None, parsed(number(-1e9))] = None
+    at_least: Annotated[float | None, parsed(number(-1e9))] = None
+    highest: Name | None = None
+    lowest: Name | None = None
 
 
-@dataclass(frozen=True, eq=False)
-class Experiment:
+class Experiment(FileModel):
     """A question, the simulations that answer it, and the claims to check."""
 
-    title: str = key(text("a title"))
-    question: str = prose()
-    notes: tuple[str, ...] = listed(_read_prose, "sentences")
-    seeds: int = key(whole(1, MAX_SEEDS), 5)
-    simulation: Node | None = tree()
-    quick: Node | None = tree()
+    title: Annotated[str, parsed(text("a title"))]
+    question: Prose
+    notes: tuple[Prose, ...] = ()
+    seeds: Annotated[int, parsed(whole(1, MAX_SEEDS))] = 5
+    simulation: ScenarioPart | None = None
+    quick: ScenarioPart | None = None
     """Changes that ``--quick`` makes to every simulation."""
-    parts: tuple[Part, ...] = sections(Part)
-    paper: tuple[Claim, ...] = sections(Claim)
+    parts: tuple[Part, ...] = ()
+    paper: tuple[Claim, ...] = ()
 
 
 def build_point(path: str, node: Node) -> Point:
@@ -187,7 +186,8 @@ def build_point(path: str, node: Node) -> Point:
     """
     name = str(node.value) if isinstance(node.value, str) else "+".join(str(item.value) for item in node.value)
     match = _NUMBER.fullmatch(name)
-    return Point(name=name, at=float(match[1]) if match else None, simulation=nest(path, node))
+    # The values come from a checked file, and a node is not what the field ``simulation`` reads.
+    return Point.model_construct(name=name, at=float(match[1]) if match else None, simulation=nest(path, node))
 
 
 PAGE = "docs/experiments.md"
@@ -254,11 +254,11 @@ def load_experiment(given: str) -> ExperimentFile:
 def read_experiment(name: str, text: str) -> ExperimentFile:
     """Like ``load_experiment``, but parse ``text``. **Raises** UsageError that names the file, line and key."""
     source, root = parse_document(name, text, "experiment", PAGE)
-    experiment = read_record(source, "", root, Experiment)
+    experiment = read_model(Experiment, source, root)
     source.require(experiment.parts, "parts", "must have at least one part.")
     _check_names(source, "parts", (part.name for part in experiment.parts))
     parts = tuple(_check_part(source, f"parts.{index}", part) for index, part in enumerate(experiment.parts))
-    experiment = dataclasses.replace(experiment, parts=parts)
+    experiment = experiment.model_copy(update={"parts": parts})
     for index, claim in enumerate(experiment.paper):
         _check_claim(source, f"paper.{index}", claim, experiment)
     return ExperimentFile(Path(name).stem, text, experiment)
@@ -278,9 +278,9 @@ def _check_part(source: SourceFile, path: str, part: Part) -> Part:
     source.require(part.axes, f"{path}.axes", "must have at least one axis.")
     _check_names(source, f"{path}.axes", (axis.name for axis in part.axes))
     axes = tuple(_check_axis(source, f"{path}.axes.{index}", axis) for index, axis in enumerate(part.axes))
-    part = dataclasses.replace(part, axes=axes)
+    part = part.model_copy(update={"axes": axes})
     _check_leakage(source, path, part)
-    others = [axis.name for axis in axes if axis.name not in dict(part.baseline)]
+    others = [axis.name for axis in axes if axis.name not in part.baseline]
     _check_choices(source, f"{path}.baseline", part.baseline, part, others)
     searched = [axis for axis in axes if any(point.worst_of for point in axis.points)]
     source.require(len(searched) <= 1, f"{path}.axes", "have worst_of on several axes; keep it on one of them.")
@@ -292,14 +292,14 @@ def _check_part(source: SourceFile, path: str, part: Part) -> Part:
 
 
 def _check_axis(source: SourceFile, path: str, axis: Axis) -> Axis:
-    has_key = axis.key_ is not None
+    has_key = axis.key is not None
     has_values = bool(axis.values)
     has_points = bool(axis.points)
     source.require(has_key == has_values, path, "has only one of key and values; give both, or give points.")
     source.require(has_key != has_points, path, "needs either points, or a key with values.")
-    points = axis.points if axis.key_ is None else tuple(build_point(axis.key_, node) for node in axis.values)
+    points = axis.points if axis.key is None else tuple(build_point(axis.key, node) for node in axis.values)
     _check_names(source, f"{path}.{'points' if axis.points else 'values'}", (point.name for point in points))
-    return dataclasses.replace(axis, points=points)
+    return axis.model_copy(update={"points": points})
 
 
 def _check_leakage(source: SourceFile, path: str, part: Part) -> None:
@@ -364,25 +364,23 @@ def _check_claim(source: SourceFile, path: str, claim: Claim, experiment: Experi
     _check_choices(source, f"{path}.of", claim.of, part, used)
     if claim.less is not None:
         # ``less`` may select one point of the axis ``over``
-        left = [name for name in used if name not in dict(claim.less)]
+        left = [name for name in used if name not in claim.less]
         _check_choices(source, f"{path}.less", claim.less, part, left)
 
 
-def _check_choices(
-    source: SourceFile, path: str, choices: tuple[tuple[str, str], ...], part: Part, used: list[str]
-) -> None:
+def _check_choices(source: SourceFile, path: str, choices: Choices, part: Part, used: list[str]) -> None:
     """Check that one point is selected for every axis that is not in ``used``.
 
     Axes in ``used`` are shown with all their points. With ``one_at_a_time``, the first point of an axis is the default.
     """
-    for name, point in choices:
+    for name, point in choices.items():
         at = f"{path}.{name}"
         _require_axis(source, at, name, part)
         source.require(name not in used, at, "is an axis that is shown with all its points; leave it out here.")
         _require_point(source, at, point, part.get_axis(name))
     for axis in part.axes if part.vary == "grid" else ():
         sentence = f"must select a point of the axis {axis.name!r}; add it."
-        source.require(axis.name in used or axis.name in dict(choices), path, sentence)
+        source.require(axis.name in used or axis.name in choices, path, sentence)
 
 
 def _require_axis(source: SourceFile, path: str, name: str, part: Part) -> None:

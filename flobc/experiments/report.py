@@ -41,8 +41,7 @@ def draw_chart(chart: Chart, part_results: PartResults, path: Path) -> bool:
         return _draw_images(chart, part_results, path)
     build = {"curves": _build_curves, "trust": _build_trust, "points": _build_points}[chart.kind]
     panels = [
-        Panel(name, tuple(build(chart, part_results, at)))
-        for name, at in _vary(chart.panels, part_results, dict(chart.only))
+        Panel(name, tuple(build(chart, part_results, at))) for name, at in _vary(chart.panels, part_results, chart.only)
     ]
     panels = [panel for panel in panels if panel.lines]
     if panels:
@@ -53,7 +52,7 @@ def draw_chart(chart: Chart, part_results: PartResults, path: Path) -> bool:
 def _draw_images(chart: Chart, part_results: PartResults, path: Path) -> bool:
     """Draw the first seed's private images, and what came back at each point of the axis ``y``."""
     galleries = []
-    for title, chosen in _vary(chart.panels, part_results, dict(chart.only)):
+    for title, chosen in _vary(chart.panels, part_results, chart.only):
         rows: dict[str, Pictures] = {}
         for name, points in _vary(chart.y, part_results, chosen):
             for result in list(part_results.get_seeds(part_results.select_points(points)).values())[:1]:
@@ -144,7 +143,7 @@ def _draw_heat_map(chart: Chart, part_results: PartResults, path: Path) -> bool:
             column_names,
             tuple(tuple(get_mean(chosen, row, column) for column in column_names) for row in row_names),
         )
-        for title, chosen in _vary(chart.panels, part_results, dict(chart.only))
+        for title, chosen in _vary(chart.panels, part_results, chart.only)
     ]
     if all(value is None for panel in panels for row in panel.values for value in row):
         return False
@@ -311,7 +310,7 @@ def _build_part(part_results: PartResults) -> list[str]:
         rows.append([*points, *shown, str(len(results))] + [worst] * is_searched)
     lines = build_table(titles + ["worst attack tried"] * is_searched, rows)
     if part_results.part.baseline:
-        named = ", ".join(point for _, point in part_results.part.baseline)
+        named = ", ".join(part_results.part.baseline.values())
         lines += ["", f"The baseline is {named}. A run that never reaches it counts with its last round plus 1."]
     if part_results.part.target is not None:
         lines += ["", f"The target is a test accuracy of {part_results.part.target:g} %."]

@@ -35,7 +35,7 @@ class PartResults:
         targets: Mapping[int, float | None] = dict.fromkeys(results, self.part.target)
         if measure == BASELINE_MEASURE:
             own = {axis.name: point for axis, point in zip(self.part.axes, points, strict=True)}
-            targets = self.get_values(self.select_points(own | dict(self.part.baseline)), "final_accuracy")
+            targets = self.get_values(self.select_points(own | self.part.baseline), "final_accuracy")
         values = {seed: MEASURES[measure].compute(result, targets.get(seed)) for seed, result in results.items()}
         return {seed: value for seed, value in values.items() if value is not None}
 
@@ -189,7 +189,7 @@ def _check_best(
     unit = MEASURES[claim.measure].unit
     explanation = f"{best} with {known[best]} {unit}"
     if best != wanted:
-        compared = (part_results.select_points({**dict(claim.of), str(claim.over): name}) for name in (best, wanted))
+        compared = (part_results.select_points({**claim.of, str(claim.over): name}) for name in (best, wanted))
         gap = _subtract(*(part_results.get_values(points, claim.measure) for points in compared))
         is_clear = gap is not None and gap.low is not None and gap.high is not None and not gap.low <= 0 <= gap.high
         explanation += (
@@ -203,7 +203,7 @@ def _check_best(
 def _list_claimed_points(claim: Claim, part_results: PartResults) -> list[str]:
     if claim.over is None:
         return [""]
-    left_out = dict(claim.less or ()).get(claim.over)
+    left_out = (claim.less or {}).get(claim.over)
     return [point.name for point in part_results.part.get_axis(claim.over).points if point.name != left_out]
 
 
@@ -213,12 +213,10 @@ def _estimate(claim: Claim, part_results: PartResults, name: str) -> Estimate | 
     It is the mean over all seeds.
     """
     over = {} if claim.over is None else {claim.over: name}
-    values = part_results.get_values(part_results.select_points({**dict(claim.of), **over}), claim.measure)
+    values = part_results.get_values(part_results.select_points({**claim.of, **over}), claim.measure)
     if claim.less is None:
         return estimate_mean(list(values.values()), MEASURES[claim.measure].possible) if values else None
-    return _subtract(
-        values, part_results.get_values(part_results.select_points({**over, **dict(claim.less)}), claim.measure)
-    )
+    return _subtract(values, part_results.get_values(part_results.select_points({**over, **claim.less}), claim.measure))
 
 
 def _subtract(values: Mapping[int, float], others: Mapping[int, float]) -> Estimate | None:

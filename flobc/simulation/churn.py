@@ -29,14 +29,14 @@ def plan_churn(
         def crash() -> None:
             end(node)
             if rate.back_after is not None:
-                pause_ms = draw(Exponential(rate.back_after), settings.seed, "back after", index, str(node), turn)
+                pause_ms = draw(Exponential(mean=rate.back_after), settings.seed, "back after", index, str(node), turn)
                 clock.call_later(pause_ms, come_back)
 
         def come_back() -> None:
             start(node)
             plan_crash(index, rate, node, turn + 1)
 
-        after_ms = draw(Exponential(rate.crash_every), settings.seed, "crash", index, str(node), turn)
+        after_ms = draw(Exponential(mean=rate.crash_every), settings.seed, "crash", index, str(node), turn)
         clock.call_later(max(1, after_ms), crash)
 
     for index, event in enumerate(scenario.churn.events):

@@ -5,11 +5,12 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 from statistics import NormalDist
-from typing import Any
+from typing import Annotated, Any, Self
 
-from flobc.config.value_types import ValueType, duration, number, rate, share, whole
-from flobc.config.yaml_fields import Read, custom, plain, read_plain, read_record
-from flobc.config.yaml_loader import Node, SourceFile, is_list, is_plain
+from pydantic import BeforeValidator, Field, PlainValidator, TypeAdapter, ValidationInfo, model_validator
+
+from flobc.config.file_models import FileModel, parse_value, parsed
+from flobc.config.value_types import ValueType, number, share, whole
 from flobc.node.seeds import derive_bits
 from flobc.protocol.parameter_fields import PPM
 
@@ -18,46 +19,61 @@ _FLOAT_BITS = 52
 _NORMAL = NormalDist()
 
 
-@dataclass(frozen=True)
-class Constant:
+def _parse_quantity(value: object, info: ValidationInfo) -> Any:
+    return value if info.context is None else parse_value(info.context["kind"], value)
+
+
+Quantity = Annotated[int, BeforeValidator(_parse_quantity)]
+"""A duration or a bandwidth, whichever the distribution draws. ``distribution_of`` tells the kind."""
+
+
+class Constant(FileModel):
     """A distribution that always gives the same value."""
 
     value: int
 
 
-@dataclass(frozen=True)
-class Uniform:
+class Uniform(FileModel):
     """A uniform distribution: all values between two bounds are equally likely."""
 
-    from_: int
-    to: int
+    from_: Quantity = Field(validation_alias="from")
+    to: Quantity
+
+    @model_validator(mode="after")
+    def _check_order(self) -> Self:
+        if self.to < self.from_:
+            raise ValueError("has a 'to' below its 'from'; exchange them.")
+        return self
 
 
-@dataclass(frozen=True)
-class Exponential:
+class Exponential(FileModel):
     """An exponential distribution, for example of the times between independent events."""
 
-    mean: int
+    mean: Quantity
 
 
-@dataclass(frozen=True)
-class Lognormal:
+class Lognormal(FileModel):
     """A lognormal distribution.
 
     Half of all values are below ``median``. ``sigma``: standard deviation of the logarithms.
     """
 
-    median: int
-    sigma: float
+    median: Quantity
+    sigma: Annotated[float, parsed(number())]
 
 
-@dataclass(frozen=True)
-class Pareto:
-    """A Pareto distribution, which is heavy-tailed: P(X > x) = (least / x)^alpha, cut off at ``maximum``."""
+class Pareto(FileModel):
+    """A Pareto distribution, which is heavy-tailed: P(X > x) = (minimum / x)^alpha, cut off at ``maximum``."""
 
-    minimum: int
-    alpha: float
-    maximum: int
+    minimum: Quantity
+    alpha: Annotated[float, parsed(number(above=True))]
+    maximum: Quantity
+
+    @model_validator(mode="after")
+    def _check_order(self) -> Self:
+        if self.maximum < self.minimum:
+            raise ValueError("has a 'maximum' below its 'minimum'; exchange them.")
+        return self
 
 
 Distribution = Constant | Uniform | Exponential | Lognormal | Pareto
@@ -66,13 +82,13 @@ Distribution = Constant | Uniform | Exponential | Lognormal | Pareto
 def _find_quantile(distribution: Distribution, share: float) -> float:
     """Return the value below which ``share`` of all draws lie."""
     match distribution:
-        case Uniform(minimum, maximum):
+        case Uniform(from_=minimum, to=maximum):
             return minimum + (maximum - minimum) * share
-        case Exponential(mean):
+        case Exponential(mean=mean):
             return -mean * math.log1p(-share)
-        case Lognormal(median, sigma):
+        case Lognormal(median=median, sigma=sigma):
             return median * math.exp(sigma * _NORMAL.inv_cdf(share))
-        case Pareto(minimum, alpha, maximum):
+        case Pareto(minimum=minimum, alpha=alpha, maximum=maximum):
             return min(float(minimum * (1 - share) ** (-1 / alpha)), maximum)
     return distribution.value
 
@@ -93,46 +109,29 @@ def is_drawn(probability_ppm: int, seed: int, *labels: object) -> bool:
     return probability_ppm > 0 and derive_bits(seed, *labels) % PPM < probability_ppm
 
 
-def distribution_of(kind: ValueType, default: Distribution) -> Any:
-    """Return a field that accepts one value, or a distribution such as ``{uniform: {from: 1s, to: 2s}}``."""
+class _NamedDistribution(FileModel):
+    """A distribution as a file writes it: a map with one of these keys."""
 
-    def read(source: SourceFile, path: str, node: Node) -> Distribution:
-        if is_plain(node):
-            return Constant(read_plain(source, path, node, kind))
-        shapes = _build_shapes(kind)
-        keys = list(source.read_map(path, node, tuple(shapes)))
-        if len(keys) != 1:
-            raise source.build_error(path, f"must be {kind.expected}, or one of {', '.join(shapes)}.")
-        name, value = keys[0]
-        distribution: Distribution = read_record(source, f"{path}.{name}", value, *shapes[name])
-        if isinstance(distribution, Uniform) and distribution.to < distribution.from_:
-            raise source.build_error(f"{path}.{name}", "has a 'to' below its 'from'; exchange them.")
-        if isinstance(distribution, Pareto) and distribution.maximum < distribution.minimum:
-            raise source.build_error(f"{path}.{name}", "has a 'most' below its 'least'; exchange them.")
-        return distribution
-
-    return custom(read, default)
+    uniform: Uniform | None = None
+    exponential: Exponential | None = None
+    lognormal: Lognormal | None = None
+    pareto: Pareto | None = None
 
 
-def times(default_ms: int, min_ms: int = 0) -> Any:
-    """Return a field for a distribution of durations."""
-    return distribution_of(duration(min_ms), Constant(default_ms))
+def distribution_of(kind: ValueType) -> PlainValidator:
+    """Return the annotation of a field for one value, or a distribution such as ``{uniform: {from: 1s, to: 2s}}``."""
 
+    def validate(value: object, info: ValidationInfo) -> Any:
+        if isinstance(value, Distribution):
+            return value
+        if not isinstance(value, dict):
+            return Constant(value=parse_value(kind, value))
+        given = _NamedDistribution.model_validate(value, context={**(info.context or {}), "kind": kind}).list_given()
+        if len(given) != 1:
+            raise ValueError(f"must be {kind.expected}, or one of {', '.join(_NamedDistribution.model_fields)}.")
+        return next(iter(given.values()))
 
-def rates(default: int) -> Any:
-    """Return a field for a distribution of bandwidths."""
-    return distribution_of(rate(), Constant(default))
-
-
-def _build_shapes(kind: ValueType) -> dict[str, tuple[type[Any], dict[str, Read]]]:
-    """Return each distribution's class by name, with a reader for each of its keys. Drawn values are of ``kind``."""
-    bound = plain(kind)
-    return {
-        "uniform": (Uniform, {"from_": bound, "to": bound}),
-        "exponential": (Exponential, {"mean": bound}),
-        "lognormal": (Lognormal, {"median": bound, "sigma": plain(number())}),
-        "pareto": (Pareto, {"minimum": bound, "alpha": plain(number(above=True)), "maximum": bound}),
-    }
+    return PlainValidator(validate)
 
 
 @dataclass(frozen=True)
@@ -164,24 +163,26 @@ def choose_share(share_ppm: int, count: int, seed: int, *labels: object) -> tupl
     return tuple(sorted(ranked[:wanted]))
 
 
-def members() -> Any:
-    """Return a field that selects nodes: ``all``, ``30%``, or a list such as [0, 3]."""
-    percent = share(1)
-    some = ValueType(
-        "NODES",
-        "all, a share such as 30%, or a list of numbers such as [0, 3]",
-        lambda given: PPM if given == "all" else percent.parse(given),
-        choices=("all",),
-        units=("%",),
-    )
+_PERCENT = share(1)
+_SOME_NODES = ValueType(
+    "NODES",
+    "all, a share such as 30%, or a list of numbers such as [0, 3]",
+    lambda given: PPM if given == "all" else _PERCENT.parse(given),
+    choices=("all",),
+    units=("%",),
+)
+_NODE_NUMBERS = TypeAdapter(tuple[Annotated[int, parsed(whole(0))], ...])
 
-    def read(source: SourceFile, path: str, node: Node) -> NodeSelection:
-        if is_list(node):
-            items = source.read_list(path, node, "numbers")
-            numbers = tuple(read_plain(source, key_path, item, whole(0)) for key_path, item in items)
-            if not numbers:
-                raise source.build_error(path, "names no node; give numbers or a share, or leave it out.")
-            return NodeSelection(numbers)
-        return NodeSelection(share_ppm=read_plain(source, path, node, some))
 
-    return custom(read, NodeSelection())
+def _validate_nodes(value: object) -> NodeSelection:
+    if isinstance(value, NodeSelection):
+        return value
+    if not isinstance(value, list):
+        return NodeSelection(share_ppm=parse_value(_SOME_NODES, value))
+    if not value:
+        raise ValueError("names no node; give numbers or a share, or leave it out.")
+    return NodeSelection(_NODE_NUMBERS.validate_python(value))
+
+
+Nodes = Annotated[NodeSelection, PlainValidator(_validate_nodes)]
+"""A field that selects nodes: ``all``, ``30%``, or a list such as [0, 3]."""

@@ -7,12 +7,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from flobc.adapters.filesystem.text_files import load_text
 from flobc.chain.genesis import derive_operator
 from flobc.config import yaml_loader
+from flobc.config.file_models import read_model
 from flobc.config.parameters import PARAMETERS, build_settings
 from flobc.config.run_settings import RunSettings, validate_settings
-from flobc.config.yaml_fields import read_record
-from flobc.config.yaml_loader import SourceFile, load_text, parse_document
+from flobc.config.yaml_loader import SourceFile, parse_document
 from flobc.errors import UsageError
 from flobc.learning.attacks import choose_attackers
 from flobc.learning.tasks import get_task
@@ -49,7 +50,7 @@ def check_scenario(scenario: Scenario, settings: RunSettings, source: SourceFile
 
 def _check_run(scenario: Scenario, settings: RunSettings, source: SourceFile) -> None:
     given = {**scenario.run.given, "invited": scenario.run.invited}
-    training = scenario.training
+    training = scenario.training.list_given()
     try:
         get_task(settings.task)
     except UsageError as error:
@@ -162,7 +163,7 @@ def load_simulation(
 
     **Raises** DataError if the file cannot be read, UsageError that names file, line and key.
     """
-    return read_simulation(path.name, load_text(path), changes, data_directory)
+    return read_simulation(path.name, load_text(path, "scenario", "docs/simulation.md"), changes, data_directory)
 
 
 def read_simulation(
@@ -186,12 +187,10 @@ def check_simulation(
 
     **Raises** UsageError that names file, line and key.
     """
-    scenario = read_record(source, "", root, Scenario)
-    scenario = dataclasses.replace(
-        scenario,
-        run=dataclasses.replace(scenario.run, given={**scenario.run.given, **(changes or {})}),
-        data=dataclasses.replace(scenario.data, directory=scenario.data.directory or data_directory),
-    )
+    scenario = read_model(Scenario, source, root)
+    run = scenario.run.model_copy(update=changes)
+    data = scenario.data.model_copy(update={"directory": scenario.data.directory or data_directory})
+    scenario = scenario.model_copy(update={"run": run, "data": data})
     settings = build_simulation_settings(scenario)
     check_scenario(scenario, settings, source)
     return SimulationSpec(scenario, settings)
@@ -204,7 +203,7 @@ def build_simulation_settings(scenario: Scenario) -> RunSettings:
 
     **Raises** UsageError.
     """
-    settings = build_settings({"encryption": "open", **scenario.run.given, **scenario.training})
+    settings = build_settings({"encryption": "open", **scenario.run.given, **scenario.training.list_given()})
     settings = dataclasses.replace(
         settings,
         partition=scenario.data.partition or settings.partition,

@@ -70,7 +70,7 @@ class Measurement:
     @property
     def step(self) -> LoadStep:
         """The measured ratio of trainers to validators."""
-        return LoadStep(self.trainers, self.validators)
+        return LoadStep(trainers=self.trainers, validators=self.validators)
 
     @property
     def updates_per_s(self) -> float:

@@ -4,24 +4,16 @@ from __future__ import annotations
 
 import dataclasses
 import re
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any, Self
 
+from pydantic import model_validator
+
+from flobc.adapters.filesystem.text_files import load_text
+from flobc.config.file_models import FileModel, build_model, parsed, read_model
 from flobc.config.parameters import PARAMETERS, Given
 from flobc.config.value_types import ValueType, number, text, whole
-from flobc.config.yaml_fields import (
-    custom,
-    key,
-    list_reads,
-    plain,
-    read_plain,
-    read_record,
-    read_values,
-    section,
-    sections,
-)
-from flobc.config.yaml_loader import Node, SourceFile, load_text, parse_document
+from flobc.config.yaml_loader import SourceFile, parse_document
 from flobc.errors import UsageError
 
 MIN_FIT = 3
@@ -39,12 +31,11 @@ _SYSTEM: dict[str, ValueType] = {
 }
 
 
-@dataclass(frozen=True, order=True)
-class LoadStep:
+class LoadStep(FileModel):
     """One ratio of trainers to validators that is measured, given as the numbers of both."""
 
-    trainers: int = key(_COUNT)
-    validators: int = key(_COUNT)
+    trainers: Annotated[int, parsed(_COUNT)]
+    validators: Annotated[int, parsed(_COUNT)]
 
     @property
     def name(self) -> str:
@@ -52,76 +43,86 @@ class LoadStep:
         return f"{self.trainers}:{self.validators}"
 
 
-@dataclass(frozen=True)
-class Window:
+class Window(FileModel):
     """The length of a phase of the load test. Either ``seconds`` or ``rounds`` is set."""
 
-    seconds: float | None = key(_SECONDS, None)
-    rounds: int | None = key(_COUNT, None)
+    seconds: Annotated[float | None, parsed(_SECONDS)] = None
+    rounds: Annotated[int | None, parsed(_COUNT)] = None
+
+    @model_validator(mode="after")
+    def _check_one_is_set(self) -> Self:
+        if (self.seconds is None) == (self.rounds is None):
+            raise ValueError("needs either seconds or rounds, not both.")
+        return self
 
 
-@dataclass(frozen=True)
-class Drain:
+class Drain(FileModel):
     """After a step, the load test stops the trainers and waits until no block has arrived for ``quiet_s``.
 
     It waits at most ``timeout_s``.
     """
 
-    quiet_s: float = key(_SECONDS, 5.0)
-    timeout_s: float = key(_SECONDS, 120.0)
+    quiet_s: Annotated[float, parsed(_SECONDS)] = 5.0
+    timeout_s: Annotated[float, parsed(_SECONDS)] = 120.0
 
 
-def _read_window(source: SourceFile, path: str, node: Node) -> Window:
-    window = read_record(source, path, node, Window)
-    if (window.seconds is None) == (window.rounds is None):
-        raise source.build_error(path, "needs either seconds or rounds, not both.")
-    return window
+def _keep_text(kind: ValueType) -> ValueType:
+    """Return a kind that checks a value, but keeps it as it is written."""
+
+    def parse(given: str) -> str:
+        kind.parse(given)
+        return given
+
+    return dataclasses.replace(kind, parse=parse)
 
 
-def _read_system(source: SourceFile, path: str, node: Node) -> tuple[tuple[str, str], ...]:
-    """Return options of ``flobc up`` as written in the plan."""
-    given = source.read_map(path, node, tuple(_SYSTEM))
-    items = [(name, value) for name, value in given]
-    for name, value in items:
-        read_plain(source, f"{path}.{name}", value, _SYSTEM[name])
-    return tuple((name, str(value.value)) for name, value in items)
+_SystemOptions = build_model("SystemOptions", {name: _keep_text(kind) for name, kind in _SYSTEM.items()})
 
 
-@dataclass(frozen=True)
-class LoadPlan:
-    """What ``flobc ops load-test`` does.
+class SystemOptions(_SystemOptions):  # type: ignore[misc,valid-type]  # mypy cannot follow a generated base class
+    """Options of ``flobc up`` as the plan writes them, for systems that the load test starts itself."""
 
-    ``system`` contains options of ``flobc up``, for systems that the load test starts itself. If a machine uses more
-    than ``max_machine_share`` of its processors, the result is marked, because the machine may have limited the
-    throughput. ``source`` is the text of the plan file.
-    """
 
-    name: str = key(text("a name"))
-    steps: tuple[LoadStep, ...] = sections(LoadStep)
-    repeats: int = key(_COUNT, 3)
-    warm_up: Window = custom(_read_window, Window(rounds=5))
-    measure: Window = custom(_read_window, Window(seconds=60))
-    drain: Drain = section(Drain)
-    ready_timeout_s: float = key(_SECONDS, 300.0)
-    max_machine_share: float = key(number(above=True, maximum=1), 0.8)
-    system: tuple[tuple[str, str], ...] = custom(_read_system, ())
+class _PlanSettings(FileModel):
+    """What a plan and its file have in common."""
+
+    name: Annotated[str, parsed(text("a name"))] = ""
+    steps: tuple[LoadStep, ...] = ()
+    repeats: Annotated[int, parsed(_COUNT)] = 3
+    warm_up: Window = Window(rounds=5)
+    measure: Window = Window(seconds=60)
+    drain: Drain = Drain()
+    ready_timeout_s: Annotated[float, parsed(_SECONDS)] = 300.0
+    max_machine_share: Annotated[float, parsed(number(above=True, maximum=1))] = 0.8
+    """If a machine uses more of its processors, the result is marked, because the machine may have been the limit."""
+    system: SystemOptions = SystemOptions()
+
+
+class _PlanFile(_PlanSettings):
+    """A plan's file, which may give ``nodes`` and ``ratios`` instead of ``steps``."""
+
+    nodes: Annotated[int | None, parsed(whole(2, 10**6))] = None
+    ratios: tuple[Annotated[str, parsed(text("a ratio such as 7:3"))], ...] = ()
+
+
+class LoadPlan(_PlanSettings):
+    """What ``flobc ops load-test`` does. ``source`` is the text of the plan file."""
+
     source: str = ""
 
     @property
     def given(self) -> Given:
         """Parameters by name, for the systems that the load test starts itself."""
-        return {name: _SYSTEM[name].parse(text) for name, text in self.system if name != _LEDGERS}
+        return {name: _SYSTEM[name].parse(text) for name, text in self.system.list_given().items() if name != _LEDGERS}
 
     @property
     def ledgers(self) -> int:
         """The number of ledgers in each system that the load test starts itself."""
-        return int(dict(self.system).get(_LEDGERS, 1))
+        return int(self.system.ledgers or 1)
 
     def describe(self) -> dict[str, Any]:
         """Return the plan as JSON data. Files that mean the same plan give the same data."""
-        data = dataclasses.asdict(self)
-        del data["source"]
-        return data
+        return self.model_dump(exclude={"source", "system"}) | {"system": self.system.list_given()}
 
 
 def parse_ratio(text: str, nodes: int) -> LoadStep:
@@ -140,7 +141,7 @@ def parse_ratio(text: str, nodes: int) -> LoadStep:
             f"does not divide {nodes} nodes evenly: {nodes} is not a multiple of {trainers} + {validators}; give "
             "another ratio or number of nodes."
         )
-    return LoadStep(trainers * share, validators * share)
+    return LoadStep(trainers=trainers * share, validators=validators * share)
 
 
 def load_load_plan(path: Path) -> LoadPlan:
@@ -151,28 +152,28 @@ def load_load_plan(path: Path) -> LoadPlan:
 def read_plan(name: str, text: str) -> LoadPlan:
     """Read a plan from text. ``name`` is the plan's name if the text does not contain one. **Raises** UsageError."""
     source, root = parse_document(name, text, "plan", "docs/load.md")
-    values = read_values(
-        source, "", root, {**list_reads(LoadPlan), "nodes": plain(whole(2, 10**6)), "ratios": _read_ratios}
+    file = read_model(_PlanFile, source, root)
+    steps = _list_steps(source, file)
+    source.require(steps, "steps", "must have at least one ratio.")
+    source.require(
+        len(set(steps)) == len(steps), "", "has the same ratio twice; use repeats to measure each several times."
     )
-    nodes = values.pop("nodes", None)
-    ratios = values.pop("ratios", None)
-    if ("steps" in values) == (ratios is not None):
+    values = {key: getattr(file, key) for key in _PlanSettings.model_fields}
+    return LoadPlan.model_construct(**values | {"name": file.name or Path(name).stem, "steps": steps, "source": text})
+
+
+def _list_steps(source: SourceFile, file: _PlanFile) -> tuple[LoadStep, ...]:
+    has_ratios = "ratios" in file.model_fields_set
+    if ("steps" in file.model_fields_set) == has_ratios:
         raise source.build_error("", "needs either steps (with trainers and validators) or nodes with ratios.")
-    if (nodes is None) != (ratios is None):
+    if (file.nodes is not None) != has_ratios:
         raise source.build_error("", 'needs both nodes and ratios, such as nodes: 10 and ratios: ["7:3", "6:4"].')
-    for key_path, ratio in ratios or ():
+    if file.nodes is None:
+        return file.steps
+    steps = []
+    for index, ratio in enumerate(file.ratios):
         try:
-            values["steps"] = (*values.get("steps", ()), parse_ratio(ratio, nodes))
+            steps.append(parse_ratio(ratio, file.nodes))
         except UsageError as error:
-            raise source.build_error(key_path, str(error)) from error
-    steps = values.get("steps", ())
-    if not steps:
-        raise source.build_error("steps", "must have at least one ratio.")
-    if len(set(steps)) < len(steps):
-        raise source.build_error("", "has the same ratio twice; use repeats to measure each several times.")
-    return LoadPlan(**{"name": Path(name).stem, **values}, source=text)
-
-
-def _read_ratios(source: SourceFile, path: str, node: Node) -> list[tuple[str, str]]:
-    items = source.read_list(path, node, "ratios")
-    return [(key_path, source.read_text(key_path, item, "a ratio such as 7:3")) for key_path, item in items]
+            raise source.build_error(f"ratios.{index}", str(error)) from error
+    return tuple(steps)

@@ -227,7 +227,7 @@ def describe_point(point: StepResult) -> dict[str, object]:
     data = dataclasses.asdict(point)
     rate = data.pop("updates_per_s")
     data |= {"updates_per_s": rate["mean"], "updates_per_s_low": rate["low"], "updates_per_s_high": rate["high"]}
-    return {"ratio": point.step.name, **data.pop("step"), **data}
+    return {"ratio": point.step.name, **data.pop("step").model_dump(), **data}
 
 
 def describe(plan: LoadPlan, target: str, figures: LoadResults) -> dict[str, object]:
@@ -360,7 +360,7 @@ def _build_fit(figures: LoadResults) -> list[str]:
 
 
 def _build_conditions(plan: LoadPlan, target: str) -> list[str]:
-    options = " ".join(f"--{name.replace('_', '-')} {value}" for name, value in plan.system)
+    options = " ".join(f"--{name.replace('_', '-')} {value}" for name, value in plan.system.list_given().items())
     return [
         f"- on {target}" + (f", each with `{options}`" if options else ""),
         f"- {show_count(plan.repeats, 'repeat')}; warm-up {describe_window(plan.warm_up)}, measured for "

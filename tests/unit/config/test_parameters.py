@@ -5,6 +5,7 @@ import dataclasses
 import numpy as np
 import pytest
 
+from flobc.config.file_models import read_model
 from flobc.config.parameters import (
     FEDERATION,
     PARAMETERS,
@@ -16,7 +17,6 @@ from flobc.config.parameters import (
     read_values,
 )
 from flobc.config.run_settings import PRESETS, RunSettings, end_schedule, get_preset, validate_settings
-from flobc.config.yaml_fields import read_record
 from flobc.config.yaml_loader import parse_document
 from flobc.errors import UsageError
 from flobc.learning.train_settings import TrainSettings
@@ -122,8 +122,8 @@ def test_an_option_is_a_key_of_scenarios_too(parameter: Parameter) -> None:
     if section == "run" and not (parameter.is_of_chain or parameter.group == FEDERATION):
         return
     source, root = parse_document("w", f"{section}: {{{parameter.name}: {sample(parameter)}}}")
-    scenario = read_record(source, "", root, Scenario)
-    assert {**scenario.run.given, **scenario.training} == read_sample(parameter)
+    scenario = read_model(Scenario, source, root)
+    assert {**scenario.run.given, **scenario.training.list_given()} == read_sample(parameter)
 
 
 def test_users_write_plain_decimals_for_what_the_chain_stores_in_fixed_units() -> None:

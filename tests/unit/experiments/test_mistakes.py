@@ -24,6 +24,7 @@ MISTAKES = {
     "axis without values": (AXIS, "      - {name: trust, key: run.trust}", 11, "parts.0.axes.0", "key and values"),
     "axis of nothing": (AXIS, "      - {name: trust}", 11, "parts.0.axes.0", "either points, or a key"),
     "two points of one name": ("[none, flobc_plus]", "[none, none]", 11, "parts.0.axes.0.values.1", "another item has"),
+    "map among the values": ("[none, flobc_plus]", "[none, {a: b}]", 11, "parts.0.axes.0.values.1", "use points"),
     "slash in a name": ("name: one", "name: one/two", 8, "parts.0", "must not contain a slash"),
     "attack from no position": (
         AXIS,

@@ -1,6 +1,5 @@
 """Which trials an experiment has, what their simulations are, and what makes two of them one."""
 
-import dataclasses
 from pathlib import Path
 
 import pytest
@@ -102,7 +101,7 @@ def test_a_default_written_out_is_the_same_trial() -> None:
 def test_shipped_experiment(name: str) -> None:
     """Each of its simulations can be, and every part has seeds, measures and charts."""
     experiment_file = load_experiment(name)
-    experiment = dataclasses.replace(experiment_file.experiment, seeds=1)
+    experiment = experiment_file.experiment.model_copy(update={"seeds": 1})
     trials = list_trials(f"{name}.yaml", experiment, Overrides(seeds=1))
     assert {trial.part for trial in trials} == {part.name for part in experiment.parts}
     assert all(part.measures and part.charts for part in experiment.parts)

@@ -28,11 +28,11 @@ def sample(distribution: Distribution) -> list[int]:
 @pytest.mark.parametrize(
     ("distribution", "median", "mean"),
     [
-        (Constant(300), 300, 300),
-        (Uniform(1_000, 3_000), 2_000, 2_000),
-        (Exponential(1_000), 693, 1_000),
-        (Lognormal(1_000, 0.5), 1_000, 1_133),
-        (Pareto(1_000, 3.0, 10**9), 1_260, 1_500),
+        (Constant(value=300), 300, 300),
+        (Uniform(from_=1_000, to=3_000), 2_000, 2_000),
+        (Exponential(mean=1_000), 693, 1_000),
+        (Lognormal(median=1_000, sigma=0.5), 1_000, 1_133),
+        (Pareto(minimum=1_000, alpha=3.0, maximum=10**9), 1_260, 1_500),
     ],
 )
 def test_draws_have_the_distributions_median_and_mean(distribution: Distribution, median: int, mean: int) -> None:
@@ -42,12 +42,12 @@ def test_draws_have_the_distributions_median_and_mean(distribution: Distribution
 
 
 def test_bounds_hold() -> None:
-    assert all(10 <= value <= 20 for value in sample(Uniform(10, 20)))
-    assert all(10 <= value <= 50 for value in sample(Pareto(10, 0.5, 50)))
+    assert all(10 <= value <= 20 for value in sample(Uniform(from_=10, to=20)))
+    assert all(10 <= value <= 50 for value in sample(Pareto(minimum=10, alpha=0.5, maximum=50)))
 
 
 def test_a_draw_depends_on_seed_and_labels_alone() -> None:
-    uniform = Uniform(0, 10**9)
+    uniform = Uniform(from_=0, to=10**9)
     assert draw(uniform, 1, "a", 2) == draw(uniform, 1, "a", 2)
     assert len({draw(uniform, seed, label) for seed in (1, 2) for label in ("a", "b")}) == 4
     assert all(0 < draw_share(3, index) < 1 for index in range(DRAWS))

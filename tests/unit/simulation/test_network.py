@@ -1,14 +1,19 @@
 """The network delays, holds back and doubles, and never lets records of one key overtake each other."""
 
-from dataclasses import replace
+from typing import Any
 
+from flobc.config.file_models import Model
 from flobc.simulation.distributions import Constant, Uniform
 from flobc.simulation.network import Network, Node, Span
 from flobc.simulation.scenario import LinkScenario, NetworkScenario, ServerLinkScenario
 
 TRAINER, VALIDATOR = Node("trainer", 0), Node("validator", 0)
-LINK = LinkScenario(latency=Constant(20), jitter=0, up=Constant(1_000_000), down=Constant(2_000_000))
-QUIET = NetworkScenario(trainers=LINK, validators=ServerLinkScenario(latency=Constant(5), jitter=0))
+LINK = LinkScenario(latency=Constant(value=20), jitter=0, up=Constant(value=1_000_000), down=Constant(value=2_000_000))
+QUIET = NetworkScenario(trainers=LINK, validators=ServerLinkScenario(latency=Constant(value=5), jitter=0))
+
+
+def replace(model: Model, **changes: Any) -> Model:
+    return model.model_copy(update=changes)
 
 
 def build_network(scenario: NetworkScenario = QUIET, cuts: dict[Node, tuple[Span, ...]] | None = None) -> Network:
@@ -46,7 +51,7 @@ def test_what_is_lost_is_sent_again() -> None:
 def test_records_of_one_key_keep_their_order_whatever_happens() -> None:
     rough = replace(
         QUIET,
-        validators=ServerLinkScenario(latency=Uniform(1, 50), jitter=900_000),
+        validators=ServerLinkScenario(latency=Uniform(from_=1, to=50), jitter=900_000),
         loss=300_000,
         reordering=500_000,
     )
@@ -58,7 +63,7 @@ def test_records_of_one_key_keep_their_order_whatever_happens() -> None:
 
 
 def test_a_message_arrives_when_its_labels_say() -> None:
-    jittery = replace(QUIET, trainers=replace(LINK, latency=Constant(1_000), jitter=500_000))
+    jittery = replace(QUIET, trainers=replace(LINK, latency=Constant(value=1_000), jitter=500_000))
     actual = build_network(jittery).send(TRAINER, 0, 0, "key", "label")
     assert actual == build_network(jittery).send(TRAINER, 0, 0, "key", "label")
     assert actual != build_network(jittery).send(TRAINER, 0, 0, "key", "another")

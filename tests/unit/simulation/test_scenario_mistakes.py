@@ -15,7 +15,7 @@ MISTAKES = {
     "unknown section": ("runs:\n  rounds: 3", 1, "runs", "did you mean 'run'?"),
     "unknown key of run": ("run:\n  rouns: 3", 2, "run.rouns", "did you mean 'rounds'?"),
     "unknown key of training": ("training:\n  learning_rat: 0.1", 2, "training.learning_rat", "'learning_rate'?"),
-    "unknown key of data": ("data:\n  shards: iid", 2, "data.shards", "did you mean 'partition'?"),
+    "unknown key of data": ("data:\n  partitions: iid", 2, "data.partitions", "did you mean 'partition'?"),
     "unknown key of network": ("network:\n  los: 1%", 2, "network.los", "did you mean 'loss'?"),
     "unknown key of a link": (
         "network:\n  trainers:\n    latncy: 2ms",
@@ -101,7 +101,7 @@ MISTAKES = {
         "speeds:\n  training:\n    pareto: {minimum: 3s, alpha: 2, maximum: 2s}",
         3,
         "speeds.training.pareto",
-        "'most' below its 'least'",
+        "'maximum' below its 'minimum'",
     ),
     "pareto without a tail": (
         "speeds:\n  training:\n    pareto: {minimum: 3s, alpha: 0, maximum: 9s}",
@@ -271,7 +271,22 @@ MISTAKES = {
         "less than the 5 trainers",
     ),
     "clock that stands still": ("clocks:\n  drift: 100%", 2, "clocks.drift", "from 0% to 50%"),
-    "an anchor of itself": ("run: &a\n  rounds: *a", 2, "run.rounds", ""),
+    "an anchor of itself": ("run: &a\n  rounds: *a", 2, "run.rounds", "contains itself"),
+    "aliases that multiply": (
+        "a0: &a0 [x, x]\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}, *a{n}]\n" for n in range(40)),
+        1,
+        "the scenario",
+        "has more than 100000 values",
+    ),
+    "lists in lists": ("run: " + "[" * 60 + "]" * 60, 1, "the scenario", "nested too deeply"),
+    "a key without end": (f"run:\n  {'x' * 1000}: 1", 2, "run.xxx", "docs/parameters.md"),
+    "the name of a field for its key": ("partitions:\n  - {from_: 1s, to: 5s}", 2, "partitions.0.from_", "'from'?"),
+    "word among the numbers of nodes": (
+        "partitions:\n  - {from: 1s, to: 5s, trainers: [0, x]}",
+        2,
+        "partitions.0.trainers.1",
+        "a whole number",
+    ),
     "a text without end": (f"run:\n  task: {'x' * 1000}", 2, "run.task", "xxx..."),
 }
 

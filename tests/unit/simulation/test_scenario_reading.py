@@ -50,9 +50,9 @@ def test_units_are_whole_milliseconds_bytes_and_ppm() -> None:
         "partitions: [{from: 1h, to: 2h, trainers: all, validators: [2, 0, 2]}]",
     ).scenario
     assert (scenario.network.loss, scenario.network.retry) == (25_000, 1_000)
-    assert scenario.network.validators.latency == Constant(3)
-    assert scenario.network.validators.up == Constant(1_500_000_000)
-    assert scenario.speeds.training == Lognormal(120_000, 0.5)
+    assert scenario.network.validators.latency == Constant(value=3)
+    assert scenario.network.validators.up == Constant(value=1_500_000_000)
+    assert scenario.speeds.training == Lognormal(median=120_000, sigma=0.5)
     partition = scenario.partitions[0]
     assert (partition.from_, partition.to) == (3_600_000, 7_200_000)
     assert partition.trainers == NodeSelection(share_ppm=1_000_000)

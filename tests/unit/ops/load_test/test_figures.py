@@ -12,8 +12,8 @@ from flobc.ops.load_test.report import Fit, compute_figures
 from flobc.report.tables import estimate_mean
 
 FIXED_S, PER_TRAINER_S = 2.0, 0.25
-STEPS = tuple(LoadStep(trainers, 10 - trainers) for trainers in (9, 7, 5, 3, 1))
-PLAN = LoadPlan("five", STEPS)
+STEPS = tuple(LoadStep(trainers=trainers, validators=10 - trainers) for trainers in (9, 7, 5, 3, 1))
+PLAN = LoadPlan(name="five", steps=STEPS)
 
 
 def measure(step: LoadStep, repeat: int = 1, round_s: float | None = None, share: float | None = 0.5) -> Measurement:
@@ -60,9 +60,9 @@ def test_the_curve_is_found_and_says_where_it_bends() -> None:
     one_more = (figures.fit.compute(knee + 1e-4) - figures.fit.compute(knee)) / 1e-4
     assert one_more == pytest.approx(first / 2, rel=1e-3)
     assert figures.saturated is not None
-    assert figures.saturated.step == LoadStep(5, 5)  # the first with at least 3.3 trainers
+    assert figures.saturated.step == LoadStep(trainers=5, validators=5)  # the first with at least 3.3 trainers
     assert figures.best is not None
-    assert figures.best.step == LoadStep(9, 1)
+    assert figures.best.step == LoadStep(trainers=9, validators=1)
 
 
 def test_a_point_of_a_busy_machine_is_marked_and_not_fitted() -> None:

@@ -162,8 +162,8 @@ def test_restoring_goes_on_while_the_api_refuses(api: KubeApi, scaler: Kubernete
 
 
 def test_a_plan_is_checked_before_anything_changes(api: KubeApi, cluster: Cluster) -> None:
-    steps = (LoadStep(7, 4), LoadStep(5, 5))
-    plan = LoadPlan("x", steps)
+    steps = (LoadStep(trainers=7, validators=4), LoadStep(trainers=5, validators=5))
+    plan = LoadPlan(name="x", steps=steps)
     with pytest.raises(UsageError, match="more than its 4 validators"):
         Release(cluster, NAMESPACE, RELEASE, plan, print).validate(steps)
     api.add_set("trainer", 5, release="lab-5")

@@ -91,8 +91,8 @@ def test_trainers_that_share_a_process_come_and_go_together(replicas: int, possi
 
 def test_a_plan_with_other_validators_is_refused_for_a_running_system(tmp_path: Path) -> None:
     make_system(tmp_path / "system")
-    steps = (LoadStep(2, VALIDATORS), LoadStep(2, 3))
-    target = RunningSystem(tmp_path / "system", LoadPlan("x", steps), print)
+    steps = (LoadStep(trainers=2, validators=VALIDATORS), LoadStep(trainers=2, validators=3))
+    target = RunningSystem(tmp_path / "system", LoadPlan(name="x", steps=steps), print)
     with pytest.raises(UsageError, match=r"step 2:3 needs 3 validators, but .* has 4, which is fixed; omit --dir"):
         target.validate(steps)
     target.validate(steps[:1])
@@ -112,20 +112,20 @@ def test_invalid_place(tmp_path: Path) -> None:
         ("ops scale --trainers 3", "--dir DIR on this machine, or --release NAME"),
         ("ops scale --trainers many --dir system", "--trainers must be a whole number"),
         (
-            "scale --trainers 3 --dir system -n flobc",
+            "ops scale --trainers 3 --dir system -n flobc",
             "--namespace is only for a release on Kubernetes",
         ),
         (
-            "scale --trainers 2 --dir system",
+            "ops scale --trainers 2 --dir system",
             "The system in {here}/system is not running; start it with: flobc up --dir",
         ),
         ("ops load-test", "flobc ops load-test needs"),
-        ("load plan.yaml", "needs --out"),
-        ("load nowhere.yaml --out out", "There is no plan"),
-        ("load plan.yaml --out out --relaese x", "did you mean '--release'?"),
-        ("load wrong.yaml --out out", "system.tassk is not a known key; did you mean 'task'?"),
-        ("load plan.yaml --out out --release x --dir system", "--release is only for a release on Kubernetes"),
-        ("load plan.yaml --out out --kafka here:9092", "--kafka is only for a release on Kubernetes"),
+        ("ops load-test plan.yaml", "needs --out"),
+        ("ops load-test nowhere.yaml --out out", "There is no plan"),
+        ("ops load-test plan.yaml --out out --relaese x", "did you mean '--release'?"),
+        ("ops load-test wrong.yaml --out out", "system.tassk is not a known key; did you mean 'task'?"),
+        ("ops load-test plan.yaml --out out --release x --dir system", "--release is only for a release on Kubernetes"),
+        ("ops load-test plan.yaml --out out --kafka here:9092", "--kafka is only for a release on Kubernetes"),
     ],
 )
 def test_invalid_command_lines(

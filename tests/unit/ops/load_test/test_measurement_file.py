@@ -9,17 +9,17 @@ import pytest
 
 from flobc.errors import UsageError
 from flobc.ops.load_test.measurement import MEASUREMENTS, SOURCE, Measurement, MeasurementFile
-from flobc.ops.load_test.plan import LoadPlan, LoadStep
+from flobc.ops.load_test.plan import LoadPlan, LoadStep, SystemOptions
 
-PLAN = LoadPlan("two", (LoadStep(1, 1), LoadStep(2, 1)))
+PLAN = LoadPlan(name="two", steps=(LoadStep(trainers=1, validators=1), LoadStep(trainers=2, validators=1)))
 FOUND = Measurement(1, 1, 1, 2.0, 4, 3, (1.0, 1.0), {"trainer": 0.1}, 0.5, {"chain": "holds"})
 
 
 def test_the_plan_is_kept_as_it_was_given(tmp_path: Path) -> None:
-    plan = dataclasses.replace(PLAN, source="# mine\nnodes: 2\n")
+    plan = PLAN.model_copy(update={"source": "# mine\nnodes: 2\n"})
     MeasurementFile(tmp_path, plan, "here")
     assert (tmp_path / SOURCE).read_text() == plan.source
-    MeasurementFile(tmp_path, dataclasses.replace(plan, source="nodes: 2"), "here")  # a comment is no change
+    MeasurementFile(tmp_path, plan.model_copy(update={"source": "nodes: 2"}), "here")  # a comment is no change
 
 
 def test_what_was_measured_is_there_again(tmp_path: Path) -> None:
@@ -43,8 +43,8 @@ def test_a_line_that_was_half_written_is_measured_again(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("plan", "target", "words"),
     [
-        (dataclasses.replace(PLAN, repeats=7), "here", "a different repeats"),
-        (dataclasses.replace(PLAN, system=(("task", "digits"),)), "here", "a different system"),
+        (PLAN.model_copy(update={"repeats": 7}), "here", "a different repeats"),
+        (PLAN.model_copy(update={"system": SystemOptions(task="digits")}), "here", "a different system"),
         (PLAN, "there", r"a different target \(here\)"),
     ],
 )

@@ -14,7 +14,10 @@ RATIOS = 'nodes: 10\nratios: ["9:1", "7:3"]\n'
 
 
 def test_ratios_are_shared_out_among_the_nodes() -> None:
-    assert read_plan("x", "nodes: 20\nratios: ['7:3', 1:1]").steps == (LoadStep(14, 6), LoadStep(10, 10))
+    assert read_plan("x", "nodes: 20\nratios: ['7:3', 1:1]").steps == (
+        LoadStep(trainers=14, validators=6),
+        LoadStep(trainers=10, validators=10),
+    )
 
 
 def test_everything_that_may_be_said_is_read() -> None:
@@ -24,7 +27,7 @@ def test_everything_that_may_be_said_is_read() -> None:
         "measure: {seconds: 1.5}\ndrain: {quiet_s: 1}\nready_timeout_s: 9\nmax_machine_share: 1\n"
         "system: {task: digits, round_timeout: 3s, ledgers: 2}",
     )
-    assert (plan.name, plan.steps, plan.repeats) == ("both", (LoadStep(3, 4),), 5)
+    assert (plan.name, plan.steps, plan.repeats) == ("both", (LoadStep(trainers=3, validators=4),), 5)
     assert (plan.warm_up, plan.measure) == (Window(rounds=2), Window(seconds=1.5))
     assert plan.drain == Drain(quiet_s=1.0)
     assert (plan.given, plan.ledgers) == ({"task": "digits", "round_timeout": 3_000}, 2)
