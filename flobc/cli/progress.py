@@ -30,6 +30,7 @@ from rich.text import Text
 from flobc.chain.callbacks import BACKSTOPS, Observer, RoundReport, TestReport, TrainerReport, list_curves
 from flobc.cli.output import BLOCK_TITLES, Console, describe_row, is_plain, show_share, show_text
 from flobc.config.run_settings import RunSettings
+from flobc.experiments.callbacks import TrialObserver
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import short_id
 from flobc.report.tables import show_count
@@ -108,7 +109,7 @@ def describe_opening(settings: RunSettings, kept: str, moved: Path | None, what:
     return f"{settings.task}: {what}{counted}, seed {settings.seed}, {kept}{aside}"
 
 
-class TrialProgress:
+class TrialProgress(TrialObserver):
     """Prints one line per finished trial. With ``bars`` it moves a bar instead, and prints failed trials only."""
 
     def __init__(self, console: Console, bars: Progress | None = None) -> None:

@@ -15,6 +15,7 @@ from flobc.chain.run_directory import lock_directory
 from flobc.config.directories import get_data_directory
 from flobc.did_you_mean import suggest
 from flobc.errors import DataError, UsageError
+from flobc.experiments.callbacks import TrialObserver
 from flobc.experiments.definition import ExperimentFile
 from flobc.experiments.execution import FailedTrial, run_locally, run_on_executor
 from flobc.experiments.metrics import TrialResult
@@ -24,7 +25,6 @@ from flobc.experiments.trials import (
     SOURCE,
     Overrides,
     Trial,
-    TrialObserver,
     TrialStore,
     count_seeds,
     has_trial,
@@ -45,10 +45,6 @@ class RunOptions:
     only: str | None = None
     workers: int = 1
     command: str = ""
-
-
-class _SilentObserver(TrialObserver):
-    """Ignores all progress."""
 
 
 def run_experiment(
@@ -72,7 +68,7 @@ def run_experiment(
     version of FLoBC. Without an executor, **raises** DataError if a data set is missing.
     """
     options = options or RunOptions()
-    observer = observer or _SilentObserver()
+    observer = observer or TrialObserver()
     data_directory = options.overrides.data_directory
     if executor is None:
         data_directory = data_directory or get_data_directory()

@@ -16,7 +16,7 @@ import json
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any
 
 from flobc.adapters.filesystem.atomic_files import read_regular, remove_unfinished, write_atomically
 from flobc.chain.run_directory import settings_to_json
@@ -198,19 +198,6 @@ class Failure:
     name: str
     reason: str
     host: str | None
-
-
-class TrialObserver(Protocol):
-    """The interface of objects that follow the progress of an experiment."""
-
-    def on_start(self, trials: int, missing: int) -> None:
-        """Called before the first trial: ``trials`` are requested, and ``missing`` of them have no result yet."""
-
-    def on_result(self, trial: Trial, usage: ResourceUsage) -> None:
-        """Called when the result of a trial is stored."""
-
-    def on_failure(self, trial: Trial, reason: str) -> None:
-        """Called when a trial ended without a result."""
 
 
 def has_trial(directory: Path, trial: Trial) -> bool:
