@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import pkgutil
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor
@@ -33,7 +34,7 @@ def open_dask_executor(address: str, say: Callable[[str], None]) -> Iterator[Exe
         ) from error
     except (ValueError, TypeError, RuntimeError) as error:
         raise UsageError(f"--dask must be an address such as tcp://host:8786, not {address!r} ({error}).") from error
-    with client:
+    with _without_client_log(), client:
         _check_versions(client)
         threads = client.nthreads()
         if threads:
@@ -43,6 +44,18 @@ def open_dask_executor(address: str, say: Callable[[str], None]) -> Iterator[Exe
             say("The Dask cluster has no workers yet; the trials wait until one joins.")
         # Dask would answer a pure call from its memory, and so never try a failed trial again.
         yield client.get_executor(pure=False)
+
+
+@contextmanager
+def _without_client_log() -> Iterator[None]:
+    """Context manager: hide the tracebacks that Dask logs when it loses its scheduler. The trials report this loss."""
+    logger = logging.getLogger("distributed.client")
+    level = logger.level
+    logger.setLevel(logging.CRITICAL)
+    try:
+        yield
+    finally:
+        logger.setLevel(level)
 
 
 def _check_versions(client: Client) -> None:
