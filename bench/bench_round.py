@@ -1,13 +1,14 @@
 """Time a round of ``flobc run`` with almost no training, and show how long each stage takes.
 
-There are ten trainers, four validators and 1.2 M parameters, encoded as int16. As in Flower's FedAvg, updates are not
-encrypted, and the rule is the weighted mean. Updates are scored alone. ``--protected`` also measures with encryption
-and the server optimiser. The output is the median round with a table of its stages, or JSON with ``--json``.
+There are ten trainers, four validators and 1.2 M parameters. All other settings are the defaults of ``flobc run``.
+``--fedavg`` also measures plain FedAvg without encryption, which computes what Flower does. The output is the median
+round with a table of its stages, or JSON with ``--json``.
 """
 
 from __future__ import annotations
 
 import argparse
+import dataclasses
 import json
 import statistics
 import time
@@ -18,14 +19,12 @@ from typing import Any
 from bench.figures import Report, format_stages, name_stages
 from bench.stopwatch import Stopwatch, TimedFunctions
 from flobc.chain.callbacks import Observer, RoundReport
-from flobc.config.run_settings import RunSettings
+from flobc.config.run_settings import RunSettings, get_preset
 from flobc.learning import model_digest
 from flobc.memory import keep_freed_memory
 from flobc.node import chain_followers, learning_engine, local_update, schedulers, trainer, validator
 from flobc.numerics import weighted_mean
 from flobc.numerics.codecs.chunking import EncodedSource
-from flobc.protocol.params import ChainParams
-from flobc.protocol.sync import SyncParams
 from flobc.simulation import runner
 
 TRAINERS = 10
@@ -66,18 +65,18 @@ class Rounds(Observer):
             self._on_warm()
 
 
-def build_settings(options: argparse.Namespace) -> RunSettings:
-    return RunSettings(
+def build_settings(options: argparse.Namespace, preset: str) -> RunSettings:
+    return dataclasses.replace(
+        get_preset(preset),
         task=f"synthetic:parameters={options.parameters}",
         trainers=options.trainers,
         validators=VALIDATORS,
         rounds=options.warm_up + options.rounds,
-        params=ChainParams(sync=SyncParams(scheme="bsp"), codec=options.codec),
     )
 
 
 def measure(
-    options: argparse.Namespace, on_warm: Callable[[], None] = lambda: None, **changes: Any
+    options: argparse.Namespace, on_warm: Callable[[], None] = lambda: None, preset: str = "default", **changes: Any
 ) -> tuple[list[float], float]:
     """Return the wall-clock seconds of each measured round, and the mean CPU seconds per round."""
     warm_cpu_s = 0.0
@@ -88,7 +87,7 @@ def measure(
         on_warm()
 
     observer = Rounds(options.warm_up, begin)
-    runner.run(build_settings(options), observer=observer, **changes)
+    runner.run(build_settings(options, preset), observer=observer, **changes)
     return observer.seconds[options.warm_up :], (time.process_time() - warm_cpu_s) / options.rounds
 
 
@@ -105,18 +104,17 @@ def main() -> None:
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--rounds", type=int, default=40)
     parser.add_argument("--warm-up", type=int, default=WARM_UP, help="rounds at the start that do not count")
-    parser.add_argument("--codec", default="int16")
     parser.add_argument("--parameters", type=int, default=PARAMETERS)
     parser.add_argument("--trainers", type=int, default=TRAINERS)
-    parser.add_argument("--protected", action="store_true", help="also measure with encryption and server optimiser")
+    parser.add_argument("--fedavg", action="store_true", help="also measure plain FedAvg without encryption")
     parser.add_argument("--stages", action="store_true", help="add the stages to the JSON object")
     options = parser.parse_args()
     keep_freed_memory()  # as the command line does
     seconds, cpu = measure(options)
     report = {"round_s": statistics.median(seconds), "round_s_min": min(seconds), "round_cpu_s": cpu}
-    if options.protected:
-        seconds, _ = measure(options, encryption=True, server_optimizer="nesterov")
-        report["protected_round_s"] = statistics.median(seconds)
+    if options.fedavg:
+        seconds, _ = measure(options, preset="fedavg", encryption=False)
+        report["fedavg_round_s"] = statistics.median(seconds)
     if options.json:
         print(json.dumps(report | (measure_stages(options) if options.stages else {})))
         return

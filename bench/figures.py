@@ -1,7 +1,6 @@
-"""The figures that ``make bench`` reports, and how each measurement is judged.
+"""The figures that ``make bench`` reports.
 
-A figure is one row of the table. It names our measurement, the peer's measurement if there is one, and our target, the
-``bar``. With a peer, the target is a limit for the ratio ours / peer. Without a peer, it is a limit for our own value.
+A figure is one row of the table. It names our measurement, and the peer's measurement if there is one.
 """
 
 from __future__ import annotations
@@ -34,7 +33,6 @@ class Figure:
     name: str
     ours: Source
     peer: Source | None
-    bar: float | None
     unit: str
     better: Literal["lower", "higher"]
     is_main: bool = False
@@ -48,7 +46,7 @@ class Figure:
 
 @dataclass(frozen=True)
 class Row:
-    """A judged figure. Values that were not measured are None.
+    """A figure with its values. Values that were not measured are None.
 
     ``span`` is the smallest and the largest value of all passes: of the ratio, or of our own value without a peer.
     """
@@ -57,7 +55,6 @@ class Row:
     ours: float | None
     peer: float | None
     ratio: float | None
-    met: bool | None
     noisy: bool
     span: tuple[float, float] | None = None
 
@@ -76,14 +73,15 @@ def flower(rule: str) -> Source:
 
 FLOWER_FEDAVG = Source("flower_aggregation", (*flower("fedavg").keys, "fedavg_legacy_s"))
 ROUND = Source("bench_round", ("round_s",))
+FEDAVG_ROUND = Source("bench_round", ("fedavg_round_s",))
 VERIFY = Source("bench_verify", ("verify_s",))
 SERVICES = Source("bench_services", ("int16_round_s",))
 SERVICES_CPU = Source("bench_services", ("int16_round_cpu_s",))
 SIMULATION = Source("flower_simulation", ("round_s",))
 
 
-def main_figure(name: str, ours: Source, peer: Source | None, bar: float, unit: str = "s") -> Figure:
-    return Figure(name, ours, peer, bar, unit, "lower", is_main=True)
+def main_figure(name: str, ours: Source, peer: Source | None, unit: str = "s") -> Figure:
+    return Figure(name, ours, peer, unit, "lower", is_main=True)
 
 
 def within(bench: str, ours: str, peer: str) -> tuple[Source, Source]:
@@ -93,61 +91,47 @@ def within(bench: str, ours: str, peer: str) -> tuple[Source, Source]:
 
 # Programs run in the order of their figures, so that the two sides of a ratio are measured one after the other.
 FIGURES = (
-    main_figure("memory, 25.6 M parameters, 10 trainers", memory("25m_10_copies"), None, 12, "copies"),
-    main_figure("memory, 124 M parameters, 4 trainers", memory("124m_4_gb"), None, 6, "GB"),
-    main_figure("memory, 124 M parameters, 10 trainers", memory("124m_10_gb"), None, 8, "GB"),
-    main_figure("round / Flower simulation", ROUND, SIMULATION, 0.1),
-    main_figure("round / its lower bound", ROUND, Source("bench_bounds", ("round_s",)), 2),
-    main_figure(
-        "services' CPU time / other checkout", SERVICES_CPU, Source("bench_checkouts", ("other_round_cpu_s",)), 0.4
-    ),
-    main_figure("services' CPU time / its lower bound", SERVICES_CPU, Source("bench_bounds", ("round_cpu_s",)), 2),
-    main_figure("services' round / Flower deployment", SERVICES, Source("flower_deployment", ("round_s",)), 0.012),
-    main_figure("a Flower app, flobc run / flwr run", *within("flower_run", "flobc_s", "flwr_s"), 0.33),
+    main_figure("memory, 25.6 M parameters, 10 trainers", memory("25m_10_copies"), None, "copies"),
+    main_figure("memory, 124 M parameters, 4 trainers", memory("124m_4_gb"), None, "GB"),
+    main_figure("memory, 124 M parameters, 10 trainers", memory("124m_10_gb"), None, "GB"),
+    main_figure("round / Flower simulation", ROUND, SIMULATION),
+    main_figure("round of plain FedAvg / Flower simulation", FEDAVG_ROUND, SIMULATION),
+    main_figure("round / its lower bound", ROUND, Source("bench_bounds", ("round_s",))),
+    main_figure("services' CPU time / other checkout", SERVICES_CPU, Source("bench_checkouts", ("other_round_cpu_s",))),
+    main_figure("services' CPU time / its lower bound", SERVICES_CPU, Source("bench_bounds", ("round_cpu_s",))),
+    main_figure("services' round / Flower deployment", SERVICES, Source("flower_deployment", ("round_s",))),
+    main_figure("a Flower app, flobc run / flwr run", *within("flower_run", "flobc_s", "flwr_s")),
     main_figure(
         "a Flower app, flobc run / Flower deployment, at most",
         *within("flower_run_deployed", "flobc_s", "deployed_s"),
-        0.05,
     ),
     main_figure(
-        "update of GPT-2, LoRA / whole model", *within("bench_fine_tuning", "lora_bytes", "whole_bytes"), 0.02, "bytes"
+        "update of GPT-2, LoRA / whole model", *within("bench_fine_tuning", "lora_bytes", "whole_bytes"), "bytes"
     ),
-    main_figure("start of flobc run, CPU time", Source("bench_start", ("start_cpu_s",)), None, 2),
-    main_figure("verify --full / other checkout", *within("bench_verify", "verify_s", "other_s"), 0.3),
-    Figure("weighted mean / numpy w @ X", numerics("weighted_mean_s"), numerics("numpy_wX_s"), 1.5, "s", "lower"),
-    Figure("weighted mean / Flower FedAvg", numerics("weighted_mean_s"), FLOWER_FEDAVG, 1 / 4, "s", "lower"),
-    Figure("krum / numpy A @ A.T", numerics("krum_s"), numerics("numpy_gram_s"), 1.5, "s", "lower"),
-    Figure("krum / Flower Krum", numerics("krum_s"), flower("krum"), 1.0, "s", "lower"),
-    Figure("median / Flower FedMedian", numerics("median_s"), flower("median"), 1 / 8, "s", "lower"),
+    main_figure("start of flobc run, CPU time", Source("bench_start", ("start_cpu_s",)), None),
+    main_figure("verify --full / other checkout", *within("bench_verify", "verify_s", "other_s")),
+    Figure("weighted mean / numpy w @ X", numerics("weighted_mean_s"), numerics("numpy_wX_s"), "s", "lower"),
+    Figure("weighted mean / Flower FedAvg", numerics("weighted_mean_s"), FLOWER_FEDAVG, "s", "lower"),
+    Figure("krum / numpy A @ A.T", numerics("krum_s"), numerics("numpy_gram_s"), "s", "lower"),
+    Figure("krum / Flower Krum", numerics("krum_s"), flower("krum"), "s", "lower"),
+    Figure("median / Flower FedMedian", numerics("median_s"), flower("median"), "s", "lower"),
     Figure(
         "trimmed mean / Flower FedTrimmedAvg",
         numerics("trimmed_mean_s"),
         flower("trimmed_mean"),
-        1 / 8,
         "s",
         "lower",
     ),
-    Figure("int16 encode and hash", numerics("int16_encode_hash_gb_s"), None, 1.5, "GB/s", "higher"),
-    Figure("extra memory of a rule / input", numerics("extra_memory_ratio"), None, 0.05, "x", "lower"),
-    Figure("verify --full, 1,000 blocks", VERIFY, None, 5.0, "s", "lower"),
-    Figure(
-        "round with encryption and filter / Flower simulation",
-        Source("bench_round", ("protected_round_s",)),
-        SIMULATION,
-        1 / 10,
-        "s",
-        "lower",
-    ),
-    Figure(
-        "round / Flower, 5 ms poll", ROUND, Source("flower_simulation", ("round_fast_poll_s",)), 1 / 4, "s", "lower"
-    ),
-    Figure("services' round, int16", SERVICES, None, 1.0, "s", "lower"),
-    Figure("services' round, int8", Source("bench_services", ("int8_round_s",)), None, 1.0, "s", "lower"),
+    Figure("int16 encode and hash", numerics("int16_encode_hash_gb_s"), None, "GB/s", "higher"),
+    Figure("extra memory of a rule / input", numerics("extra_memory_ratio"), None, "x", "lower"),
+    Figure("verify --full, 1,000 blocks", VERIFY, None, "s", "lower"),
+    Figure("round / Flower, 5 ms poll", ROUND, Source("flower_simulation", ("round_fast_poll_s",)), "s", "lower"),
+    Figure("services' round, int16", SERVICES, None, "s", "lower"),
+    Figure("services' round, int8", Source("bench_services", ("int8_round_s",)), None, "s", "lower"),
     Figure(
         "services' round, encrypted / open updates",
         SERVICES,
         Source("bench_services", ("int16-open_round_s",)),
-        1.15,
         "s",
         "lower",
     ),
@@ -155,7 +139,6 @@ FIGURES = (
         "services' CPU time, encrypted / open updates",
         SERVICES_CPU,
         Source("bench_services", ("int16-open_round_cpu_s",)),
-        1.15,
         "s",
         "lower",
     ),
@@ -163,7 +146,6 @@ FIGURES = (
         "1,000 virtual trainers, 1 validator / Flower simulation",
         Source("bench_simulation", ("single_round_s",)),
         Source("flower_training", ("round_s",)),
-        1 / 10,
         "s",
         "lower",
     ),
@@ -171,39 +153,32 @@ FIGURES = (
         "1,000 virtual trainers, 4 validators / Flower simulation",
         Source("bench_simulation", ("round_s",)),
         Source("flower_training", ("round_s",)),
-        1 / 10,
         "s",
         "lower",
     ),
 )
 
 
-def judge(figure: Figure, reports: dict[str, Report]) -> Row:
-    """Compare a figure with its target. Values that are missing in ``reports`` are None in the row."""
+def build_row(figure: Figure, reports: dict[str, Report]) -> Row:
+    """Return the values of a figure. Values that are missing in ``reports`` are None in the row."""
     ours, ours_noisy = read_value(figure.ours, reports, figure.better)
     if figure.peer is None:
-        return Row(figure, ours, None, None, is_met(figure, ours), ours_noisy)
+        return Row(figure, ours, None, None, ours_noisy)
     peer, peer_noisy = read_value(figure.peer, reports, figure.better)
     ratio = ours / peer if ours is not None and peer else None
-    return Row(figure, ours, peer, ratio, is_met(figure, ratio), ours_noisy or peer_noisy)
+    return Row(figure, ours, peer, ratio, ours_noisy or peer_noisy)
 
 
-def judge_passes(figure: Figure, reports: dict[str, list[Report]]) -> Row:
-    """Judge the medians of all passes, and add the span of the passes."""
-    row = judge(figure, {bench: merge_reports(passes) for bench, passes in reports.items()})
+def build_row_of_passes(figure: Figure, reports: dict[str, list[Report]]) -> Row:
+    """Return the medians of all passes, and the span of the passes."""
+    row = build_row(figure, {bench: merge_reports(passes) for bench, passes in reports.items()})
     single = [
-        judge(figure, {bench: passes[turn] for bench, passes in reports.items() if turn < len(passes)})
+        build_row(figure, {bench: passes[turn] for bench, passes in reports.items() if turn < len(passes)})
         for turn in range(max(map(len, reports.values()), default=0))
     ]
     ratios = [each.ours if figure.peer is None else each.ratio for each in single]
     known = [value for value in ratios if value is not None]
     return replace(row, span=(min(known), max(known)) if known else None)
-
-
-def is_met(figure: Figure, value: float | None) -> bool | None:
-    if value is None or figure.bar is None:
-        return None
-    return value <= figure.bar if figure.better == "lower" else value >= figure.bar
 
 
 def read_value(source: Source, reports: dict[str, Report], better: str) -> tuple[float | None, bool]:

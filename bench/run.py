@@ -4,8 +4,7 @@ Each benchmark is a separate program that prints one JSON object. FLoBC's benchm
 Flower's benchmarks run in ``.bench/venv``, which is created if it is missing. The programs take turns, so that other
 work on the machine does not slow down only one side.
 
-The exit code is 1 if one of our own benchmarks failed, or if Flower was not measured and --require-peer is given. A
-missed target does not change the exit code, because the results depend on the machine.
+The exit code is 1 if one of our own benchmarks failed, or if Flower was not measured and --require-peer is given.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from bench.figures import FIGURES, Figure, Report, Row, format_stages, judge_passes, merge_reports
+from bench.figures import FIGURES, Figure, Report, Row, build_row_of_passes, format_stages, merge_reports
 from bench.machine import format_machine, get_machine
 from bench.peer import BENCH_FOLDER, PeerError, ensure_environment, say
 from bench.virtual_trainers import PACKAGES
@@ -122,7 +121,7 @@ def choose_parts(bench: str, keys: Sequence[str]) -> list[str]:
     if bench == "flower_aggregation":
         return ["--keys", *keys]
     if bench == "bench_round":
-        return ["--stages", *(["--protected"] if "protected_round_s" in keys else [])]
+        return ["--stages", *(["--fedavg"] if "fedavg_round_s" in keys else [])]
     if bench == "flower_simulation":
         return ["--phases", *(key.removesuffix("_s") for key in keys)]
     if bench == "bench_services":
@@ -193,16 +192,14 @@ def parse_report(bench: str, output: str) -> dict[str, object]:
 
 def format_table(rows: Sequence[Row]) -> str:
     """Return the rows as aligned columns. ``~`` marks a noisy measurement."""
-    lines = [("figure", "ours", "peer", "ratio", "all passes", "bar", "met?")]
+    lines = [("figure", "ours", "peer", "ratio", "all passes")]
     lines += [
         (
             row.figure.name,
             format_value(row.ours, row.figure.unit),
             "-" if row.figure.peer is None else format_value(row.peer, row.figure.unit),
             "-" if row.ratio is None else f"{row.ratio:.3g}",
-            format_span(row),
-            format_bar(row.figure),
-            {None: "?", True: "yes", False: "NO"}[row.met] + ("~" if row.noisy else ""),
+            format_span(row) + ("~" if row.noisy else ""),
         )
         for row in rows
     ]
@@ -227,13 +224,6 @@ def format_value(value: float | None, unit: str) -> str:
     if value is None:
         return "not measured"
     return f"{value * 1000:.4g} ms" if unit == "s" and value < 1 else f"{value:.4g} {unit}"
-
-
-def format_bar(figure: Figure) -> str:
-    if figure.bar is None:
-        return "-"
-    unit = "" if figure.peer else f" {figure.unit}"
-    return f"{'<=' if figure.better == 'lower' else '>='} {figure.bar:.3g}{unit}"
 
 
 def choose_exit_code(troubles: dict[str, str], require_peer: bool) -> int:
@@ -266,17 +256,19 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     def save(outcome: Outcome) -> None:
         if options.out:
-            write_results(options.out, machine, outcome, [judge_passes(figure, outcome.reports) for figure in figures])
+            write_results(
+                options.out, machine, outcome, [build_row_of_passes(figure, outcome.reports) for figure in figures]
+            )
 
     other = [] if against is None else ["--against", str(against)]
     with tempfile.TemporaryDirectory() as chains:  # the passes verify the same chains
         further = {"bench_verify": [*other, "--keep", str(options.keep or chains)], "bench_checkouts": other}
         passes = options.passes or (1 if options.quick else PASSES)
         outcome = run_benches(figures, passes, options.quick, further, save)
-    print(format_table([judge_passes(figure, outcome.reports) for figure in figures]))
+    print(format_table([build_row_of_passes(figure, outcome.reports) for figure in figures]))
     print(
-        "The values are medians. bar: our target for the ratio, or for our value if there is no peer. all passes: the "
-        "smallest and largest of that value. ~: noisy value."
+        "The values are medians. all passes: the smallest and largest ratio, or our own value if there is no peer. "
+        "~: noisy value."
     )
     versions = ", ".join(f"{name} {version}" for name, version in sorted(outcome.versions.items()))
     print(f"{format_machine(machine)}; peer: {versions or 'not measured'}")

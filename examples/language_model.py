@@ -16,8 +16,8 @@ from peft import LoraConfig
 from torch import nn
 from transformers import GPT2Config, GPT2LMHeadModel
 
+from flobc import DataSource, Examples, Splits
 from flobc.learning.integrations.huggingface import FINE_TUNING, build_hugging_face_task
-from flobc.learning.task import DataSource, Examples, Splits
 
 LENGTH = 16
 TOKENS = 500

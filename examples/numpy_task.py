@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from flobc.learning.data.partitioning import split_three_ways
-from flobc.learning.privacy.secret_seed import get_public_seed
-from flobc.learning.task import (
+from flobc import (
     DataSource,
     Evaluation,
     Examples,
@@ -16,6 +14,8 @@ from flobc.learning.task import (
     TrainResult,
     TrainSettings,
     Vector,
+    get_public_seed,
+    split_three_ways,
 )
 
 FEATURES = 2

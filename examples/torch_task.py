@@ -3,9 +3,7 @@
 import numpy as np
 from torch import nn
 
-from flobc.learning.data.partitioning import split_three_ways
-from flobc.learning.pytorch.task import TorchTask
-from flobc.learning.task import DataSource, Examples, Splits, TrainSettings
+from flobc import DataSource, Examples, Splits, TorchTask, TrainSettings, split_three_ways
 
 
 def build_model() -> nn.Module:

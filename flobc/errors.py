@@ -8,7 +8,7 @@
     ├── PayloadFault            an update's payload breaks an objective rule: report the fault in a vote
     ├── TransientError          another process or service is not ready: retry after ``delay_s`` seconds
     │   └── StoreFullError      a store is full: delete old models, then retry
-    ├── NotFoundError                 this node does not have the requested data: ask another node
+    ├── NotFoundError           this node does not have the requested data: ask another node
     ├── UsageError              the user asked for something impossible: print the message, exit with status 2
     │   └── DataError           a file or data set is missing, unreadable or malformed
     └── VerificationError       a chain is invalid: print height and rule, exit with status 3
@@ -19,11 +19,14 @@ from __future__ import annotations
 
 import sysconfig
 import traceback
+from pathlib import PurePath
 
-MAX_FOUND = 200
+MAX_QUOTED = 200
 """An error quotes at most this many characters of received data, because errors are written to logs."""
 
 
+PACKAGES = ("flobc", "flobc_explorer", "flobc_ledger", "flobc_trainer", "flobc_validator")
+"""The top-level packages of the project: the library and the services."""
 _LIBRARIES = (__file__.removesuffix("errors.py"), sysconfig.get_path("stdlib"), "<")
 """Files whose names begin with one of these are not a user's own code. "<" stands for names such as ``<string>``."""
 
@@ -31,7 +34,8 @@ _LIBRARIES = (__file__.removesuffix("errors.py"), sysconfig.get_path("stdlib"), 
 def find_own_code(error: BaseException) -> str | None:
     """Return the innermost line of a user's own code in an exception's traceback, as ``FILE:LINE``, or None."""
     for frame in reversed(traceback.extract_tb(error.__traceback__)):
-        if not frame.filename.startswith(_LIBRARIES) and "site-packages" not in frame.filename:
+        is_service = PurePath(frame.filename).parent.name in PACKAGES[1:]
+        if not (is_service or frame.filename.startswith(_LIBRARIES) or "site-packages" in frame.filename):
             return f"{frame.filename}:{frame.lineno}"
     return None
 
@@ -50,15 +54,15 @@ class ProtocolError(FlobcError):
     """A rule of ``spec/`` is broken. The error holds the rule's id, what was expected and what was found."""
 
     def __init__(self, rule: str, expected: str, actual: str) -> None:
-        actual = actual if len(actual) <= MAX_FOUND else actual[:MAX_FOUND] + "..."
+        actual = actual if len(actual) <= MAX_QUOTED else actual[:MAX_QUOTED] + "..."
         super().__init__(f"{rule}: expected {expected}, found {actual}")
         self.rule = rule
         self.expected = expected
-        self.found = actual
+        self.actual = actual
 
     def __reduce__(self) -> tuple[type[FlobcError], tuple[object, ...]]:
         """Support pickling, so that the error can be passed between processes."""
-        return type(self), (self.rule, self.expected, self.found)
+        return type(self), (self.rule, self.expected, self.actual)
 
 
 class RemoteProtocolError(ProtocolError):

@@ -26,6 +26,19 @@ STYLE = """
   .md-typeset td:first-child code { white-space: nowrap; }  /* names of options and metrics stay in one line */
 }
 """
+REFERENCE = {
+    "paths": [str(ROOT)],
+    "options": {
+        "docstring_section_style": "list",
+        "heading_level": 3,
+        "members_order": "source",
+        "show_bases": False,
+        "show_root_full_path": False,
+        "show_root_heading": True,
+        "show_source": False,
+    },
+}
+"""How mkdocstrings turns the lines ``::: NAME`` of docs/api.md into the docstrings of these names."""
 LINK = re.compile(r"(\]\()([^)\s#]+)")
 _LISTED = re.compile(r"^(?:## (?P<part>.+)|- \[(?P<title>[^]]+)\]\((?P<target>[^)]+\.md)\))", re.MULTILINE)
 _FENCED = re.compile(r"^```.*?^```$", re.DOTALL | re.MULTILINE)
@@ -106,6 +119,7 @@ def configure() -> dict[str, Any]:
         "use_directory_urls": False,  # so that the pages also work when opened as files
         "nav": read_navigation(),
         "extra_css": [STYLE_FILE],
+        "plugins": ["search", {"mkdocstrings": {"handlers": {"python": REFERENCE}}}],
         "theme": {
             "name": "material",
             "font": False,  # readers' browsers ask no third party for fonts

@@ -36,15 +36,21 @@ Progress = Callable[[int, int], None]
 
 @dataclass(frozen=True)
 class VerifyReport:
-    """The result of verifying a valid chain. ``height`` and ``head`` are the newest block's height and header digest.
+    """What was checked in a valid chain.
 
-    - ``first``: the oldest verified block. Blocks before it were deleted. They are proved by its certificate only.
-    - ``recomputed``: heights whose model was recomputed from payloads.
-    - ``certificate_only``: heights whose model could not be recomputed, because data was missing.
-    - ``forgotten``: heights whose model cannot be recomputed any more, because updates had to be forgotten (PRIV-9).
-    - ``unlogged``: heights of stored blocks that come after the end of the log.
-    - ``rejected_records``: number of records that broke a rule and changed nothing.
-    - ``epsilon``: the greatest epsilon that a trainer has spent, or None without differential privacy (PRIV-15).
+    Attributes:
+        chain: The chain id, 32 bytes: the digest of the genesis.
+        height: The height of the newest block.
+        head: The digest of its header, 32 bytes.
+        first: The oldest verified block. Blocks before it were deleted, and are proved only by its certificate.
+        blocks_checked: The number of verified blocks.
+        recomputed: Heights whose model was recomputed from the updates.
+        certificate_only: Heights whose model could not be recomputed, because data was missing.
+        unlogged: Heights of stored blocks that come after the end of the log.
+        rejected_records: The number of records that broke a rule and changed nothing.
+        warnings: Sentences about what could not be checked, and why.
+        forgotten: Heights whose model cannot be recomputed any more, because updates had to be forgotten (PRIV-9).
+        epsilon: The greatest epsilon that a trainer has spent, or None without differential privacy (PRIV-15).
     """
 
     chain: bytes

@@ -27,9 +27,9 @@ Scorer = Callable[[Any, Any, Any], float]
 Metrics = Iterable[str] | Mapping[str, str | Scorer]
 """Names of metrics, or metrics by the names under which they are shown."""
 OWN: dict[str, Callable[[Evaluation], float]] = {
-    "accuracy": lambda found: found.accuracy,
-    "loss": lambda found: found.loss,
-    "perplexity": lambda found: math.exp(min(found.loss, 700.0)),  # a larger loss would overflow
+    "accuracy": lambda evaluation: evaluation.accuracy,
+    "loss": lambda evaluation: evaluation.loss,
+    "perplexity": lambda evaluation: math.exp(min(evaluation.loss, 700.0)),  # a larger loss would overflow
 }
 """The metrics that follow from loss and accuracy."""
 

@@ -53,17 +53,29 @@ Measure = Callable[[Any, Tensor], Tensor]
 
 @dataclass(frozen=True)
 class Objective:
-    """A loss and a rule for correct answers.
+    """A loss and a rule for correct answers, for the argument ``loss`` of ``TorchTask``.
 
-    - ``loss``: gets the model's output and the labels, and returns the mean loss of the batch.
-    - ``correct``: also gets the output and the labels, and returns one boolean per answer.
-    - ``evaluate_stack``: optional; scores M models at once. It gets their outputs, (M, C, B), and the labels, (B,),
-      which are the same for all models. It returns the losses and the shares of correct answers, (M,) each.
-    - ``feeds_labels``: whether the model also gets the labels, as the keyword argument ``labels``.
-    - ``select``: optional; returns the scores and the labels that metrics compare. It gets the output and the labels.
-      Metrics need it if the model returns several outputs, or if the labels hold several targets.
-    - ``answers``: what the model predicts. Metrics other than the accuracy need this: ``classes`` (one score for each
-      class), ``flags`` (one score for each yes-or-no label) or ``numbers``.
+    Args:
+        loss: Gets the model's output and the labels, and returns the mean loss of the batch.
+        correct: Gets the same, and returns one boolean per answer.
+        evaluate_stack: Scores M models at once, which is faster. It gets their outputs, (M, C, B), and the labels,
+        (B,). It returns the losses and the shares of correct answers, (M,) each.
+        feeds_labels: Whether the model also gets the labels, as the keyword argument ``labels``.
+        answers: What the model predicts. Metrics other than the accuracy need this: ``classes`` (one score for each
+        class), ``flags`` (one score for each yes-or-no label) or ``numbers``.
+        select: Gets the output and the labels, and returns the scores and labels that metrics compare. Metrics need it
+        if the model returns several outputs, or if the labels hold several targets.
+
+    Examples:
+        >>> import torch
+        >>> from flobc import Objective
+        >>> absolute = Objective(
+        ...     loss=lambda outputs, labels: (outputs[:, 0] - labels).abs().mean(),
+        ...     correct=lambda outputs, labels: (outputs[:, 0] - labels).abs() < 1,
+        ...     answers="numbers",
+        ... )
+        >>> absolute.loss(torch.tensor([[1.0], [4.0]]), torch.tensor([1.0, 2.0])).item()
+        1.0
     """
 
     loss: Measure

@@ -24,6 +24,7 @@ from flobc.learning.train_settings import TrainSettings as TrainSettings  # noqa
 from flobc.protocol.genesis import ModelSpec, TensorKind, place_tensors
 
 Vector = npt.NDArray[np.float32]
+"""A model as the chain stores it: all its tensors in one float32 array of shape (D,)."""
 Indices = npt.NDArray[np.int64]
 Features = npt.NDArray[Any] | Mapping[str, npt.NDArray[Any]]
 """Features are one array, or several arrays by name. The model gets named arrays as keyword arguments."""
@@ -33,11 +34,14 @@ Features = npt.NDArray[Any] | Mapping[str, npt.NDArray[Any]]
 class TensorInfo:
     """One named tensor of a model.
 
-    ``train`` tensors are learnt. ``buffer`` and ``variance`` tensors are running statistics; they are aggregated too,
-    and variances are never negative. ``frozen`` tensors never change and are not sent; their ``digest``
-    (:func:`compute_tensor_digest`) makes sure that all parties use the same values.
-
-    A complex tensor has an additional last dimension of 2, for real and imaginary part.
+    Args:
+        name: Its name in exported files.
+        shape: Its shape. A complex tensor has an additional last dimension of 2, for real and imaginary part.
+        dtype: Its type in the model's library, such as ``float32``.
+        kind: ``train`` tensors are learnt. ``buffer`` and ``variance`` tensors are running statistics; they are
+        aggregated too, and variances are never negative. ``frozen`` tensors never change and are not sent.
+        digest: Only for ``frozen`` tensors: the result of ``compute_tensor_digest``, which makes sure that all parties
+        use the same values.
     """
 
     name: str
@@ -65,7 +69,17 @@ def compute_tensor_digest(dtype: str, shape: tuple[int, ...], contents: bytes | 
 
 @dataclass(frozen=True)
 class ModelInfo:
-    """The tensors of a model. The flat vector consists of all tensors that are not ``frozen``."""
+    """The tensors of a model. The chain stores a model as one float32 vector of all tensors that are not ``frozen``.
+
+    Args:
+        tensors: The tensors, in the order in which they lie in the vector.
+
+    Examples:
+        >>> from flobc import ModelInfo, TensorInfo
+        >>> weight = TensorInfo("weight", (3, 2), "float32", "train")
+        >>> ModelInfo((weight, TensorInfo("bias", (3,), "float32", "train"))).size
+        9
+    """
 
     tensors: tuple[TensorInfo, ...]
 
@@ -95,12 +109,21 @@ class ModelInfo:
 
 @dataclass(frozen=True, eq=False)
 class Examples:
-    """Labelled examples.
+    """Labelled examples. Indexing with a slice or an array of indices gives ``Examples`` again.
 
-    ``features`` is one array, or several by name, such as token ids and attention mask. Lists and tensors are converted
-    to arrays.
+    Args:
+        features: One array of shape (N, ...), or several by name, such as token ids and attention mask. The model gets
+            named arrays as keyword arguments. Lists and tensors are converted to arrays.
+        labels: Class numbers of shape (N,), or targets of shape (N, ...).
 
-    **Shapes**: each array in ``features`` (N, ...), ``labels`` (N,) or (N, ...).
+    Raises:
+        DataError: The arrays differ in length, or the examples differ in shape.
+
+    Examples:
+        >>> from flobc import Examples
+        >>> examples = Examples([[0.0, 1.0], [1.0, 0.0], [1.0, 1.0]], [1, 1, 0])
+        >>> len(examples), examples[:2].features.shape
+        (3, (2, 2))
     """
 
     features: Features
@@ -116,9 +139,9 @@ class Examples:
         object.__setattr__(self, "labels", _as_array(self.labels, "labels"))
         for name, array in list_arrays(features):
             if len(array) != len(self.labels):
-                index = f" in {name!r}" if name else ""
+                where = f" in {name!r}" if name else ""
                 raise DataError(
-                    f"Every example needs one label, but there are {len(array)} examples{index} "
+                    f"Every example needs one label, but there are {len(array)} examples{where} "
                     f"and {len(self.labels)} labels; check the data."
                 )
 
@@ -188,10 +211,23 @@ def _as_array(values: Any, name: str) -> npt.NDArray[Any]:
 class Splits:
     """Disjoint parts of a data set.
 
-    Trainers learn from ``train``, and validators score updates on ``validation``. ``test`` only measures the accuracy
-    that people see. ``groups`` names the group of each training example, such as its hospital, for the partition scheme
-    ``groups``. ``validation_groups`` does the same for ``--validator-partition groups``, and ``test_groups`` for the
-    accuracy at each site. **Shapes**: (N,) each, for the N examples of that part.
+    Args:
+        train: What trainers learn from. It is divided among them by ``partition``.
+        validation: What validators score updates on. It is divided among them by ``validator_partition``.
+        test: What the results that people see are measured on. It has no effect on the chain.
+        groups: The group of each training example, such as its hospital, for ``partition="groups"``. Shape (N,).
+        validation_groups: The same for ``validator_partition="groups"``.
+        test_groups: The same for the accuracy at each site.
+
+    Raises:
+        DataError: A part is not ``Examples``, or the groups do not have one name for each example.
+
+    Examples:
+        >>> from flobc import Examples, Splits
+        >>> examples = Examples([[0.1], [0.2], [0.3], [0.4]], [0, 1, 0, 1])
+        >>> splits = Splits(examples[:2], examples[2:3], examples[3:], groups=["north", "south"])
+        >>> splits.groups.tolist()
+        ['north', 'south']
     """
 
     train: Examples
@@ -207,7 +243,7 @@ class Splits:
             if not isinstance(part, Examples):
                 raise DataError(
                     f"The {name} data should be Examples, but is a {type(part).__name__}. Convert a dataset of torch "
-                    "or another library with collect_examples from flobc.learning.pytorch.dataset_adapters."
+                    "or another library with flobc.collect_examples."
                 )
         self._convert_groups("groups", "training", len(self.train))
         self._convert_groups("validation_groups", "validation", len(self.validation))
@@ -227,9 +263,12 @@ class Splits:
 
 @dataclass(frozen=True)
 class Evaluation:
-    """Mean loss and share of correct answers over ``examples`` examples.
+    """What a task's ``evaluate`` returns.
 
-    The loss may be negative, or NaN.
+    Args:
+        loss: The mean loss of an example. It may be negative, or NaN.
+        accuracy: The share of correct answers, from 0 to 1, or NaN if the task has none.
+        examples: The number of examples.
     """
 
     loss: float
@@ -239,7 +278,13 @@ class Evaluation:
 
 @dataclass(frozen=True, eq=False)
 class TrainResult:
-    """The trained vector, the number of examples used, and their mean loss during training."""
+    """What a task's ``train`` returns.
+
+    Args:
+        vector: The trained model, float32 of shape (D,).
+        examples: The number of examples that were used.
+        loss: Their mean loss during training.
+    """
 
     vector: Vector
     examples: int
@@ -248,7 +293,17 @@ class TrainResult:
 
 @dataclass(frozen=True)
 class DataSource:
-    """Where a task finds its data: a directory of data sets, and a seed for generated or randomly divided data."""
+    """Where a task finds its data. FLoBC passes it to the task's ``load``.
+
+    Args:
+        directory: The folder of data sets, which ``data_dir`` sets.
+        seed: The run's seed, for data that is generated or divided at random.
+
+    Examples:
+        >>> from flobc import DataSource, get_task
+        >>> get_task("digits").load(DataSource()).test.features.shape
+        (270, 1, 8, 8)
+    """
 
     directory: Path | None = None
     seed: int = 0
@@ -317,10 +372,40 @@ class MeasuringTask(Protocol):
 
 @runtime_checkable
 class Task(Protocol):
-    """A model, its data, its training and its evaluation.
+    """A model, its data, its training and its evaluation, in any library. For torch, ``TorchTask`` implements this.
 
-    Every method is a pure function: equal arguments give bit-identical results. Methods may be called from several
-    threads at once and never change their arguments.
+    A task is any object with these members; it need not inherit from this class. A model is a float32 vector of shape
+    (D,). Every method is a pure function: equal arguments give bit-identical results. Methods may be called from
+    several threads at once, and never change their arguments.
+
+    Examples:
+        This task learns the mean of its labels, in plain numpy:
+
+        >>> import numpy as np
+        >>> from flobc import Evaluation, Examples, ModelInfo, TensorInfo, TrainResult, TrainSettings
+        >>> from flobc import run, split_three_ways
+        >>> class Mean:
+        ...     name = "mean"
+        ...     default_settings = TrainSettings(learning_rate=0.5)
+        ...
+        ...     def model_info(self):
+        ...         return ModelInfo((TensorInfo("mean", (1,), "float32", "train"),))
+        ...
+        ...     def initial_vector(self, seed):
+        ...         return np.zeros(1, dtype=np.float32)
+        ...
+        ...     def load(self, source):
+        ...         labels = np.random.default_rng(source.seed).normal(3.0, 0.1, 400)
+        ...         return split_three_ways(Examples(np.zeros((400, 1)), labels), validation=80, test=80)
+        ...
+        ...     def train(self, vector, examples, settings, seed):
+        ...         trained = vector + np.float32(settings.learning_rate * (examples.labels.mean() - vector[0]))
+        ...         return TrainResult(trained, len(examples), self.evaluate(vector, examples).loss)
+        ...
+        ...     def evaluate(self, vector, examples):
+        ...         return Evaluation(float(np.mean((examples.labels - vector[0]) ** 2)), np.nan, len(examples))
+        >>> round(float(run(task=Mean(), trainers=2, preset="fedavg").vector[0]), 1)
+        3.0
     """
 
     @property
@@ -335,20 +420,43 @@ class Task(Protocol):
         """Return the tensors of the model."""
 
     def initial_vector(self, seed: int) -> Vector:
-        """Return the untrained model, generated from ``seed``."""
+        """Return the untrained model.
+
+        Args:
+            seed: The source of all random numbers. All parties get the same one.
+
+        Returns:
+            A float32 vector of shape (D,).
+        """
 
     def load(self, source: DataSource) -> Splits:
-        """Return the data set. **Raises** DataError if it is missing or malformed."""
+        """Return the data set.
+
+        Args:
+            source: Where the data is.
+
+        Raises:
+            DataError: The data is missing or malformed.
+        """
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
-        """Train from ``vector`` on ``examples``, and draw all random numbers from ``seed``.
+        """Train a model on one trainer's examples.
 
-        A trainer passes a :class:`~flobc.learning.privacy.secret_seed.SecretSeed`, so that others cannot compute the
-        noise that the task adds. ``get_public_seed(seed)`` is the same in every run with the same seed.
+        Args:
+            vector: The model to start from, float32 of shape (D,).
+            examples: The trainer's shard.
+            settings: How long to train, and with which optimizer.
+            seed: The source of all random numbers. Only the trainer can compute it, so others cannot subtract noise
+            that the task adds. ``get_public_seed(seed)`` is the same in every run with the same seed.
         """
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
-        """Score ``vector`` on ``examples``."""
+        """Score a model.
+
+        Args:
+            vector: The model, float32 of shape (D,).
+            examples: A validator's shard, or the test set.
+        """
 
 
 def is_replaced(kind: type, single: str, many: str) -> bool:

@@ -18,11 +18,30 @@ Schedule = Literal["constant", "linear", "cosine"]
 class TrainSettings:
     """How a trainer trains locally, for either ``epochs`` passes or ``steps`` batches.
 
-    ``adam`` adds ``weight_decay`` to the gradient, ``adamw`` subtracts it from the weights. The learning rate rises
-    during the first ``warmup_rounds`` rounds of the chain, and then falls to 0 along ``schedule`` until round
-    ``schedule_rounds``.
+    Args:
+        optimizer: ``sgd``, ``adam`` or ``adamw``. It starts anew in each round.
+        learning_rate: The local learning rate, above 0.
+        momentum: The momentum of ``sgd``.
+        batch_size: Examples per step.
+        epochs: Passes over the shard per update. Set it to None if you give ``steps``.
+        steps: Batches per update.
+        proximal_mu: The strength of the pull towards the received model (FedProx, Li et al. 2020, eq. 2).
+        weight_decay: ``sgd`` and ``adam`` add it to the gradient, ``adamw`` subtracts it from the weights.
+        clip_norm: The largest L2 norm of a gradient; 0 means no limit.
+        autocast: ``bfloat16`` lets torch compute in that type where possible.
+        warmup_rounds: Rounds of the chain during which the learning rate rises.
+        schedule: How the learning rate then falls to 0: ``constant``, ``linear`` or ``cosine``.
+        schedule_rounds: The round at which the schedule ends.
+        round: The round that trains, from 1. FLoBC sets it.
 
-    ``proximal_mu`` pulls the weights towards the received model. **Source**: FedProx, Li et al. 2020, eq. 2.
+    Raises:
+        UsageError: A value is out of range, or both or neither of ``epochs`` and ``steps`` are given.
+
+    Examples:
+        >>> from flobc import TrainSettings
+        >>> settings = TrainSettings(optimizer="adam", learning_rate=0.01, epochs=None, steps=50, warmup_rounds=1)
+        >>> [settings.at_round(height).learning_rate for height in (0, 1)]
+        [0.005, 0.01]
     """
 
     optimizer: OptimizerName = declare("sgd", "local optimizer", choices=get_args(OptimizerName))

@@ -47,12 +47,16 @@ from flobc.protocol.sync import is_base_allowed
 class TrainerContext:
     """Objects that all trainers of one process share.
 
-    ``on_signed`` is called on the worker thread, with each signed payload and the update that it contains. It returns
-    the payload to publish. ``know`` returns the other trainers' updates, which some attacks need. ``ahead``: whether to
-    compute the candidates of updates too, because validators in this process will need them. ``hold`` gets each vector
-    that the trainer needs again later, and returns it or a copy, for example in a file. ``max_updates`` is how many
-    updates each trainer's privacy budget allows, or None if there is no budget (PRIV-17). All noise of a training
-    follows from ``noise_key``, or from each trainer's own key if it is None.
+    Attributes:
+        engine: Trains and encodes.
+        settings: How to train.
+        seed: The run's seed, from which the order of batches follows.
+        on_signed: Called on the worker thread with each signed payload and its update. Returns the payload to publish.
+        know: Returns the other trainers' updates, which some attacks need.
+        ahead: Whether to compute the candidates of updates too, because validators in this process will need them.
+        hold: Gets each vector that the trainer needs again later, and returns it or a copy, for example in a file.
+        max_updates: How many updates each trainer's privacy budget allows, or None if there is no budget (PRIV-17).
+        noise_key: The key from which all noise of a training follows. If it is None, each trainer uses its own.
     """
 
     engine: LearningEngine
@@ -140,12 +144,15 @@ class TrainerNode:
         self._role = rules.TrainerRole(member.identity.public_key, member.join, updates=member.earlier)
         for header in member.signed:  # so that no other header with the same base and k is signed (ROUND-2)
             self._role = rules.on_published(self._role, header)
-        self._current: Train | None = None
-        self._asked: tuple[object, object, object] = (None, None, None)
-        self._grounds: tuple[object, ...] = ()
+        self._current: Train | None = None  # the training that runs
+        # ``step`` skips its work while these two stay the same.
+        self._last_seen: tuple[object, object, object] = (None, None, None)
+        self._last_inputs: tuple[object, ...] = ()
         self._diverged_base = -1
-        self._local: tuple[int, Vector] | None = None
-        self._residuals: tuple[Vector | None, Vector | None] = (None, None)
+        self._local: tuple[int, Vector] | None = None  # the last trained model and its base, to train on from there
+        # Error feedback: what the codec lost before the current base, and what it lost in the newest update.
+        self._base_residual: Vector | None = None
+        self._newest_residual: Vector | None = None
         self._held: list[Payload] = []
 
     @property
@@ -174,14 +181,16 @@ class TrainerNode:
         # This runs after every event of the loop, and most events change nothing. All these objects are immutable, so
         # if they are the same ones as last time, there is nothing new to do.
         state = self._state
-        if state is self._asked[0] and self._role is self._asked[1] and self._current is self._asked[2]:
+        last_state, last_role, last_training = self._last_seen
+        if state is last_state and self._role is last_role and self._current is last_training:
             return False
-        self._asked = (state, self._role, self._current)
+        self._last_seen = (state, self._role, self._current)
         self._publish_held()
-        grounds = (*rules.get_grounds(self._role, state), self._current)
-        if grounds == self._grounds:
+        # Most records of the log, such as votes on others' updates, change the state but not this trainer's duties.
+        inputs = (*rules.get_grounds(self._role, state), self._current)
+        if inputs == self._last_inputs:
             return False
-        self._grounds = grounds
+        self._last_inputs = inputs
         for duty in self._get_duties():
             if isinstance(duty, Publish) and isinstance(duty.message, Join):
                 return self._environment.follower.publish(encode_record(sign(duty.message, self._member.identity)))
@@ -206,11 +215,11 @@ class TrainerNode:
         environment = self._environment
         learning = self._learning
         member = self._member
-        start = None
+        start = None  # from the base; a further update of the same base continues the last training instead
         if duty.k > 0 and self._local is not None and self._local[0] == duty.base_height:
             start = self._local[1]
         if duty.k == 0:  # updates from one base are cumulative, so all of them start with the same residual
-            self._residuals = (self._residuals[1], self._residuals[1])
+            self._base_residual = self._newest_residual
         state = self._state
         seed = derive_seed(learning.seed, "train", member.index, duty.base_height, duty.k)
         key = member.identity.public_key
@@ -221,8 +230,8 @@ class TrainerNode:
             self._shard,
             learning.settings.at_round(duty.base_height),
             seed,
-            encodes=member.attack is None,
-            residual=self._residuals[0],
+            encodes=member.attack is None,  # an attacker changes the trained model first
+            residual=self._base_residual,
             ahead=learning.ahead,
             continues=rules.is_k_wanted(state.params, duty.k + 1),
             secret=derive_noise_secret(noise_key, state.chain, key, duty.base_height, duty.k),
@@ -312,7 +321,7 @@ class TrainerNode:
             self._diverged_base = duty.base_height
             return
         self._local = None if result.vector is None else (duty.base_height, result.vector)
-        self._residuals = (self._residuals[0], result.residual)
+        self._newest_residual = result.residual
         self._role = rules.on_published(self._role, result.payload.header)
         self._held.append(result.payload)
         self._publish_held()

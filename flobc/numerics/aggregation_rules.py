@@ -4,7 +4,7 @@
 weight, a discount and a norm. Updates of weight 0 are dropped, and the rule with the given name is called. There are
 three kinds of rules:
 
-- ``weighted_mean``, ``median`` and ``trimmed_mean`` compute each coordinate separately (``aggregate.py``,
+- ``weighted_mean``, ``median`` and ``trimmed_mean`` compute each coordinate separately (``weighted_mean.py``,
   ``order_statistics.py``).
 - ``norm_clip`` limits the length of the updates and takes the mean.
 - All other rules compare whole updates by their inner products (``distances.py``). They derive new weights from the

@@ -71,7 +71,7 @@ def add_member(draft: Draft, role: Role, key: bytes) -> Draft:
         validate_public_key(key)
     except RemoteProtocolError as error:
         raise UsageError(
-            f"{key.hex()} is not a valid key: expected {error.expected}, found {error.found}; create one with: "
+            f"{key.hex()} is not a valid key: expected {error.expected}, found {error.actual}; create one with: "
             "flobc member keygen FILE"
         ) from error
     if role == "operator":

@@ -265,6 +265,6 @@ def _validate_key(role: str, key: bytes) -> None:
         validate_public_key(key)
     except RemoteProtocolError as error:
         raise UsageError(
-            f"The genesis names an invalid key under '{role}': expected {error.expected}, found {error.found}. "
+            f"The genesis names an invalid key under '{role}': expected {error.expected}, found {error.actual}. "
             "Replace it with a key made by this program."
         ) from error

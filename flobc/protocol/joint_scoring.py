@@ -87,7 +87,7 @@ def list_solo(decisions: Sequence[Decision], probes: Sequence[int], turn: int, v
     ``turn`` is the block's height plus the validator's position in the genesis. Each update gets one validator, and the
     validators take turns from block to block. Only the contribution statement uses these losses.
     """
-    by_trainer = sorted(list_probed(probes), key=lambda place: decisions[place].trainer)
+    by_trainer = sorted(list_probed(probes), key=lambda index: decisions[index].trainer)
     return sorted(by_trainer[turn % validators :: validators])
 
 

@@ -41,8 +41,8 @@ def build_html(title: str, markdown: str, pictures: Mapping[str, str]) -> str:
     """
     body = MarkdownIt("commonmark", {"html": False}).enable("table").render(_LINK_TO_SVG.sub("", markdown))
 
-    def insert(found: re.Match[str]) -> str:
-        return f'<figure role="img" aria-label="{found[2]}">{_adapt(pictures[found[1]])}</figure>'
+    def insert(match: re.Match[str]) -> str:
+        return f'<figure role="img" aria-label="{match[2]}">{_adapt(pictures[match[1]])}</figure>'
 
     return (
         '<!doctype html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n'

@@ -20,7 +20,7 @@ from typing import TextIO, TypeVar
 from pydantic.fields import FieldInfo
 
 from flobc.adapters.kafka import TASK_LOGGER
-from flobc.errors import FlobcError, UsageError, describe_origin, find_own_code
+from flobc.errors import PACKAGES, FlobcError, UsageError, describe_origin, find_own_code
 from flobc.memory import RELEASE_S, keep_freed_memory, release_freed_memory
 from flobc.ports.telemetry import get_current_trace, get_span_id, get_trace_id
 from flobc.report.tables import describe_machine
@@ -174,7 +174,8 @@ def set_up_logging(level: str) -> None:
     logging.getLogger(TASK_LOGGER).setLevel(logging.ERROR)
     if level not in logging.getLevelNamesMapping():
         raise UsageError(f"FLOBC_LOG_LEVEL {level!r} is not a log level; choose DEBUG, INFO, WARNING or ERROR.")
-    logger.setLevel(level)
+    for package in PACKAGES:
+        logging.getLogger(package).setLevel(level)
 
 
 def describe_settings(description: str, kind: type[ProgramSettings]) -> str:

@@ -46,6 +46,7 @@ from flobc.protocol.consensus.state import ChainState, build_initial_state, exce
 from flobc.protocol.messages import Join, UpdateHeader, compute_update_id
 from flobc.protocol.sync import is_base_allowed
 from flobc.simulation.attackers import HonestUpdateOracle, build_attacks
+from flobc.simulation.early_stopping import EarlyStopping
 from flobc.simulation.memory_budget import HELD_BYTES, has_room, move_to_file, release, scores_ahead
 from flobc.simulation.results import ResultCollector, explain_stop
 from flobc.simulation.scenario import Scenario
@@ -128,7 +129,7 @@ class SimulationEngine:
         self._signed: dict[tuple[bytes, int, int], bytes] = {}
         self._open: dict[bytes, UpdateHeader] = {}
         self._rounds = 0
-        self._monitored: list[int | None] = []
+        self._early_stopping = EarlyStopping(settings.patience, settings.monitor)
 
     @property
     def state(self) -> ChainState:
@@ -358,8 +359,8 @@ class SimulationEngine:
         test = self._deps.shards.test
         vector = self._engine.get_model(self.state.head.header.model)
 
-        def keep(found: dict[str, float]) -> None:
-            report = TestReport(height, found.pop("loss"), found)
+        def keep(metrics: dict[str, float]) -> None:
+            report = TestReport(height, metrics.pop("loss"), metrics)
             self._deps.stores.keep_test(report)
             if self.census.on_test(report):
                 self._rounds = min(self._rounds, self.state.height)
@@ -368,15 +369,12 @@ class SimulationEngine:
 
     def _has_stalled(self) -> bool:
         """Return whether the validators' median of the monitored metric has not improved for ``patience`` rounds."""
-        patience = self._settings.patience
-        name = self._settings.monitor
-        if not patience:
-            return False
-        blocks = map(self._deps.stores.blocks.get, range(len(self._monitored) + 1, self.state.height + 1))
-        self._monitored += [None if block is None else getattr(block.header, name) for block in blocks]
-        sign = -1 if name == "loss" else 1
-        known = [(sign * value, -index) for index, value in enumerate(self._monitored) if value is not None]
-        return bool(known) and len(self._monitored) - 1 + max(known)[1] >= patience
+        stopping = self._early_stopping
+        if stopping.patience:  # after a resume, this also reads the blocks from before
+            for height in range(stopping.rounds + 1, self.state.height + 1):
+                block = self._deps.stores.blocks.get(height)
+                stopping.observe(None if block is None else getattr(block.header, stopping.monitor))
+        return stopping.should_stop
 
     def _explain_stop(self) -> str:
         if self.state.closed is None and self._trainers.has_diverged():

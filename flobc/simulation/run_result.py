@@ -39,10 +39,17 @@ def build_round_row(test: TestReport | None, height: int, accepted: int, rejecte
 
 @dataclass(frozen=True, eq=False, repr=False)
 class RunResult:
-    """The result of a run: the chain's last state, its blocks, and the test reports by height.
+    """What ``run`` returns. Its tables are lists of dictionaries, which ``pandas.DataFrame`` accepts.
 
-    Height 0 is the untrained model. ``seconds``: duration of each round that this process computed. ``attacks``: names
-    of the attacks by trainer.
+    Attributes:
+        state: The chain's last state.
+        blocks: All blocks, from height 1.
+        tests: The results on the test set by height. Height 0 is the untrained model.
+        directory: Where the run is stored, or None if it is only in memory.
+        federation: The task, the genesis and the nodes' keys.
+        stores: The log, and the stores of blocks, models and updates.
+        seconds: The duration of each round that this process computed, by height.
+        attacks: The name of each attacker's attack, by the trainer's number.
     """
 
     state: ChainState

@@ -117,17 +117,37 @@ def run(
     observer: Observer | None = None,
     **parameters: Any,
 ) -> RunResult:
-    """Train a model on a verified chain in this process and return the result.
+    """Train a model on a chain, with all trainers and validators in this process.
 
-    ``parameters`` are the options of ``flobc run`` with underscores, such as ``sync="ssp"`` or ``learning_rate=0.01``.
-    They change the preset named by ``preset``, or the ``settings`` of a program that computed them. ``task`` is a name
-    or an object.
+    The function prints nothing, and the same arguments give the same chain.
 
-    With ``directory`` the run is stored there, and a killed run resumes where it stopped. Without ``directory`` the run
-    exists only in memory. Each of ``callbacks`` is called with the row of ``result.history`` after each round. If it
-    returns True, the run ends. An ``observer`` is also told what happens within a round.
+    Args:
+        settings: Complete settings that a program has computed, in place of a ``preset``.
+        task: A name as for ``get_task``, or an object with the members of ``Task``. Default: the preset's task.
+        directory: Where the run is stored. A run that was stopped there is resumed. Default: only in memory.
+        callbacks: Functions that get the new row of ``result.history`` after each round. If one returns True, the run
+        ends.
+        observer: An object that is also told what happens within a round.
+        **parameters: The options of ``flobc run`` with underscores, such as ``trainers=10`` or
+        ``partition="dirichlet:0.5"`` (docs/parameters.md). A share is ``0.6`` or ``"60%"``, and a time is ``20``
+        (seconds) or ``"20s"``.
 
-    **Raises** UsageError if a name or value is invalid, DataError if data is missing.
+    Returns:
+        The history, the decision on each update, and the trained model.
+
+    Raises:
+        UsageError: A name or value is invalid, or ``directory`` holds another run.
+        DataError: Data is missing or malformed.
+
+    Examples:
+        >>> from flobc import run
+        >>> result = run(task="digits:softmax", trainers=5, rounds=3, attack="sign_flip:factor=3@0.2")
+        >>> [row["height"] for row in result.history]
+        [1, 2, 3]
+        >>> [row["weight"] for row in result.updates if row["attack"]]
+        [0.0, 0.0, 0.0]
+        >>> result.verify().complete
+        True
     """
     is_named = task is None or isinstance(task, str)
     settings, task = choose_settings(settings, task, parameters)

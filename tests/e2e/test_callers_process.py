@@ -32,7 +32,7 @@ train = type(task).train
 type(task).train = lambda *arguments: during.add(read_collector()) or train(*arguments)
 
 flobc.run(task=task, trainers=2, validators=1, rounds=1, directory=sys.argv[1])
-simulate(read_simulation("simulation", 'run: {task: "examples.numpy_task:task", trainers: 2, validators: 1, rounds: 1}'))
+simulate(read_simulation("tiny", 'run: {task: "examples.numpy_task:task", trainers: 2, validators: 1, rounds: 1}'))
 verify_chain(open_archive(Path(sys.argv[1])), full=True, progress=lambda *_: during.add(read_collector()))
 assert during == {before} == {read_collector()}, during
 assert not mallopt_lookups

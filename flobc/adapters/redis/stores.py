@@ -4,7 +4,7 @@ Keys of blocks, after the chain's prefix::
 
     head            "HEIGHT HEADER_DIGEST"; missing if the chain has only its genesis
     block:HEIGHT    SHA-256 of the rest, then the encoded entry
-    body:...        a paged value (``paged.py``), written before the head refers to it
+    body:...        a paged value (``large_values.py``), written before the head refers to it
     first           height of the oldest block; missing if no block was deleted
     checkpoints     hash: height -> SHA-256 of the rest, then the encoded checkpoint
 """

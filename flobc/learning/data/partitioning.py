@@ -318,6 +318,28 @@ def split_stratified(examples: Examples, sizes: tuple[int, ...], seed: int = SPL
 
 
 def split_three_ways(examples: Examples, validation: int, test: int) -> Splits:
-    """Divide ``examples`` into train, validation and test data. ``validation`` and ``test`` are sizes."""
+    """Divide examples into training, validation and test data. Each class is represented evenly in all three.
+
+    The division is random, but the same in every call.
+
+    Args:
+        examples: All examples.
+        validation: The number of examples for the validators.
+        test: The number of examples for the test set. The rest is for the trainers.
+
+    Raises:
+        DataError: There are not enough examples.
+
+    Examples:
+        >>> from flobc import Examples, split_three_ways
+        >>> splits = split_three_ways(Examples([[number] for number in range(10)], [0, 1] * 5), validation=2, test=2)
+        >>> len(splits.train), sorted(splits.test.labels.tolist())
+        (6, [0, 1])
+    """
     sizes = (len(examples) - validation - test, validation, test)
+    if min(sizes) < 0:
+        raise DataError(
+            f"Cannot take {validation} examples for validation and {test} for the test out of {len(examples)}; choose "
+            "smaller numbers."
+        )
     return Splits(*split_stratified(examples, sizes))

@@ -92,9 +92,21 @@ class Manifest:
 
 
 def read_examples(path: Path | str, label: str = "label") -> Examples:
-    """Read a ``.npz`` file with the arrays ``features`` and ``labels``, or a ``.csv`` file with the column ``label``.
+    r"""Read examples from a file of numbers.
 
-    **Raises** DataError if the file is missing, unreadable, empty, ragged, or contains values that are not finite.
+    Args:
+        path: A ``.npz`` file with the arrays ``features`` (N, ...) and ``labels`` (N,), or a ``.csv`` file.
+        label: The column of a ``.csv`` file that holds the labels.
+
+    Raises:
+        DataError: The file is missing, unreadable, empty, ragged, or contains values that are not finite.
+
+    Examples:
+        >>> from pathlib import Path
+        >>> from flobc import read_examples
+        >>> _ = Path("points.csv").write_text("x,y,label\n0.5,1,0\n2,3,1\n")
+        >>> read_examples("points.csv").features.shape
+        (2, 2)
     """
     path = Path(path)
     if path.suffix not in (".npz", ".csv"):

@@ -46,8 +46,11 @@ def _expand(secret: bytes, label: str, size_bytes: int) -> bytes:
 
 
 def get_public_seed(seed: int) -> int:
-    """Return the part of a training's seed that is the same in every run with the same ``--seed``.
+    """Return the part of a training's seed that is the same in every run with the same ``seed``.
 
-    Never use it for noise that protects data. A plain integer is returned as it is.
+    Use it for the order of batches. Never use it for noise that protects data.
+
+    Args:
+        seed: What a task's ``train`` got. A plain integer is returned as it is.
     """
     return seed.public if isinstance(seed, SecretSeed) else seed

@@ -13,12 +13,21 @@ from flobc.learning.task import DataSource, Examples, Splits
 
 
 def collect_examples(dataset: Any, label: str = "label") -> Examples:
-    """Read a dataset into arrays. It may be a torch ``Dataset``, a Hugging Face dataset, a WebDataset or any iterable.
+    """Read a dataset of another library into arrays.
 
-    Each item is a pair of input and label, or a dictionary in which ``label`` names the label. Names that begin with
-    two underscores are left out, such as WebDataset's ``__key__``. If one other name is left, it is the only input.
+    Args:
+        dataset: A torch ``Dataset``, a Hugging Face dataset, a WebDataset or any iterable. Each item is a pair of input
+        and label, or a dictionary. Names that begin with two underscores are left out, such as WebDataset's
+        ``__key__``. If one other name is left, it is the only input.
+        label: The name of the label in a dictionary.
 
-    **Raises** DataError if an item is neither, or if the items have different shapes.
+    Raises:
+        DataError: The dataset is empty, an item is neither a pair nor a dictionary, or the items differ in shape.
+
+    Examples:
+        >>> from flobc import collect_examples
+        >>> collect_examples([{"pixels": [0, 1], "digit": 7}, {"pixels": [1, 1], "digit": 2}], "digit").labels.tolist()
+        [7, 2]
     """
     columns: dict[str, Any] = {}
     labels: Any = []

@@ -53,19 +53,45 @@ _LARGEST_TOGETHER = 32_768
 
 @dataclass(eq=False)
 class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
-    """A task made of a module builder and a loader.
+    """A task made of a function that builds a ``torch.nn.Module``, and a function that loads data.
 
-    ``build_model`` takes no argument and returns a module. Parameters with gradient are part of the chain's model, and
-    so are buffers that training changes, such as BatchNorm's running mean. Everything else is frozen and must be equal
-    at all parties. ``input_shape`` reshapes each example, so that rows of a CSV file fit an image model. ``loss`` is a
-    name in :data:`~flobc.learning.objectives.OBJECTIVES` or an :class:`Objective`. ``metrics`` are shown for
-    the test set (:mod:`~flobc.learning.metrics`). ``train_model`` replaces the training loop.
+    Parameters with a gradient are part of the chain's model, and so are buffers that training changes, such as
+    BatchNorm's running mean. Everything else is frozen, and must be equal at all parties.
 
     Training is deterministic: equal vector, examples, settings and seed give bit-identical results, whatever other
-    threads do. This requires that torch computes with one thread per worker
-    (:func:`~flobc.learning.pytorch.determinism.single_threaded`). The order of batches and the masks of ``nn.Dropout``
-    come from the public part of the seed, all other random numbers from its secret
-    (:mod:`~flobc.learning.privacy.secret_seed`).
+    threads do. The order of batches and the masks of ``nn.Dropout`` come from the public part of the seed, and all
+    other random numbers from the trainer's secret.
+
+    Args:
+        name: A short name, for people and for the genesis.
+        build_model: Takes no argument, and returns a new module. The module gets a batch of features, of shape (B,
+        ...).
+        load_splits: Takes a ``DataSource``, and returns ``Splits``.
+        default_settings: How trainers train, unless a run says otherwise.
+        loss: ``cross_entropy`` (outputs of shape (B, C)), ``binary_cross_entropy``, ``mse``, ``model`` (the module
+        computes its own loss), or an ``Objective``.
+        input_shape: The shape to give each example, so that rows of a CSV file fit an image model.
+        metrics: What to show for the test set: names of scikit-learn's scorers such as ``f1_macro``, ``perplexity``, or
+        a dictionary of scorers.
+        train_model: Replaces the training loop. It gets the module, the batches and the ``TrainSettings``, and changes
+        the module's weights.
+
+    Raises:
+        UsageError: ``loss`` is an unknown name.
+
+    Examples:
+        >>> from sklearn.datasets import load_iris
+        >>> from torch import nn
+        >>> from flobc import Examples, TorchTask, TrainSettings, run, split_three_ways
+        >>> def load(source):
+        ...     features, labels = load_iris(return_X_y=True)
+        ...     return split_three_ways(Examples(features - features.mean(0), labels), validation=40, test=30)
+        >>> task = TorchTask("iris", lambda: nn.Linear(4, 3), load, TrainSettings(learning_rate=0.5, epochs=5))
+        >>> result = run(task=task, trainers=2, rounds=3)
+        >>> result.test_accuracy > 0.85
+        True
+        >>> result.model
+        Linear(in_features=4, out_features=3, bias=True)
     """
 
     name: str
@@ -98,7 +124,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
 
     def __getstate__(self) -> dict[str, Any]:
         """Return what a worker process needs. It builds its own locks and modules, and makes its own trial steps."""
-        rebuilt = ("_blueprint", "_local", "_lock", "_frozen", "_traits", "_watched_steps")
+        rebuilt = ("_factory", "_local", "_lock", "_frozen", "_traits", "_watched_steps")
         return {name: value for name, value in vars(self).items() if name not in rebuilt}
 
     def __setstate__(self, state: dict[str, Any]) -> None:

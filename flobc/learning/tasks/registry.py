@@ -57,14 +57,21 @@ def shipped_names() -> tuple[str, ...]:
 
 
 def get_task(text: str) -> Task:
-    """Return the task named by ``text``.
+    """Return the task that a name means, as ``--task`` does.
 
-    ``digits``, ``mnist:mlp`` and ``synthetic:examples=500,classes=3`` are shipped tasks with options.
-    ``data:patients.csv?label=outcome`` learns from a person's own data. ``flower:PATH`` is the Flower app in a folder.
-    ``package.module:object`` is imported; the module may be in the working directory. ``folder/mine.py`` is the file's
-    only task, ``folder/mine.py:object`` any.
+    Args:
+        text: ``digits``, ``mnist:mlp`` and ``synthetic:examples=500,classes=3`` are shipped tasks with options.
+        ``data:patients.csv?label=outcome`` learns from a person's own data. ``flower:PATH`` is the Flower app in a
+        folder. ``package.module:object`` is imported; the module may be in the working directory. ``folder/mine.py`` is
+        the file's only task, and ``folder/mine.py:object`` any.
 
-    **Raises** UsageError that says what was not found, and suggests the most similar name.
+    Raises:
+        UsageError: There is no such task. The message suggests the most similar name.
+
+    Examples:
+        >>> from flobc import get_task
+        >>> get_task("digits:softmax").model_info().size
+        650
     """
     name, _, rest = text.partition(":")
     if name in _SHIPPED:

@@ -6,8 +6,9 @@ every update on which a quorum has voted is decided, in this order:
 - The votes say whether its payload is faulty. If the chain scores updates alone, their median also accepts or rejects
   it. An update with the same payload as another one is marked as a duplicate. Of each trainer's accepted updates, only
   the newest stays.
-- The weights of accepted updates are computed from the trust *before* this round (``weighing.py``).
-- If the chain scores updates jointly, validators now assess them together (``assessing.py``). This takes more records.
+- The weights of accepted updates are computed from the trust *before* this round (``update_weights.py``).
+- If the chain scores updates jointly, validators now assess them together (``scoring_phase.py``). This takes more
+  records.
 - The trust policy rewards and penalises trainers, which gives the trust for the next round.
 
 The results are the next core state and a header that commits to it. Everything is computed from the state alone, with

@@ -6,7 +6,7 @@ Theory of operation:
 - *Out*: blocks, states and models to Redis, and over gRPC to trainers, explorers and commands.
 - *Why it is safe*: a ledger signs nothing, and every write is idempotent, so several ledgers can share one Redis and
   any write can be retried. After a restart, or if Redis has lost blocks, the ledger continues from a checkpoint in
-  Redis (``history.py``).
+  Redis (``pruning.py``).
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ Theory of operation:
 - *Out*: votes, readys, seals and other signed records to the log. Payloads and models over gRPC.
 - *Why it is safe*: what a validator has to do follows from the log alone. After a restart it first reads the log to its
   end, so it does not repeat messages that the log already contains. Its seal is on disk before it is sent, so it never
-  seals two blocks of one height (ROUND-15). A lost snapshot costs only time (``starting.py``).
+  seals two blocks of one height (ROUND-15). A lost snapshot costs only time (``flobc/runtime/bootstrap.py``).
 """
 
 from __future__ import annotations

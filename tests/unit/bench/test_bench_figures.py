@@ -1,4 +1,4 @@
-"""The table must not flatter: ratios, bars, missing values and noise are judged as they say."""
+"""The table must not flatter: ratios, missing values and noise are shown as they are."""
 
 from __future__ import annotations
 
@@ -8,46 +8,38 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from bench import arrays, bench_numerics, figures, peer, run
-from bench.figures import Figure, Source, judge, merge_reports
+from bench.figures import Figure, Source, build_row, merge_reports
 
 OURS = Source("bench_numerics", ("rule_s",))
 PEER = Source("flower_aggregation", ("slow_s", "fast_s"))
-FASTER = Figure("rule / peer", OURS, PEER, 0.5, "s", "lower")
-SPEED = Figure("speed", Source("bench_numerics", ("gb_s",)), None, 1.5, "GB/s", "higher")
+FASTER = Figure("rule / peer", OURS, PEER, "s", "lower")
+SPEED = Figure("speed", Source("bench_numerics", ("gb_s",)), None, "GB/s", "higher")
 
 
 def test_the_peers_best_form_is_the_one_compared_with():
-    row = judge(FASTER, {"bench_numerics": {"rule_s": 1.0}, "flower_aggregation": {"slow_s": 9, "fast_s": 2}})
-    assert (row.peer, row.ratio, row.met) == (2, 0.5, True)
+    row = build_row(FASTER, {"bench_numerics": {"rule_s": 1.0}, "flower_aggregation": {"slow_s": 9, "fast_s": 2}})
+    assert (row.peer, row.ratio) == (2, 0.5)
 
 
-@given(st.floats(0.01, 100), st.floats(0.01, 100))
-def test_a_bar_bounds_the_ratio_where_there_is_a_peer(ours, theirs):
-    row = judge(FASTER, {"bench_numerics": {"rule_s": ours}, "flower_aggregation": {"fast_s": theirs}})
-    assert row.met == (ours / theirs <= 0.5)
-
-
-@given(st.floats(0.01, 100))
-def test_a_bar_bounds_our_own_value_where_there_is_none(value):
-    assert judge(SPEED, {"bench_numerics": {"gb_s": value}}).met == (value >= 1.5)
+def test_a_figure_without_a_peer_has_only_our_value():
+    row = build_row(SPEED, {"bench_numerics": {"gb_s": 2.0}})
+    assert (row.ours, row.peer, row.ratio) == (2.0, None, None)
 
 
 @pytest.mark.parametrize("reports", [{}, {"bench_numerics": {"rule_s": 1.0}}, {"flower_aggregation": {"fast_s": 1}}])
-def test_what_was_not_measured_is_neither_met_nor_missed(reports):
-    row = judge(FASTER, reports)
-    assert row.met is None
+def test_what_was_not_measured_has_no_ratio(reports):
+    row = build_row(FASTER, reports)
+    assert row.ratio is None
     assert "not measured" in run.format_table([row])
 
 
 def test_a_median_far_above_the_fastest_repeat_is_marked():
     quiet = {"bench_numerics": {"rule_s": 1.0, "rule_s_min": 0.9}, "flower_aggregation": {"fast_s": 4}}
     noisy = {"bench_numerics": {"rule_s": 1.0, "rule_s_min": 0.5}, "flower_aggregation": {"fast_s": 4}}
-    assert (judge(FASTER, quiet).noisy, judge(FASTER, noisy).noisy) == (False, True)
-    assert "yes~" in run.format_table([judge(FASTER, noisy)])
+    assert (build_row(FASTER, quiet).noisy, build_row(FASTER, noisy).noisy) == (False, True)
+    assert "~" in run.format_table([build_row(FASTER, noisy)])
 
 
 def test_passes_merge_to_the_median_of_medians_and_the_least_minimum():
@@ -64,10 +56,9 @@ def test_what_figures_read_of_the_numerics_is_measured():
     assert times <= {key for ours, theirs, _ in bench_numerics.PAIRS for key in (ours, theirs)}
 
 
-def test_every_figure_has_its_own_name_and_a_bar():
+def test_every_figure_has_its_own_name():
     names = [figure.name for figure in figures.FIGURES]
     assert len(set(names)) == len(names)
-    assert all(figure.bar is not None for figure in figures.FIGURES)
 
 
 def test_each_program_runs_once_a_pass_and_only_for_keys_that_are_wanted():

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import logging
 import os
-import signal
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from flobc.errors import UsageError
+from flobc.errors import PACKAGES, UsageError
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.main import EXIT_USAGE, describe_settings, run_service
 from flobc.runtime.settings import LedgerSettings, TrainerSettings, load_settings
@@ -133,13 +132,12 @@ def test_no_secret_is_printed(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def preserved() -> Iterator[None]:
     """A service sets up logging and signals; here they are as before."""
-    root, own = logging.getLogger(), logging.getLogger("flobc")
-    before = root.handlers[:], root.level, own.level
-    handlers = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT)}
+    loggers = [logging.getLogger(name) for name in (None, *PACKAGES)]
+    handlers, levels = loggers[0].handlers[:], [logger.level for logger in loggers]
     yield
-    root.handlers[:], root.level, own.level = before[0], before[1], before[2]
-    for number, handler in handlers.items():
-        signal.signal(number, handler)
+    loggers[0].handlers[:] = handlers
+    for logger, level in zip(loggers, levels, strict=True):
+        logger.setLevel(level)
 
 
 def serve_with(*arguments: str) -> tuple[int, list[LedgerSettings]]:

@@ -15,7 +15,7 @@ import pytest
 
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.run_directory import load_genesis_file
-from flobc.errors import DataError, FlobcError, TransientError, UsageError
+from flobc.errors import PACKAGES, DataError, FlobcError, TransientError, UsageError
 from flobc.node.peer_fetching import FetchedModels
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.encoding import encode
@@ -65,10 +65,12 @@ def environment(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture(autouse=True)
 def logs() -> Iterator[None]:
-    root, own = logging.getLogger(), logging.getLogger("flobc")
-    before = root.handlers[:], root.level, own.level
+    loggers = [logging.getLogger(name) for name in (None, *PACKAGES)]
+    handlers, levels = loggers[0].handlers[:], [logger.level for logger in loggers]
     yield
-    root.handlers[:], root.level, own.level = before[0], before[1], before[2]
+    loggers[0].handlers[:] = handlers
+    for logger, level in zip(loggers, levels, strict=True):
+        logger.setLevel(level)
 
 
 def require_one_sentence(message: str, name: str) -> None:
@@ -227,6 +229,7 @@ def test_each_log_line_is_one_json_object() -> None:
 def test_other_libraries_speak_from_warning_on() -> None:
     set_up_logging("DEBUG")
     assert logging.getLogger("flobc").isEnabledFor(logging.DEBUG)
+    assert logging.getLogger("flobc_validator.service").isEnabledFor(logging.DEBUG)
     assert not logging.getLogger("another").isEnabledFor(logging.INFO)
     assert not logging.getLogger("kafka.cluster").isEnabledFor(logging.ERROR)
     assert logging.getLogger("kafka.net.selector").isEnabledFor(logging.ERROR), "a task of its own that died"

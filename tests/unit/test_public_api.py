@@ -1,0 +1,51 @@
+"""The names of ``flobc`` are documented completely, and the examples in their docstrings work."""
+
+import doctest
+import inspect
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import flobc
+
+ROOT = Path(__file__).resolve().parents[2]
+NAMES = [name for name in flobc.__all__ if name != "__version__"]
+MAIN = ("run", "simulate", "verify", "Task", "TorchTask", "Examples", "Splits", "TrainSettings")
+WITHOUT_ARGUMENTS = ("Vector", "Task", "RunSettings", "FlobcError", "UsageError", "DataError", "VerificationError")
+"""A type, an interface, errors, and the settings whose fields docs/parameters.md lists."""
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_the_examples_work(name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    text = "" if name == "Vector" else inspect.getdoc(getattr(flobc, name))
+    output: list[str] = []
+    example = doctest.DocTestParser().get_doctest(text or "", {}, name, None, 0)
+    result = doctest.DocTestRunner().run(example, out=output.append)
+    assert not result.failed, "".join(output)
+    assert result.attempted or name not in MAIN
+
+
+@pytest.mark.parametrize("name", [name for name in NAMES if name not in WITHOUT_ARGUMENTS])
+def test_every_argument_is_described(name: str) -> None:
+    public = getattr(flobc, name)
+    section = re.search(r"(?ms)^(?:Args|Attributes):\n(.*?)(?:^$|\Z)", inspect.getdoc(public) or "")
+    assert section is not None
+    assert re.findall(r"(?m)^    \**(\w+): ", section[1]) == list(inspect.signature(public).parameters)
+
+
+def test_the_reference_has_every_name() -> None:
+    listed = re.findall(r"(?m)^::: [\w.]+\.(\w+)$", (ROOT / "docs" / "api.md").read_text())
+    assert sorted(listed) == sorted(NAMES)
+
+
+def test_a_task_without_torch_and_verification_do_not_load_it() -> None:
+    code = "import sys; from flobc import Examples, Splits, Task, TrainSettings, verify; print('torch' in sys.modules)"
+    assert subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout == "False\n"
+
+
+def test_invalid_name() -> None:
+    assert not hasattr(flobc, "train")
