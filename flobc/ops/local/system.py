@@ -229,14 +229,14 @@ def _build_environment(root: Path, settings: RunSettings, plan: SystemPlan, role
     if role in LEARNERS:
         count = settings.trainers if role == "trainer" else settings.validators
         environment |= {"KEY": str(node / "key"), "INDEX": str(index), "SHARDS": str(count)}
-        environment |= {"SHARDING": settings.partition, "SEED": str(settings.seed)}
+        environment |= {"PARTITION": settings.partition, "SEED": str(settings.seed)}
         environment |= {"KEEP_UPDATES": str(plan.keeps_updates), "ROUNDS": str(plan.rounds)}
         if settings.data_directory is not None:
             environment["DATA_SETS"] = str(settings.data_directory)
     if role == "validator":
         others = ",".join(address for position, address in enumerate(plan.validators) if position != index)
         environment |= {"LISTEN": plan.validators[index], "VALIDATORS": others, "INITIAL_MODEL": str(root / "initial")}
-        environment["VALIDATOR_SHARDING"] = settings.validator_partition
+        environment["VALIDATOR_PARTITION"] = settings.validator_partition
     if role == "trainer":
         environment["LEDGERS"] = ",".join(plan.ledgers)
         environment["DP_EPSILON"] = str(settings.dp_epsilon)

@@ -9,7 +9,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No block for {{ $value | humanizeDuration }}."
-          description: "Five periods and a minute have gone by without a new certified block: training stands still."
+          description: "Five round timeouts and a minute have gone by without a new certified block: training stands still."
           runbook: docs/runbooks/ChainStalled.md
       - alert: QuorumAtRisk
         expr: >-

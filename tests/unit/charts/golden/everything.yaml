@@ -726,7 +726,7 @@ spec:
         release) flobc:finished:min == 1
       for: 1m
       labels: {severity: critical}
-      annotations: {summary: 'No block for {{ $value | humanizeDuration }}.', description: 'Five periods and a minute have
+      annotations: {summary: 'No block for {{ $value | humanizeDuration }}.', description: 'Five round timeouts and a minute have
           gone by without a new certified block: training stands still.', runbook: docs/runbooks/ChainStalled.md}
     - alert: QuorumAtRisk
       expr: max by (namespace, release) (flobc_validators_heard) <= max by (namespace, release) (flobc_quorum) and max by

@@ -19,7 +19,7 @@ tests:
           - exp_labels: {severity: "critical", namespace: "n", release: "r"}
             exp_annotations:
               summary: "No block for 10m 0s."
-              description: "Five periods and a minute have gone by without a new certified block: training stands still."
+              description: "Five round timeouts and a minute have gone by without a new certified block: training stands still."
               runbook: docs/runbooks/ChainStalled.md
   - name: "ChainStalled: a block every minute"
     interval: 1m
@@ -69,7 +69,7 @@ tests:
           - exp_labels: {severity: "critical", namespace: "n", release: "r"}
             exp_annotations:
               summary: "No block for 40m 0s."
-              description: "Five periods and a minute have gone by without a new certified block: training stands still."
+              description: "Five round timeouts and a minute have gone by without a new certified block: training stands still."
               runbook: docs/runbooks/ChainStalled.md
   - name: "ChainStalled: one service knows of new blocks"
     interval: 1m
@@ -108,7 +108,7 @@ tests:
           - exp_labels: {severity: "critical", namespace: "n", release: "r"}
             exp_annotations:
               summary: "No block for 10m 0s."
-              description: "Five periods and a minute have gone by without a new certified block: training stands still."
+              description: "Five round timeouts and a minute have gone by without a new certified block: training stands still."
               runbook: docs/runbooks/ChainStalled.md
   - name: "ValidatorSilent: one of seven has no pod"
     interval: 1m
