@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import distributed
 import pytest
 
 from flobc.cli.main import main
@@ -18,8 +19,6 @@ from flobc.experiments.trials import Overrides, ResourceUsage, Trial, list_trial
 from tests.e2e.test_experiments import read_trials, write
 from tests.support.dying_task import EXIT_CODE
 from tests.support.experiments import TINY
-
-distributed = pytest.importorskip("distributed")
 
 AXIS = "{name: trust, key: run.trust, values: [none, flobc_plus]}"
 WITHOUT_CHARTS = TINY[: TINY.index("    charts:")]

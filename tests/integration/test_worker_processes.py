@@ -99,7 +99,8 @@ class Model(torch.nn.Sequential):
         super().__init__(torch.nn.Flatten(), torch.nn.LazyLinear(8), torch.nn.BatchNorm1d(8), torch.nn.Linear(8, 10))
 
 def train_model(module, batches, settings):
-    print("in a worker" if os.getpid() != PARENT else "in the parent")
+    # one write, so that the lines of two workers do not mix
+    print("in a worker\\n" if os.getpid() != PARENT else "in the parent\\n", end="")
     for inputs, labels in batches:
         module.zero_grad()
         torch.nn.functional.cross_entropy(module(inputs), labels).backward()
