@@ -20,8 +20,14 @@ from flobc.learning.model_digest import compute_model_digest
 from flobc.learning.model_spec import build_layout
 from flobc.learning.task import Vector
 from flobc.node.payload_encryption import PayloadReader
-from flobc.numerics import aggregation_rules
-from flobc.numerics.aggregation_rules import RuleResult, RuleSpec, Shares, apply_rule, are_shares_possible
+from flobc.numerics.aggregation_rules import (
+    RuleResult,
+    RuleSpec,
+    Shares,
+    TreatmentName,
+    apply_rule,
+    are_shares_possible,
+)
 from flobc.numerics.codecs.chunking import EncodedSource, decode_update
 from flobc.numerics.replay_detection import take_sketch
 from flobc.numerics.server_optimizers import MOMENTS, Moments, OptimizerSpec, apply_optimizer
@@ -125,7 +131,7 @@ def find_result_defect(params: ChainParams, parent: Header, block: Block) -> tup
     steps = parent.optimizer.steps + 1 if moments else 0
     if (result.optimizer.steps, len(result.optimizer.moments)) != (steps, moments):
         return "AGG-44", f"the server optimiser must have {moments} moments and {steps} steps after this block"
-    treatments = tuple(cast(aggregation_rules.Treatment, item.name.lower()) for item in result.treatments)
+    treatments = tuple(cast(TreatmentName, item.name.lower()) for item in result.treatments)
     is_possible = are_shares_possible(
         build_rule(params.aggregation, len(inputs)),
         Shares(result.rule, result.shares, treatments),
@@ -192,37 +198,44 @@ class UpdateEngine:
 
         **Shapes**: parent (D,). **Raises** LocalProtocolError if the payload of an update is faulty.
         """
-        return self.aggregate_with_mean(inputs, parent, moments, read, restart=restart, wanted=False)[0]
+        result = self._apply_own_rule(inputs, parent, read)
+        return self._optimize(result, parent, moments, restart=restart)
 
     def aggregate_with_mean(
-        self,
-        inputs: Sequence[WeightedUpdate],
-        parent: Vector,
-        moments: Moments,
-        read: ReadUpdate,
-        *,
-        restart: bool,
-        wanted: bool,
+        self, inputs: Sequence[WeightedUpdate], parent: Vector, moments: Moments, read: ReadUpdate, *, restart: bool
     ) -> tuple[Aggregated, Vector]:
         """Return the result of ``aggregate``, and ``parent`` plus the weighted mean of the updates (JOINT-3).
 
-        The second is the result's model itself if the two are equal, or if the mean is not ``wanted``.
+        The second is the result's model itself if the two are equal.
         """
         params = self.genesis.params
+        result = self._apply_own_rule(inputs, parent, read)
+        if result is None:
+            mean = parent
+        elif params.aggregation.rule != "weighted_mean":
+            mean = self._apply_rule(RuleSpec("weighted_mean"), inputs, parent, read).model
+        elif restart or params.optimizer.name == "none":
+            mean = result.model
+        else:
+            mean = result.model.copy()  # the optimiser overwrites its input
+        return self._optimize(result, parent, moments, restart=restart), mean
+
+    def _apply_own_rule(self, inputs: Sequence[WeightedUpdate], parent: Vector, read: ReadUpdate) -> RuleResult | None:
+        """Return the result of the chain's aggregation rule, or None if there is no update."""
+        if not inputs:
+            return None
+        return self._apply_rule(build_rule(self.genesis.params.aggregation, len(inputs)), inputs, parent, read)
+
+    def _optimize(self, result: RuleResult | None, parent: Vector, moments: Moments, *, restart: bool) -> Aggregated:
+        """Take the server optimiser's step. It overwrites the model in ``result``."""
         if restart:
             moments = Moments()
-        if not inputs:
-            return Aggregated(parent, moments, Shares("", (), ())), parent
-        result = self._apply_rule(build_rule(params.aggregation, len(inputs)), inputs, parent, read)
-        mean = result.model
-        optimizes = not restart and params.optimizer.name != "none"
-        if wanted and params.aggregation.rule != "weighted_mean":
-            mean = self._apply_rule(RuleSpec("weighted_mean"), inputs, parent, read).model
-        elif wanted and optimizes:
-            mean = mean.copy()  # the optimiser overwrites its input
+        if result is None:
+            return Aggregated(parent, moments, Shares("", (), ()))
         if not restart:
-            moments = apply_optimizer(build_optimizer(params.optimizer), parent, result.model, moments, self.layout)
-        return Aggregated(result.model, moments, result.shares), mean
+            optimizer = build_optimizer(self.genesis.params.optimizer)
+            moments = apply_optimizer(optimizer, parent, result.model, moments, self.layout)
+        return Aggregated(result.model, moments, result.shares)
 
     def _apply_rule(
         self, rule: RuleSpec, inputs: Sequence[WeightedUpdate], parent: Vector, read: ReadUpdate

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 
 import numpy as np
 
@@ -50,26 +51,26 @@ def assess(
     model_loss = encode_loss(evaluate(built.result.model, built.aggregated.model).loss)
     probed = list_probed(current.probes)
 
-    def build(task: tuple[int, Vector, float] | None) -> Vector:
-        if task is None:
-            return built.mean
-        index, start, weight = task
+    def build_probe(index: int, start: Vector, weight: float) -> Vector:
         item = body.decisions[index]
         factor = weight * item.discount * item.clip / FACTOR_ONE**2
         return engine.build_probe(built, start, item.update, body.headers[index], factor)
 
-    tasks: list[tuple[int, Vector, float] | None] = [
-        *((index, built.mean, current.probes[index] / WEIGHT_ONE) for index in probed),
-        *((index, parent, 1.0) for index in duty.solo),
-        *([] if built.mean is built.aggregated.model else [None]),
+    # Each model is built only when its batch is evaluated.
+    builders: list[Callable[[], Vector]] = [
+        *(partial(build_probe, index, built.mean, current.probes[index] / WEIGHT_ONE) for index in probed),
+        *(partial(build_probe, index, parent, 1.0) for index in duty.solo),
     ]
+    is_mean_the_model = built.mean is built.aggregated.model
+    if not is_mean_the_model:
+        builders.append(lambda: built.mean)
     size = max(1, min(BATCH_BYTES // parent.nbytes, MAX_AT_ONCE))
     losses = [
         encode_loss(evaluation.loss)
-        for start in range(0, len(tasks), size)
-        for evaluation in judge_many(engine.task, [build(task) for task in tasks[start : start + size]], shard)
+        for start in range(0, len(builders), size)
+        for evaluation in judge_many(engine.task, [build() for build in builders[start : start + size]], shard)
     ]
-    mean_loss = model_loss if built.mean is built.aggregated.model else losses.pop()
+    mean_loss = model_loss if is_mean_the_model else losses.pop()
     marks = () if duty.scoring.number else engine.get_marks(built, lambda: _find_marks(engine, duty, probed))
     return Losses(parent_loss, mean_loss, model_loss, tuple(losses[: len(probed)]), tuple(losses[len(probed) :]), marks)
 

@@ -216,10 +216,6 @@ class LearningEngine:
         base = self.get_model(model)
         return base, train_updates(self.task, self.coding, base, trainings)
 
-    def evaluate(self, model: bytes, examples: Examples) -> tuple[int, int]:
-        """Return the (loss, accuracy) that a validator measures for a certified model, in 1e-6 units."""
-        return self.evaluate_vectors([self.get_model(model)], examples)[0]
-
     def evaluate_vectors(self, vectors: Sequence[Vector], examples: Examples) -> list[tuple[int, int]]:
         """Return (loss, accuracy) of each model on ``examples``, in 1e-6 units. **Shapes**: each vector is (D,)."""
         return [to_micros(evaluation) for evaluation in judge_many(self.task, vectors, examples)]
@@ -339,14 +335,15 @@ class LearningEngine:
             self._built.drop(lambda _: True)  # first, so that the models of two passes are not in memory together
             self._probes.drop(lambda _: True)
             with spread():
-                aggregated, mean = self._updates.aggregate_with_mean(
-                    inputs,
-                    self.get_model(parent.model),
-                    self._load_moments(parent, restart=restart),
-                    self._read_update,
-                    restart=restart,
-                    wanted=self.genesis.params.scoring.mode == "joint",
-                )
+                model = self.get_model(parent.model)
+                moments = self._load_moments(parent, restart=restart)
+                if self.genesis.params.scoring.mode == "joint":
+                    aggregated, mean = self._updates.aggregate_with_mean(
+                        inputs, model, moments, self._read_update, restart=restart
+                    )
+                else:
+                    aggregated = self._updates.aggregate(inputs, model, moments, self._read_update, restart=restart)
+                    mean = aggregated.model  # only joint scoring evaluates the mean
                 return BuiltRound(key, aggregated, self._updates.compute_result(aggregated), mean)
 
         return self._built.get(key, compute)

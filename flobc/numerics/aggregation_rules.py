@@ -40,7 +40,8 @@ CLIPPED_MEAN = "norm_clipped_weighted_mean"
 """The value of ``Shares.rule_used`` if there are fewer updates than the rule needs."""
 _FAR = 1 << 10
 
-Treatment = Literal["unused", "used", "shortened", "reweighted", "per_coordinate", "left_out", "too_long"]
+TreatmentName = Literal["unused", "used", "shortened", "reweighted", "per_coordinate", "left_out", "too_long"]
+"""The members of ``flobc.protocol.messages.Treatment`` by name, because ``numerics`` does not import ``protocol``."""
 
 
 @dataclass(frozen=True)
@@ -65,7 +66,7 @@ class Shares:
 
     rule_used: str
     values: tuple[int, ...]
-    treatments: tuple[Treatment, ...]
+    treatments: tuple[TreatmentName, ...]
 
 
 @dataclass(frozen=True)
@@ -101,7 +102,7 @@ class _Mixture:
     name: str
     weights: Sequence[int]
     discounts: Sequence[int]
-    treatments: Sequence[Treatment]
+    treatments: Sequence[TreatmentName]
 
     def get_shares(self) -> Shares:
         pairs = zip(self.weights, self.discounts, strict=True)
@@ -192,7 +193,7 @@ def _mix_by_norms(
     name = CLIPPED_MEAN if _count_positive(near) < minimum_updates(rule) else rule.name
     clipped = _clip(near, factors, norms) if name in (CLIPPED_MEAN, "norm_clip") else factors
 
-    def get_treatment(at: int) -> Treatment:
+    def get_treatment(at: int) -> TreatmentName:
         if not near[at]:
             return "too_long" if weights[at] else "unused"
         if name in _BY_COORDINATE:

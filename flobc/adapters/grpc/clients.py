@@ -7,7 +7,8 @@ decoded. A block that passes this check needs about six times its encoded size i
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Any
 
 import grpc
@@ -121,7 +122,17 @@ def _require_passes(walk: _Walk, decisions: int) -> None:
                 skip_list(item_bytes)
 
 
-DEFAULT_PATIENCE = Timeouts()
+DEFAULT_TIMEOUTS = Timeouts()
+
+
+def _download_model(servers: Connections[Any], digest: bytes, request: Callable[[Any, int], Any]) -> Vector | None:
+    """Return a checked model, or None. ``request`` opens a server's stream of the model from a given piece on."""
+    if len(digest) != DIGEST_BYTES:
+        return None
+    download = ModelDownload(digest)
+    return servers.ask(
+        f"model {digest.hex()[:12]}", lambda stub: download.run(partial(request, stub)), lambda: download.progress
+    )
 
 
 class LedgerClient:
@@ -133,7 +144,7 @@ class LedgerClient:
     """
 
     def __init__(
-        self, addresses: Sequence[str], tls: TlsSettings | None = None, timeouts: Timeouts = DEFAULT_PATIENCE
+        self, addresses: Sequence[str], tls: TlsSettings | None = None, timeouts: Timeouts = DEFAULT_TIMEOUTS
     ) -> None:
         self._servers: Connections[LedgerStub] = Connections(addresses, LedgerStub, tls, timeouts)
         self._call_s = timeouts.call_s
@@ -224,18 +235,11 @@ class LedgerClient:
 
     def get_model(self, digest: bytes) -> Vector | None:
         """Return the model with this digest, already checked, or None. **Shapes**: (D,)."""
-        if len(digest) != DIGEST_BYTES:
-            return None
-        download = ModelDownload(digest)
 
-        def attempt(stub: LedgerStub) -> Vector:
-            return download.run(
-                lambda first: stub.GetModel(
-                    ledger_pb2.GetModelRequest(digest=digest, first_piece=first), timeout=self._stream_s
-                )
-            )
+        def request(stub: LedgerStub, first: int) -> Any:
+            return stub.GetModel(ledger_pb2.GetModelRequest(digest=digest, first_piece=first), timeout=self._stream_s)
 
-        return self._servers.ask(f"model {digest.hex()[:12]}", attempt, lambda: download.progress)
+        return _download_model(self._servers, digest, request)
 
     def get_proof(self, height: int, update: bytes) -> UpdateProof | None:
         """Return a block's decision on an update, with its proof. Return None if the block does not decide the update.
@@ -291,25 +295,20 @@ class BlobClient:
     """
 
     def __init__(
-        self, addresses: Sequence[str], tls: TlsSettings | None = None, timeouts: Timeouts = DEFAULT_PATIENCE
+        self, addresses: Sequence[str], tls: TlsSettings | None = None, timeouts: Timeouts = DEFAULT_TIMEOUTS
     ) -> None:
         self._servers: Connections[BlobsStub] = Connections(addresses, BlobsStub, tls, timeouts)
         self._stream_s = timeouts.stream_s
 
     def get_model(self, digest: bytes) -> Vector | None:
         """Return the model with this digest, already checked, or None. **Shapes**: (D,)."""
-        if len(digest) != DIGEST_BYTES:
-            return None
-        download = ModelDownload(digest)
 
-        def attempt(stub: BlobsStub) -> Vector:
-            return download.run(
-                lambda first: stub.GetModel(
-                    blobs_pb2.BlobsGetModelRequest(digest=digest, first_piece=first), timeout=self._stream_s
-                )
+        def request(stub: BlobsStub, first: int) -> Any:
+            return stub.GetModel(
+                blobs_pb2.BlobsGetModelRequest(digest=digest, first_piece=first), timeout=self._stream_s
             )
 
-        return self._servers.ask(f"model {digest.hex()[:12]}", attempt, lambda: download.progress)
+        return _download_model(self._servers, digest, request)
 
     def get_payload(self, update: bytes) -> Payload | None:
         """Return the payload of an update, with signature and Merkle root already checked, or None."""

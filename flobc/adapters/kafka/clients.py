@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from kafka import errors  # type: ignore[import-untyped]
 from kafka.net.compat import KafkaNetClient  # type: ignore[import-untyped]
 
-from flobc.adapters.kafka.patches import LOGIN_REFUSED, prepare_library, raise_refusals
+from flobc.adapters.kafka.patches import LOGIN_REFUSED, prepare_library, raise_refusals, stop_network_thread
 from flobc.errors import DataError, FlobcError, TransientError, UsageError
 from flobc.ports.tls_diagnosis import ask_for_refusal
 
@@ -169,7 +169,7 @@ def _open_client(kind: Callable[..., Client], settings: KafkaSettings, options: 
             for client in opened:
                 with contextlib.suppress(Exception):
                     client.close()
-                    client._manager._net.stop(1000)
+                    stop_network_thread(client)
             raise
 
 

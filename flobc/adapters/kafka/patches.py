@@ -8,11 +8,15 @@
   every header, and a record may have half a million. It also fails permanently if a header's name is not text.
 - **A refused login raises an error.** The library would try again until its timeout, and never name the cause.
 
-The fixes replace private parts of the library. If another version lacks such a part, its fix is skipped with a warning.
+The library also has no public way to read a topic's id, or to stop the threads of a failed client.
+
+Only this module uses private parts of the library. If another version lacks such a part, the fix that needs it is
+skipped with a warning.
 """
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import logging
 import pkgutil
@@ -213,5 +217,37 @@ def _build_locked(compile_codec: Callable[..., Any]) -> Callable[..., Any]:
 
 def get_topic_id(consumer: Any, topic: str) -> bytes:
     """Return the topic's id, or empty bytes if it is unknown. A topic that is created again has a new id."""
-    identifier = consumer._cluster.topic_id(topic)
+    find_id = getattr(getattr(consumer, "_cluster", None), "topic_id", None)
+    if find_id is None:
+        _warn_of_skipped_fix("topics that were deleted and created again")
+        return b""
+    identifier = find_id(topic)
     return b"" if identifier is None else bytes(identifier.bytes)
+
+
+def close_producer_at_once(producer: Any, timeout_s: float) -> None:
+    """Stop a producer and its thread without waiting for its records.
+
+    The producer's own ``close`` would wait for them. If they are not acknowledged, it would raise an error and leave
+    its thread running.
+    """
+    sender: Any = getattr(producer, "_sender", None)
+    if hasattr(sender, "force_close") and hasattr(sender, "join"):
+        sender.force_close()
+        sender.join(timeout_s)
+    else:
+        _warn_of_skipped_fix("the threads of closed producers")
+    with contextlib.suppress(errors.KafkaError):
+        producer.close(0)
+
+
+_STOP_MS = 1000
+
+
+def stop_network_thread(client: Any) -> None:
+    """Stop the thread of a client whose consumer or producer could not be created. Its ``close`` leaves it running."""
+    network: Any = getattr(getattr(client, "_manager", None), "_net", None)
+    if hasattr(network, "stop"):
+        network.stop(_STOP_MS)
+    else:
+        _warn_of_skipped_fix("the threads of failed connections")

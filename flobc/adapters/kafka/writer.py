@@ -20,6 +20,7 @@ from flobc.adapters.kafka.clients import (
     open_client,
     to_ms,
 )
+from flobc.adapters.kafka.patches import close_producer_at_once
 from flobc.errors import FlobcError, TransientError
 
 _BATCH_BYTES = 900_000
@@ -194,7 +195,7 @@ class RecordWriter:
     def _give_up(self) -> None:
         """Close the producer and fail its waiting records. The caller must hold ``_sending``."""
         if self._producer is not None:
-            _close_at_once(self._producer, self._settings.request_timeout_s)
+            close_producer_at_once(self._producer, self._settings.request_timeout_s)
             self._producer = None
         with self._changed:
             failure = self._failure
@@ -218,15 +219,3 @@ def _finish(future: Future[None], failure: FlobcError | None) -> None:
         future.set_result(None)
     else:
         future.set_exception(failure)
-
-
-def _close_at_once(producer: KafkaProducer, timeout_s: float) -> None:
-    """Stop a producer and its thread without waiting for its records.
-
-    The producer's own ``close`` would wait for them. If they are not acknowledged, it would raise an error and leave
-    its thread running.
-    """
-    producer._sender.force_close()
-    producer._sender.join(timeout_s)
-    with contextlib.suppress(KafkaError):
-        producer.close(0)

@@ -30,7 +30,8 @@ import numpy as np
 import numpy.typing as npt
 import torch
 from torch import Tensor, nn
-from torch.utils._python_dispatch import TorchDispatchMode
+from torch.autograd.graph import Node
+from torch.overrides import TorchFunctionMode
 
 from flobc.errors import UsageError
 from flobc.learning.privacy.secret_seed import SecretSeed
@@ -203,29 +204,52 @@ def own_randomness(seed: int) -> AbstractContextManager[None]:
     return RandomStream(seed).drawing()
 
 
-class RecomputationDetector(TorchDispatchMode):  # type: ignore[no-untyped-call]
+class RecomputationDetector(TorchFunctionMode):
     """Detects whether a backward pass computes parts of the module again (activation checkpointing).
 
-    Only such a part makes torch record a graph during a backward pass.
+    Only such a part calls torch while it records a graph during a backward pass.
     """
 
     def __init__(self) -> None:
-        super().__init__()  # type: ignore[no-untyped-call]
+        super().__init__()
         self.reran = False
 
-    def __torch_dispatch__(
+    def backward(self, loss: Tensor) -> None:
+        """Compute the gradients of ``loss``, and set ``reran``."""
+        # torch switches a mode off inside each function that it intercepts, so a mode around ``backward`` would see
+        # nothing of the pass. Instead, each node of the graph enters the mode before it runs and leaves it afterwards.
+        for node in _list_nodes(loss):
+            node.register_prehook(self._before_node)
+            node.register_hook(self._after_node)
+        loss.backward()  # type: ignore[no-untyped-call]
+
+    def _before_node(self, *_gradients: object) -> None:
+        self.__enter__()  # type: ignore[no-untyped-call]
+
+    def _after_node(self, *_gradients: object) -> None:
+        self.__exit__(None, None, None)  # type: ignore[no-untyped-call]
+
+    def __torch_function__(
         self, func: Any, types: Iterable[type], args: tuple[Any, ...] = (), kwargs: dict[str, Any] | None = None
     ) -> Any:
         """Run ``func``, and note whether torch records a graph."""
-        # ``Tensor.backward`` itself calls ``ones_like`` first, for the gradient of the loss. If the caller gave it this
-        # gradient, torch would import sympy, which takes longer than a small training.
-        self.reran = self.reran or (torch.is_grad_enabled() and func is not torch.ops.aten.ones_like.default)
+        self.reran = self.reran or torch.is_grad_enabled()
         return func(*args, **(kwargs or {}))
 
-    @classmethod
-    def _should_skip_dynamo(cls) -> bool:
-        # Otherwise entering the mode imports torch's compiler, which takes seconds and is not used here.
-        return False
+
+def _list_nodes(loss: Tensor) -> set[Node]:
+    """Return the nodes of the graph that computes the gradients of ``loss``, without its leaves.
+
+    A leaf only stores a parameter's gradient. It can outlive the graph, and a hook would stay on it.
+    """
+    nodes: set[Node] = set()
+    waiting = [loss.grad_fn]
+    while waiting:
+        node = waiting.pop()
+        if node is not None and node not in nodes and node.next_functions:
+            nodes.add(node)
+            waiting += [child for child, _ in node.next_functions]
+    return nodes
 
 
 class GeneratorSlot:

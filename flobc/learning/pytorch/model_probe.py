@@ -114,8 +114,7 @@ def _runs_again(loss: Tensor) -> bool:
     if not loss.requires_grad:
         return False
     watch = RecomputationDetector()
-    with watch:
-        loss.backward()  # type: ignore[no-untyped-call]
+    watch.backward(loss)
     return watch.reran
 
 

@@ -11,13 +11,20 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from kafka.errors import KafkaTimeoutError
 from kafka.net.transport import KafkaSSLTransport
 from kafka.protocol.metadata import MetadataResponse
 from kafka.protocol.schemas.fields.struct import StructField
 from kafka.record.default_records import DefaultRecordBatch
 
 from flobc.adapters.kafka import KafkaSettings
-from flobc.adapters.kafka.patches import prepare_library, raise_refusals
+from flobc.adapters.kafka.patches import (
+    close_producer_at_once,
+    get_topic_id,
+    prepare_library,
+    raise_refusals,
+    stop_network_thread,
+)
 from tests.support.certificates import build_authority, build_tls
 
 VERSIONS = range(1, 5)
@@ -62,6 +69,22 @@ def test_a_fix_without_its_target_is_skipped(caplog: pytest.LogCaptureFixture, m
     prepare_library("3.9.1")
     raise_refusals(object())
     assert not hasattr(DefaultRecordBatch, "_read_msg")
+    assert sum("is skipped" in message for message in caplog.messages) == 3
+
+
+def test_clients_without_the_private_parts_still_work(caplog: pytest.LogCaptureFixture) -> None:
+    class Producer:
+        is_closed = False
+
+        def close(self, timeout_s: float) -> None:
+            self.is_closed = True
+            raise KafkaTimeoutError
+
+    producer = Producer()
+    close_producer_at_once(producer, 1.0)
+    stop_network_thread(object())
+    assert get_topic_id(object(), "log") == b""
+    assert producer.is_closed
     assert sum("is skipped" in message for message in caplog.messages) == 3
 
 
