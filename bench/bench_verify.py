@@ -22,7 +22,7 @@ from bench.figures import Report, format_stages, name_stages
 from bench.stopwatch import Stopwatch, TimedFunctions
 from flobc.adapters.filesystem.stores import get_block_name
 from flobc.chain import model_replay
-from flobc.chain.readers.directory import DirectoryReader, open_archive
+from flobc.chain.readers.directory import DirectoryReader, open_chain
 from flobc.chain.verification import verify_chain
 from flobc.memory import keep_freed_memory, sparing_collector
 from flobc.node.aggregation import UpdateEngine
@@ -107,8 +107,8 @@ def measure_stages(chain: Path) -> Report:
     start_s = time.process_time()
     watch = Stopwatch(STAGES)
     keep_freed_memory()
-    with sparing_collector(), closing(open_archive(chain)) as archive:
-        verify_chain(archive, full=True)
+    with sparing_collector(), closing(open_chain(chain)) as reader:
+        verify_chain(reader, full=True)
     cpu_s = time.process_time()
     return {"staged_cpu_s": cpu_s, **name_stages("staged_cpu_s", {"start and import": start_s, **watch.add_up()})}
 

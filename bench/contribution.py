@@ -58,15 +58,15 @@ def compute_shapley(values: list[float], players: int) -> list[float]:
 
 def list_rounds(result: RunResult) -> Iterator[tuple[Block, Vector, list[Vector]]]:
     """Yield each scored block, its parent's model, and its scored updates after discount and clipping."""
-    archive = result.open_archive()
-    engine = UpdateEngine(archive.genesis, PayloadReader(archive.genesis, archive.keys, archive.secrets))
-    replay = ModelReplay(archive)
+    reader = result.open_chain()
+    engine = UpdateEngine(reader.genesis, PayloadReader(reader.genesis, reader.keys, reader.secrets))
+    replay = ModelReplay(reader)
     parent = np.array(result.federation.initial_model)
     for block in result.blocks:
         updates = []
         for index in list_probed(block.body.passes[0].probes) if block.body.passes else ():
             item = block.body.decisions[index]
-            chunks = engine.read(archive.payload(item.update))
+            chunks = engine.read(reader.payload(item.update))
             updates.append(engine.add(np.zeros_like(parent), chunks, item.discount * item.clip / FACTOR_ONE**2))
         if updates:
             yield block, parent, updates

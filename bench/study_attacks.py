@@ -150,7 +150,7 @@ def measure_cell(cell: AttackCell, data: Path | None) -> Record:
         run.run(settings.rounds)
     finally:
         run.close()
-    curve = [test.accuracy for _, test in sorted(run.census.tests.items())]
+    curve = [test.accuracy for _, test in sorted(run.collector.tests.items())]
     return {
         "accuracy": statistics.fmean(curve[-LAST:]),
         "curve": [round(accuracy, 6) for accuracy in curve],

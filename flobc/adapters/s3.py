@@ -1,4 +1,4 @@
-"""A place for files in a bucket of Amazon S3 or of any store with the same interface.
+"""An object store in a bucket of Amazon S3 or of any store with the same interface.
 
 Endpoint, region and credentials come from the environment, as for every AWS tool: ``AWS_ENDPOINT_URL``, ``AWS_REGION``,
 ``AWS_ACCESS_KEY_ID``, ``AWS_SECRET_ACCESS_KEY``, ``AWS_CA_BUNDLE``, a profile, or the role of a pod.

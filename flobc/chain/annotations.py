@@ -27,7 +27,7 @@ class Annotations:
     rounds: int | None = None
 
 
-NO_NOTES = Annotations()
+NO_ANNOTATIONS = Annotations()
 
 
 def find_last_height(path: Path) -> int | None:
@@ -39,8 +39,8 @@ def find_last_height(path: Path) -> int | None:
     return load_settings(path, load_genesis(path).params).rounds
 
 
-def find_notes(path: Path) -> Annotations:
-    """Return what is known about the chain in a directory. An export has no notes. **Raises** DataError."""
+def find_annotations(path: Path) -> Annotations:
+    """Return what is known about the chain in a directory. An export has no annotations. **Raises** DataError."""
     if not path.is_dir() or not is_run_directory(path):
         return Annotations()
     if is_system_directory(path):

@@ -1,4 +1,4 @@
-"""Archive a chain: append its new blocks to a place as parts, before its ledgers delete them.
+"""Archive a chain: append its new blocks to an object store as parts, before its ledgers delete them.
 
 **Theory of operation.** An archive is a folder or bucket with parts. Each part is an export that can be verified alone.
 Its name has the heights of its first and last block, and it begins with the last block of the part before::
@@ -44,7 +44,7 @@ Progress = Callable[[int, int], None]
 
 
 def open_object_store(address: str) -> ObjectStore:
-    """Return the place at ``s3://BUCKET/PREFIX`` or in a folder. **Raises** UsageError."""
+    """Return the object store at ``s3://BUCKET/PREFIX`` or in a folder. **Raises** UsageError."""
     if not address.startswith(BUCKET):
         return FolderStore(Path(address).expanduser())
     try:
@@ -68,7 +68,7 @@ def get_part_name(first: int, height: int) -> str:
 
 
 def list_parts(store: ObjectStore) -> list[Segment]:
-    """Return the parts of the archive in a place, in the order of their names. Other files are ignored.
+    """Return the parts of the archive in an object store, in the order of their names. Other files are ignored.
 
     **Raises** TransientError, UsageError.
     """
@@ -112,7 +112,7 @@ def archive_chain(
     - VerificationError if the source has other blocks than the archive.
     - DataError if the source is damaged or lacks a part of the log; TransientError if a server is unreachable.
     """
-    newest = max(list_parts(store), key=lambda piece: piece.height, default=None)
+    newest = max(list_parts(store), key=lambda segment: segment.height, default=None)
     with ExitStack() as stack:
         before = None if newest is None else stack.enter_context(closing(newest.open()))
         if before is not None:

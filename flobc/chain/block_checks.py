@@ -14,15 +14,15 @@ from flobc.protocol.roles.light_client import LightClient
 RETRY_S = 0.5
 
 
-def read_certified_block(archive: ChainReader, height: int) -> Block:
+def read_certified_block(reader: ChainReader, height: int) -> Block:
     """Return a block after checking its certificate and its body (CHAIN-6, CHAIN-8).
 
     **Raises** VerificationError, and DataError if the block is missing.
     """
-    block = archive.block(height)
+    block = reader.block(height)
     if block is None:
-        raise DataError(f"The block of height {height} is not stored in {archive.name}; rebuild it from the log.")
-    return require_certified(archive.genesis, block, height)
+        raise DataError(f"The block of height {height} is not stored in {reader.name}; rebuild it from the log.")
+    return require_certified(reader.genesis, block, height)
 
 
 def require_certified(genesis: Genesis, block: Block, height: int) -> Block:

@@ -263,25 +263,25 @@ def _trim(values: Floats, faulty: int) -> tuple[float, float | None]:
 
 
 def read_statement(
-    archive: ChainReader, first: int = 1, last: int | None = None, progress: Callable[[int, int], None] | None = None
+    reader: ChainReader, first: int = 1, last: int | None = None, progress: Callable[[int, int], None] | None = None
 ) -> Statement:
     """Return the statement for the blocks ``first`` to ``last`` (default: the newest), and verify each of them.
 
     **Raises** UsageError if the chain has no joint scoring, VerificationError if a block is not certified or its body
     was changed, and DataError if a block is damaged. Blocks that are not stored are named in the statement.
     """
-    obstacle = find_obstacle(archive.genesis)
+    obstacle = find_obstacle(reader.genesis)
     if obstacle is not None:
         raise UsageError(obstacle)
-    last = archive.height if last is None else last
-    tally = ContributionTotals(archive.genesis)
-    missing = list(range(first, min(archive.first, last + 1)))
-    for height in range(max(first, archive.first), last + 1):
-        block = archive.block(height)
+    last = reader.height if last is None else last
+    tally = ContributionTotals(reader.genesis)
+    missing = list(range(first, min(reader.first, last + 1)))
+    for height in range(max(first, reader.first), last + 1):
+        block = reader.block(height)
         if block is None or (block.header.num_decisions and block.body == EMPTY_BODY):
             missing.append(height)
         else:
-            tally.add(estimate_block(archive.genesis, require_certified(archive.genesis, block, height)))
+            tally.add(estimate_block(reader.genesis, require_certified(reader.genesis, block, height)))
         if progress is not None:
             progress(height - first + 1, last - first + 1)
     return tally.build_statement(first, last, missing)
@@ -336,15 +336,15 @@ def list_cells(item: Contribution, name: str) -> tuple[str, ...]:
     return str(item.rank), name, f"{item.value:.4g}", error, *map(str, counts)
 
 
-def build_card_section(archive: ChainReader, height: int) -> str:
+def build_card_section(reader: ChainReader, height: int) -> str:
     """Return the section of a model card, in Markdown, about the blocks up to ``height``.
 
     **Raises** like ``read_statement``, but not for a chain without joint scoring.
     """
-    obstacle = find_obstacle(archive.genesis)
+    obstacle = find_obstacle(reader.genesis)
     if obstacle is not None:
         return f"## Contributions\n\n{obstacle}\n"
-    statement = read_statement(archive, last=height)
+    statement = read_statement(reader, last=height)
     lines = ["## Contributions", "", describe_range(statement)]
     if statement.contributions:
         rows = [list_cells(item, f"`{item.trainer.hex()}`") for item in statement.contributions]

@@ -181,9 +181,9 @@ class ExportReader(ChainReader):
         if LOG not in self._names:
             return
         with self._damage_named(LOG), self._zip.open(LOG) as file:
-            reader = LogReader(file, self._zip.getinfo(LOG).file_size, self._label(LOG))
-            yield from reader
-            self.torn_bytes = reader.torn_bytes
+            log = LogReader(file, self._zip.getinfo(LOG).file_size, self._label(LOG))
+            yield from log
+            self.torn_bytes = log.torn_bytes
 
     def block(self, height: int) -> Block | None:
         """Return the stored block at this height, or None."""
@@ -257,7 +257,7 @@ Progress = Callable[[int, int], None]
 
 
 def export_chain(
-    archive: ChainReader,
+    reader: ChainReader,
     out: Path,
     *,
     payloads: bool = True,
@@ -272,7 +272,7 @@ def export_chain(
     ``progress`` is called with (entries written, total number of entries).
 
     **Raises** UsageError if ``out`` cannot be written, or if it exists and ``force`` is not set. **Raises**
-    NotFoundError if the secrets are wanted but none is known. **Raises** DataError if the archive is damaged.
+    NotFoundError if the secrets are wanted but none is known. **Raises** DataError if the source is damaged.
 
     After an error, ``out`` is unchanged.
     """
@@ -280,45 +280,45 @@ def export_chain(
     with writing(out), replace_atomically(out) as file:
         if readable:
             os.fchmod(file.fileno(), 0o600)
-        write_export(archive, file, payloads=payloads, readable=readable, progress=progress)
+        write_export(reader, file, payloads=payloads, readable=readable, progress=progress)
 
 
 def write_export(
-    archive: ChainReader,
+    reader: ChainReader,
     file: IO[bytes],
     *,
     payloads: bool = True,
     readable: bool = False,
     progress: Progress | None = None,
 ) -> None:
-    """Write an export to an open file; see ``export_chain``. **Raises** DataError if the archive is damaged."""
+    """Write an export to an open file; see ``export_chain``. **Raises** DataError if the source is damaged."""
     updates: dict[bytes, None] = {}  # in the order of the blocks, in which verification reads them
-    models = {archive.genesis.initial_model}
-    if archive.checkpoint is not None:
-        models.update(archive.checkpoint.block.header.vectors)
+    models = {reader.genesis.initial_model}
+    if reader.checkpoint is not None:
+        models.update(reader.checkpoint.block.header.vectors)
     head = None
-    for block in read_blocks(archive):
+    for block in read_blocks(reader):
         if payloads:
             updates.update(dict.fromkeys(decision.update for decision in block.body.decisions))
         head = block
     if head is not None:
         models.update(head.header.vectors)
-    is_encrypted = archive.genesis.params.payloads == "encrypted"
-    reader = PayloadReader(archive.genesis, archive.keys, archive.secrets) if readable and is_encrypted else None
-    total = archive.height - archive.first + len(models) + len(updates) + 5
+    is_encrypted = reader.genesis.params.payloads == "encrypted"
+    payload_reader = PayloadReader(reader.genesis, reader.keys, reader.secrets) if readable and is_encrypted else None
+    total = reader.height - reader.first + len(models) + len(updates) + 5
     with zipfile.ZipFile(file, "w") as target:
-        for done, (name, pieces) in enumerate(_read_entries(archive, updates, models, head, reader), 1):
+        for done, (name, pieces) in enumerate(_read_entries(reader, updates, models, head, payload_reader), 1):
             _write_entry(target, name, pieces)
             if progress is not None:
                 progress(done, total)
 
 
-def read_blocks(archive: ChainReader) -> Iterator[Block]:
+def read_blocks(reader: ChainReader) -> Iterator[Block]:
     """Yield the stored blocks. **Raises** DataError if a block is damaged or missing."""
-    for height in range(archive.first, archive.height + 1):
-        block = archive.block(height)
+    for height in range(reader.first, reader.height + 1):
+        block = reader.block(height)
         if block is None:
-            raise DataError(f"The block of height {height} is missing in {archive.name}; rebuild it from the log.")
+            raise DataError(f"The block of height {height} is missing in {reader.name}; rebuild it from the log.")
         yield block
 
 
@@ -326,53 +326,53 @@ Pieces = Iterable[bytes | memoryview]
 
 
 def _read_entries(
-    archive: ChainReader,
+    reader: ChainReader,
     updates: Iterable[bytes],
     models: set[bytes],
     head: Block | None,
-    reader: PayloadReader | None,
+    payload_reader: PayloadReader | None,
 ) -> Iterator[tuple[str, Pieces | None]]:
-    """Yield the name and content of every entry. The content is None if the archive lacks it."""
-    for block in read_blocks(archive):
+    """Yield the name and content of every entry. The content is None if the source lacks it."""
+    for block in read_blocks(reader):
         yield get_block_entry(block.height), [encode(block)]
-    if archive.checkpoint is not None:
-        yield CHECKPOINT, [encode(archive.checkpoint)]
-    yield GENESIS, [encode(archive.genesis)]
-    yield LOG, map(frame_record, archive.records())
-    if archive.end is not None:
-        yield END, [encode(archive.end)]
+    if reader.checkpoint is not None:
+        yield CHECKPOINT, [encode(reader.checkpoint)]
+    yield GENESIS, [encode(reader.genesis)]
+    yield LOG, map(frame_record, reader.records())
+    if reader.end is not None:
+        yield END, [encode(reader.end)]
     manifest = {
         "format": FORMAT,
         "version": VERSION,
-        "chain": get_chain_id(archive.genesis).hex(),
-        "height": archive.height,
+        "chain": get_chain_id(reader.genesis).hex(),
+        "height": reader.height,
         "head": None if head is None else compute_header_digest(head.header).hex(),
     }
-    if archive.lost:
-        manifest["lost"] = [archive.lost[0], archive.lost[-1]]
+    if reader.lost:
+        manifest["lost"] = [reader.lost[0], reader.lost[-1]]
     yield MANIFEST, [_encode_json(manifest)]
     for digest in sorted(models):
-        model = archive.model(digest)
-        if model is not None and compute_model_digest(model, archive.genesis.model.chunk_size) != digest:
-            raise DataError(f"The model {digest.hex()[:12]} in {archive.name} is damaged; remove it and try again.")
+        model = reader.model(digest)
+        if model is not None and compute_model_digest(model, reader.genesis.model.chunk_size) != digest:
+            raise DataError(f"The model {digest.hex()[:12]} in {reader.name} is damaged; remove it and try again.")
         yield get_model_entry(digest), None if model is None else [encode_model(model)]
     secrets = {}
     is_stored = False
     for update in updates:
-        payload = archive.payload(update)
+        payload = reader.payload(update)
         yield get_payload_entry(update), None if payload is None else encode_payload(payload)
-        if reader is not None and payload is not None:
+        if payload_reader is not None and payload is not None:
             is_stored = True
             with suppress(NotFoundError):  # faulty, or erased
-                secrets[update.hex()] = reader.find_secret(payload).hex()
+                secrets[update.hex()] = payload_reader.find_secret(payload).hex()
     if is_stored and not secrets:
         raise NotFoundError(
-            f"None of the updates in {archive.name} can be read here, because there is no key and no secret for them; "
+            f"None of the updates in {reader.name} can be read here, because there is no key and no secret for them; "
             "export the chain where a validator stores them."
         )
-    if reader is not None:
+    if payload_reader is not None:
         yield SECRETS, [_encode_json(secrets)]
-    yield TESTS, [_encode_json({str(height): values for height, values in archive.tests().items()})]
+    yield TESTS, [_encode_json({str(height): values for height, values in reader.tests().items()})]
 
 
 def _encode_json(data: object) -> bytes:

@@ -40,7 +40,7 @@ HOW_TO_CHECK = (
 
 
 def export_model(
-    archive: ChainReader,
+    reader: ChainReader,
     out: Path,
     height: int | None = None,
     force: bool = False,
@@ -67,9 +67,9 @@ def export_model(
     manifest_file = out.with_suffix(".json")
     for path in (out, vector_file, manifest_file):
         require_free(path, force)
-    block, model = _load_model(archive, height, rebuild)
-    tensors = _encode_tensors(archive.genesis, model, task)
-    manifest = _build_manifest(archive.genesis, block, model, task)
+    block, model = _load_model(reader, height, rebuild)
+    tensors = _encode_tensors(reader.genesis, model, task)
+    manifest = _build_manifest(reader.genesis, block, model, task)
     manifest["files"] = {
         out.name: sha256(tensors).hexdigest(),
         vector_file.name: sha256(encode_model(model)).hexdigest(),
@@ -82,7 +82,7 @@ def export_model(
 
 
 def export_folder(
-    archive: ChainReader,
+    reader: ChainReader,
     out: Path,
     height: int | None = None,
     task: Task | None = None,
@@ -101,15 +101,15 @@ def export_folder(
     **Raises** the errors of :func:`export_model`, and UsageError if ``out`` is not empty or the key cannot be used.
     """
     require_new(out)
-    block, model = _load_model(archive, height, rebuild=True)
-    manifest = _build_manifest(archive.genesis, block, model, task)
+    block, model = _load_model(reader, height, rebuild=True)
+    manifest = _build_manifest(reader.genesis, block, model, task)
     with new_directory(out) as partial:
         if isinstance(task, ExportableTask):
-            task.save_folder(model, archive.genesis.model, partial)
+            task.save_folder(model, reader.genesis.model, partial)
         else:
-            write_atomically(partial / "model.safetensors", [_encode_tensors(archive.genesis, model, None)])
-        _write_card(partial / "README.md", manifest, build_card_section(archive, manifest["height"]))
-        write_atomically(partial / "genesis", [encode(archive.genesis)])
+            write_atomically(partial / "model.safetensors", [_encode_tensors(reader.genesis, model, None)])
+        _write_card(partial / "README.md", manifest, build_card_section(reader, manifest["height"]))
+        write_atomically(partial / "genesis", [encode(reader.genesis)])
         write_atomically(partial / "flobc.vector", [encode_model(model)])
         files = sorted(path for path in partial.rglob("*") if path.is_file())
         manifest["files"] = {str(path.relative_to(partial)): sha256(path.read_bytes()).hexdigest() for path in files}
@@ -129,7 +129,7 @@ def _write_card(path: Path, manifest: dict[str, Any], section: str) -> None:
     write_atomically(path, [f"{card}\n\n{section}".encode()])
 
 
-def _load_model(archive: ChainReader, height: int | None, rebuild: bool) -> tuple[Block | None, Vector]:
+def _load_model(reader: ChainReader, height: int | None, rebuild: bool) -> tuple[Block | None, Vector]:
     """Return the certified block of ``height`` (None for height 0) and its model.
 
     If ``rebuild`` is True and the model is not stored, it is recomputed from the newest stored model before it.
@@ -137,34 +137,34 @@ def _load_model(archive: ChainReader, height: int | None, rebuild: bool) -> tupl
     **Shapes**: (D,). **Raises** DataError if required data is missing, VerificationError if a block, model or payload
     is invalid.
     """
-    height = archive.height if height is None else height
-    if not 0 <= height <= archive.height:
-        raise UsageError(f"There is no block {height} in {archive.name}; choose a height from 0 to {archive.height}.")
-    engine = UpdateEngine(archive.genesis)
+    height = reader.height if height is None else height
+    if not 0 <= height <= reader.height:
+        raise UsageError(f"There is no block {height} in {reader.name}; choose a height from 0 to {reader.height}.")
+    engine = UpdateEngine(reader.genesis)
     blocks: list[Block | None] = []
     for start in range(height, -1 if rebuild else height - 1, -1):
-        block = read_certified_block(archive, start) if start else None
-        header = build_initial_state(archive.genesis).head.header if block is None else block.header
+        block = read_certified_block(reader, start) if start else None
+        header = build_initial_state(reader.genesis).head.header if block is None else block.header
         blocks.append(block)
         # Later models also depend on the moments of the server optimiser.
         needed = (header.model,) if start == height else header.vectors
-        loaded_models = {digest: load_model(archive, engine, digest, start) for digest in needed}
+        loaded_models = {digest: load_model(reader, engine, digest, start) for digest in needed}
         vectors = {digest: vector for digest, vector in loaded_models.items() if vector is not None}
         if len(vectors) == len(loaded_models):
             break
     else:
         earlier = " It cannot be recomputed either, because no earlier model is stored." if rebuild else ""
         raise DataError(
-            f"The model of height {height} is not stored in {archive.name}.{earlier} Choose a newer block, or a copy "
+            f"The model of height {height} is not stored in {reader.name}.{earlier} Choose a newer block, or a copy "
             "of the chain with that model."
         )
-    replay = ModelReplay(archive, header)
+    replay = ModelReplay(reader, header)
     replay.vectors = vectors
     for block in filter(None, blocks[-2::-1]):
         missing = replay.advance(block)
         if missing is not None:
             raise DataError(
-                f"The model of height {block.height} is not stored in {archive.name} and cannot be recomputed "
+                f"The model of height {block.height} is not stored in {reader.name} and cannot be recomputed "
                 f"({missing}); choose another height or a copy with payloads."
             )
         header = block.header

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.run_directory import load_genesis_file
 from flobc.errors import DataError, NotFoundError, ProtocolError, VerificationError
 from flobc.learning.task import Vector
@@ -43,7 +43,7 @@ def damage_breaks(height: int, rule: str) -> Iterator[None]:
         raise VerificationError(height, rule, str(error)) from error
 
 
-def load_model(archive: ChainReader, engine: UpdateEngine, digest: bytes, height: int) -> Vector | None:
+def load_model(reader: ChainReader, engine: UpdateEngine, digest: bytes, height: int) -> Vector | None:
     """Return the stored model with this digest, or None if it is missing.
 
     ``height`` is the height of the model's block. Only error messages use it.
@@ -51,7 +51,7 @@ def load_model(archive: ChainReader, engine: UpdateEngine, digest: bytes, height
     **Shapes**: (D,). **Raises** VerificationError if the stored data does not have this digest.
     """
     with damage_breaks(height, "AGG"):
-        model = archive.model(digest)
+        model = reader.model(digest)
     if model is None:
         return None
     if len(model) != engine.layout.size or engine.compute_digest(model) != digest:
@@ -66,13 +66,13 @@ class ModelReplay:
     ``parent``, by default after the genesis. The caller must have checked the blocks' certificates and bodies.
 
     ``vectors`` has the model and the moments of the last block by digest, as far as they are in memory. Others are read
-    from the archive. ``lacks_base`` is set if the last block was skipped because one of them is missing.
+    from the reader. ``lacks_base`` is set if the last block was skipped because one of them is missing.
     """
 
-    def __init__(self, archive: ChainReader, parent: Header | None = None) -> None:
-        self._archive = archive
-        self._engine = UpdateEngine(archive.genesis, PayloadReader(archive.genesis, archive.keys, archive.secrets))
-        self._parent = parent or build_initial_state(archive.genesis).head.header
+    def __init__(self, reader: ChainReader, parent: Header | None = None) -> None:
+        self._reader = reader
+        self._engine = UpdateEngine(reader.genesis, PayloadReader(reader.genesis, reader.keys, reader.secrets))
+        self._parent = parent or build_initial_state(reader.genesis).head.header
         self.vectors: dict[bytes, Vector] = {}
         self.lacks_base = False
 
@@ -124,7 +124,7 @@ class ModelReplay:
     def _load_vector(self, digest: bytes) -> bool:
         """Read a model or a moment into ``vectors``, unless it is there. Return whether it is there now."""
         if digest not in self.vectors:
-            vector = load_model(self._archive, self._engine, digest, self._parent.height)
+            vector = load_model(self._reader, self._engine, digest, self._parent.height)
             if vector is None:
                 return False
             self.vectors[digest] = vector
@@ -132,7 +132,7 @@ class ModelReplay:
 
     def _load_payload(self, height: int, update: bytes, header: UpdateHeader) -> Payload | None:
         with damage_breaks(height, "ROUND-4"):
-            payload = self._archive.payload(update)
+            payload = self._reader.payload(update)
         if payload is None:
             return None
         name = update.hex()[:12]
@@ -181,16 +181,16 @@ def verify_update(
     return verify_inclusion(encode(decision), proof.index, header.num_decisions, proof.path, header.decisions_root)
 
 
-def build_update_proof(archive: ChainReader, update: bytes) -> UpdateProof:
+def build_update_proof(reader: ChainReader, update: bytes) -> UpdateProof:
     """Return the proof of the decision on an update. **Raises** DataError if no stored block decided the update."""
-    for height in range(archive.height, 0, -1):
-        block = archive.block(height)
+    for height in range(reader.height, 0, -1):
+        block = reader.block(height)
         if block is None:
             continue
         proof = find_update_proof(block, update)
         if proof is not None:
             return proof
-    raise DataError(f"No block in {archive.name} decides update {update.hex()[:12]}; check its id.")
+    raise DataError(f"No block in {reader.name} decides update {update.hex()[:12]}; check its id.")
 
 
 def verify_reconfiguration(path: Path, child: Genesis) -> bool:
@@ -204,29 +204,29 @@ def verify_reconfiguration(path: Path, child: Genesis) -> bool:
     if path.is_file() and not zipfile.is_zipfile(path):
         validate_successor(load_genesis_file(path), child)
         return False
-    with closing(open_archive(path)) as archive:
-        validate_successor(archive.genesis, child)
-        return child.parent is not None and _compare_start(archive, child.parent.header)
+    with closing(open_chain(path)) as reader:
+        validate_successor(reader.genesis, child)
+        return child.parent is not None and _compare_start(reader, child.parent.header)
 
 
-def _compare_start(archive: ChainReader, start: Header) -> bool:
-    """Check that ``start`` is the parent's newest block (CHAIN-15). Return False if ``archive`` lacks it."""
-    if archive.height > start.height:
+def _compare_start(reader: ChainReader, start: Header) -> bool:
+    """Check that ``start`` is the parent's newest block (CHAIN-15). Return False if ``reader`` lacks it."""
+    if reader.height > start.height:
         raise VerificationError(
             start.height + 1,
             "CHAIN-15",
-            f"{archive.name} has block {archive.height}, but the successor starts from block {start.height}. Either at "
+            f"{reader.name} has block {reader.height}, but the successor starts from block {start.height}. Either at "
             "least a third of the parent's validators sealed blocks after their approval, or block "
-            f"{archive.height} is not certified",
+            f"{reader.height} is not certified",
         )
     with damage_breaks(start.height, "CHAIN-8"):
-        block = archive.block(start.height)
+        block = reader.block(start.height)
     if block is None:
         return start.height == 0
     if compute_header_digest(block.header) != compute_header_digest(start):
         raise VerificationError(
             start.height,
             "CHAIN-15",
-            f"block {start.height} in {archive.name} is not the block from which the successor starts",
+            f"block {start.height} in {reader.name} is not the block from which the successor starts",
         )
     return True

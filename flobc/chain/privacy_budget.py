@@ -15,7 +15,7 @@ def compute_spending(state: ChainState) -> dict[bytes, float]:
     return {key: epsilon for key, epsilon in spending.items() if epsilon is not None}
 
 
-def read_spending(archive: ChainReader) -> dict[bytes, float]:
+def read_spending(reader: ChainReader) -> dict[bytes, float]:
     """Return each trainer's spent epsilon as its newest update in a block states it.
 
     Blocks are read from the newest one back, until each trainer of the genesis was found. For the others, the number
@@ -23,13 +23,13 @@ def read_spending(archive: ChainReader) -> dict[bytes, float]:
 
     **Raises** VerificationError if the chain begins at a checkpoint that is not proved.
     """
-    privacy = archive.genesis.params.privacy
+    privacy = reader.genesis.params.privacy
     if not privacy.noise:
         return {}
-    counts = {key: entry.updates for key, entry in archive.begin().core.trainers.items()}
+    counts = {key: entry.updates for key, entry in reader.begin().core.trainers.items()}
     missing = set(counts)
-    for height in range(archive.height, archive.first - 1, -1):
-        block = archive.block(height)
+    for height in range(reader.height, reader.first - 1, -1):
+        block = reader.block(height)
         for header in () if block is None else block.body.headers:
             counts[header.trainer] = max(counts.get(header.trainer, 0), header.updates)
             missing.discard(header.trainer)

@@ -18,7 +18,7 @@ from flobc.adapters.grpc import BlobClient
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.redis.stores import KEPT_MODELS, LedgerStores
 from flobc.chain.block_checks import require_body, require_same
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.readers.remote import open_kafka_log
 from flobc.chain.run_directory import load_genesis, require_usable
 from flobc.chain.system_directory import is_system_directory, load_plan
@@ -43,42 +43,42 @@ class Recorded:
     state: bytes
 
 
-def read_recorded(archive: ChainReader) -> Iterator[Recorded]:
+def read_recorded(reader: ChainReader) -> Iterator[Recorded]:
     """Yield every block with its core state (CHAIN-10).
 
-    Ledgers store blocks and states. From other archives, blocks and states are computed from the log.
+    Ledgers store blocks and states. For other sources, blocks and states are computed from the log.
 
     **Raises** DataError if something is missing, VerificationError if a stored block differs from the log.
     """
-    first = archive.block(archive.first) if archive.height else None
-    if first is not None and archive.state(first.header.state) is not None:
-        yield from _read_served(archive)
+    first = reader.block(reader.first) if reader.height else None
+    if first is not None and reader.state(first.header.state) is not None:
+        yield from _read_served(reader)
         return
-    state = archive.begin()
+    state = reader.begin()
     closed_state = encode(state.core)
-    for step in fold_log(state, archive.records()):
+    for step in fold_log(state, reader.records()):
         state = step.after
         block = step.committed
         if block is not None:
-            stored = archive.block(block.height) if block.height <= archive.height else None
+            stored = reader.block(block.height) if block.height <= reader.height else None
             if stored is not None:
                 require_same(block, stored)
             yield Recorded(block, closed_state)
         if step.closed is not None:
             closed_state = encode(state.core)
-    if state.height < archive.height:
+    if state.height < reader.height:
         raise DataError(
-            f"The log is incomplete: it ends at block {state.height}, but blocks up to {archive.height} are stored. "
+            f"The log is incomplete: it ends at block {state.height}, but blocks up to {reader.height} are stored. "
             "Rebuild from a source with the whole log, or from another ledger."
         )
 
 
-def _read_served(archive: ChainReader) -> Iterator[Recorded]:
-    for height in range(archive.first, archive.height + 1):
-        block = archive.block(height)
+def _read_served(reader: ChainReader) -> Iterator[Recorded]:
+    for height in range(reader.first, reader.height + 1):
+        block = reader.block(height)
         if block is None:
             raise VerificationError(height, "CHAIN-8", "the ledger has later blocks, but not this block")
-        state = archive.state(block.header.state)
+        state = reader.state(block.header.state)
         if state is None:
             raise DataError(f"The ledger has no state of block {height}; rebuild from another ledger, or from the log.")
         yield Recorded(block, state)
@@ -103,7 +103,7 @@ def open_rebuild_source(path: Path) -> ChainReader:
 
         settings = KafkaSettings(plan.kafka, "rebuild")
         return open_kafka_log(settings, genesis, lambda digest: find_model(folders, digest), ask)
-    return open_archive(path)
+    return open_chain(path)
 
 
 def find_model(folders: list[Path], digest: bytes) -> Vector | None:
@@ -134,18 +134,18 @@ class RebuildReport:
     models: int
 
 
-def rebuild(archive: ChainReader, stores: LedgerStores, progress: Progress | None = None) -> RebuildReport:
+def rebuild(reader: ChainReader, stores: LedgerStores, progress: Progress | None = None) -> RebuildReport:
     """Write a chain into stores that are empty or contain the beginning of the same chain.
 
     ``progress`` is called with (height done, total height).
 
     **Raises**
 
-    - UsageError if the store contains another chain, or a block that differs from the archive's.
-    - VerificationError if the archive is invalid, and DataError if a part of it is missing.
-    - TransientError if the archive or the store is unreachable.
+    - UsageError if the store contains another chain, or a block that differs from the source's.
+    - VerificationError if the source is invalid, and DataError if a part of it is missing.
+    - TransientError if the source or the store is unreachable.
     """
-    return _Rebuild(archive, stores, progress).run()
+    return _Rebuild(reader, stores, progress).run()
 
 
 class _Rebuild:
@@ -155,12 +155,12 @@ class _Rebuild:
     few blocks stay in memory until then. Each block is stored right after its model.
     """
 
-    def __init__(self, archive: ChainReader, stores: LedgerStores, progress: Progress | None) -> None:
-        self._source = archive
+    def __init__(self, reader: ChainReader, stores: LedgerStores, progress: Progress | None) -> None:
+        self._source = reader
         self._stores = stores
         self._progress = progress
-        self._genesis: Genesis = archive.genesis
-        self._light = LightClient(archive.genesis)
+        self._genesis: Genesis = reader.genesis
+        self._light = LightClient(reader.genesis)
         self._held = stores.blocks.height
         self._waiting: deque[Recorded] = deque()
         self._written = 0

@@ -103,23 +103,23 @@ def approve_plan(parent: Genesis, plan: Plan, identity: Identity, data: Path, *,
     return approve
 
 
-def assemble_successor(archive: ChainReader, plan: Plan, approvals: Iterable[Approve], out: Path) -> Genesis:
+def assemble_successor(reader: ChainReader, plan: Plan, approvals: Iterable[Approve], out: Path) -> Genesis:
     """Write the successor's genesis and first model to ``out`` and return the genesis.
 
     **Raises** UsageError if approvals are missing or ``out`` has a genesis already, DataError if the model is missing.
     """
     if (out / "genesis").exists():
         raise UsageError(f"{out} already contains a genesis, which is never overwritten; choose another --out.")
-    parent = archive.genesis
+    parent = reader.genesis
     validate_plan(parent, plan, build_first_start(parent))
-    starts = read_starts(archive)
-    models = {start.header.model: _read_model(archive, start.header.model) for start in starts}
+    starts = read_starts(reader)
+    models = {start.header.model: _read_model(reader, start.header.model) for start in starts}
     held = [start for start in starts if models[start.header.model] is not None]
     genesis = build_successor(parent, plan, held or starts, tuple(approvals))
     model = models[genesis.initial_model]
     if model is None:
         raise DataError(
-            f"{archive.name} does not have the model {genesis.initial_model.hex()[:12]}, with which the successor "
+            f"{reader.name} does not have the model {genesis.initial_model.hex()[:12]}, with which the successor "
             "starts; use a copy of the chain that has it."
         )
     FileModels(out / "initial").put(genesis.initial_model, model)
@@ -127,18 +127,18 @@ def assemble_successor(archive: ChainReader, plan: Plan, approvals: Iterable[App
     return genesis
 
 
-def _read_model(archive: ChainReader, digest: bytes) -> Vector | None:
-    """Return a model, or None if the archive has no undamaged copy."""
-    model = archive.model(digest)
-    sound = model is not None and compute_model_digest(model, archive.genesis.model.chunk_size) == digest
+def _read_model(reader: ChainReader, digest: bytes) -> Vector | None:
+    """Return a model, or None if the reader has no undamaged copy."""
+    model = reader.model(digest)
+    sound = model is not None and compute_model_digest(model, reader.genesis.model.chunk_size) == digest
     return model if sound else None
 
 
-def read_starts(archive: ChainReader) -> tuple[Start, ...]:
+def read_starts(reader: ChainReader) -> tuple[Start, ...]:
     """Return the headers from which a successor can start: all headers in the log, and the newest stored block's."""
-    starts = find_starts(archive.genesis, archive.records(), archive.begin())
-    block = archive.block(archive.height) if archive.height > starts[0].header.height else None
-    state = archive.state(block.header.state) if block is not None else None
+    starts = find_starts(reader.genesis, reader.records(), reader.begin())
+    block = reader.block(reader.height) if reader.height > starts[0].header.height else None
+    state = reader.state(block.header.state) if block is not None else None
     if block is None or state is None:
         return starts
     return (*starts, Start(block.header, state, block.certificate))

@@ -127,10 +127,10 @@ def validate_room(root: Path) -> None:
 def create_run_directory(root: Path, settings: RunSettings, genesis: Genesis) -> None:
     """Write settings and genesis of a new run. **Raises** UsageError if the directory contains anything else."""
     validate_room(root)
-    save_beginning(root, settings, genesis)
+    save_genesis_files(root, settings, genesis)
 
 
-def save_beginning(root: Path, settings: RunSettings, genesis: Genesis) -> None:
+def save_genesis_files(root: Path, settings: RunSettings, genesis: Genesis) -> None:
     """Write the genesis, then the settings. A directory without settings does not count as a run."""
     write_atomically(root / "genesis", [encode(genesis)])
     save_settings(root, settings)

@@ -1,6 +1,6 @@
 """Verify a whole chain: apply its log again, and check that this gives exactly the stored blocks.
 
-**Theory of operation.** The input is an archive from any source; only its genesis is trusted. The verifier applies
+**Theory of operation.** The input is a chain from any source; only its genesis is trusted. The verifier applies
 every record of the log to the state, as nodes do. Whenever a record certifies a block, the stored block must equal the
 certified block. Independently of the log, every stored block must have a quorum's certificate and a body that matches
 its header. The updates' shares must fit their weights and norms. Stored models and moments must hash to the digests in
@@ -66,18 +66,18 @@ class VerifyReport:
         return not self.certificate_only and not self.unlogged
 
 
-def verify_chain(archive: ChainReader, *, full: bool, progress: Progress | None = None) -> VerifyReport:
-    """Check everything in the archive, trusting only its genesis; the module's docstring says how.
+def verify_chain(reader: ChainReader, *, full: bool, progress: Progress | None = None) -> VerifyReport:
+    """Check everything that the reader has, trusting only its genesis; the module's docstring says how.
 
     ``full`` also recomputes every model whose payloads are stored. ``progress`` is called with (height done, total
     height).
 
-    **Raises** VerificationError for the first height that breaks a rule, DataError if the archive cannot be read at
+    **Raises** VerificationError for the first height that breaks a rule, DataError if the chain cannot be read at
     all.
     """
-    verification = Verification(archive, full, progress)
+    verification = Verification(reader, full, progress)
     report = mark_forgotten(verification.run(), verification.gaps, verification.state)
-    warnings = (*describe_beginning(archive), *report.warnings, *describe_skipped(report, verification.missing))
+    warnings = (*describe_beginning(reader), *report.warnings, *describe_skipped(report, verification.missing))
     return dataclasses.replace(report, warnings=warnings)
 
 
@@ -129,38 +129,38 @@ def mark_forgotten(report: VerifyReport, gaps: Mapping[int, Gap], state: ChainSt
     return dataclasses.replace(report, certificate_only=left, forgotten=tuple(forgotten))
 
 
-def describe_beginning(archive: ChainReader) -> tuple[str, ...]:
-    """Return a warning if the archive lacks the chain's first blocks."""
-    if archive.first == 1:
+def describe_beginning(reader: ChainReader) -> tuple[str, ...]:
+    """Return a warning if the reader lacks the chain's first blocks."""
+    if reader.first == 1:
         return ()
     return (
-        f"The blocks before block {archive.first} were deleted here. To check them too, verify the chain's archive "
+        f"The blocks before block {reader.first} were deleted here. To check them too, verify the chain's archive "
         "together with this chain.",
     )
 
 
 class Verification:
-    """Verifies one archive, height by height. ``missing`` says why the first model that was skipped was not recomputed.
+    """Verifies what one reader has, height by height. ``missing`` says why the first model that was skipped was not recomputed.
 
     ``gaps`` has more about each skipped model, by height. ``state`` is the newest state that the log gives.
-    ``base`` has the model and the moments to start from, if the archive continues one that was verified just before.
+    ``base`` has the model and the moments to start from, if this segment continues one that was verified just before.
     """
 
     def __init__(
         self,
-        archive: ChainReader,
+        reader: ChainReader,
         full: bool,
         progress: Progress | None = None,
         base: Mapping[bytes, Vector] | None = None,
     ) -> None:
-        self._archive = archive
+        self._reader = reader
         self._progress = progress
-        self.state = archive.begin()
-        self._light = LightClient(archive.genesis)
+        self.state = reader.begin()
+        self._light = LightClient(reader.genesis)
         before = self.state.head
         if before.height:
             self._light.jump(before.header, before.certificate)
-        self._engine = UpdateEngine(archive.genesis)
+        self._engine = UpdateEngine(reader.genesis)
         self._base_height = 0
         self._replay = self._begin_replay(base) if full else None
         self._parent = before.header
@@ -182,28 +182,28 @@ class Verification:
 
     def _begin_replay(self, base: Mapping[bytes, Vector] | None) -> ModelReplay:
         """Return what recomputes the models after the genesis, or after the block of a later checkpoint."""
-        start = self._archive.checkpoint
+        start = self._reader.checkpoint
         if start is None or (start.height == 1 and not base):
-            return ModelReplay(self._archive)
+            return ModelReplay(self._reader)
         self._base_height = start.height
-        replay = ModelReplay(self._archive, start.block.header)
+        replay = ModelReplay(self._reader, start.block.header)
         replay.vectors = dict(base or {})
         return replay
 
     def run(self) -> VerifyReport:
         """Check everything. **Raises** like ``verify_chain``."""
         self._require_chain_id()
-        self._check_stored_vectors(0, (self._archive.genesis.initial_model,))
+        self._check_stored_vectors(0, (self._reader.genesis.initial_model,))
         self._fold_log()
-        if self.state.height < self._archive.height:
+        if self.state.height < self._reader.height:
             self._check_unlogged()
         head = self.state.head.header if self._unstored else self._light.head
         return VerifyReport(
             chain=self.state.chain,
             height=head.height,
             head=compute_header_digest(head),
-            first=self._archive.first,
-            blocks_checked=self._light.head.height - self._archive.first + 1,
+            first=self._reader.first,
+            blocks_checked=self._light.head.height - self._reader.first + 1,
             recomputed=tuple(self._recomputed),
             certificate_only=tuple(self._certificate_only),
             unlogged=tuple(self._unlogged),
@@ -215,7 +215,7 @@ class Verification:
     def _compute_epsilon(self) -> float | None:
         """Return the greatest epsilon that a trainer has spent, by the log and by all stored blocks."""
         logged = compute_spending(self.state)
-        stored = read_spending(self._archive) if self._unlogged else {}
+        stored = read_spending(self._reader) if self._unlogged else {}
         return max((*logged.values(), *stored.values()), default=None)
 
     def _require_chain_id(self) -> None:
@@ -223,7 +223,7 @@ class Verification:
         chain = self.state.chain
         named = []
         try:
-            first = self._archive.block(self._archive.first)
+            first = self._reader.block(self._reader.first)
             named += [] if first is None else [first.header.chain]
             named += [] if (logged := self._find_logged_chain()) is None else [logged]
         except DataError:
@@ -236,7 +236,7 @@ class Verification:
             )
 
     def _find_logged_chain(self) -> bytes | None:
-        for data in self._archive.records():
+        for data in self._reader.records():
             record = read_record(data)
             if isinstance(record, Signed):
                 chain: bytes = record.chain
@@ -259,7 +259,7 @@ class Verification:
 
     def _read_records(self) -> Iterator[bytes]:
         try:
-            yield from self._archive.records()
+            yield from self._reader.records()
         except DataError as error:  # unlike ``damage_breaks``, this reads the height after the error
             raise VerificationError(self.state.height + 1, "CHAIN-11", str(error)) from error
 
@@ -276,12 +276,12 @@ class Verification:
 
     def _read_stored(self, height: int) -> Block | None:
         """Return a stored block after the checks that need no log. Return None above the newest block's height."""
-        if height > self._archive.height:
+        if height > self._reader.height:
             return None
         if self._stored is not None and self._stored.height == height:
             return self._stored
         with damage_breaks(height, "CHAIN-8"):
-            block = self._archive.block(height)
+            block = self._reader.block(height)
         if block is None:
             raise VerificationError(height, "CHAIN-8", "the block is missing, although later blocks are stored")
         self._light.accept(block.header, block.certificate)
@@ -291,7 +291,7 @@ class Verification:
 
     def _check_committed(self, block: Block) -> None:
         """Check a block that the log certifies. Blocks after the end of an excerpt are not part of it."""
-        if self._archive.is_excerpt and block.height > self._archive.height:
+        if self._reader.is_excerpt and block.height > self._reader.height:
             return
         if self._is_stored(block):
             self._light.follow(block.header)
@@ -305,13 +305,13 @@ class Verification:
     def _is_stored(self, block: Block) -> bool:
         """Return whether exactly this block is stored. If not, its stored form is read to find out what differs."""
         with suppress(DataError):
-            return self._archive.has_block(block)
+            return self._reader.has_block(block)
         return False
 
     def _check_unlogged(self) -> None:
         """Check the certificates and models of stored blocks that the log does not reach."""
         first = self.state.height + 1
-        for height in range(first, self._archive.height + 1):
+        for height in range(first, self._reader.height + 1):
             block = self._read_stored(height)
             if block is None:
                 continue
@@ -334,7 +334,7 @@ class Verification:
             self._recompute_model(self._replay, block)
         self._check_stored_vectors(block.height, block.header.vectors)
         if self._progress is not None:
-            self._progress(block.height, max(block.height, self._archive.height))
+            self._progress(block.height, max(block.height, self._reader.height))
 
     def _recompute_model(self, replay: ModelReplay, block: Block) -> None:
         """Recompute a block's model, or note what is missing for that. **Raises** VerificationError if it is wrong."""
@@ -350,7 +350,7 @@ class Verification:
     def _check_stored_vectors(self, height: int, digests: tuple[bytes, ...]) -> None:
         for digest in digests:
             if digest not in self._checked:
-                load_model(self._archive, self._engine, digest, height)
+                load_model(self._reader, self._engine, digest, height)
         self._checked = digests
 
     def _build_warnings(self) -> list[str]:
@@ -360,9 +360,9 @@ class Verification:
                 f"The log certifies {describe_span(self._unstored)}, but the block files are missing. A crash can "
                 "cause this; continue the run to write them."
             )
-        if self._archive.torn_bytes:
+        if self._reader.torn_bytes:
             warnings.append(
-                f"The last {self._archive.torn_bytes} bytes of the log were ignored, because they are an incomplete "
+                f"The last {self._reader.torn_bytes} bytes of the log were ignored, because they are an incomplete "
                 "record. This is normal after a crash and during a run."
             )
         return warnings

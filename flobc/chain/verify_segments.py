@@ -1,6 +1,6 @@
 """Verify several parts of a chain as one chain.
 
-**Theory of operation.** Each part is an archive that can be verified alone, from its checkpoint on. Neighbouring parts
+**Theory of operation.** Each part, or segment, can be verified alone, from its checkpoint on. Neighbouring parts
 share at least one block, or the later part begins right after the earlier one. So three things remain to be checked:
 both parts have the same header at their joint, no block is missing between them, and the model with which the earlier
 part ends is the one from which the models of the later part are recomputed.
@@ -32,36 +32,36 @@ from flobc.protocol.consensus.state import ChainState
 
 @dataclass(frozen=True)
 class Segment:
-    """Some consecutive blocks of a chain, from ``first`` to ``height``. ``open`` opens their archive."""
+    """Some consecutive blocks of a chain, from ``first`` to ``height``. ``open`` opens their reader."""
 
     first: int
     height: int
     open: Callable[[], ChainReader]
 
 
-def verify_pieces(pieces: Iterable[Segment], *, full: bool, progress: Progress | None = None) -> VerifyReport:
-    """Verify each piece like ``verify_chain``, and check that together they are one chain. Return one report.
+def verify_segments(segments: Iterable[Segment], *, full: bool, progress: Progress | None = None) -> VerifyReport:
+    """Verify each segment like ``verify_chain``, and check that together they are one chain. Return one report.
 
-    Only the pieces at a joint are open at the same time. Blocks that were deleted before they were archived cause a
+    Only the segments at a joint are open at the same time. Blocks that were deleted before they were archived cause a
     warning. All other missing blocks are errors.
 
     **Raises** VerificationError, DataError, TransientError.
     """
-    ordered = sorted(pieces, key=lambda piece: (piece.first, piece.height))
-    total = max(piece.height for piece in ordered)
+    ordered = sorted(segments, key=lambda segment: (segment.first, segment.height))
+    total = max(segment.height for segment in ordered)
     joined = _JoinedSegments(full, None if progress is None else lambda done, _: progress(done, total))
     with ExitStack() as older:
-        for piece in ordered:
+        for segment in ordered:
             with ExitStack() as opened:
-                archive = opened.enter_context(closing(piece.open()))
-                if joined.take(archive):
+                reader = opened.enter_context(closing(segment.open()))
+                if joined.take(reader):
                     older.close()
                 older.enter_context(opened.pop_all())
         return joined.build_report()
 
 
 class _JoinedSegments:
-    """What was verified so far. ``_newest`` is the archive that reaches the greatest height, ``_reach``.
+    """What was verified so far. ``_newest`` is the reader that reaches the greatest height, ``_reach``.
 
     The log of a live chain's export may certify blocks that the export does not contain. They do not count.
     """
@@ -83,61 +83,61 @@ class _JoinedSegments:
         self._missing = ""
         self._warnings: list[str] = []
 
-    def take(self, archive: ChainReader) -> bool:
-        """Verify the next archive and its joint. Return whether it reaches above all others."""
+    def take(self, reader: ChainReader) -> bool:
+        """Verify the next segment and its joint. Return whether it reaches above all others."""
         if self._newest is None:
-            self._begin(archive)
+            self._begin(reader)
         else:
-            self._check_joint(self._newest, archive)
+            self._check_joint(self._newest, reader)
         top = self._reach
-        base = self._vectors if archive.first == top else None
-        verification = Verification(archive, self._full, self._progress, base)
+        base = self._vectors if reader.first == top else None
+        verification = Verification(reader, self._full, self._progress, base)
         report = verification.run()
         self._add(report)
         self._missing = self._missing or verification.missing
         self._gaps |= verification.gaps
-        reach = min(report.height, archive.height)
+        reach = min(report.height, reader.height)
         if self._top is not None and reach <= top:
             return False
         self._blocks += report.blocks_checked - max(0, top - report.first + 1)
-        self._newest = archive
+        self._newest = reader
         self._top = report
         self._reach = reach
         self._state = verification.state
         self._vectors = verification.vectors
         return True
 
-    def _begin(self, archive: ChainReader) -> None:
-        self._first = archive.first
-        self._warnings += _describe_lost(archive) or describe_beginning(archive)
+    def _begin(self, reader: ChainReader) -> None:
+        self._first = reader.first
+        self._warnings += _describe_lost(reader) or describe_beginning(reader)
 
-    def _check_joint(self, before: ChainReader, archive: ChainReader) -> None:
-        """Check that ``archive`` belongs to the same chain as ``before`` and continues it."""
+    def _check_joint(self, before: ChainReader, reader: ChainReader) -> None:
+        """Check that ``reader`` belongs to the same chain as ``before`` and continues it."""
         chain = before.begin().chain
-        actual = archive.begin().chain
+        actual = reader.begin().chain
         if actual != chain:
             raise VerificationError(
                 0,
                 "CHAIN-1",
-                f"{archive.name} belongs to chain {actual.hex()[:12]}, but {before.name} to {chain.hex()[:12]}",
+                f"{reader.name} belongs to chain {actual.hex()[:12]}, but {before.name} to {chain.hex()[:12]}",
             )
         top = self._reach
-        if archive.first > top + 1:
-            missing = range(top + 1, archive.first)
-            if archive.lost != missing:
+        if reader.first > top + 1:
+            missing = range(top + 1, reader.first)
+            if reader.lost != missing:
                 verb = "is" if len(missing) == 1 else "are"
                 raise VerificationError(
                     missing[0],
                     "CHAIN-8",
-                    f"{describe_span(missing)} {verb} missing between {before.name} and {archive.name}; add the "
+                    f"{describe_span(missing)} {verb} missing between {before.name} and {reader.name}; add the "
                     "missing part of the archive",
                 )
-            self._warnings += _describe_lost(archive)
+            self._warnings += _describe_lost(reader)
             return
-        height = min(top, archive.height)
-        if get_header_digest(before, height) != get_header_digest(archive, height):
+        height = min(top, reader.height)
+        if get_header_digest(before, height) != get_header_digest(reader, height):
             raise VerificationError(
-                height, "CHAIN-8", f"{archive.name} and {before.name} have different blocks at height {height}"
+                height, "CHAIN-8", f"{reader.name} and {before.name} have different blocks at height {height}"
             )
 
     def _add(self, report: VerifyReport) -> None:
@@ -151,7 +151,7 @@ class _JoinedSegments:
         self._warnings += report.warnings
 
     def build_report(self) -> VerifyReport:
-        """Return one report about all archives."""
+        """Return one report about all segments."""
         top = self._top
         assert top is not None
         report = VerifyReport(
@@ -172,19 +172,19 @@ class _JoinedSegments:
         return dataclasses.replace(report, warnings=(*self._warnings, *describe_skipped(report, self._missing)))
 
 
-def get_header_digest(archive: ChainReader, height: int) -> bytes:
-    """Return the digest of a block's header, also of the block right before the archive's first."""
-    start = archive.checkpoint
+def get_header_digest(reader: ChainReader, height: int) -> bytes:
+    """Return the digest of a block's header, also of the block right before the reader's first."""
+    start = reader.checkpoint
     if start is not None and height == start.height - 1:
         return compute_header_digest(start.parent)
-    block = archive.block(height)
+    block = reader.block(height)
     if block is None:
-        raise VerificationError(height, "CHAIN-8", f"the block is missing in {archive.name}")
+        raise VerificationError(height, "CHAIN-8", f"the block is missing in {reader.name}")
     return compute_header_digest(block.header)
 
 
-def _describe_lost(archive: ChainReader) -> tuple[str, ...]:
-    if not archive.lost:
+def _describe_lost(reader: ChainReader) -> tuple[str, ...]:
+    if not reader.lost:
         return ()
-    span = describe_span(archive.lost)
+    span = describe_span(reader.lost)
     return (f"{span[0].upper()}{span[1:]} cannot be checked, because ledgers deleted them before they were archived.",)

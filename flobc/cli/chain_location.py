@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.reading_keys import StoredSecrets
 from flobc.chain.audit_keys import load_grant
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.run_directory import load_genesis_file
 from flobc.cli.framework import argument, bundle, option, stack
 from flobc.cli.options import ANY_PATH, FILE, PATH
@@ -108,7 +108,7 @@ def open_local_chain(path: Path) -> ChainReader:
     """Open the chain in a directory or an export. **Raises** UsageError, DataError."""
     if path.is_dir() and any(path.glob("*.flobc.zip")):
         raise UsageError(f"{path} is an archive; name one of the files in it. Only flobc verify reads all of them.")
-    return open_archive(path)
+    return open_chain(path)
 
 
 _TLS = "ledgers over mutual TLS (PATH is then HOST:PORT,HOST:PORT)"
@@ -131,8 +131,8 @@ reader_options = stack(
 """Gives a command the arguments of ``let_read``."""
 
 
-def let_read(archive: ChainReader, key_file: Path | None, secrets: Path | None) -> ChainReader:
-    """Let the archive's updates be read with the files that the user gave as ``--key`` and ``--secrets``, if any.
+def let_read(reader: ChainReader, key_file: Path | None, secrets: Path | None) -> ChainReader:
+    """Let the chain's updates be read with the files that the user gave as ``--key`` and ``--secrets``, if any.
 
     ``--secrets`` can be a directory of a validator. It can also be a file for an auditor, and ``--key`` is then the
     auditor's key.
@@ -140,21 +140,21 @@ def let_read(archive: ChainReader, key_file: Path | None, secrets: Path | None) 
     **Raises** DataError if a file is missing or damaged, and UsageError if it does not belong to this chain or key.
     """
     key = None if key_file is None else load_key_file(key_file)
-    chain = get_chain_id(archive.genesis)
+    chain = get_chain_id(reader.genesis)
     if secrets is not None and not secrets.is_dir():
         if key is None:
             raise UsageError(f"The file {secrets} can be used only with the auditor's key; give it with --key.")
-        archive.keys = ()
-        archive.secrets = load_grant(secrets, chain, key)
-        return archive
-    if key is not None and key.public_key not in archive.genesis.validators:
+        reader.keys = ()
+        reader.secrets = load_grant(secrets, chain, key)
+        return reader
+    if key is not None and key.public_key not in reader.genesis.validators:
         raise UsageError(
             f"The key in {key_file} is not one of this chain's validators, and only they can read the updates."
         )
-    archive.keys = archive.keys if key is None else (key,)
+    reader.keys = reader.keys if key is None else (key,)
     if secrets is not None:
-        archive.secrets = StoredSecrets([secrets], chain)
-    return archive
+        reader.secrets = StoredSecrets([secrets], chain)
+    return reader
 
 
 def require_height(value: int, flag: str, height: int) -> int:

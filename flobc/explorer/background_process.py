@@ -8,7 +8,7 @@ import socket
 import threading
 from pathlib import Path
 
-from flobc.chain.annotations import find_notes
+from flobc.chain.annotations import find_annotations
 from flobc.chain.readers.following import DirectorySource
 from flobc.chain.run_directory import is_run_directory
 from flobc.explorer.server import WebServer, describe_listener, open_listener
@@ -68,7 +68,7 @@ def _serve(root: Path, listener: socket.socket, ending: socket.socket) -> None:
     while not is_run_directory(root):
         if is_over.wait(POLL_S):
             return
-    server = WebServer(Explorer(DirectorySource(root), is_trusted=True, notes=find_notes(root)))
+    server = WebServer(Explorer(DirectorySource(root), is_trusted=True, annotations=find_annotations(root)))
     server.start_on(listener, HOST)
     try:
         is_over.wait()

@@ -232,7 +232,7 @@ class Pages:
         explorer = self._explorer
         start = max(first, last + 1 - count_summable(explorer.index, last))
         statement = read_statement(explorer.source.genesis, explorer.index, start, last)
-        names = explorer.notes.names
+        names = explorer.annotations.names
         bars = [
             Bar(names.get(item.trainer, item.trainer.hex()[:SHORT_DIGITS])[:MAX_NAME], item.value, item.error or 0.0)
             for item in choose_extremes(statement.contributions)

@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 from markupsafe import Markup
 
-from flobc.chain.annotations import NO_NOTES, Annotations
+from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
 from flobc.chain.callbacks import list_curves
 from flobc.chain.notices import list_sentences
 from flobc.chain.readers.following import ChainSource
@@ -127,7 +127,7 @@ class Explorer:
 
     - ``is_trusted``: whether the genesis comes from the operator and not from the ledgers.
     - ``directory``: where the index is stored. By default, it is in a temporary directory.
-    - ``notes``: the trainers' names and attacks, and the height at which training ends.
+    - ``annotations``: the trainers' names and attacks, and the height at which training ends.
 
     **Raises** UsageError if the directory cannot be used.
     """
@@ -138,11 +138,11 @@ class Explorer:
         is_trusted: bool,
         directory: Path | None = None,
         meter: Meter = SILENCE,
-        notes: Annotations = NO_NOTES,
+        annotations: Annotations = NO_ANNOTATIONS,
     ) -> None:
         self.source = source
         self.meter = meter
-        self.notes = notes
+        self.annotations = annotations
         genesis = source.genesis
         self.index = Index(genesis, directory)
         self.queries = Queries(self.index)
@@ -160,7 +160,7 @@ class Explorer:
             "tolerance": get_fault_tolerance(len(genesis.validators)),
             "majority_ratio": genesis.params.sync.majority_ratio_ppm / PPM,
             "is_trusted": is_trusted,
-            "notes": notes,
+            "annotations": annotations,
             "source_name": source.name,
             "version": __version__,
         }
@@ -258,7 +258,7 @@ class Explorer:
         """Return the texts of the notices about one of ``parties``, or by default of all notices."""
         notices = read_notices(self.source.genesis, self.index)
         wanted = [item for item in notices if parties is None or any(key in parties for key in item.parties)]
-        return list_sentences(wanted, self.notes.names)
+        return list_sentences(wanted, self.annotations.names)
 
     def _describe_overview(self) -> dict[str, Any]:
         queries = self.queries

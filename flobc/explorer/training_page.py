@@ -115,13 +115,13 @@ class TrainingPages:
             raise HTTPException(503, "Another download of a model is in progress; try again in a few seconds.")
         try:
             with (
-                closing(self._explorer.source.open_archive()) as archive,
+                closing(self._explorer.source.open_chain()) as reader,
                 TemporaryDirectory(prefix="flobc-model-") as folder,
             ):
                 out = Path(folder) / f"model-{height}.safetensors"
                 try:
                     # do not rebuild a missing model, because that could replay the whole chain
-                    export_model(archive, out, height, rebuild=False)
+                    export_model(reader, out, height, rebuild=False)
                 except DataError as error:
                     raise HTTPException(404, str(error)) from error
                 return out.with_suffix(f".{kind}").read_bytes()

@@ -23,10 +23,10 @@ from flobc.adapters.grpc import LedgerClient, Timeouts, is_serving
 from flobc.adapters.kafka import check_topic, get_version, list_volumes
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.stores import get_prefix
-from flobc.chain.annotations import find_notes
+from flobc.chain.annotations import find_annotations
 from flobc.chain.block_checks import read_certified_state
 from flobc.chain.notices import WINDOW, list_sentences, read_notices
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.run_directory import is_run_directory, load_genesis
 from flobc.chain.system_directory import is_system_directory, list_processes, load_plan
 from flobc.errors import FlobcError, UsageError
@@ -312,7 +312,7 @@ def check_participation(
         try:
             state = read_certified_state(genesis, client)
             yield from compare_members(state, client)
-            names = {} if root is None else find_notes(root).names
+            names = {} if root is None else find_annotations(root).names
             yield from check_notices(genesis, client.get_block, state.height, names)
         except FlobcError as error:
             yield CheckResult("problem", "participation", str(error))
@@ -321,8 +321,8 @@ def check_participation(
 def check_run(root: Path) -> Iterator[CheckResult]:
     """Yield the notices of the run in a directory."""
     try:
-        with closing(open_archive(root)) as archive:
-            yield from check_notices(archive.genesis, archive.block, archive.height, find_notes(root).names)
+        with closing(open_chain(root)) as reader:
+            yield from check_notices(reader.genesis, reader.block, reader.height, find_annotations(root).names)
     except FlobcError as error:
         yield CheckResult("problem", "learning", str(error))
 
@@ -385,7 +385,7 @@ class DoctorTarget:
     validators: tuple[str, ...] = ()
 
 
-def find_subject(root: Path) -> DoctorTarget:
+def find_target(root: Path) -> DoctorTarget:
     """Return what to examine for a chain's directory. **Raises** DataError when the directory holds no chain."""
     genesis = load_genesis(root)
     if not is_system_directory(root):

@@ -20,7 +20,7 @@ from flobc.chain.genesis import build_genesis, state_budget
 from flobc.chain.run_directory import (
     is_run_directory,
     load_genesis_file,
-    save_beginning,
+    save_genesis_files,
     validate_room,
 )
 from flobc.config.run_settings import RunSettings, validate_settings
@@ -121,7 +121,7 @@ def seal_draft(draft: Draft, root: Path) -> Genesis:
     settings = dataclasses.replace(draft.settings, trainers=len(genesis.trainers), validators=len(genesis.validators))
     (root / "initial").mkdir(parents=True, exist_ok=True)
     FileModels(root / "initial").put(genesis.initial_model, initial)
-    save_beginning(root, settings, genesis)
+    save_genesis_files(root, settings, genesis)
     return genesis
 
 
@@ -218,7 +218,7 @@ class GenesisSummary:
         return " and ".join(role for role, member in self.list_members() if member == key) or None
 
 
-def load_beginning(path: Path) -> GenesisSummary:
+def load_genesis_files(path: Path) -> GenesisSummary:
     """Read a chain's directory, a genesis file or a draft. **Raises** DataError, UsageError."""
     file = path / "genesis" if path.is_dir() else path
     if not file.is_file():
@@ -236,7 +236,7 @@ def load_beginning(path: Path) -> GenesisSummary:
     )
 
 
-def describe_beginning(beginning: GenesisSummary) -> dict[str, object]:
+def describe_genesis(beginning: GenesisSummary) -> dict[str, object]:
     """Return what the parties compare before they start: identity, size, and the most important params."""
     params = beginning.params
     validators = beginning.validators

@@ -1,4 +1,4 @@
-"""Port: a place that stores whole files by name, such as a folder or a bucket."""
+"""Port: an object store, which keeps whole files by name, such as a folder or a bucket."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ from typing import IO, Protocol
 
 
 class ObjectStore(Protocol):
-    """A place for files. Several processes may use it at the same time.
+    """Stores whole files by name. Several processes may use it at the same time.
 
-    Every method raises TransientError if the place is unreachable, and UsageError if access is refused.
+    Every method raises TransientError if the store is unreachable, and UsageError if access is refused.
     """
 
     name: str
-    """Where the place is, for messages."""
+    """Where the store is, for messages."""
 
     def list_names(self) -> list[str]:
-        """Return the names of all files, in ascending order; empty if the place does not exist yet."""
+        """Return the names of all files, in ascending order; empty if the store does not exist yet."""
 
     def open(self, name: str) -> IO[bytes]:
         """Open a file for reading. The result can seek."""

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
 from flobc.chain import contribution
-from flobc.chain.annotations import Annotations, find_notes
+from flobc.chain.annotations import Annotations, find_annotations
 from flobc.chain.callbacks import BACKSTOPS, describe_mark, describe_outcome, explain_outcome, get_trust_shares
 from flobc.chain.notices import NoticeWatch, list_sentences
 from flobc.chain.privacy_budget import compute_spending
@@ -102,16 +102,16 @@ class ChainSummary:
     statement: contribution.Statement | str
 
 
-def read_story(archive: ChainReader, path: Path, progress: Progress | None = None) -> ChainSummary:
+def read_summary(reader: ChainReader, path: Path, progress: Progress | None = None) -> ChainSummary:
     """Read a chain's log and return the data of its report.
 
     ``progress`` is called after each block with the number of finished blocks and of all blocks.
 
-    **Raises** DataError if the archive is damaged, or if its log lacks the records of the newest blocks.
+    **Raises** DataError if the chain is damaged, or if its log lacks the records of the newest blocks.
     """
-    genesis = archive.genesis
-    state = archive.begin()
-    tests = archive.tests()
+    genesis = reader.genesis
+    state = reader.begin()
+    tests = reader.tests()
     times = _load_virtual_times(path)
     rows: list[BlockRow] = []
     trust: list[dict[bytes, float]] = []
@@ -121,9 +121,9 @@ def read_story(archive: ChainReader, path: Path, progress: Progress | None = Non
     watch = NoticeWatch(genesis)
     tally = contribution.ContributionTotals(genesis)
     start = state.height
-    notes = find_notes(path)
+    annotations = find_annotations(path)
     log_bytes = 0
-    for step in fold_log(state, archive.records()):
+    for step in fold_log(state, reader.records()):
         log_bytes += len(step.record)
         state = step.after
         block = step.committed
@@ -138,10 +138,10 @@ def read_story(archive: ChainReader, path: Path, progress: Progress | None = Non
         tally.add(contribution.estimate_block(genesis, block))
         log_bytes = 0
         if progress is not None:
-            progress(block.height, archive.height)
-    if state.height < archive.height:
+            progress(block.height, reader.height)
+    if state.height < reader.height:
         raise DataError(
-            f"{archive.name} has {archive.height} blocks, but its log ends at height {state.height}; use a copy of "
+            f"{reader.name} has {reader.height} blocks, but its log ends at height {state.height}; use a copy of "
             "the chain with the whole log."
         )
     params = genesis.params
@@ -154,10 +154,10 @@ def read_story(archive: ChainReader, path: Path, progress: Progress | None = Non
         policy=params.trust.policy,
         rule=params.aggregation.rule,
         blocks=tuple(rows),
-        trainers=_build_trainers(state, trust, counts, notes),
+        trainers=_build_trainers(state, trust, counts, annotations),
         outcomes=dict(outcomes.most_common()),
         marks=dict(sorted(marks.items())),
-        notices=tuple(list_sentences(watch.list_notices(), notes.names)),
+        notices=tuple(list_sentences(watch.list_notices(), annotations.names)),
         statement=contribution.find_obstacle(genesis) or tally.build_statement(1, state.height, range(1, start + 1)),
     )
 
@@ -206,16 +206,16 @@ def _count(block: Block, counts: dict[str, Counter[bytes]]) -> None:
 
 
 def _build_trainers(
-    state: ChainState, trust: list[dict[bytes, float]], counts: dict[str, Counter[bytes]], notes: Annotations
+    state: ChainState, trust: list[dict[bytes, float]], counts: dict[str, Counter[bytes]], annotations: Annotations
 ) -> tuple[TrainerStory, ...]:
-    order = {key: index for index, key in enumerate(notes.names)}
+    order = {key: index for index, key in enumerate(annotations.names)}
     spent = compute_spending(state)
     keys = sorted(state.core.trainers, key=lambda key: (order.get(key, len(order)), key))
     return tuple(
         TrainerStory(
-            name=notes.names.get(key, short_id(key)),
+            name=annotations.names.get(key, short_id(key)),
             key=key.hex(),
-            attack=notes.attacks.get(key, ""),
+            attack=annotations.attacks.get(key, ""),
             trust=tuple(shares.get(key) for shares in trust),
             accepted=counts["accepted"][key],
             rejected=counts["rejected"][key],

@@ -120,7 +120,7 @@ class SimulationEngine:
         )
         self.log = SharedLog(stores.log, build_initial_state(genesis), remembers=self.lags)
         self.log.on_commit.append(self._record_block)
-        self.census = ResultCollector(settings, federation, self.attacks, deps.observer, self.clock)
+        self.collector = ResultCollector(settings, federation, self.attacks, deps.observer, self.clock)
         self._trainers = self._build_trainers()
         self._nodes: Sequence[ValidatorNode] = ()
         self._scorers: list[LocalScorer] = []
@@ -147,7 +147,7 @@ class SimulationEngine:
         if self._has_stalled():  # before the run was resumed
             self._rounds = self.state.height
         self.log.on_commit.append(self._on_commit)
-        self.census.on_start(self.state, rounds, self.log.size_bytes)
+        self.collector.on_start(self.state, rounds, self.log.size_bytes)
         if self.state.height < self._rounds:
             self._spread_head(self.state)
         self._test_model()
@@ -318,7 +318,7 @@ class SimulationEngine:
     def _is_finished(self) -> bool:
         """Run the validators until the chain stops changing. Return whether the run is finished."""
         self._step_validators()
-        return self.state.height >= self._rounds and self.state.height in self.census.tests
+        return self.state.height >= self._rounds and self.state.height in self.collector.tests
 
     def _step_validators(self) -> None:
         moved = [True]
@@ -340,7 +340,7 @@ class SimulationEngine:
         self._forget_old(state)
         if not self._holds_updates or not self.lags:
             self._engine.drop_updates(settled)  # at once, because the next trainings need the memory
-        self.census.on_commit(state, self.log.size_bytes, self._trainers.awake)
+        self.collector.on_commit(state, self.log.size_bytes, self._trainers.awake)
         if self._has_stalled():
             self._rounds = state.height
         if state.height < self._rounds:
@@ -361,7 +361,7 @@ class SimulationEngine:
         def keep(found: dict[str, float]) -> None:
             report = TestReport(height, found.pop("loss"), found)
             self._deps.stores.keep_test(report)
-            if self.census.on_test(report):
+            if self.collector.on_test(report):
                 self._rounds = min(self._rounds, self.state.height)
 
         self.clock.submit("test", lambda: measure(task, vector, test), TEST_MS, keep)

@@ -83,7 +83,7 @@ class FaultyEngine(SimulationEngine):
     def _is_finished(self) -> bool:
         if self._is_over:
             raise FlobcError(self._explain_stop())
-        return self._rounds in self.census.tests
+        return self._rounds in self.collector.tests
 
     def _explain_stop(self) -> str:
         reason = super()._explain_stop()

@@ -12,7 +12,7 @@ from flobc.chain.callbacks import TestReport, describe_mark, describe_outcome, e
 from flobc.chain.contribution import describe_contribution, describe_range, read_statement
 from flobc.chain.genesis import Federation
 from flobc.chain.notices import WINDOW, Notice, NoticeWatch, describe_notice
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.run_directory import Stores, StoresReader
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.errors import NotFoundError, UsageError
@@ -96,8 +96,8 @@ class RunResult:
         level of the block's backstop.
         """
         rows = []
-        archive = self.open_archive()
-        for step in fold_log(archive.begin(), archive.records()):
+        reader = self.open_chain()
+        for step in fold_log(reader.begin(), reader.records()):
             if step.committed is None:
                 continue
             shares = get_trust_shares(step.after)
@@ -138,7 +138,7 @@ class RunResult:
         last = self.state.height if last is None else last
         if not 1 <= first <= last <= self.state.height:
             raise UsageError(f"The run has the blocks 1 to {self.state.height}; {first} to {last} is no range of them.")
-        statement = read_statement(self.open_archive(), first, last)
+        statement = read_statement(self.open_chain(), first, last)
         if statement.missing:
             raise NotFoundError(describe_range(statement))
         numbers = [self._numbers.get(item.trainer) for item in statement.contributions]
@@ -198,15 +198,15 @@ class RunResult:
 
         **Raises** VerificationError if the chain is invalid.
         """
-        return verify_chain(self.open_archive(), full=full)
+        return verify_chain(self.open_chain(), full=full)
 
-    def open_archive(self) -> ChainReader:
+    def open_chain(self) -> ChainReader:
         """Return the stored chain, for the functions of ``flobc.chain``."""
         if self.directory is None:
-            archive = StoresReader(self.state.genesis, self.stores)
-            archive.keys = self.federation.validators
-            return archive
-        return open_archive(self.directory)
+            reader = StoresReader(self.state.genesis, self.stores)
+            reader.keys = self.federation.validators
+            return reader
+        return open_chain(self.directory)
 
     @cached_property
     def _numbers(self) -> dict[bytes, int]:

@@ -162,7 +162,7 @@ def run(
         return RunResult(
             state=simulation.state,
             blocks=tuple(block for block in blocks if block is not None),
-            tests=dict(sorted({**({} if root is None else load_tests(root)), **simulation.census.tests}.items())),
+            tests=dict(sorted({**({} if root is None else load_tests(root)), **simulation.collector.tests}.items())),
             directory=root,
             federation=federation,
             stores=stores,

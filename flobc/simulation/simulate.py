@@ -117,7 +117,7 @@ def build_results(simulation: SimulationSpec, simulated: FaultyEngine, shards: S
         head=state.head_digest.hex(),
         height=state.height,
         virtual_ms=simulated.clock.now_ms,
-        rounds=simulated.census.rows,
-        trainers=simulated.census.build_trainer_rows(state, shards, simulated.speeds),
+        rounds=simulated.collector.rows,
+        trainers=simulated.collector.build_trainer_rows(state, shards, simulated.speeds),
         network_bytes=dict(sorted(simulated.network.bytes.items())),
     )

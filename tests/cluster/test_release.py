@@ -48,7 +48,7 @@ def release(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Itera
 @pytest.fixture(scope="module")
 def counting(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Counting:
     """It counts from the first block on, through everything that is done to the release."""
-    return Counting(release, tmp_path_factory.mktemp("census"))
+    return Counting(release, tmp_path_factory.mktemp("deliveries"))
 
 
 def report(what: str, took_s: float) -> None:

@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from flobc.adapters.filesystem.atomic_files import remove_unfinished, write_atomically
 from flobc.adapters.filesystem.record_log import FileLog, frame_record
 from flobc.adapters.filesystem.stores import FileBlocks, FileModels, FilePayloads, FileSeals
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.run_directory import lock_directory, open_file_stores
 from flobc.errors import UsageError
 from tests.contract.conftest import GENESIS_HEAD
@@ -110,7 +110,7 @@ def test_opening_a_run_to_write_sweeps_up_what_a_kill_left(small_run: Path) -> N
     parts = [small_run / folder / ".name.1.1.part" for folder in (".", "payloads", "models", "blocks", "seals")]
     for part in parts:
         part.write_bytes(b"half")
-    archive = open_archive(small_run)
+    archive = open_chain(small_run)
     assert all(part.exists() for part in parts)
     with open_file_stores(small_run, archive.genesis):
         pass

@@ -20,7 +20,7 @@ before = read_collector()
 
 import flobc
 from examples.numpy_task import task
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.memory import keep_freed_memory
 from flobc.simulation.scenario_loader import read_simulation
@@ -33,7 +33,7 @@ type(task).train = lambda *arguments: during.add(read_collector()) or train(*arg
 
 flobc.run(task=task, trainers=2, validators=1, rounds=1, directory=sys.argv[1])
 simulate(read_simulation("simulation", 'run: {task: "examples.numpy_task:task", trainers: 2, validators: 1, rounds: 1}'))
-verify_chain(open_archive(Path(sys.argv[1])), full=True, progress=lambda *_: during.add(read_collector()))
+verify_chain(open_chain(Path(sys.argv[1])), full=True, progress=lambda *_: during.add(read_collector()))
 assert during == {before} == {read_collector()}, during
 assert not mallopt_lookups
 

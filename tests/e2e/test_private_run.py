@@ -13,7 +13,7 @@ from flobc.chain.callbacks import Observer
 from flobc.chain.genesis import build_federation
 from flobc.chain.node_shards import build_shards
 from flobc.chain.privacy_budget import compute_spending, read_spending
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.cli.main import main
 from flobc.errors import UsageError
 from flobc.simulation.engine import EngineDeps, SimulationEngine
@@ -32,8 +32,8 @@ def test_the_budget_sets_the_noise_and_ends_the_run(tmp_path):
     verified = result.verify()
     assert verified.complete
     assert verified.epsilon == pytest.approx(8, abs=1e-3)
-    with closing(open_archive(tmp_path / "run")) as archive:
-        spent = read_spending(archive)
+    with closing(open_chain(tmp_path / "run")) as reader:
+        spent = read_spending(reader)
     assert spent == compute_spending(result.state)
     assert list(spent.values()) == pytest.approx([8] * 3, abs=1e-3)
     with pytest.raises(UsageError, match="lasts for 3 rounds, not for 4"):

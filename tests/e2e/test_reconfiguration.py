@@ -16,9 +16,9 @@ from flobc.adapters.filesystem.stores import FileModels, FileSeals
 from flobc.chain.callbacks import Observer
 from flobc.chain.genesis import Federation, derive_identity
 from flobc.chain.model_replay import verify_reconfiguration
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.reconfiguration import Changes, approve_plan, assemble_successor, build_plan
-from flobc.chain.run_directory import load_genesis_file, save_beginning
+from flobc.chain.run_directory import load_genesis_file, save_genesis_files
 from flobc.chain.verification import verify_chain
 from flobc.cli.main import main
 from flobc.errors import UsageError, VerificationError
@@ -58,7 +58,7 @@ def build_changes(simulation: Simulation) -> Changes:
 def succeed(
     root: Path, out: Path, simulation: Simulation, plan: Plan, approvers: tuple[int, ...] = (0, 1, 2, 3)
 ) -> Genesis:
-    parent = open_archive(root)
+    parent = open_chain(root)
     approvals = [
         approve_plan(parent.genesis, plan, simulation.federation.validators[index], root, never_sealed=True)
         for index in approvers
@@ -75,7 +75,7 @@ def run_child(out: Path, simulation: Simulation, genesis: Genesis, rounds: int) 
         numpy_task, simulation.federation.training, genesis, model, simulation.federation.trainers, validators
     )
     if not (out / "settings.json").exists():
-        save_beginning(out, SETTINGS, genesis)
+        save_genesis_files(out, SETTINGS, genesis)
     settings = dataclasses.replace(SETTINGS, params=genesis.params)
     with open_stores(out, settings, federation) as stores:
         embedded = SimulationEngine(settings, EngineDeps(federation, simulation.shards, stores, Observer()))
@@ -90,7 +90,7 @@ def test_other_validators_go_on_from_the_same_model_and_trust(tmp_path: Path) ->
     """CHAIN-15 to CHAIN-17, end to end."""
     root, out = tmp_path / "old", tmp_path / "new"
     simulation = run_parent(root)
-    old = open_archive(root)
+    old = open_chain(root)
     genesis = succeed(root, out, simulation, build_plan(old.genesis, build_changes(simulation), SETTINGS.params))
     assert genesis == load_genesis_file(out / "genesis")
     head = simulation.blocks[-1].header
@@ -99,7 +99,7 @@ def test_other_validators_go_on_from_the_same_model_and_trust(tmp_path: Path) ->
     state = run_child(out, simulation, genesis, 3).state
     assert state.height == 3
     for root_of in (root, out):
-        assert verify_chain(open_archive(root_of), full=True).complete
+        assert verify_chain(open_chain(root_of), full=True).complete
     assert verify_reconfiguration(root, genesis)
     assert verify_reconfiguration(root / "genesis", genesis) is False
     assert start.core.trust.entries.keys() == state.core.trust.entries.keys()
@@ -114,11 +114,11 @@ def test_a_chain_that_stopped_anywhere_has_a_successor(tmp_path: Path, writes: i
     """CHAIN-15: whatever was certified or sealed when the chain stopped is in the successor's past."""
     root, out = tmp_path / "old", tmp_path / "new"
     simulation = run_parent(root, writes)
-    archive = open_archive(root)
-    seals = [record for data in archive.records() if isinstance(record := decode_record(data), Seal)]
+    reader = open_chain(root)
+    seals = [record for data in reader.records() if isinstance(record := decode_record(data), Seal)]
     stored = FileSeals(root / "seals", lambda: None)
     last = [seal for one in simulation.federation.validators if (seal := stored.load(one.public_key)) is not None]
-    plan = build_plan(archive.genesis, build_changes(simulation), SETTINGS.params)
+    plan = build_plan(reader.genesis, build_changes(simulation), SETTINGS.params)
     genesis = succeed(root, out, simulation, plan)
     assert genesis.parent is not None
     assert genesis.parent.header.height >= max((seal.height for seal in (*seals, *last)), default=0)
@@ -163,7 +163,7 @@ def test_who_approved_seals_no_more(tmp_path: Path) -> None:
     """CHAIN-14: started again, on the old chain, it works on and seals nothing; a quorum without it goes on."""
     root = tmp_path / "old"
     simulation = run_parent(root)
-    genesis = open_archive(root).genesis
+    genesis = open_chain(root).genesis
     plan = build_plan(genesis, build_changes(simulation), SETTINGS.params)
     retired = simulation.federation.validators[0]
     approve_plan(genesis, plan, retired, root, never_sealed=False)
@@ -171,8 +171,8 @@ def test_who_approved_seals_no_more(tmp_path: Path) -> None:
     with open_stores(root, settings, simulation.federation) as stores:
         simulation.stores = stores
         simulation.run(5)
-    archive = open_archive(root)
-    seals = [record for data in archive.records() if isinstance(record := decode_record(data), Seal)]
+    reader = open_chain(root)
+    seals = [record for data in reader.records() if isinstance(record := decode_record(data), Seal)]
     assert max(seal.height for seal in seals) == 5
     assert max((seal.height for seal in seals if seal.validator == retired.public_key), default=0) <= 3
     # With its old approval and two new ones: the seals of the others lead to block 5.
@@ -185,7 +185,7 @@ def test_invalid_a_quorum_of_liars_left_a_block_behind(tmp_path: Path) -> None:
     simulation = run_parent(root)
     parent = simulation.federation.genesis
     plan = build_plan(parent, build_changes(simulation), SETTINGS.params)
-    records = list(open_archive(root).records())
+    records = list(open_chain(root).records())
     lengths = range(len(records), 0, -1)
     start = next(one for length in lengths if (one := find_starts(parent, records[:length])[0]).header.height == 2)
     lies = [sign(build_approve(plan, one.public_key, None), one) for one in simulation.federation.validators]
@@ -200,7 +200,7 @@ def test_a_validator_serves_one_successor(tmp_path: Path) -> None:
     """CHAIN-18: one plan, two geneses by different approvals; who sealed on one does not begin on the other."""
     root = tmp_path / "old"
     simulation = run_parent(root)
-    plan = build_plan(open_archive(root).genesis, build_changes(simulation), SETTINGS.params)
+    plan = build_plan(open_chain(root).genesis, build_changes(simulation), SETTINGS.params)
     first = succeed(root, tmp_path / "first", simulation, plan, (0, 1, 2))
     second = succeed(root, tmp_path / "second", simulation, plan, (1, 2, 3))
     assert get_chain_id(first) != get_chain_id(second)

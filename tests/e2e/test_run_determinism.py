@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from examples.numpy_task import task
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.protocol.blocks import compute_header_digest
 from flobc.simulation.runner import run
@@ -115,4 +115,4 @@ def test_a_wall_clock_run_goes_on_in_its_directory(tmp_path: Path) -> None:
     options = {"task": "synthetic:examples=200", "trainers": 3, "workers": 2, "directory": tmp_path / "run"}
     run(rounds=1, clock="wall", **options)
     assert run(rounds=3, clock="wall", **options).state.height == 3
-    assert verify_chain(open_archive(tmp_path / "run"), full=True).complete
+    assert verify_chain(open_chain(tmp_path / "run"), full=True).complete

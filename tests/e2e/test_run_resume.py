@@ -14,7 +14,7 @@ from flobc.adapters.filesystem.stores import FilePayloads, get_payload_name
 from flobc.chain.callbacks import Observer
 from flobc.chain.genesis import build_federation
 from flobc.chain.node_shards import build_shards
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.config.run_settings import RunSettings
 from flobc.protocol.blocks import Block, compute_header_digest
@@ -138,7 +138,7 @@ def test_a_killed_run_goes_on_in_its_directory(tmp_path: Path, writes: int) -> N
     start_and_kill(tmp_path / "run", settings, writes)
     result = run(settings, task=task, directory=tmp_path / "run")
     assert get_heads(result.blocks) == run_straight("bsp")[0]
-    report = verify_chain(open_archive(tmp_path / "run"), full=True)
+    report = verify_chain(open_chain(tmp_path / "run"), full=True)
     assert report.complete
     assert report.height == ROUNDS
 
@@ -152,7 +152,7 @@ def test_a_run_goes_on_after_a_power_cut(tmp_path: Path, monkeypatch: pytest.Mon
         disk.cut_power(tmp_path / "run", tmp_path / "left")
     result = run(settings, task=task, directory=tmp_path / "left")
     assert get_heads(result.blocks) == run_straight("bsp")[0]
-    assert verify_chain(open_archive(tmp_path / "left"), full=True).complete
+    assert verify_chain(open_chain(tmp_path / "left"), full=True).complete
 
 
 @pytest.mark.parametrize("writes", [2, 8, 30])
@@ -169,7 +169,7 @@ def test_a_payload_that_a_crash_damaged_is_made_again(tmp_path: Path, writes: in
         path.write_bytes(data[:-9] if damage == "cut" else data[:-9] + bytes([data[-9] ^ 1]) + data[-8:])
     result = run(settings, task=task, directory=root)
     assert get_heads(result.blocks) == run_straight("bsp")[0]
-    assert verify_chain(open_archive(root), full=True).complete
+    assert verify_chain(open_chain(root), full=True).complete
 
 
 @pytest.mark.parametrize("writes", range(2, 52, 3))
@@ -183,12 +183,12 @@ def test_no_trainer_signs_twice_although_the_log_lost_more_than_the_payloads(
         disk.cut_power(tmp_path / "run", tmp_path / "left")
     result = run(settings, task=task, directory=tmp_path / "left")
     updates: dict[bytes, bytes] = {}
-    archive = open_archive(tmp_path / "left")
+    reader = open_chain(tmp_path / "left")
     held = FilePayloads(tmp_path / "left" / "payloads").list_headers()
     for header in [*held, *(header for block in result.blocks for header in block.body.headers)]:
         update = compute_update_id(header)
         assert updates.setdefault(build_identity_key(header), update) == update
-    assert verify_chain(archive, full=True).complete
+    assert verify_chain(reader, full=True).complete
 
 
 def test_a_torn_log_and_half_written_files_do_not_stop_a_run(tmp_path: Path) -> None:
@@ -200,7 +200,7 @@ def test_a_torn_log_and_half_written_files_do_not_stop_a_run(tmp_path: Path) -> 
     (root / "payloads" / ".update.payload.1.1.part").write_bytes(b"half")
     result = run(settings, task=task, directory=root)
     assert get_heads(result.blocks) == run_straight("bsp")[0]
-    assert verify_chain(open_archive(root), full=True).complete
+    assert verify_chain(open_chain(root), full=True).complete
 
 
 def test_a_finished_run_can_be_extended_any_number_of_times(tmp_path: Path) -> None:
@@ -212,4 +212,4 @@ def test_a_finished_run_can_be_extended_any_number_of_times(tmp_path: Path) -> N
     straight = run(rounds=3, **options)
     assert get_heads(result.blocks) == get_heads(straight.blocks)
     assert sorted(result.tests) == [0, 1, 2, 3]
-    assert verify_chain(open_archive(root), full=True).complete
+    assert verify_chain(open_chain(root), full=True).complete

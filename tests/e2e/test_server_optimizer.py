@@ -14,7 +14,7 @@ from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.export import export_chain
 from flobc.chain.model_export import export_model
 from flobc.chain.model_replay import ModelReplay
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.config.parameters import build_settings, read_values
 from flobc.errors import UsageError, VerificationError
@@ -104,9 +104,9 @@ def test_the_state_survives_a_restart_and_is_recomputed(name: str, tmp_path: Pat
     assert resumed.verify(full=True).recomputed == (1, 2, 3, 4, 5)
     stored = [all(map(resumed.stores.models.has, block.header.optimizer.moments)) for block in resumed.blocks]
     assert stored == [False, False, False, True, True]
-    export_chain(resumed.open_archive(), tmp_path / "chain.zip")
+    export_chain(resumed.open_chain(), tmp_path / "chain.zip")
     assert all(
-        open_archive(tmp_path / "chain.zip").model(digest) is not None for digest in whole.state.head.header.vectors
+        open_chain(tmp_path / "chain.zip").model(digest) is not None for digest in whole.state.head.header.vectors
     )
 
 
@@ -133,8 +133,8 @@ def test_an_old_model_is_not_recomputed_from_a_model_whose_moments_are_gone(tmp_
     second, third = (block.header for block in result.blocks[1:])
     for digest in (*second.optimizer.moments, third.model):
         next(root.rglob(get_model_name(digest))).unlink()
-    assert "server optimiser" in ModelReplay(open_archive(root), second).advance(result.blocks[2])
-    assert export_model(open_archive(root), tmp_path / "model.safetensors")["model_digest"] == third.model.hex()
+    assert "server optimiser" in ModelReplay(open_chain(root), second).advance(result.blocks[2])
+    assert export_model(open_chain(root), tmp_path / "model.safetensors")["model_digest"] == third.model.hex()
 
 
 def test_a_restart_takes_the_plain_aggregate_and_forgets_the_state():
@@ -153,7 +153,7 @@ def test_a_restart_takes_the_plain_aggregate_and_forgets_the_state():
     assert plain.moments == Moments()
     assert engine.aggregate([], parent, moments, read, restart=False).moments is moments
     assert engine.aggregate([], parent, moments, read, restart=True).moments == Moments()
-    observed = read_last_round(genesis, result.open_archive().records(), result.stores.models.get)
+    observed = read_last_round(genesis, result.open_chain().records(), result.stores.models.get)
     np.testing.assert_allclose(observed.after, plain.model, atol=1e-5)
     assert not np.allclose(plain.model, result.vector, atol=0.01)
 
@@ -161,7 +161,7 @@ def test_a_restart_takes_the_plain_aggregate_and_forgets_the_state():
     for backstop in (Backstop.NONE, Backstop.PLAIN_STEP):
         block = dataclasses.replace(second, header=dataclasses.replace(second.header, backstop=backstop, **changed))
         assert (find_result_defect(genesis.params, first.header, block) is None) == (backstop is Backstop.PLAIN_STEP)
-    assert ModelReplay(result.open_archive(), first.header).advance(block) is None
+    assert ModelReplay(result.open_chain(), first.header).advance(block) is None
 
 
 def test_the_result_says_which_updates_the_rule_left_out():
@@ -181,7 +181,7 @@ def test_the_result_says_which_updates_the_rule_left_out():
     ]
     forged = dataclasses.replace(block, body=dataclasses.replace(block.body, decisions=tuple(moved)))
     with pytest.raises(VerificationError, match="AGG-32"):
-        ModelReplay(result.open_archive()).advance(forged)
+        ModelReplay(result.open_chain()).advance(forged)
 
 
 def test_the_header_names_the_rule_that_ran_instead():
@@ -205,7 +205,7 @@ def test_invalid_result_of_a_lying_quorum(lie, full: bool, rule: str, tmp_path: 
     root = small_chain.build_chain(tmp_path / "run")
     small_chain.commit_wrong_result(root, 3, **lie)
     with pytest.raises(VerificationError) as caught:
-        verify_chain(open_archive(root), full=full)
+        verify_chain(open_chain(root), full=full)
     assert (caught.value.height, caught.value.rule) == (3, rule)
 
 

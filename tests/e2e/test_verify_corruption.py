@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.adapters.filesystem.stores import get_block_path
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.verification import Verification, VerifyReport, verify_chain
 from flobc.errors import DataError, FlobcError, VerificationError
 from flobc.protocol.blocks import Block
@@ -21,7 +21,7 @@ from tests.support import small_chain as chain
 
 
 def verify(root: Path, *, full: bool = True) -> VerifyReport:
-    return verify_chain(open_archive(root), full=full)
+    return verify_chain(open_chain(root), full=full)
 
 
 def swap_blocks(root: Path) -> None:
@@ -194,7 +194,7 @@ def truncate_model(root: Path) -> None:
 def flip_genesis(root: Path) -> None:
     """The salt: still a good genesis, but another chain's."""
     data = (root / "genesis").read_bytes()
-    salt = open_archive(root).genesis.salt
+    salt = open_chain(root).genesis.salt
     chain.flip_byte(root / "genesis", data.index(salt))
 
 
@@ -283,10 +283,10 @@ def test_invalid_chain_is_named(
 
 
 def test_the_newest_model_and_moments_are_recomputed(small_chain: Path) -> None:
-    archive = open_archive(small_chain)
-    verification = Verification(archive, full=True)
+    reader = open_chain(small_chain)
+    verification = Verification(reader, full=True)
     verification.run()
-    stored = {digest: archive.model(digest) for digest in verification.state.head.header.vectors}
+    stored = {digest: reader.model(digest) for digest in verification.state.head.header.vectors}
     assert len(stored) == 2
     np.testing.assert_equal(verification.vectors, stored)
 
@@ -427,12 +427,12 @@ def test_genesis_that_is_none_is_a_data_error(small_chain: Path, tmp_path: Path)
     for broken in (data[:-1], b"", data[:1] + b"\x07" + data[2:]):
         (root / "genesis").write_bytes(broken)
         with pytest.raises(DataError, match="damaged"):
-            open_archive(root)
+            open_chain(root)
 
 
 def test_progress_counts_heights(small_chain: Path) -> None:
     seen: list[tuple[int, int]] = []
-    verify_chain(open_archive(small_chain), full=False, progress=lambda done, total: seen.append((done, total)))
+    verify_chain(open_chain(small_chain), full=False, progress=lambda done, total: seen.append((done, total)))
     assert seen == [(1, 3), (2, 3), (3, 3)]
 
 

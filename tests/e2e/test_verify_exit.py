@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from flobc.chain.export import export_chain
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
 from flobc.protocol.genesis import get_chain_id
@@ -68,7 +68,7 @@ def test_export_without_payloads_asks_too_much_of_full(
     small_chain: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     out = tmp_path / "chain.zip"
-    export_chain(open_archive(small_chain), out, payloads=False)
+    export_chain(open_chain(small_chain), out, payloads=False)
     assert main(["verify", str(out)]) == 0
     assert main(["verify", str(out), "--full"]) == 3
     assert "3 blocks from 1 to 3" in capsys.readouterr().err
@@ -77,7 +77,7 @@ def test_export_without_payloads_asks_too_much_of_full(
 def test_a_chain_can_be_asked_for_by_its_id(
     small_chain: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """CHAIN-1: an archive brings its own genesis, so one that somebody made up holds as well as the right one."""
+    """CHAIN-1: an export brings its own genesis, so one that somebody made up holds as well as the right one."""
     other = chain.build_chain(tmp_path / "other", seed=99, rounds=1)
     wanted = get_chain_id(load_genesis(small_chain)).hex()
     assert main(["verify", str(small_chain), "--chain-id", wanted, "--json"]) == 0

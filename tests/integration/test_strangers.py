@@ -15,7 +15,7 @@ import pytest
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.redis.client import RedisClient
 from flobc.chain.node_shards import build_shards
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.chain.system_directory import open_secrets
 from flobc.cli.main import main
@@ -116,10 +116,10 @@ def collect(system: WholeSystem) -> dict[str, bytes]:
     return actual
 
 
-def list_payloads(archive: ChainReader) -> list[Payload]:
-    blocks = [archive.block(height) for height in range(1, archive.height + 1)]
+def list_payloads(reader: ChainReader) -> list[Payload]:
+    blocks = [reader.block(height) for height in range(1, reader.height + 1)]
     updates = [decision.update for block in blocks if block is not None for decision in block.body.decisions]
-    return [payload for payload in map(archive.payload, updates) if payload is not None]
+    return [payload for payload in map(reader.payload, updates) if payload is not None]
 
 
 def write_out(secret: bytes) -> list[bytes]:
@@ -135,21 +135,21 @@ def list_secrets(system: WholeSystem) -> dict[str, list[bytes]]:
     shards = build_shards(settings, get_task(settings.task))
     rows = np.concatenate([flatten(shard) for shard in shards.trainers])[:, PIECE : PIECE + PIECE // 4]
     rows = np.unique(rows[np.count_nonzero(rows, axis=1) >= 6], axis=0)[::4]
-    archive = open_archive(root)
+    reader = open_chain(root)
     try:
-        payloads = list_payloads(archive)
+        payloads = list_payloads(reader)
     finally:
-        archive.close()
+        reader.close()
     keys = [load_key_file(path) for path in root.glob("nodes/*/key")]
-    reader = PayloadReader(genesis, keys, open_secrets(root, genesis))
-    chunks = [chunk for payload in payloads for chunk in reader.read(payload)]
+    payload_reader = PayloadReader(genesis, keys, open_secrets(root, genesis))
+    chunks = [chunk for payload in payloads for chunk in payload_reader.read(payload)]
     starts = [(chunk, len(chunk) * part // 8) for chunk in chunks for part in range(8)]
     seeds = [path.read_text().strip().rpartition(":")[2] for path in root.glob("nodes/*/key")]
     return {
         "private examples": [row.astype("<f4").tobytes() for row in rows],
         "private examples as text": [", ".join(map(str, row.tolist())).encode() for row in rows],
         "updates": [piece for chunk, at in starts if any(piece := chunk[at : at + PIECE])],
-        "secrets of updates": [form for payload in payloads for form in write_out(reader.find_secret(payload))],
+        "secrets of updates": [form for payload in payloads for form in write_out(payload_reader.find_secret(payload))],
         "secret keys": [form for seed in seeds for form in write_out(bytes.fromhex(seed))],
     }
 
@@ -163,11 +163,11 @@ def test_strangers_get_no_private_byte(system: WholeSystem) -> None:
     with system.paused(*system.list_names("trainer")):
         system.wait_for_agreement()
         places, secrets = collect(system), list_secrets(system)
-        archive = open_archive(system.root)
+        reader = open_chain(system.root)
         try:
-            hidden = [payload.chunks[1][:PIECE] for payload in list_payloads(archive)]
+            hidden = [payload.chunks[1][:PIECE] for payload in list_payloads(reader)]
         finally:
-            archive.close()
+            reader.close()
     assert all(len(pieces) >= BLOCKS for pieces in secrets.values())
     assert {"Kafka's topic updates", "export.zip"} <= find(hidden, places), "the search finds what is there"
     assert {name: actual for name, pieces in secrets.items() if (actual := find(pieces, places))} == {}

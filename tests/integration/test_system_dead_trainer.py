@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.run_directory import load_genesis
 from flobc.protocol.blocks import Block, Closing
 from tests.support.system import WholeSystem, whole_system
@@ -85,9 +85,9 @@ def read_rounds(system: WholeSystem) -> dict[int, float]:
 
 
 def read_blocks_from(system: WholeSystem, first: int, last: int) -> list[Block]:
-    archive = open_archive(system.root)
+    reader = open_chain(system.root)
     try:
-        actual = [archive.block(height) for height in range(first, last + 1)]
+        actual = [reader.block(height) for height in range(first, last + 1)]
     finally:
-        archive.close()  # type: ignore[attr-defined]
+        reader.close()  # type: ignore[attr-defined]
     return [block for block in actual if block is not None]

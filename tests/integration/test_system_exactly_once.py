@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.delivery_check import Census, Fate, take_census
+from tests.support.delivery_check import Deliveries, DeliveryStatus, read_deliveries
 from tests.support.system import WholeSystem, whole_system
 from tests.support.system_logs import read_acknowledged
 
@@ -42,23 +42,23 @@ OPTIONS = (
 def test_every_acknowledged_update_is_decided_exactly_once_or_too_late(
     seed: int, deaths: int, max_at_once: int, tmp_path: Path
 ) -> None:
-    """ROUND-2, ROUND-3, ROUND-9, ROUND-12, SYNC-11: what "vanished" means is written at ``Fate``."""
+    """ROUND-2, ROUND-3, ROUND-9, ROUND-12, SYNC-11: what "vanished" means is written at ``DeliveryStatus``."""
     with whole_system(tmp_path / "chain", OPTIONS, LEDGERS) as system:
         kills = kill_until(system, UPDATES, deaths, max_at_once, random.Random(seed))
         system.wait_for_blocks(BLOCKS_BETWEEN_KILLS)
         with system.paused(*system.list_names("trainer")):
             system.wait_for_agreement()
-            census = take_census(system)
+            deliveries = read_deliveries(system)
         system.check()
-    fates = judge_all(census)
+    statuses = judge_all(deliveries)
     print(f"\nkilled: {dict(sorted(kills.items()))}")
-    print(f"blocks: {census.height}; headers in the topic: {len(census.headers)}")
-    print(f"acknowledged: {sum(fates.values())}: " + ", ".join(f"{n} {fate.name.lower()}" for fate, n in fates.items()))
-    print("decided: " + ", ".join(f"{count} {reason}" for reason, count in census.count_reasons().items()))
-    require_exactly_once(census)
-    assert sum(fates.values()) >= UPDATES
-    assert fates[Fate.VANISHED] == 0
-    assert fates[Fate.OPEN] == 0
+    print(f"blocks: {deliveries.height}; headers in the topic: {len(deliveries.headers)}")
+    print(f"acknowledged: {sum(statuses.values())}: " + ", ".join(f"{n} {status.name.lower()}" for status, n in statuses.items()))
+    print("decided: " + ", ".join(f"{count} {reason}" for reason, count in deliveries.count_reasons().items()))
+    require_exactly_once(deliveries)
+    assert sum(statuses.values()) >= UPDATES
+    assert statuses[DeliveryStatus.VANISHED] == 0
+    assert statuses[DeliveryStatus.OPEN] == 0
 
 
 def kill_until(system: WholeSystem, updates: int, deaths: int, max_at_once: int, rng: random.Random) -> Counter[str]:
@@ -84,28 +84,28 @@ def count_acknowledged(system: WholeSystem) -> int:
     return sum(len(read_acknowledged(system.get_process(name).log)) for name in system.list_names("trainer"))
 
 
-def judge_all(census: Census) -> Counter[Fate]:
+def judge_all(deliveries: Deliveries) -> Counter[DeliveryStatus]:
     """What became of all acknowledged updates; each must be in the topic, whole and once."""
-    fates: Counter[Fate] = Counter()
-    for trainer, acknowledged in census.acknowledged.items():
+    statuses: Counter[DeliveryStatus] = Counter()
+    for trainer, acknowledged in deliveries.acknowledged.items():
         for base, time_s in acknowledged.items():
-            actual = census.find(trainer, base)
+            actual = deliveries.find(trainer, base)
             assert len(actual) == 1, f"{len(actual)} updates of {trainer.hex()[:12]} from base {base} in the topic"
-            fate = census.judge(actual[0], time_s)
-            if fate in (Fate.VANISHED, Fate.OPEN, Fate.OVERTAKEN):
-                at = census.get_head_at(time_s)
-                print(f"{fate.name.lower()}: {actual[0].hex()[:12]} from base {base}, acknowledged at head {at}")
-            fates[fate] += 1
-    return fates
+            status = deliveries.judge(actual[0], time_s)
+            if status in (DeliveryStatus.VANISHED, DeliveryStatus.OPEN, DeliveryStatus.OVERTAKEN):
+                at = deliveries.get_head_at(time_s)
+                print(f"{status.name.lower()}: {actual[0].hex()[:12]} from base {base}, acknowledged at head {at}")
+            statuses[status] += 1
+    return statuses
 
 
-def require_exactly_once(census: Census) -> None:
+def require_exactly_once(deliveries: Deliveries) -> None:
     """No update is decided twice, none comes from nowhere, and a trainer's used bases only ever grow."""
-    for update, actual in census.decisions.items():
+    for update, actual in deliveries.decisions.items():
         assert len(actual) == 1, f"update {update.hex()[:12]} is in blocks {[height for height, _ in actual]}"
-        assert update in census.headers
+        assert update in deliveries.headers
     bases: dict[bytes, list[int]] = {}
-    for _, decision in sorted(census.list_accepted(), key=lambda each: each[0]):
+    for _, decision in sorted(deliveries.list_accepted(), key=lambda each: each[0]):
         bases.setdefault(decision.trainer, []).append(decision.base_height)
     for actual in bases.values():
         assert actual == sorted(set(actual))

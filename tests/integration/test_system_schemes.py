@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.cli.main import main
 from flobc.config.directories import get_data_directory
 from flobc.errors import FlobcError
@@ -54,9 +54,9 @@ def run_rounds(place: Path, options: Sequence[str]) -> None:
             system.wait_for_agreement()
             root = str(system.root)
             assert main(["chain", "export", root, "--out", str(export), "--readable", "--quiet"]) == 0
-            for archive in (root, str(export)):
-                assert main(["verify", "--full", archive, "--quiet"]) == 0
-        exported = open_archive(export)
+            for path in (root, str(export)):
+                assert main(["verify", "--full", reader, "--quiet"]) == 0
+        exported = open_chain(export)
         try:
             require_one_head(system, exported)
             require_replay(exported)
@@ -64,26 +64,26 @@ def run_rounds(place: Path, options: Sequence[str]) -> None:
             exported.close()  # type: ignore[attr-defined]
 
 
-def require_one_head(system: WholeSystem, archive: ChainReader) -> None:
+def require_one_head(system: WholeSystem, reader: ChainReader) -> None:
     """Every node's own head is the exported one, at each height from the first to the last."""
     expected = {}
-    for height in range(1, archive.height + 1):
-        block = archive.block(height)
+    for height in range(1, reader.height + 1):
+        block = reader.block(height)
         assert block is not None
         expected[height] = compute_header_digest(block.header).hex()[:SHOWN_DIGITS]
     assert len(expected) >= ROUNDS
     for name in system.list_names("validator", "ledger"):
         log = system.get_process(name).log
-        system.wait_until(f"{name} at the end", lambda log=log: archive.height in read_heads_by_height(log))
+        system.wait_until(f"{name} at the end", lambda log=log: reader.height in read_heads_by_height(log))
         heads = read_heads_by_height(log)
         assert {height: heads.get(height) for height in expected} == expected, name
 
 
-def require_replay(archive: ChainReader) -> None:
+def require_replay(reader: ChainReader) -> None:
     """The code of a run in one process makes the same blocks and the same models of the same log and payloads."""
-    blocks, models = replay(archive)
-    for height in range(1, archive.height + 1):
-        stored = archive.block(height)
+    blocks, models = replay(reader)
+    for height in range(1, reader.height + 1):
+        stored = reader.block(height)
         assert stored is not None
         assert models[height] == stored.header.model
         assert blocks[height - 1] == stored

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from kafka import KafkaProducer
 
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
 from flobc.ops.local.traces import WrittenSpan, find_update, read_spans, select_update
@@ -48,11 +48,11 @@ def read_trace_ids(system: WholeSystem, name: str) -> set[str]:
 
 def find_block(root: Path) -> Block:
     """A block in the middle that accepted something: every service has long finished with it."""
-    archive = open_archive(root)
+    reader = open_chain(root)
     try:
-        blocks = [archive.block(height) for height in range(2, archive.height)]
+        blocks = [reader.block(height) for height in range(2, reader.height)]
     finally:
-        archive.close()  # type: ignore[attr-defined]
+        reader.close()  # type: ignore[attr-defined]
     return next(block for block in blocks if block is not None and block.accepted)
 
 

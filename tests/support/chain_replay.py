@@ -1,4 +1,4 @@
-"""Replays an archive with the parts of an embedded run: its follower, its engine, its ledger, and no service."""
+"""Replays a chain with the parts of an embedded run: its follower, its engine, its ledger, and no service."""
 
 from __future__ import annotations
 
@@ -12,32 +12,32 @@ from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import build_initial_state
 
 
-def replay(archive: ChainReader) -> tuple[list[Block], dict[int, bytes]]:
-    """The blocks that the archive's log leads to, and the digest of the model that its payloads make at each height.
+def replay(reader: ChainReader) -> tuple[list[Block], dict[int, bytes]]:
+    """The blocks that the chain's log leads to, and the digest of the model that its payloads make at each height.
 
     Models are made when the log closes a round, as validators make them: from the model before and the closed round,
     not from what any block says.
     """
-    genesis = archive.genesis
+    genesis = reader.genesis
     state = build_initial_state(genesis)
     log, models, payloads, blocks = MemoryLog(), MemoryModels(), MemoryPayloads(), MemoryBlocks(state.head_digest)
-    first = archive.model(genesis.initial_model)
+    first = reader.model(genesis.initial_model)
     assert first is not None
     models.put(genesis.initial_model, first)
-    reader = PayloadReader(genesis, archive.keys, archive.secrets)
-    engine = LearningEngine(get_task(genesis.task), genesis, models, payloads.get, reader=reader)
+    payload_reader = PayloadReader(genesis, reader.keys, reader.secrets)
+    engine = LearningEngine(get_task(genesis.task), genesis, models, payloads.get, reader=payload_reader)
     follower = SharedLog(log, state)
     follower.on_commit.append(lambda state: blocks.append(state.head))
     made = {0: state.head.header}
-    for record in archive.records():
+    for record in reader.records():
         log.append(record)
         follower.catch_up()
         closed = follower.state.closed
-        if closed is None or closed.height in made or closed.height > archive.height:
+        if closed is None or closed.height in made or closed.height > reader.height:
             continue
         for decision in closed.body.decisions:
-            payload = archive.payload(decision.update)
-            assert payload is not None, f"the payload of {decision.update.hex()[:12]} is not in {archive.name}"
+            payload = reader.payload(decision.update)
+            assert payload is not None, f"the payload of {decision.update.hex()[:12]} is not in {reader.name}"
             payloads.put(decision.update, payload)
         made[closed.height] = closed.build_proposal(engine.aggregate(closed, made[closed.height - 1])).header
     actual = [block for height in range(1, blocks.height + 1) if (block := blocks.get(height)) is not None]

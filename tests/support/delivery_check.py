@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.chain.export import read_blocks
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.ports.topics import Topic
 from flobc.protocol.blocks import Decision, Reason
 from flobc.protocol.messages import UpdateChunk, UpdateHeader, compute_update_id, decode_record, verify_header
@@ -21,7 +21,7 @@ WHOLE_ROUNDS = 3
 """An update that was there for so many whole rounds in which it was admissible was in time."""
 
 
-class Fate(enum.Enum):
+class DeliveryStatus(enum.Enum):
     """What became of an update that Kafka has acknowledged.
 
     DECIDED: blocks decide it (ROUND-12). OVERTAKEN: no block does, and its trainer has a newer base used (ROUND-3).
@@ -37,7 +37,7 @@ class Fate(enum.Enum):
 
 
 @dataclass
-class Census:
+class Deliveries:
     """Updates by id, as the topic has them, and every decision on each with its block's height."""
 
     height: int
@@ -60,17 +60,17 @@ class Census:
         """The height that the chain had when something happened, by the first node that saw it."""
         return bisect_right(self.certified, time_s)
 
-    def judge(self, update: bytes, acknowledged_s: float) -> Fate:
+    def judge(self, update: bytes, acknowledged_s: float) -> DeliveryStatus:
         """What became of one update."""
         header = self.headers[update]
         if self.decisions.get(update):
-            return Fate.DECIDED
+            return DeliveryStatus.DECIDED
         if header.base_height < self._get_last_used(header.trainer):
-            return Fate.OVERTAKEN
+            return DeliveryStatus.OVERTAKEN
         last = header.base_height + self.max_staleness  # the last head at which it may be voted on
         if last >= self.height:
-            return Fate.OPEN
-        return Fate.LATE if last - self.get_head_at(acknowledged_s) < WHOLE_ROUNDS else Fate.VANISHED
+            return DeliveryStatus.OPEN
+        return DeliveryStatus.LATE if last - self.get_head_at(acknowledged_s) < WHOLE_ROUNDS else DeliveryStatus.VANISHED
 
     def _get_last_used(self, trainer: bytes) -> int:
         bases = [item.base_height for _, item in self.list_accepted() if item.trainer == trainer]
@@ -86,34 +86,34 @@ class Census:
         return Counter((item.fault if item.reason is Reason.FAULT else item.reason).name.lower() for item in every)
 
 
-def take_census(system: WholeSystem) -> Census:
+def read_deliveries(system: WholeSystem) -> Deliveries:
     """Read everything; for a system in which nothing moves."""
-    archive = open_archive(system.root)
+    reader = open_chain(system.root)
     try:
-        census = Census(archive.height, archive.genesis.params.sync.max_staleness)
-        for block in read_blocks(archive):
+        deliveries = Deliveries(reader.height, reader.genesis.params.sync.max_staleness)
+        for block in read_blocks(reader):
             for decision in block.body.decisions:
-                census.decisions[decision.update].append((block.height, decision))
+                deliveries.decisions[decision.update].append((block.height, decision))
     finally:
-        archive.close()  # type: ignore[attr-defined]
+        reader.close()  # type: ignore[attr-defined]
     with system.open_topics() as (_, updates):
-        _read_updates(updates, census)
+        _read_updates(updates, deliveries)
     for name in system.list_names("trainer"):
         trainer = load_key_file(system.root / "nodes" / name / "key").public_key
-        census.acknowledged[trainer] = read_acknowledged(system.get_process(name).log)
+        deliveries.acknowledged[trainer] = read_acknowledged(system.get_process(name).log)
     first: dict[int, float] = {}
     for name in system.list_names("validator", "ledger"):
         for block in read_seen_blocks(system.get_process(name).log):
             first[block.height] = min(block.time_s, first.get(block.height, block.time_s))
-    census.certified = [first[height] for height in range(1, census.height + 1)]
-    return census
+    deliveries.certified = [first[height] for height in range(1, deliveries.height + 1)]
+    return deliveries
 
 
-def _read_updates(updates: Topic, census: Census) -> None:
+def _read_updates(updates: Topic, deliveries: Deliveries) -> None:
     for entry in read_whole(updates):
         record = decode_record(entry.value)
         if isinstance(record, UpdateHeader):
             assert verify_header(record)
-            census.headers[compute_update_id(record)] = record
+            deliveries.headers[compute_update_id(record)] = record
         elif isinstance(record, UpdateChunk):
-            census.chunks[record.update].add(record.index)
+            deliveries.chunks[record.update].add(record.index)

@@ -1,4 +1,4 @@
-"""Whole embedded runs on stores that a test can look into, and the archive of what they leave."""
+"""Whole embedded runs on stores that a test can look into, and a reader of what they leave."""
 
 from __future__ import annotations
 

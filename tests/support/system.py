@@ -19,7 +19,7 @@ from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
 from flobc.adapters.redis.client import RedisClient, RedisSettings
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.readers.remote import SystemReader
 from flobc.chain.run_directory import load_genesis
 from flobc.chain.system_directory import SystemPlan, get_process, get_server, list_processes, load_plan
@@ -193,16 +193,16 @@ class WholeSystem:
         """Verify the whole chain, every model recomputed, while the trainers rest; nobody stands convicted."""
         with self.paused(*self.list_names("trainer")):
             self.wait_for_agreement()
-            archive = open_archive(self.root)
+            reader = open_chain(self.root)
             try:
-                report = verify_chain(archive, full=True)
-                for height in range(self._checked + 1, archive.height + 1):
-                    block = archive.block(height)
+                report = verify_chain(reader, full=True)
+                for height in range(self._checked + 1, reader.height + 1):
+                    block = reader.block(height)
                     assert block is not None
                     assert not block.body.evidence, f"block {height} convicts somebody"
-                self._checked = archive.height
+                self._checked = reader.height
             finally:
-                archive.close()  # type: ignore[attr-defined]
+                reader.close()  # type: ignore[attr-defined]
         assert report.complete, report.warnings
         return report
 
@@ -237,9 +237,9 @@ class WholeSystem:
 
     def read_state(self) -> ChainState:
         """Return the state at the end of the log. **Raises** TransientError."""
-        with closing(SystemReader(self.root)) as archive:
-            state = archive.begin()
-            for step in fold_log(archive.begin(), archive.records()):
+        with closing(SystemReader(self.root)) as reader:
+            state = reader.begin()
+            for step in fold_log(reader.begin(), reader.records()):
                 state = step.after
         return state
 

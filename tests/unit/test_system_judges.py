@@ -12,7 +12,7 @@ from flobc.protocol.blocks import Decision, Reason
 from flobc.protocol.messages import Fault, UpdateHeader
 from tests.integration.test_system_exactly_once import require_exactly_once
 from tests.integration.test_system_leaks import MAX_DESCRIPTORS_A_ROUND, MAX_KIB_A_ROUND
-from tests.support.delivery_check import Census, Fate
+from tests.support.delivery_check import Deliveries, DeliveryStatus
 from tests.support.resources import Course
 from tests.support.system_logs import read_acknowledged, read_heads_by_height
 
@@ -58,49 +58,49 @@ def build_decision(update: bytes, base: int, reason: Reason = Reason.ACCEPTED) -
     return Decision(update, TRAINER, base, 0, reason, Fault.NONE, 0, 0, 65_536, 1, bytes(32))
 
 
-def build_census(base: int) -> Census:
+def build_deliveries(base: int) -> Deliveries:
     """A chain of a block a second and one update; block h is there from second h on."""
-    census = Census(HEIGHT, STALENESS, certified=[float(height) for height in range(1, HEIGHT + 1)])
-    census.headers = {UPDATE: build_header(base), NEWER: build_header(base + 1)}
-    census.chunks = defaultdict(set, {UPDATE: {0}})
-    return census
+    deliveries = Deliveries(HEIGHT, STALENESS, certified=[float(height) for height in range(1, HEIGHT + 1)])
+    deliveries.headers = {UPDATE: build_header(base), NEWER: build_header(base + 1)}
+    deliveries.chunks = defaultdict(set, {UPDATE: {0}})
+    return deliveries
 
 
 @pytest.mark.parametrize(
-    ("base", "acknowledged_s", "fate"),
-    [(5, 5.5, Fate.VANISHED), (5, 8.5, Fate.VANISHED), (5, 9.5, Fate.LATE), (14, 14.5, Fate.OPEN)],
+    ("base", "acknowledged_s", "status"),
+    [(5, 5.5, DeliveryStatus.VANISHED), (5, 8.5, DeliveryStatus.VANISHED), (5, 9.5, DeliveryStatus.LATE), (14, 14.5, DeliveryStatus.OPEN)],
 )
-def test_an_undecided_update_is_judged_by_the_rounds_that_it_had(base: int, acknowledged_s: float, fate: Fate) -> None:
+def test_an_undecided_update_is_judged_by_the_rounds_that_it_had(base: int, acknowledged_s: float, status: DeliveryStatus) -> None:
     """SYNC-11: from base 5 an update may be voted on up to head 11."""
-    assert build_census(base).judge(UPDATE, acknowledged_s) is fate
+    assert build_deliveries(base).judge(UPDATE, acknowledged_s) is status
 
 
 def test_an_update_whose_trainer_has_a_newer_base_used_is_overtaken() -> None:
     """ROUND-3."""
-    census = build_census(5)
-    census.decisions[NEWER].append((7, build_decision(NEWER, 6)))
-    assert census.judge(UPDATE, 5.5) is Fate.OVERTAKEN
-    census.decisions[UPDATE].append((7, build_decision(UPDATE, 5, Reason.SUPERSEDED)))
-    assert census.judge(UPDATE, 5.5) is Fate.DECIDED
+    deliveries = build_deliveries(5)
+    deliveries.decisions[NEWER].append((7, build_decision(NEWER, 6)))
+    assert deliveries.judge(UPDATE, 5.5) is DeliveryStatus.OVERTAKEN
+    deliveries.decisions[UPDATE].append((7, build_decision(UPDATE, 5, Reason.SUPERSEDED)))
+    assert deliveries.judge(UPDATE, 5.5) is DeliveryStatus.DECIDED
 
 
 def test_only_whole_updates_are_found() -> None:
-    census = build_census(5)
-    assert census.find(TRAINER, 5) == [UPDATE]
-    census.chunks[UPDATE].clear()
-    assert census.find(TRAINER, 5) == []
+    deliveries = build_deliveries(5)
+    assert deliveries.find(TRAINER, 5) == [UPDATE]
+    deliveries.chunks[UPDATE].clear()
+    assert deliveries.find(TRAINER, 5) == []
 
 
 def test_an_update_decided_twice_or_from_nowhere_fails() -> None:
-    census = build_census(5)
-    census.decisions[UPDATE] = [(6, build_decision(UPDATE, 5))]
-    require_exactly_once(census)
-    census.decisions[UPDATE].append((7, build_decision(UPDATE, 5)))
+    deliveries = build_deliveries(5)
+    deliveries.decisions[UPDATE] = [(6, build_decision(UPDATE, 5))]
+    require_exactly_once(deliveries)
+    deliveries.decisions[UPDATE].append((7, build_decision(UPDATE, 5)))
     with pytest.raises(AssertionError, match="is in blocks"):
-        require_exactly_once(census)
-    del census.decisions[UPDATE][1], census.headers[UPDATE]
+        require_exactly_once(deliveries)
+    del deliveries.decisions[UPDATE][1], deliveries.headers[UPDATE]
     with pytest.raises(AssertionError):
-        require_exactly_once(census)
+        require_exactly_once(deliveries)
 
 
 def test_logs_are_read_and_two_heads_of_one_height_fail(tmp_path: Path) -> None:

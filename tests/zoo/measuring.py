@@ -26,7 +26,7 @@ from safetensors.torch import load_file
 from flobc import run
 from flobc.chain.model_export import export_model
 from flobc.chain.node_shards import build_shards
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.config.run_settings import RunSettings, get_preset
 from flobc.learning.objectives import OBJECTIVES
@@ -94,9 +94,9 @@ def require_export(architecture: Architecture, directory: Path) -> None:
     """Check that a chain verifies from its genesis on, and that its model loads strictly and is the chain's."""
     task, settings = architecture.build_task(), dataclasses.replace(build_settings(architecture), rounds=2)
     result = run(settings, task=task, directory=directory / "run")
-    archive = open_archive(directory / "run")
-    assert verify_chain(archive, full=True).recomputed == tuple(range(1, settings.rounds + 1))
-    export_model(archive, directory / "model.safetensors", task=task)
+    reader = open_chain(directory / "run")
+    assert verify_chain(reader, full=True).recomputed == tuple(range(1, settings.rounds + 1))
+    export_model(reader, directory / "model.safetensors", task=task)
     if isinstance(task, TorchTask):
         actual, last = _evaluate_file(task, settings, directory / "model.safetensors"), result.tests[settings.rounds]
         assert math.isclose(actual.loss, last.loss, rel_tol=0.02) or _draws(architecture)

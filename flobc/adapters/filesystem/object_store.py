@@ -1,4 +1,4 @@
-"""A place for files in a folder, for example on a mounted volume."""
+"""An object store in a folder, for example on a mounted volume."""
 
 from __future__ import annotations
 

@@ -93,7 +93,7 @@ class DirectoryReader(ChainReader):
             }
 
 
-def open_archive(path: Path) -> ChainReader:
+def open_chain(path: Path) -> ChainReader:
     """Open the chain in a run's directory, a system's directory or an export file.
 
     Nothing is locked or changed, so the run or system may be in use.

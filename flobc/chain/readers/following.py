@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.adapters.grpc import LedgerClient, Timeouts, TlsSettings
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.readers.remote import LedgerReader
 from flobc.chain.run_directory import load_genesis, require_usable
 from flobc.chain.system_directory import is_served, is_system_directory, load_plan
@@ -129,13 +129,13 @@ class LedgerSource:
         """Return no test results, because ledgers have no test set."""
         return {}
 
-    def open_archive(self) -> ChainReader:
+    def open_chain(self) -> ChainReader:
         """Open an archive of the blocks that the ledgers have now. **Raises** TransientError, DataError."""
-        archive = LedgerReader(self._addresses, self._tls)
-        if get_chain_id(archive.genesis) != get_chain_id(self.genesis):
-            archive.close()
+        reader = LedgerReader(self._addresses, self._tls)
+        if get_chain_id(reader.genesis) != get_chain_id(self.genesis):
+            reader.close()
             raise DataError(f"The ledgers at {self.name} serve another chain; check the explorer's FLOBC_LEDGERS.")
-        return archive
+        return reader
 
     def close(self) -> None:
         """Close all connections."""
@@ -176,18 +176,18 @@ class DirectorySource:
         self.name = str(path)
         self._path = path
         self._closed = threading.Event()
-        with closing(open_archive(path)) as archive:
-            self.genesis = archive.genesis
+        with closing(open_chain(path)) as reader:
+            self.genesis = reader.genesis
 
     def read_height(self) -> int:
         """Return the newest stored block's height. **Raises** DataError."""
-        with closing(self.open_archive()) as archive:
-            return archive.height
+        with closing(self.open_chain()) as reader:
+            return reader.height
 
     def read_first(self) -> int:
         """Return the height of the oldest stored block. **Raises** DataError."""
-        with closing(self.open_archive()) as archive:
-            return archive.first
+        with closing(self.open_chain()) as reader:
+            return reader.first
 
     def follow(self, height: int, *, states: bool = True) -> Iterator[SeenBlock]:
         """Yield each block from ``height`` on, and wait for new blocks. **Raises** DataError.
@@ -198,38 +198,38 @@ class DirectorySource:
         fold = _Fold()
         while not self._closed.is_set():
             start_s = time.thread_time()
-            with closing(self.open_archive()) as archive:
-                if states and archive.height >= height:
-                    fold.take(archive)
-                for number in range(max(height, archive.first), archive.height + 1):
-                    block = archive.block(number)
+            with closing(self.open_chain()) as reader:
+                if states and reader.height >= height:
+                    fold.take(reader)
+                for number in range(max(height, reader.first), reader.height + 1):
+                    block = reader.block(number)
                     if block is None:
                         raise DataError(f"Block {number} is missing in {self.name}; run flobc verify.")
                     yield SeenBlock(block, fold.cores.pop(number, None))
-                height = max(height, archive.height + 1)
+                height = max(height, reader.height + 1)
                 fold.cores.clear()
             self._closed.wait(max(POLL_S, min(REST * (time.thread_time() - start_s), MAX_REST_S)))
 
     def get_block(self, height: int) -> Block | None:
         """Return a block with its body, or None. **Raises** DataError."""
-        with closing(self.open_archive()) as archive:
-            return archive.block(height)
+        with closing(self.open_chain()) as reader:
+            return reader.block(height)
 
     def list_certified(self, height: int, limit: int) -> list[Block]:
         """Return up to ``limit`` consecutive blocks, with empty bodies. **Raises** DataError."""
-        with closing(self.open_archive()) as archive:
-            blocks = (archive.block(number) for number in range(height, min(height + limit, archive.height + 1)))
+        with closing(self.open_chain()) as reader:
+            blocks = (reader.block(number) for number in range(height, min(height + limit, reader.height + 1)))
             whole = itertools.takewhile(lambda block: block is not None, blocks)
             return [Block(block.header, block.certificate, EMPTY_BODY) for block in whole if block is not None]
 
     def read_tests(self) -> dict[int, dict[str, float]]:
         """Return the test results of the models by height. **Raises** DataError."""
-        with closing(self.open_archive()) as archive:
-            return archive.tests()
+        with closing(self.open_chain()) as reader:
+            return reader.tests()
 
-    def open_archive(self) -> ChainReader:
+    def open_chain(self) -> ChainReader:
         """Open an archive of the blocks that are stored now. **Raises** DataError."""
-        return open_archive(self._path)
+        return open_chain(self._path)
 
     def close(self) -> None:
         """End ``follow``."""
@@ -237,7 +237,7 @@ class DirectorySource:
 
 
 ChainSource = LedgerSource | DirectorySource
-"""A chain that may still grow. ``follow`` yields blocks as they arrive. ``open_archive`` reads the existing ones."""
+"""A chain that may still grow. ``follow`` yields blocks as they arrive. ``open_chain`` reads the existing ones."""
 
 
 class _Fold:
@@ -248,11 +248,11 @@ class _Fold:
         self._taken = 0
         self.cores: dict[int, CoreState] = {}
 
-    def take(self, archive: ChainReader) -> None:
+    def take(self, reader: ChainReader) -> None:
         """Apply the records added since the last call. **Raises** DataError if the log is damaged."""
         if self._state is None:
-            self._state = archive.begin()
-        for step in fold_log(self._state, itertools.islice(archive.records(), self._taken, None)):
+            self._state = reader.begin()
+        for step in fold_log(self._state, itertools.islice(reader.records(), self._taken, None)):
             self._taken += 1
             self._state = step.after
             if step.closed is not None:

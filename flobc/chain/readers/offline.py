@@ -120,12 +120,12 @@ def _read_chain(root: Path, log_id: bytes, start: int, end: int) -> tuple[Checkp
     The last item is the encoded core state of the newest block. The explorer opens the archive for every page, so the
     result is kept until the log changes.
     """
-    archive = ChainReader()
-    archive.genesis = require_usable(load_genesis(root), str(root))
-    archive.checkpoint = _load_checkpoint(root, log_id, start) if start else None
-    log = _open_topic(root, get_topic_names(archive.genesis)[0])
-    records = read_topic(log, 0 if archive.checkpoint is None else archive.checkpoint.offset, end)
-    state = archive.begin()
+    reader = ChainReader()
+    reader.genesis = require_usable(load_genesis(root), str(root))
+    reader.checkpoint = _load_checkpoint(root, log_id, start) if start else None
+    log = _open_topic(root, get_topic_names(reader.genesis)[0])
+    records = read_topic(log, 0 if reader.checkpoint is None else reader.checkpoint.offset, end)
+    state = reader.begin()
     closed = state.core
     newest = state.core
     blocks = {}
@@ -135,7 +135,7 @@ def _read_chain(root: Path, log_id: bytes, start: int, end: int) -> tuple[Checkp
             newest = closed
         if step.closed is not None:
             closed = step.after.core
-    return archive.checkpoint, blocks, encode(newest)
+    return reader.checkpoint, blocks, encode(newest)
 
 
 def _load_checkpoint(root: Path, log_id: bytes, start: int) -> Checkpoint:

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from flobc.chain.annotations import NO_NOTES, find_last_height, find_notes
+from flobc.chain.annotations import NO_ANNOTATIONS, find_last_height, find_annotations
 from flobc.chain.archive import ArchiveReport, archive_chain, open_object_store
 from flobc.chain.callbacks import describe_block
 from flobc.chain.contribution import TITLES, describe_range, describe_statement, list_cells, read_statement
 from flobc.chain.export import export_chain
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.readers.following import follow_blocks
 from flobc.chain.readers.remote import RemoteReader
 from flobc.chain.verification import describe_span
@@ -91,11 +91,11 @@ def blocks(location: ChainLocation, first: int | None, last: int | None, only: i
     """
     if only is not None and (first, last) != (None, None):
         raise UsageError("--height shows one block, --from and --to show several; give one or the other.")
-    archive = location.open()
+    reader = location.open()
     if only is not None:
-        first = last = require_height(only, "--height", archive.height)
-    first, last = require_range(first, last, archive.height)
-    described = (read_block(archive, height) for height in range(first, last + 1))
+        first = last = require_height(only, "--height", reader.height)
+    first, last = require_range(first, last, reader.height)
+    described = (read_block(reader, height) for height in range(first, last + 1))
     if console.json:
         for block in described:
             print(json.dumps(block), flush=True)
@@ -140,9 +140,9 @@ def watch(location: ChainLocation, until: int | None, console: Console) -> None:
     PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
     """
     path = location.path
-    with closing(location.open()) as archive:
-        height = archive.height
-        genesis = archive.genesis
+    with closing(location.open()) as reader:
+        height = reader.height
+        genesis = reader.genesis
     until = find_end(until, path, height)
     if path is not None and (until is None or height < until) and not describe_run(path, genesis)["running"]:
         console.say(f"Nothing is running in {path}; waiting for new blocks. Ctrl-C stops this.")
@@ -192,11 +192,11 @@ def contribution(
 
     PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
     """
-    with closing(location.open()) as archive, show_steps("reading", console) as progress:
-        require_chain_id(archive.genesis, chain_id)
-        first, last = require_range(first, last, archive.height)
-        statement = read_statement(archive, first, last, progress)
-    names = (NO_NOTES if location.path is None else find_notes(location.path)).names
+    with closing(location.open()) as reader, show_steps("reading", console) as progress:
+        require_chain_id(reader.genesis, chain_id)
+        first, last = require_range(first, last, reader.height)
+        statement = read_statement(reader, first, last, progress)
+    names = (NO_ANNOTATIONS if location.path is None else find_annotations(location.path)).names
     if statement.missing and console.json:
         console.warn(describe_range(statement))
     rows = [list_cells(item, names.get(item.trainer, short_id(item.trainer))) for item in statement.contributions]
@@ -214,13 +214,13 @@ def report(root: Path, out: Path | None, console: Console) -> None:
     PATH is a run, a system or an exported chain (default: the newest run).
     """
     require_packages("flobc chain report", "operator", "matplotlib", "markdown_it")
-    from flobc.report.chain_report import read_story, write_chain_report  # noqa: PLC0415 - loads matplotlib
+    from flobc.report.chain_report import read_summary, write_chain_report  # noqa: PLC0415 - loads matplotlib
 
     out = out or (root / "report" if root.is_dir() else root.with_name(f"{root.stem}-report"))
     if out.exists() and not out.is_dir():
         raise UsageError(f"{out} is a file, not a directory; choose another --out.")
-    with closing(open_archive(root)) as archive, show_steps("reading", console) as progress:
-        summary = read_story(archive, root, progress)
+    with closing(open_chain(root)) as reader, show_steps("reading", console) as progress:
+        summary = read_summary(reader, root, progress)
     write_chain_report(summary, out, shlex.join(["flobc", "chain", "report", root.name]))
     last = next((row.test for row in reversed(summary.blocks) if row.test), {})
     data = {
@@ -256,11 +256,11 @@ def export(
     PATH is a run, a system or an exported chain (default: the newest run).
     """
     check_parent_folder(out)
-    archive = let_read(open_local_chain(root), key_file, secrets)
+    reader = let_read(open_local_chain(root), key_file, secrets)
     with show_steps("exporting", console) as progress:
         try:
             export_chain(
-                archive,
+                reader,
                 out,
                 payloads=payloads,
                 readable=readable,
@@ -270,8 +270,8 @@ def export(
         except NotFoundError as error:
             raise UsageError(str(error)) from error
     size = out.stat().st_size
-    data = {"out": str(out), "height": archive.height, "bytes": size}
-    console.answer(data, (("written", out), ("height", archive.height), ("bytes", size)))
+    data = {"out": str(out), "height": reader.height, "bytes": size}
+    console.answer(data, (("written", out), ("height", reader.height), ("bytes", size)))
 
 
 @chain.command("archive", example="chain archive chain --out s3://backups/chain")
@@ -335,7 +335,7 @@ def open_source(given: str, kafka: str | None, genesis_path: Path | None) -> Cha
             raise UsageError(
                 "--kafka and --genesis work only with ledgers; leave them out, or give HOST:PORT as SOURCE."
             )
-        return open_archive(path)
+        return open_chain(path)
     if kafka is None:
         raise UsageError("--kafka is missing; ledgers store blocks, but the chain's log is in Kafka.")
     genesis = None if genesis_path is None else read_genesis(genesis_path)

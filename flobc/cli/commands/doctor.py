@@ -13,7 +13,7 @@ from flobc.cli.framework import command
 from flobc.cli.options import genesis_option, kafka_option, ledger_option, redis_option, system_option
 from flobc.cli.output import Console, show_text
 from flobc.errors import UsageError
-from flobc.ops.doctor import CheckResult, DoctorTarget, examine, find_subject
+from flobc.ops.doctor import CheckResult, DoctorTarget, examine, find_target
 from flobc.runtime.settings import split_addresses
 
 EXIT_PROBLEM = 1
@@ -62,7 +62,7 @@ def read_target(
     }
     if root is None and all(given[name] is None for name in ("kafka", "redis", "ledgers")):
         raise UsageError("flobc doctor needs something to check: --dir DIR, --kafka, --redis or --ledger.")
-    target = DoctorTarget() if root is None else find_subject(root)
+    target = DoctorTarget() if root is None else find_target(root)
     return dataclasses.replace(target, **{name: value for name, value in given.items() if value is not None})
 
 

@@ -6,7 +6,7 @@ import importlib.util
 import threading
 from pathlib import Path
 
-from flobc.chain.annotations import Annotations, find_notes
+from flobc.chain.annotations import Annotations, find_annotations
 from flobc.cli.chain_location import ChainLocation, chain_argument, read_genesis
 from flobc.cli.framework import command, option
 from flobc.cli.options import PORT, genesis_option
@@ -41,8 +41,8 @@ def explorer(location: ChainLocation, genesis_path: Path | None, host: str, port
     from flobc.explorer.server import WebServer  # noqa: PLC0415
     from flobc.explorer.state import Explorer  # noqa: PLC0415 - loads the web's libraries
 
-    notes = Annotations() if location.path is None else find_notes(location.path)
-    server = WebServer(Explorer(source, is_trusted=genesis is not None or not is_served, notes=notes))
+    annotations = Annotations() if location.path is None else find_annotations(location.path)
+    server = WebServer(Explorer(source, is_trusted=genesis is not None or not is_served, annotations=annotations))
     try:
         address = server.start(f"{host}:{port}")
         data = {"address": address, "source": source.name}

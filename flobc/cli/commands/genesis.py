@@ -32,8 +32,8 @@ from flobc.ops.genesis_drafts import (
     Role,
     add_member,
     build_draft,
-    describe_beginning,
-    load_beginning,
+    describe_genesis,
+    load_genesis_files,
     load_draft,
     save_draft,
     seal_draft,
@@ -194,10 +194,10 @@ def show(file: Path, key_file: Path | None, console: Console) -> None:
 
     FILE is a chain's directory, a genesis, or a draft.
     """
-    summary = load_beginning(file)
+    summary = load_genesis_files(file)
     own = None if key_file is None else load_key_file(key_file).public_key
     role = None if own is None else summary.find_role(own)
-    data = describe_beginning(summary)
+    data = describe_genesis(summary)
     fields = [
         (name.replace("_", " "), "-" if value is None else value)
         for name, value in data.items()

@@ -16,7 +16,7 @@ from flobc.adapters.kafka import KafkaTopic
 from flobc.chain.audit_keys import encode_grant
 from flobc.chain.block_checks import read_certified_block, read_certified_state
 from flobc.chain.invitations import create_invitation, find_join, wait_for_admission
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.readers.remote import LedgerReader
 from flobc.chain.run_directory import load_genesis
 from flobc.chain.submit_requests import send_request, send_requests
@@ -349,12 +349,12 @@ def read_secrets(chain: RunningChain, directory: Path | None, first: int, last: 
     **Raises** UsageError if none is known, VerificationError if the ledgers give a false block.
     """
     tls = find_tls()
-    archive = open_archive(chain.root) if chain.root is not None else LedgerReader(chain.ledgers, tls, chain.genesis)
-    with closing(archive):
-        secrets = archive.secrets
+    reader = open_chain(chain.root) if chain.root is not None else LedgerReader(chain.ledgers, tls, chain.genesis)
+    with closing(reader):
+        secrets = reader.secrets
         if directory is not None:
             secrets = StoredSecrets([directory], get_chain_id(chain.genesis))
-        blocks = [read_certified_block(archive, height) for height in range(first, last + 1)]
+        blocks = [read_certified_block(reader, height) for height in range(first, last + 1)]
         updates = [decision.update for block in blocks for decision in block.body.decisions]
         known = {update: secrets[update] for update in updates if update in secrets}
     if not known:

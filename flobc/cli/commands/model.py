@@ -54,14 +54,14 @@ def export(
     check_parent_folder(out)
     if out.suffix and sign:
         raise UsageError(f"--sign writes a folder, but --out {out.name} names a file; leave out its extension.")
-    archive = let_read(open_local_chain(root), key_file, secrets)
+    reader = let_read(open_local_chain(root), key_file, secrets)
     if height:
-        require_height(height, "--height", archive.height)
-    task = find_task(archive.genesis, read_source(root), console)
+        require_height(height, "--height", reader.height)
+    task = find_task(reader.genesis, read_source(root), console)
     if out.suffix:
-        manifest = export_model(archive, out, height, force=force, task=task)
+        manifest = export_model(reader, out, height, force=force, task=task)
     else:
-        manifest = export_folder(archive, out, height, task, key=sign)
+        manifest = export_folder(reader, out, height, task, key=sign)
     size = sum(path.stat().st_size for path in ([out] if out.suffix else out.iterdir()))
     fields = (("written", out), ("height", manifest["height"]), ("bytes", size))
     console.answer({"out": str(out), **manifest}, fields)

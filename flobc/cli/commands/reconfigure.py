@@ -63,9 +63,9 @@ def propose(
 
     PATH is a run, a system or an exported chain (default: the newest run).
     """
-    archive = open_local_chain(root)
-    parent = archive.genesis
-    archive.close()
+    reader = open_local_chain(root)
+    parent = reader.genesis
+    reader.close()
     params = change_settings(RunSettings(params=parent.params), given).params
     changes = Changes(
         add_validators=add_validator,
@@ -138,8 +138,8 @@ def assemble(
     """
     plan = load_message(plan_file, Plan)
     approvals = [load_message(given, Approve) for given in approval_files]
-    with closing(open_local_chain(root)) as archive:
-        genesis = assemble_successor(archive, plan, approvals, out)
+    with closing(open_local_chain(root)) as reader:
+        genesis = assemble_successor(reader, plan, approvals, out)
     if genesis.parent is None:
         raise UsageError("The genesis names no parent chain; assemble it again.")
     missing = prepare_nodes(root, out, genesis, node_keys)
@@ -156,7 +156,7 @@ def assemble(
             f"not on this machine. Start each service with FLOBC_GENESIS={out / 'genesis'} "
             f"FLOBC_INITIAL_MODEL={out / 'initial'}. Validators that stay keep their directories."
         )
-    print_data(console, describe_plan(archive.genesis, plan) | description, hint)
+    print_data(console, describe_plan(reader.genesis, plan) | description, hint)
 
 
 def describe_plan(parent: Genesis, plan: Plan) -> dict[str, object]:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from flobc.chain.callbacks import build_trainer_reports
 from flobc.chain.notices import list_sentences
 from flobc.chain.privacy_budget import compute_spending, describe_spending
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.run_directory import (
     find_holder,
     is_run_directory,
@@ -299,7 +299,7 @@ def describe_stop(settings: RunSettings, root: Path) -> str:
 def check_chain(root: Path, console: Console) -> None:
     """Verify a run's own chain without recomputing its models. **Raises** VerificationError."""
     with show_steps("verifying", console) as progress:
-        require_complete(verify_chain(open_archive(root), full=False, progress=progress))
+        require_complete(verify_chain(open_chain(root), full=False, progress=progress))
 
 
 @contextmanager

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from flobc.chain.annotations import find_last_height, find_notes
+from flobc.chain.annotations import find_last_height, find_annotations
 from flobc.chain.callbacks import describe_block
 from flobc.chain.notices import Notice, describe_notice, list_sentences, read_notices
 from flobc.chain.privacy_budget import describe_spending, read_spending
@@ -38,25 +38,25 @@ def status(location: ChainLocation, console: Console) -> None:
 
     PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
     """
-    archive = location.open()
+    reader = location.open()
     path = location.path
-    data = describe_chain(archive, path)
+    data = describe_chain(reader, path)
     records = {} if path is None else find_records(path)
-    spent = read_spending(archive)
+    spent = read_spending(reader)
     shown = [*describe_fields(data), *((store, show_record(record)) for store, record in records.items())]
     first_spent = sorted(spent.items())[:MAX_SPENT]
     shown += [(f"epsilon spent by {short_id(key)}", f"{epsilon:.4g}") for key, epsilon in first_spent]
-    notices = find_status_notices(archive)
-    names = {} if path is None else find_notes(path).names
+    notices = find_status_notices(reader)
+    names = {} if path is None else find_annotations(path).names
     shown += [("notice", sentence) for sentence in list_sentences(notices, names)]
     data["notices"] = [describe_notice(notice, names) for notice in notices]
     console.answer({**data, **describe_stores(records), **describe_spending(spent)}, shown)
 
 
-def find_status_notices(archive: ChainReader) -> list[Notice]:
+def find_status_notices(reader: ChainReader) -> list[Notice]:
     """Return the chain's notices, or none if its last blocks are damaged. ``flobc verify`` reports such damage."""
     try:
-        return read_notices(archive.genesis, archive.block, archive.height)
+        return read_notices(reader.genesis, reader.block, reader.height)
     except (DataError, VerificationError) as error:
         Console().warn(f"Notices are not shown, because a recent block is invalid ({error}); run flobc verify.")
         return []
@@ -75,13 +75,13 @@ def describe_stores(records: Mapping[str, UsageRecord]) -> dict[str, object]:
     return {"stores": stores} if stores else {}
 
 
-def describe_chain(archive: ChainReader, path: Path | None) -> dict[str, object]:
+def describe_chain(reader: ChainReader, path: Path | None) -> dict[str, object]:
     """Return a chain's status as JSON data; ``path`` is None if ledgers serve the chain."""
-    tests = archive.tests()
-    height = archive.height
-    genesis = archive.genesis
-    params = archive.genesis.params
-    head = read_block(archive, height) if height else None
+    tests = reader.tests()
+    height = reader.height
+    genesis = reader.genesis
+    params = reader.genesis.params
+    head = read_block(reader, height) if height else None
     rounds = None if path is None else find_last_height(path)
     return {
         "height": height,
@@ -104,18 +104,18 @@ def describe_chain(archive: ChainReader, path: Path | None) -> dict[str, object]
         "scoring": params.scoring.mode,
         **({"lone_validator": params.scoring.lone_validator} if params.scoring.mode == "joint" else {}),
         "score_metric": params.scoring.metric,
-        **describe_state(archive),
-        "path": archive.name if path is None else str(path),
+        **describe_state(reader),
+        "path": reader.name if path is None else str(path),
     }
 
 
-def describe_state(archive: ChainReader) -> dict[str, object]:
+def describe_state(reader: ChainReader) -> dict[str, object]:
     """Return what only the newest state tells, as JSON data: the trainers that joined so far, and what was forgotten.
 
-    The result is empty if the archive stores no states.
+    The result is empty if the reader has no states.
     """
-    block = archive.block(archive.height) if archive.height else None
-    state = None if block is None else archive.state(block.header.state)
+    block = reader.block(reader.height) if reader.height else None
+    state = None if block is None else reader.state(block.header.state)
     if block is None or state is None:
         return {}
     core = decode_state(state, block.header.state)
@@ -141,9 +141,9 @@ def describe_run(path: Path, genesis: Genesis) -> dict[str, object]:
     return {**counts, "stopped": stopped, "not_taking_part": unhealthy, **description}
 
 
-def read_block(archive: ChainReader, height: int) -> dict[str, Any]:
+def read_block(reader: ChainReader, height: int) -> dict[str, Any]:
     """Return a block as JSON data. **Raises** DataError if it is missing."""
-    block = archive.block(height)
+    block = reader.block(height)
     if block is None:
-        raise DataError(f"Block {height} is missing although the chain has height {archive.height}; run flobc verify.")
+        raise DataError(f"Block {height} is missing although the chain has height {reader.height}; run flobc verify.")
     return describe_block(block)

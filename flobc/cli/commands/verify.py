@@ -11,7 +11,7 @@ from pathlib import Path
 from flobc.chain.archive import is_archive, list_parts, open_object_store
 from flobc.chain.model_replay import verify_reconfiguration
 from flobc.chain.verification import VerifyReport
-from flobc.chain.verify_segments import Segment, verify_pieces
+from flobc.chain.verify_segments import Segment, verify_segments
 from flobc.cli.chain_location import ChainLocation, chain_argument, let_read, reader_options, require_chain_id
 from flobc.cli.framework import argument, command, flag, option
 from flobc.cli.options import ANY_PATH, PATH, chain_id_option
@@ -44,22 +44,22 @@ def verify(
     run). Several parts of one chain are verified as one.
     """
     locations = [location, *(dataclasses.replace(location, given=given) for given in more)]
-    archive, segments = open_segments(locations, key_file, secrets)
+    reader, segments = open_segments(locations, key_file, secrets)
     try:
-        require_chain_id(archive.genesis, chain_id)
+        require_chain_id(reader.genesis, chain_id)
         keep_freed_memory()  # every block needs arrays of the same sizes
         with show_steps("verifying", console) as progress:
-            report = verify_pieces(segments, full=full, progress=progress)
+            report = verify_segments(segments, full=full, progress=progress)
         for warning in report.warnings:
             console.warn(warning)
         has_ledgers = any(each.addresses for each in locations)
         require_complete(report, has_log=not has_ledgers)
-        check_parent(archive, parent_path, console)
+        check_parent(reader, parent_path, console)
     except VerificationError as error:
         if console.json:
             console.answer({"verified": False, "height": error.height, "rule": error.rule, "message": str(error)})
         raise
-    parent = describe_parent(archive, parent_path)
+    parent = describe_parent(reader, parent_path)
     data = dataclasses.asdict(report) | {"chain": report.chain.hex(), "head": report.head.hex()}
     data = {"verified": True, **data, "complete": report.complete, **parent}
     console.answer(data, (*show_report(report, full=full), *parent.items()))
@@ -86,11 +86,11 @@ def open_segments(
         segments += parts
 
     def open_readable(open_segment: Callable[[], ChainReader]) -> ChainReader:
-        archive = let_read(open_segment(), key_file, secrets)
-        if not archive.keys and secrets is None:
-            archive.keys = beside.keys
-            archive.secrets = archive.secrets or beside.secrets
-        return archive
+        reader = let_read(open_segment(), key_file, secrets)
+        if not reader.keys and secrets is None:
+            reader.keys = beside.keys
+            reader.secrets = reader.secrets or beside.secrets
+        return reader
 
     segments = [dataclasses.replace(segment, open=partial(open_readable, segment.open)) for segment in segments]
     return segments[0].open(), segments
@@ -101,18 +101,18 @@ def probe(location: ChainLocation, *, is_alone: bool) -> tuple[Segment, ChainRea
 
     If there are other segments, it is opened again in its turn, because ledgers may have deleted blocks by then.
     """
-    archive = location.open()
+    reader = location.open()
     if is_alone:
-        return Segment(archive.first, archive.height, lambda: archive), archive
-    with closing(archive):
-        return Segment(archive.first, archive.height, location.open), archive
+        return Segment(reader.first, reader.height, lambda: reader), reader
+    with closing(reader):
+        return Segment(reader.first, reader.height, location.open), reader
 
 
-def check_parent(archive: ChainReader, parent_path: Path | None, console: Console) -> None:
+def check_parent(reader: ChainReader, parent_path: Path | None, console: Console) -> None:
     """Check the link to the parent chain given as ``--parent``. **Raises** VerificationError, DataError."""
-    parent = archive.genesis.parent
+    parent = reader.genesis.parent
     if parent_path is not None:
-        if not verify_reconfiguration(parent_path, archive.genesis):
+        if not verify_reconfiguration(parent_path, reader.genesis):
             console.warn(
                 "Only the proof in the genesis was checked, because the parent chain lacks the block that this chain "
                 "continues."
@@ -124,9 +124,9 @@ def check_parent(archive: ChainReader, parent_path: Path | None, console: Consol
         )
 
 
-def describe_parent(archive: ChainReader, parent_path: Path | None) -> dict[str, object]:
+def describe_parent(reader: ChainReader, parent_path: Path | None) -> dict[str, object]:
     """Return the parent that the genesis names, and whether it was verified, as JSON data."""
-    parent = archive.genesis.parent
+    parent = reader.genesis.parent
     if parent is None:
         return {}
     return {

@@ -87,8 +87,8 @@ class LeakageEvaluation:
     @cached_property
     def last(self) -> PublicRound:
         """The round under attack."""
-        archive = self.chain.open()
-        return read_last_round(archive.genesis, archive.records(), archive.model)
+        reader = self.chain.open()
+        return read_last_round(reader.genesis, reader.records(), reader.model)
 
     def measure(self, attack: str) -> dict[str, Any]:
         """Return as JSON data how much an attack finds from each position, and how much guessing finds.

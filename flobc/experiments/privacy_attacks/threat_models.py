@@ -12,7 +12,7 @@ from pathlib import Path
 
 from flobc.chain.export import export_chain
 from flobc.chain.genesis import Federation
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.payload_transfer import Assembler, build_records
 from flobc.ports.peers import ChainReader
@@ -32,9 +32,9 @@ class ObservedChain:
 
     def open(self) -> ChainReader:
         """Open the chain with the keys of all validators."""
-        archive = open_archive(self.root)
-        archive.keys = self.federation.validators
-        return archive
+        reader = open_chain(self.root)
+        reader.keys = self.federation.validators
+        return reader
 
 
 @dataclass(frozen=True)
@@ -53,7 +53,7 @@ def hold_export(chain: ObservedChain, *, readable: bool = False) -> PartyView:
     """Return what the owner of an export holds. If it is ``readable``, a validator has added the secrets."""
     path = chain.folder / f"{'readable' if readable else 'plain'}.zip"
     export_chain(chain.open(), path, readable=readable, force=True)
-    export = open_archive(path)
+    export = open_chain(path)
     try:
         payloads = {update: export.payload(update) for update in list_updates(export)}
         held = {update: payload for update, payload in payloads.items() if payload is not None}
@@ -62,9 +62,9 @@ def hold_export(chain: ObservedChain, *, readable: bool = False) -> PartyView:
         export.close()
 
 
-def list_updates(archive: ChainReader) -> list[bytes]:
+def list_updates(reader: ChainReader) -> list[bytes]:
     """Return the ids of all updates that the blocks of a chain decide."""
-    blocks = (archive.block(height) for height in range(1, archive.height + 1))
+    blocks = (reader.block(height) for height in range(1, reader.height + 1))
     return [decision.update for block in blocks if block is not None for decision in block.body.decisions]
 
 
@@ -75,17 +75,17 @@ def hold_topics(
 
     The payloads are put together from the records, as a validator does it.
     """
-    archive = chain.open()
+    reader = chain.open()
     assembler = Assembler(lambda _: True)
     payloads = {}
-    for update in list_updates(archive):
-        sent = archive.payload(update)
+    for update in list_updates(reader):
+        sent = reader.payload(update)
         for data in () if sent is None else build_records(sent):
             record = read_record(data)
             whole = assembler.take(record) if isinstance(record, UpdateHeader | UpdateChunk) else None
             if whole is not None:
                 payloads[compute_update_id(whole.header)] = whole
-    return PartyView(tuple(archive.records()), payloads, PayloadReader(archive.genesis, keys, secrets))
+    return PartyView(tuple(reader.records()), payloads, PayloadReader(reader.genesis, keys, secrets))
 
 
 def hold_trainer(chain: ObservedChain) -> PartyView:

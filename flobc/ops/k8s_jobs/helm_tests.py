@@ -96,15 +96,15 @@ def verify_served_chain(arguments: Sequence[str]) -> None:
     tls = find_tls()
 
     def has_block() -> bool:
-        with closing(LedgerReader(ledgers, tls)) as archive:
-            return archive.height > 0
+        with closing(LedgerReader(ledgers, tls)) as reader:
+            return reader.height > 0
 
     wait_until(has_block, "the first block", READY_S)
-    with closing(LedgerReader(ledgers, tls)) as archive:
-        if get_chain_id(archive.genesis) != chain:
-            raise VerificationError(0, "CHAIN-1", f"{archive.name} serves another chain than {chain.hex()}")
-        report = verify_chain(archive, full=False)
+    with closing(LedgerReader(ledgers, tls)) as reader:
+        if get_chain_id(reader.genesis) != chain:
+            raise VerificationError(0, "CHAIN-1", f"{reader.name} serves another chain than {chain.hex()}")
+        report = verify_chain(reader, full=False)
         print(f"verified chain {chain.hex()} up to block {report.height}, head {report.head.hex()}")
         if parent.exists():
-            verify_reconfiguration(parent, archive.genesis)
+            verify_reconfiguration(parent, reader.genesis)
             print("verified reconfiguration: the parent's validators approved it")

@@ -68,8 +68,8 @@ def _is_complete(client: NamespaceClient) -> bool:
 def _require_blocks() -> None:
     """Check that the chain has a block. Only validators that have sealed a block can approve a successor."""
     tls = load_settings(LedgerSettings).build_tls()
-    with closing(LedgerReader(split_addresses(os.environ["LEDGERS"]), tls)) as archive:
-        if not archive.height:
+    with closing(LedgerReader(split_addresses(os.environ["LEDGERS"]), tls)) as reader:
+        if not reader.height:
             raise UsageError("The chain has no block yet, so no validator can approve a successor; wait for one.")
 
 
@@ -186,12 +186,12 @@ def _assemble(parent: Genesis, plan: StoredObject, approvals: Sequence[Approve],
     settings = load_settings(LedgerSettings)
     ledgers = split_addresses(os.environ["LEDGERS"])
     kafka = settings.build_kafka("reconfiguration")
-    with closing(RemoteReader(ledgers, settings.build_tls(), kafka, [folder / "models"])) as archive:
-        if get_chain_id(archive.genesis) != get_chain_id(parent):
-            raise DataError(f"The ledgers at {archive.name} serve another chain; wait until they serve this one.")
-        report = verify_chain(archive, full=False)
+    with closing(RemoteReader(ledgers, settings.build_tls(), kafka, [folder / "models"])) as reader:
+        if get_chain_id(reader.genesis) != get_chain_id(parent):
+            raise DataError(f"The ledgers at {reader.name} serve another chain; wait until they serve this one.")
+        report = verify_chain(reader, full=False)
         print(f"verified the old chain up to block {report.height}")
-        genesis = assemble_successor(archive, decode(Plan, plan.entries["plan"]), approvals, folder / "next")
+        genesis = assemble_successor(reader, decode(Plan, plan.entries["plan"]), approvals, folder / "next")
     start = genesis.parent.header.height if genesis.parent else 0
     print(f"the successor {get_chain_id(genesis).hex()} starts from block {start}")
     return genesis

@@ -135,7 +135,7 @@ class DeliveryCheck:
         self._caught_up = threading.Event()
         self._failure: FlobcError | None = None
         self._topic.seek(self._positions)
-        self._thread = threading.Thread(target=self._read, name="flobc-census", daemon=True)
+        self._thread = threading.Thread(target=self._read, name="flobc-delivery-check", daemon=True)
 
     def __enter__(self) -> DeliveryCheck:
         self._thread.start()

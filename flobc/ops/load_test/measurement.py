@@ -144,7 +144,7 @@ def compute_percentile(values: Sequence[float], share: float) -> float:
 CAUGHT_UP_BLOCKS = 3
 """Before a step is measured, this many new blocks together must contain updates of exactly the step's trainers."""
 MIN_ROUNDS = 2
-CENSUS_S = 60.0
+DELIVERY_CHECK_S = 60.0
 
 
 @contextmanager
@@ -185,7 +185,7 @@ class StepRunner:
         self._say = say
         self._ledger = ledger
         self._watch = watch
-        self._census = delivery
+        self._delivery_check = delivery
         self._book = DecisionLog(genesis)
         self._silence_s = plan.ready_timeout_s + genesis.params.sync.round_timeout_ms / 1000
 
@@ -246,8 +246,8 @@ class StepRunner:
         """Verify all invariants after a step. **Raises** VerificationError."""
         height = self._watch.height
         self._read_blocks(height)
-        with closing(LedgerReader(self._site.ledgers, find_tls())) as archive:
-            report = verify_chain(archive, full=False)
+        with closing(LedgerReader(self._site.ledgers, find_tls())) as reader:
+            report = verify_chain(reader, full=False)
         return {
             "chain": f"{show_count(report.blocks_checked, 'block')} verified by certificates and bodies",
             "heights": self._check_heads(height),
@@ -259,15 +259,15 @@ class StepRunner:
         seen = {block.height: block.digest for block in self._watch.list_blocks(0)}
         for address in self._site.ledgers:
             wait_until(
-                functools.partial(_is_at, address, height, seen), f"{address} to be at height {height}", CENSUS_S
+                functools.partial(_is_at, address, height, seen), f"{address} to be at height {height}", DELIVERY_CHECK_S
             )
         return f"no gap up to {height}, same head at {show_count(len(self._site.ledgers), 'ledger')}"
 
     def _check_updates(self) -> str:
-        delivery = self._census
+        delivery = self._delivery_check
         if delivery is None:
             return "none decided twice; lost updates not checked, because Kafka is not reachable from here"
-        delivery.catch_up(CENSUS_S)
+        delivery.catch_up(DELIVERY_CHECK_S)
         self._read_blocks(self._watch.height)
         statuses = delivery.count_statuses(self._book)
         if statuses[DeliveryStatus.LOST]:

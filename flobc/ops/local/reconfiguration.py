@@ -23,7 +23,7 @@ from pathlib import Path
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileSeals
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.reconfiguration import (
     Changes,
     approve_plan,
@@ -175,8 +175,8 @@ def succeed_system(root: Path, out: Path, validators: int, say: Say) -> Genesis:
     say(f"Stopping {show_count(len(processes), 'validator')} ...")
     stop_processes(processes)
     approvals = _collect_approvals(root, parent, plan, say)
-    with closing(open_archive(root)) as archive:
-        genesis = assemble_successor(archive, plan, approvals, out)
+    with closing(open_chain(root)) as reader:
+        genesis = assemble_successor(reader, plan, approvals, out)
     missing = prepare_nodes(root, out, genesis, keys)
     if missing:
         raise UsageError(

@@ -21,8 +21,8 @@ def run_explorer(settings: ExplorerSettings, loop: EventLoop) -> None:
     files = settings.get_web_files()
     genesis = load_genesis_file(settings.genesis)
     source = LedgerSource(split_addresses(settings.ledgers), settings.build_tls(), genesis)
-    notes = Annotations({} if settings.names is None else load_names(settings.names), rounds=settings.rounds or None)
-    server = WebServer(Explorer(source, True, settings.data, loop.metrics, notes), files)
+    annotations = Annotations({} if settings.names is None else load_names(settings.names), rounds=settings.rounds or None)
+    server = WebServer(Explorer(source, True, settings.data, loop.metrics, annotations), files)
     try:
         logger.info("serving the explorer on %s", server.start(settings.listen))
         if settings.data is not None:

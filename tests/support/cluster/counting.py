@@ -9,11 +9,11 @@ from typing import Any
 from flobc.version import __version__
 from tests.support.cluster.release import Release
 
-NAME = "census"
+NAME = "deliveries"
 LABELS = {"flobc-test": NAME}
 PEERS = {"networkPolicy": {"peers": [{"podSelector": {"matchLabels": LABELS}}]}}
 """Values by which the pod may ask ledgers and Kafka, where policies are enforced."""
-_PROGRAM = Path(__file__).with_name("census.py")
+_PROGRAM = Path(__file__).with_name("count_deliveries.py")
 
 
 class Counting:
@@ -35,14 +35,14 @@ class Counting:
             "metadata": {"name": NAME, "labels": LABELS},
             "spec": {"restartPolicy": "Never", "containers": [container], "volumes": volumes},
         }
-        file = folder / "census.json"
+        file = folder / "deliveries.json"
         file.write_text(json.dumps(pod))
         release.kubectl("create", "--filename", str(file))
 
     def check(self, what: str) -> dict[str, Any]:
         """Nothing is lost or decided twice up to a block that is made from now on; printed and returned."""
         height = max(self._release.read_height(), 0) + 1
-        self._release.wait_until(f"a census at block {height}", lambda: self._read().get("height", 0) >= height)
+        self._release.wait_until(f"a count of deliveries at block {height}", lambda: self._read().get("height", 0) >= height)
         actual = self._read()
         print(f"\n  {what}: {json.dumps(actual)}", end="", flush=True)
         assert actual["updates"] > 0

@@ -15,9 +15,9 @@ from flobc.chain import archive as archiving
 from flobc.chain.archive import ArchiveReport, archive_chain, list_parts
 from flobc.chain.export import read_blocks
 from flobc.chain.model_replay import ModelReplay
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.verification import VerifyReport, verify_chain
-from flobc.chain.verify_segments import Segment, verify_pieces
+from flobc.chain.verify_segments import Segment, verify_segments
 from flobc.cli.main import main
 from flobc.errors import UsageError, VerificationError
 from flobc.learning.task import Vector
@@ -25,13 +25,13 @@ from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import Block
 from tests.support.s3_server import bucket, s3_address
 from tests.support.small_chain import build_chain, get_validators
-from tests.unit.chain.test_pruned_chain import PrunedArchive
+from tests.unit.chain.test_pruned_chain import PrunedReader
 
 __all__ = ["bucket", "s3_address"]
 ROUNDS = 9
 
 
-class LiveArchive(PrunedArchive):
+class LiveReader(PrunedReader):
     """A chain at an earlier time: it reaches to ``height``, and ledgers have deleted the blocks before ``first``."""
 
     def __init__(self, root: Path, first: int, height: int) -> None:
@@ -41,7 +41,7 @@ class LiveArchive(PrunedArchive):
             self.checkpoint = None
 
     def records(self):  # type: ignore[no-untyped-def]
-        return super().records() if self.checkpoint else super(PrunedArchive, self).records()
+        return super().records() if self.checkpoint else super(PrunedReader, self).records()
 
     def block(self, height: int) -> Block | None:
         return super().block(height) if height <= self.height else None
@@ -53,27 +53,27 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def archive(root: Path, out: Path, first: int, height: int, *, payloads: bool = False) -> ArchiveReport:
-    return archive_chain(LiveArchive(root, first, height), FolderStore(out), payloads=payloads)
+    return archive_chain(LiveReader(root, first, height), FolderStore(out), payloads=payloads)
 
 
 def verify(out: Path, *live: Segment, full: bool = False) -> VerifyReport:
-    pieces = [replace(piece, open=partial(unlock, piece)) for piece in [*list_parts(FolderStore(out)), *live]]
-    return verify_pieces(pieces, full=full)
+    segments = [replace(segment, open=partial(unlock, segment)) for segment in [*list_parts(FolderStore(out)), *live]]
+    return verify_segments(segments, full=full)
 
 
-def unlock(piece: Segment) -> ChainReader:
-    """Open a piece whose updates can be read with a validator's key."""
-    archive = piece.open()
-    archive.keys = get_validators()
-    return archive
+def unlock(segment: Segment) -> ChainReader:
+    """Open a segment whose updates can be read with a validator's key."""
+    reader = segment.open()
+    reader.keys = get_validators()
+    return reader
 
 
 def build_live(root: Path, first: int) -> Segment:
-    return Segment(first, ROUNDS, lambda: LiveArchive(root, first, ROUNDS))
+    return Segment(first, ROUNDS, lambda: LiveReader(root, first, ROUNDS))
 
 
 def test_parts_and_the_live_rest_are_one_chain(root: Path, tmp_path: Path) -> None:
-    whole = verify_chain(open_archive(root), full=False)
+    whole = verify_chain(open_chain(root), full=False)
     names = [archive(root, tmp_path, first, height).parts for first, height in ((1, 3), (2, 4), (4, 7))]
     assert names == [
         ("00000001-00000003.flobc.zip",),
@@ -88,14 +88,14 @@ def test_parts_and_the_live_rest_are_one_chain(root: Path, tmp_path: Path) -> No
 
 def test_an_export_whose_log_goes_beyond_its_blocks_ends_with_its_blocks(root: Path) -> None:
     """The log of a running system is read last."""
-    early = Segment(1, 4, lambda: LiveArchive(root, 1, 4))
-    report = verify_pieces([early, build_live(root, 3)], full=False)
+    early = Segment(1, 4, lambda: LiveReader(root, 1, 4))
+    report = verify_segments([early, build_live(root, 3)], full=False)
     assert (report.height, report.blocks_checked) == (ROUNDS, ROUNDS)
 
 
 def recompute_models(root: Path) -> dict[bytes, Vector | None]:
     """Every model that the chain ever had; runs keep only the newest ones."""
-    chain = open_archive(root)
+    chain = open_chain(root)
     initial = chain.genesis.initial_model
     replay, models = ModelReplay(chain), {initial: chain.model(initial)}
     for block in read_blocks(chain):
@@ -108,7 +108,7 @@ def test_only_blocks_that_no_log_covers_are_reported(root: Path, tmp_path: Path)
     """A ledger serves no log, but the archive has it."""
     for height in (3, 5):
         archive(root, tmp_path, 1, height)
-    live = LiveArchive(root, 1, ROUNDS)
+    live = LiveReader(root, 1, ROUNDS)
     live.records = lambda: iter(())  # type: ignore[method-assign]
     report = verify(tmp_path, Segment(1, ROUNDS, lambda: live))
     assert report.unlogged == tuple(range(6, ROUNDS + 1))
@@ -117,19 +117,19 @@ def test_only_blocks_that_no_log_covers_are_reported(root: Path, tmp_path: Path)
 
 def test_each_part_can_be_verified_alone(root: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     models = recompute_models(root)
-    monkeypatch.setattr(LiveArchive, "model", lambda self, digest: models.get(digest))
+    monkeypatch.setattr(LiveReader, "model", lambda self, digest: models.get(digest))
     archive(root, tmp_path, 1, 4, payloads=True)
     archive(root, tmp_path, 3, 8, payloads=True)
-    for piece in list_parts(FolderStore(tmp_path)):
-        report = verify_chain(unlock(piece), full=True)
-        assert (report.first, report.height) == (piece.first, piece.height)
+    for segment in list_parts(FolderStore(tmp_path)):
+        report = verify_chain(unlock(segment), full=True)
+        assert (report.first, report.height) == (segment.first, segment.height)
         assert report.complete
 
 
 def test_models_are_recomputed_across_parts(root: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Of a long backlog, only the newest model is still there; the others follow from the parts before."""
     monkeypatch.setattr(archiving, "PART_BLOCKS", 2)
-    source = LiveArchive(root, 1, ROUNDS)
+    source = LiveReader(root, 1, ROUNDS)
     kept = {source.genesis.initial_model, source.block(ROUNDS).header.model}  # type: ignore[union-attr]
     read = source.model
     monkeypatch.setattr(source, "model", lambda digest: read(digest) if digest in kept else None)
@@ -164,7 +164,7 @@ def test_a_log_that_was_restored_elsewhere_is_read_from_its_beginning(
 ) -> None:
     """Its offsets are others, so the checkpoint in the archive says nothing about them."""
     archive(root, tmp_path, 1, 4)
-    monkeypatch.setattr(LiveArchive, "get_log_id", lambda self: b"another topic")
+    monkeypatch.setattr(LiveReader, "get_log_id", lambda self: b"another topic")
     archive(root, tmp_path, 3, 7)
     archive(root, tmp_path, 7, 8)
     assert verify(tmp_path).blocks_checked == 8
@@ -207,15 +207,15 @@ def test_invalid_an_archive_of_another_chain_is_refused(root: Path, tmp_path: Pa
     with pytest.raises(UsageError, match="belongs to chain"):
         archive(other, tmp_path / "archive", 1, 3)
     with pytest.raises(VerificationError, match="CHAIN-1"):
-        verify(tmp_path / "archive", Segment(1, 3, lambda: open_archive(other)))
+        verify(tmp_path / "archive", Segment(1, 3, lambda: open_chain(other)))
 
 
 def test_invalid_a_block_that_differs_from_the_log_is_not_archived(root: Path, tmp_path: Path) -> None:
-    source = LiveArchive(root, 1, 5)
+    source = LiveReader(root, 1, 5)
     good = source.block(4)
     assert good is not None
     forged = Block(good.header, good.certificate[:-1], good.body)
-    source.block = lambda height: forged if height == 4 else LiveArchive.block(source, height)  # type: ignore[method-assign]
+    source.block = lambda height: forged if height == 4 else LiveReader.block(source, height)  # type: ignore[method-assign]
     with pytest.raises(VerificationError, match="height 4 breaks CHAIN-10"):
         archive_chain(source, FolderStore(tmp_path))
     assert list(tmp_path.iterdir()) == []
@@ -225,11 +225,11 @@ def test_invalid_a_block_that_differs_from_the_log_is_not_archived(root: Path, t
 def test_the_command_archives_and_verifies(
     root: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], request: pytest.FixtureRequest, kind: str
 ) -> None:
-    place = str(tmp_path / "archive") if kind == "folder" else f"{request.getfixturevalue('bucket')}/chain"
-    assert main(["chain", "archive", str(root), "--out", place, "--payloads", "--json"]) == 0
+    store = str(tmp_path / "archive") if kind == "folder" else f"{request.getfixturevalue('bucket')}/chain"
+    assert main(["chain", "archive", str(root), "--out", store, "--payloads", "--json"]) == 0
     written = json.loads(capsys.readouterr().out)
     assert written["parts"] == ["00000001-00000009.flobc.zip"]
-    assert main(["verify", "--full", "--json", place, str(root)]) == 0
+    assert main(["verify", "--full", "--json", store, str(root)]) == 0
     actual = json.loads(capsys.readouterr().out)
     assert (actual["height"], actual["blocks_checked"], len(actual["recomputed"])) == (ROUNDS, ROUNDS, ROUNDS)
 
@@ -239,7 +239,7 @@ def test_the_command_fails_if_blocks_were_lost(
 ) -> None:
     """The chart's Job fails with it, so that somebody notices."""
     archive(root, tmp_path, 1, 3)
-    monkeypatch.setattr("flobc.cli.commands.chain.open_source", lambda *_: LiveArchive(root, 6, 8))
+    monkeypatch.setattr("flobc.cli.commands.chain.open_source", lambda *_: LiveReader(root, 6, 8))
     command = ["chain", "archive", "ledger:7100", "--out", str(tmp_path)]
     assert main(command) == 1
     assert "Blocks 4 to 5 are missing in the archive" in capsys.readouterr().err

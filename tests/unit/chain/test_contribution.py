@@ -37,7 +37,7 @@ def result(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
     return run(directory=directory, rounds=ROUNDS, partition="dirichlet:0.5", attack="free_rider@0.17", **OPTIONS)
 
 
-class ChangedArchive(ChainReader):
+class ChangedReader(ChainReader):
     """The blocks of a run, each passed through ``change``."""
 
     def __init__(self, result: RunResult, change: Callable[[Block], Block | None]) -> None:
@@ -137,14 +137,14 @@ def test_invalid_changed_losses(result: RunResult) -> None:
         return change_losses(block, validator, lambda losses: dataclasses.replace(losses, mean=0))
 
     with pytest.raises(VerificationError, match="scoring passes"):
-        read_statement(ChangedArchive(result, change))
+        read_statement(ChangedReader(result, change))
 
 
 def test_missing_blocks_and_bodies_are_named(result: RunResult) -> None:
     def prune(block: Block) -> Block | None:
         return {1: None, 2: None, 5: dataclasses.replace(block, body=EMPTY_BODY)}.get(block.height, block)
 
-    statement = read_statement(ChangedArchive(result, prune))
+    statement = read_statement(ChangedReader(result, prune))
     assert statement.missing == ((1, 2), (5, 5))
     assert "lacks blocks 1 to 2, 5" in describe_range(statement)
     assert {item.updates for item in statement.contributions} == {ROUNDS - 3}

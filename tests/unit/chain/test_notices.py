@@ -14,7 +14,7 @@ import pytest
 
 from flobc import RunResult, run
 from flobc.chain.notices import WINDOW, Notice, NoticeWatch, decode_signs, encode_signs, list_sentences, read_signs
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.cli.main import main
 from flobc.ops.doctor import check_notices, check_run
 from flobc.ports.telemetry import Meter
@@ -141,7 +141,7 @@ def test_a_lying_validator_is_named(lie: str, tmp_path: Path) -> None:
     )
     genesis = simulate_text(text, workers=1, directory=tmp_path / "chain").state.genesis
     watch = NoticeWatch(genesis)
-    watch.catch_up(open_archive(tmp_path / "chain").block, ROUNDS)
+    watch.catch_up(open_chain(tmp_path / "chain").block, ROUNDS)
     (notice,) = [item for item in watch.list_notices() if item.kind == "validators_differ"]
     assert len(notice.parties) == 1
 
@@ -159,15 +159,15 @@ def test_the_operator_is_told(attacked: RunResult, capsys: pytest.CaptureFixture
 
 
 def test_the_doctor_says_that_there_is_no_notice(honest: RunResult) -> None:
-    (finding,) = check_notices(honest.state.genesis, honest.open_archive().block, ROUNDS, {})
+    (finding,) = check_notices(honest.state.genesis, honest.open_chain().block, ROUNDS, {})
     assert finding.level == "ok"
 
 
 def test_metrics_count_notices_stages_and_contributions(attacked: RunResult) -> None:
-    archive, meter = attacked.open_archive(), NotingMeter()
-    progress = ChainMetrics(meter, archive.begin())
+    reader, meter = attacked.open_chain(), NotingMeter()
+    progress = ChainMetrics(meter, reader.begin())
     progress.live = True
-    for step in fold_log(archive.begin(), archive.records()):
+    for step in fold_log(reader.begin(), reader.records()):
         (progress.on_record if step.broken is None else progress.on_refused)(step)
     worst = attacked.contribution[-1]
     assert meter.values["flobc_notices", "left_out"] == 1
@@ -192,7 +192,7 @@ def test_a_trainer_is_told_once_and_only_about_itself(
 ) -> None:
     loop: Any = WaitingLoop()
     names, meter = {attacked.federation.trainers[trainer].public_key: "this trainer"}, NotingMeter()
-    review = ShareReview(attacked.state.genesis, names, attacked.open_archive().block, loop, meter)
+    review = ShareReview(attacked.state.genesis, names, attacked.open_chain().block, loop, meter)
     with caplog.at_level(logging.WARNING):
         review.on_block(5)
         loop.posted.get(timeout=30)()

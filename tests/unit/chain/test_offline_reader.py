@@ -10,7 +10,7 @@ import pytest
 
 from flobc.adapters.filesystem.stores import FileSeals
 from flobc.adapters.kafka import StoredTopic
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.run_directory import load_genesis
 from flobc.chain.system_directory import CHECKPOINT
 from flobc.chain.verification import verify_chain
@@ -54,15 +54,15 @@ def list_seals(run: Path) -> Iterator[Seal]:
 
 
 def test_the_chain_of_a_stopped_system_is_the_same_as_before(run: Path, whole: Path) -> None:
-    stopped = open_archive(whole)
+    stopped = open_chain(whole)
     stopped.keys = get_validators()
-    report, expected = verify_chain(stopped, full=True), verify_chain(open_archive(run), full=True)
+    report, expected = verify_chain(stopped, full=True), verify_chain(open_chain(run), full=True)
     assert report == expected
     assert report.recomputed == tuple(range(1, ROUNDS + 1))
 
 
 def test_a_stopped_system_has_the_state_of_its_newest_block(whole: Path) -> None:
-    stopped = open_archive(whole)
+    stopped = open_chain(whole)
     newest, older = (stopped.block(height) for height in (ROUNDS, ROUNDS - 1))
     assert newest is not None
     assert older is not None
@@ -93,34 +93,34 @@ def test_a_log_without_its_beginning_is_read_from_the_stored_checkpoint(run: Pat
         f"0\n1\n{name.removesuffix('-0')} 0 {checkpoint.offset}\n"
     )
     with pytest.raises(DataError, match="flobc up --dir"):
-        open_archive(system)
+        open_chain(system)
     (system / CHECKPOINT).write_bytes(encode(checkpoint))
-    archive = open_archive(system)
-    assert (archive.first, archive.height) == (ROUNDS - 1, ROUNDS)
-    assert verify_chain(archive, full=True).head == verify_chain(open_archive(run), full=False).head
+    reader = open_chain(system)
+    assert (reader.first, reader.height) == (ROUNDS - 1, ROUNDS)
+    assert verify_chain(reader, full=True).head == verify_chain(open_chain(run), full=False).head
 
 
 def test_a_batch_that_a_crash_cut_off_is_left_out(system: Path) -> None:
     last = find_segments(system)[-1]
     last.write_bytes(last.read_bytes() + last.read_bytes()[:50])
-    assert verify_chain(open_archive(system), full=False).height == ROUNDS
+    assert verify_chain(open_chain(system), full=False).height == ROUNDS
 
 
 def test_invalid_bytes_in_kafka_s_files(system: Path) -> None:
     flip_byte(find_segments(system)[0], 200)
     with pytest.raises(DataError, match="is damaged at byte 0"):
-        open_archive(system)
+        open_chain(system)
 
 
 def test_invalid_because_the_newest_blocks_are_lost(run: Path, system: Path) -> None:
     """A disk that lost its newest writes must not look like a shorter chain."""
     *_, seal = list_seals(run)
     FileSeals(system / "nodes" / "validator-0" / "seals", lambda: None).save(seal)
-    assert open_archive(system).height == ROUNDS
+    assert open_chain(system).height == ROUNDS
     for segment in find_segments(system):
         segment.write_bytes(b"")
     with pytest.raises(DataError, match="newest records are lost"):
-        open_archive(system)
+        open_chain(system)
 
 
 def test_a_stored_topic_is_read_from_any_offset(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ import pytest
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryCheckpoints, MemoryModels, MemoryStates
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.export import export_chain
-from flobc.chain.readers.directory import DirectoryReader, open_archive
+from flobc.chain.readers.directory import DirectoryReader, open_chain
 from flobc.chain.rebuild_ledger import rebuild
 from flobc.chain.verification import verify_chain
 from flobc.errors import VerificationError
@@ -19,13 +19,13 @@ from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.roles.checkpoint import CheckpointKeeper
-from flobc.report.chain_report import read_story
+from flobc.report.chain_report import read_summary
 from tests.unit.chain.test_rebuild import build_chain
 
 ROUNDS = 6
 
 
-class PrunedArchive(DirectoryReader):
+class PrunedReader(DirectoryReader):
     """A run of which only the newest blocks and records are left."""
 
     def __init__(self, root: Path, height: int) -> None:
@@ -54,43 +54,43 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.mark.parametrize("first", [1, 3, ROUNDS - 1])
 def test_the_rest_of_a_chain_is_exported_and_verified_alone(root: Path, tmp_path: Path, first: int) -> None:
     """CHAIN-20."""
-    whole = verify_chain(open_archive(root), full=True)
+    whole = verify_chain(open_chain(root), full=True)
     out = tmp_path / "rest.zip"
-    export_chain(PrunedArchive(root, first), out, readable=True)
-    archive = open_archive(out)
-    report = verify_chain(archive, full=first == 1)  # the model before the checkpoint was deleted
+    export_chain(PrunedReader(root, first), out, readable=True)
+    reader = open_chain(out)
+    report = verify_chain(reader, full=first == 1)  # the model before the checkpoint was deleted
     assert (report.first, report.height, report.head) == (first, whole.height, whole.head)
     assert report.blocks_checked == ROUNDS - first + 1
     assert report.complete
     assert any("were deleted" in warning for warning in report.warnings) == (first > 1)
-    assert [row.height for row in read_story(archive, out).blocks] == list(range(first, ROUNDS + 1))
+    assert [row.height for row in read_summary(reader, out).blocks] == list(range(first, ROUNDS + 1))
 
 
 def test_a_store_is_rebuilt_from_the_rest_of_a_chain(root: Path) -> None:
-    archive = PrunedArchive(root, 3)
-    blocks = MemoryBlocks(build_initial_state(archive.genesis).head_digest)
-    report = rebuild(archive, LedgerStores(blocks, MemoryStates(), MemoryModels(), MemoryCheckpoints()))
+    reader = PrunedReader(root, 3)
+    blocks = MemoryBlocks(build_initial_state(reader.genesis).head_digest)
+    report = rebuild(reader, LedgerStores(blocks, MemoryStates(), MemoryModels(), MemoryCheckpoints()))
     assert (report.written, report.found, report.height) == (ROUNDS - 2, 0, ROUNDS)
     assert (blocks.first, blocks.height) == (3, ROUNDS)
 
 
 def test_invalid_a_forged_checkpoint_is_found(root: Path, tmp_path: Path) -> None:
     """CHAIN-20: whoever deletes the beginning cannot put another state in its place."""
-    archive = PrunedArchive(root, 3)
-    assert archive.checkpoint is not None
-    core = replace(archive.checkpoint.core, joins=archive.checkpoint.core.joins + 1)
-    archive.checkpoint = replace(archive.checkpoint, core=core)
+    reader = PrunedReader(root, 3)
+    assert reader.checkpoint is not None
+    core = replace(reader.checkpoint.core, joins=reader.checkpoint.core.joins + 1)
+    reader.checkpoint = replace(reader.checkpoint, core=core)
     with pytest.raises(VerificationError, match="CHAIN-20"):
-        verify_chain(archive, full=False)
+        verify_chain(reader, full=False)
 
 
 def test_invalid_records_missing_after_the_checkpoint_are_found(root: Path) -> None:
-    archive = PrunedArchive(root, 3)
-    assert archive.checkpoint is not None
-    archive.checkpoint = replace(archive.checkpoint, offset=archive.checkpoint.offset + 8)
+    reader = PrunedReader(root, 3)
+    assert reader.checkpoint is not None
+    reader.checkpoint = replace(reader.checkpoint, offset=reader.checkpoint.offset + 8)
     report_or_error: object
     try:
-        report_or_error = verify_chain(archive, full=False).unlogged
+        report_or_error = verify_chain(reader, full=False).unlogged
     except VerificationError as error:
         report_or_error = error
     assert report_or_error != (), "records are missing, and nobody says so"

@@ -12,7 +12,7 @@ import pytest
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryCheckpoints, MemoryModels, MemoryStates
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.export import export_chain
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.readers.kafka_records import read_topic
 from flobc.chain.readers.remote import KafkaLogReader, LedgerReader
 from flobc.chain.rebuild_ledger import RebuildReport, open_rebuild_source, rebuild
@@ -97,9 +97,9 @@ class Simulation:
             assert self.states.get(block.header.state) is not None
 
     def require_same(self, root: Path) -> None:
-        archive = open_archive(root)
+        reader = open_chain(root)
         assert [encode(block) for block in self.get_blocks()] == [
-            encode(archive.block(height)) for height in range(1, archive.height + 1)
+            encode(reader.block(height)) for height in range(1, reader.height + 1)
         ]
         self.require_sound()
         for digest in (self.genesis.initial_model, self.get_blocks()[-1].header.model):
@@ -116,7 +116,7 @@ def open_source(root: Path, kind: str, place: Path) -> ChainReader:
     if kind == "directory":
         return open_rebuild_source(root)
     if kind == "export":
-        export_chain(open_archive(root), place / "chain.zip")
+        export_chain(open_chain(root), place / "chain.zip")
         return open_rebuild_source(place / "chain.zip")
     if kind == "log":
         topic = MemoryBroker().open("log")
@@ -143,7 +143,7 @@ def test_every_source_leads_to_the_identical_head(
     seen: list[tuple[int, int]] = []
     report = rebuild(source, simulation.stores, lambda done, total: seen.append((done, total)))
     simulation.require_same(root)
-    head = open_archive(root).block(ROUNDS)
+    head = open_chain(root).block(ROUNDS)
     assert head is not None
     assert (report.height, report.written, report.found) == (ROUNDS, ROUNDS, 0)
     assert report.head == compute_header_digest(head.header)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from flobc.chain.model_replay import build_update_proof, verify_update
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.errors import VerificationError
 from flobc.protocol.blocks import Block, InclusionProof, Reason, UpdateProof
 from flobc.protocol.encoding import decode, encode
@@ -24,7 +24,7 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def genesis(root: Path) -> Genesis:
-    return open_archive(root).genesis
+    return open_chain(root).genesis
 
 
 @pytest.fixture
@@ -34,7 +34,7 @@ def blocks(root: Path) -> list[Block]:
 
 @pytest.fixture
 def proof(root: Path, blocks: list[Block]) -> UpdateProof:
-    return build_update_proof(open_archive(root), blocks[1].accepted[0].update)
+    return build_update_proof(open_chain(root), blocks[1].accepted[0].update)
 
 
 def test_headers_need_no_bodies(genesis: Genesis, blocks: list[Block]) -> None:
@@ -114,8 +114,8 @@ def test_invalid_proof_on_another_chain(genesis: Genesis, proof: UpdateProof) ->
 
 
 def test_every_decision_has_its_own_proof(root: Path, genesis: Genesis, blocks: list[Block]) -> None:
-    archive = open_archive(root)
-    proofs = [build_update_proof(archive, item.update) for block in blocks for item in block.body.decisions]
+    reader = open_chain(root)
+    proofs = [build_update_proof(reader, item.update) for block in blocks for item in block.body.decisions]
     assert all(verify_update(genesis, p.header, p.certificate, p.decision, p.inclusion) for p in proofs)
     wrong = InclusionProof(proofs[0].inclusion.index, proofs[-1].inclusion.path)
     assert not verify_update(genesis, proofs[0].header, proofs[0].certificate, proofs[0].decision, wrong)

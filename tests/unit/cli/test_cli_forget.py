@@ -41,7 +41,7 @@ def test_invalid_requests_that_no_validator_could_fulfil(
     assert why in capsys.readouterr().err
 
 
-class StateArchive(ChainReader):
+class StateReader(ChainReader):
     """The newest block and its state."""
 
     def __init__(self, chain: SecretiveChain) -> None:
@@ -62,11 +62,11 @@ def test_status_shows_who_has_forgotten() -> None:
     """PRIV-10"""
     chain = SecretiveChain()
     joined = {"trainers": len(chain.state.core.trainers)}
-    assert describe_state(StateArchive(chain)) == joined
+    assert describe_state(StateReader(chain)) == joined
     chain.forget(0, 1)
     chain.confirm(0, 1)
     chain.forget(1, 1)
-    assert describe_state(StateArchive(chain)) == joined | {"forget_requests": 2, "forgotten_by_validators": 0}
+    assert describe_state(StateReader(chain)) == joined | {"forget_requests": 2, "forgotten_by_validators": 0}
     chain.confirm(0, 2)
     chain.confirm(3, 2)
-    assert describe_state(StateArchive(chain)) == joined | {"forget_requests": 2, "forgotten_by_validators": 2}
+    assert describe_state(StateReader(chain)) == joined | {"forget_requests": 2, "forgotten_by_validators": 2}

@@ -35,8 +35,8 @@ class Chains:
                 directory=root / "chain",
             )
             chain, genesis = ObservedChain(root / "chain", result.federation, root), result.federation.genesis
-            archive = chain.open()
-            last = self.rounds[payloads] = read_last_round(genesis, archive.records(), archive.model)
+            reader = chain.open()
+            last = self.rounds[payloads] = read_last_round(genesis, reader.records(), reader.model)
             self.keys = [key.public_key for key in result.federation.trainers]
             for name, hold in POSITIONS.items():
                 self.found[payloads, name] = list_changes(genesis, hold(chain), result.federation.training, last)

@@ -10,7 +10,7 @@ from flobc.adapters.filesystem.object_store import FolderStore
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.archive import archive_chain, list_parts
 from flobc.chain.readers.remote import LedgerReader, RemoteReader
-from flobc.chain.verify_segments import Segment, verify_pieces
+from flobc.chain.verify_segments import Segment, verify_segments
 from flobc.errors import TransientError
 from flobc.protocol.roles.checkpoint import Checkpoint
 from flobc_ledger.pruning import get_readers_checkpoint
@@ -37,7 +37,7 @@ class PrunedPeer(MemoryLedgerPeer):
         )
 
 
-class SimulationArchive(RemoteReader):
+class SimulationReader(RemoteReader):
     """Reads the log from memory instead of Kafka, and everything else from a ledger's stores."""
 
     def __init__(self, simulation: ServiceSimulation) -> None:
@@ -59,47 +59,47 @@ def rest(simulation: ServiceSimulation) -> None:
 
 def test_nothing_is_lost_between_archive_and_ledgers(simulation: ServiceSimulation, tmp_path: Path) -> None:
     simulation.keep_blocks = KEPT
-    place = FolderStore(tmp_path / "archive")
+    store = FolderStore(tmp_path / "archive")
     simulation.start()
     simulation.wait_for_height(ARCHIVED)
-    first = archive_chain(SimulationArchive(simulation), place)
+    first = archive_chain(SimulationReader(simulation), store)
     assert first.height >= ARCHIVED
     wait_until(lambda: simulation.blocks.first > 1, "the deletion of old blocks")
     rest(simulation)
-    live = SimulationArchive(simulation)
+    live = SimulationReader(simulation)
     assert 1 < live.first <= first.height + 1
-    pieces = [*list_parts(place), Segment(live.first, live.height, lambda: live)]
-    report = verify_pieces(pieces, full=False)
+    segments = [*list_parts(store), Segment(live.first, live.height, lambda: live)]
+    report = verify_segments(segments, full=False)
     assert (report.first, report.blocks_checked, report.unlogged) == (1, report.height, ())
     assert not any("deleted" in warning for warning in report.warnings)
 
-    second = archive_chain(SimulationArchive(simulation), place)
+    second = archive_chain(SimulationReader(simulation), store)
     assert (second.lost, second.blocks) == (range(0), second.height - first.height)
-    assert verify_pieces(list_parts(place), full=False).blocks_checked == second.height
+    assert verify_segments(list_parts(store), full=False).blocks_checked == second.height
 
 
 def test_blocks_before_the_readers_checkpoint_are_not_lost(simulation: ServiceSimulation, tmp_path: Path) -> None:
     """Readers start a little after the oldest block, but the archive knows where it has to continue."""
     simulation.keep_blocks = KEPT
-    place = FolderStore(tmp_path / "archive")
+    store = FolderStore(tmp_path / "archive")
     simulation.start()
     wait_until(lambda: simulation.blocks.first > 1, "the deletion of old blocks")
     rest(simulation)
-    late = SimulationArchive(simulation)
+    late = SimulationReader(simulation)
     late.height = late.first
-    archive_chain(late, place)
-    later = SimulationArchive(simulation)
+    archive_chain(late, store)
+    later = SimulationReader(simulation)
     checkpoint = simulation.checkpoints.get(simulation.checkpoints.list_heights()[-1])
     assert checkpoint is not None
     assert checkpoint.height > late.height
     later.checkpoint = checkpoint
-    report = archive_chain(later, place)
+    report = archive_chain(later, store)
     assert (report.lost, report.height) == (range(0), simulation.blocks.height)
-    assert verify_pieces(list_parts(place), full=False).first == late.height
+    assert verify_segments(list_parts(store), full=False).first == late.height
 
 
 def test_records_that_are_deleted_while_they_are_read_can_be_read_later(simulation: ServiceSimulation) -> None:
     simulation.start()
     wait_until(lambda: simulation.broker.open("log").starts()[0] > 0, "the deletion of old records")
     with pytest.raises(TransientError, match="just deleted"):
-        list(SimulationArchive(simulation).records_from(0))
+        list(SimulationReader(simulation).records_from(0))

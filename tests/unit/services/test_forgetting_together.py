@@ -19,7 +19,7 @@ from flobc.protocol.messages import Forget, encode_record, sign
 from tests.support.services import ServiceSimulation, wait_until
 
 
-class SimulationArchive(KafkaLogReader):
+class SimulationReader(KafkaLogReader):
     """What auditors have who may use the stores of all validators."""
 
     def __init__(self, simulation: ServiceSimulation) -> None:
@@ -41,7 +41,7 @@ def read_state(simulation: ServiceSimulation) -> ChainState:
 
 
 def verify(simulation: ServiceSimulation) -> VerifyReport:
-    return verify_chain(SimulationArchive(simulation), full=True)
+    return verify_chain(SimulationReader(simulation), full=True)
 
 
 def forget(simulation: ServiceSimulation, before: int, members: Sequence[Identity]) -> None:
@@ -71,16 +71,16 @@ def test_a_trainer_has_its_updates_forgotten(simulation: ServiceSimulation) -> N
     taken = [simulation.validator_payloads[0].get(update) for update in kept]
     forget(simulation, 3, [trainer])
     simulation.wait_for_height(read_state(simulation).height + 1)
-    archive = SimulationArchive(simulation)
-    reader = PayloadReader(simulation.genesis, secrets=archive.secrets)
+    reader = SimulationReader(simulation)
+    payload_reader = PayloadReader(simulation.genesis, secrets=reader.secrets)
     for payload in filter(None, taken):
         header = payload.header
         if header.trainer == trainer.public_key and header.base_height < 3:
-            assert archive.payload(header.update_id) is None
+            assert reader.payload(header.update_id) is None
             with pytest.raises(NotFoundError):
-                reader.read(payload)
+                payload_reader.read(payload)
         else:
-            assert reader.read(payload)
+            assert payload_reader.read(payload)
     report = verify(simulation)
     assert report.forgotten[0] == 1
     assert report.complete

@@ -118,9 +118,9 @@ def test_a_successor_counts_updates_that_its_parent_never_saw(tmp_path: Path) ->
     FileLastHeader(tmp_path / "signed", chain.state.chain, trainer.public_key).save(unseen)
     genesis = succeed(chain, params=build_private_params(noise=4))
     assert build_initial_state(genesis).core.trainers[trainer.public_key].updates == 4
-    archive = ChainReader()
-    archive.genesis, archive.height = genesis, 0
-    spent = read_spending(archive)
+    reader = ChainReader()
+    reader.genesis, reader.height = genesis, 0
+    spent = read_spending(reader)
     assert spent == dict.fromkeys(genesis.trainers, compute_epsilon(4, 4.0, 1e-5)), "before its first block"
     earlier = count_earlier(tmp_path, genesis, trainer.public_key)
     member = TrainerSpec(0, trainer, task.load(DataSource()).train, earlier=earlier)

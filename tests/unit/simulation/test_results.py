@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from flobc.chain.export import export_chain
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.readers.directory import open_chain
 from flobc.errors import FlobcError
 from flobc.node.aggregation import is_genuine
 from flobc.simulation.results import save_results
@@ -62,15 +62,15 @@ def test_an_update_that_cannot_be_encoded_is_published_with_its_true_root(tmp_pa
     actual = run(
         task=build_task(), directory=root, rounds=2, trainers=4, attack="nan@0.25", encryption=payloads == "encrypted"
     )
-    archive = open_archive(root)
-    rejected = [archive.payload(item.update) for block in actual.blocks for item in block.rejected]
+    reader = open_chain(root)
+    rejected = [reader.payload(item.update) for block in actual.blocks for item in block.rejected]
     assert rejected
     assert all(payload is not None and is_genuine(payload) for payload in rejected)
 
 
 def test_a_readable_export_of_an_open_chain_needs_no_key(tmp_path: Path) -> None:
     run(task=build_task(), directory=tmp_path / "run", rounds=1, trainers=2, encryption=False)
-    archive = open_archive(tmp_path / "run")
-    archive.keys = ()
-    export_chain(archive, tmp_path / "chain.flobc", readable=True)
-    assert open_archive(tmp_path / "chain.flobc").height == 1
+    reader = open_chain(tmp_path / "run")
+    reader.keys = ()
+    export_chain(reader, tmp_path / "chain.flobc", readable=True)
+    assert open_chain(tmp_path / "chain.flobc").height == 1

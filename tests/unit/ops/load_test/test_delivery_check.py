@@ -56,20 +56,20 @@ def test_an_update_whose_trainer_was_faster() -> None:
 
 
 @pytest.mark.parametrize(
-    ("at_height", "fate"),
+    ("at_height", "status"),
     [
         (0, DeliveryStatus.LOST),
         (MAX_STALENESS - WHOLE_ROUNDS, DeliveryStatus.LOST),
         (MAX_STALENESS, DeliveryStatus.LATE),
     ],
 )
-def test_an_update_that_grew_too_old_was_late_or_is_lost(at_height: int, fate: DeliveryStatus) -> None:
+def test_an_update_that_grew_too_old_was_late_or_is_lost(at_height: int, status: DeliveryStatus) -> None:
     """SYNC-11: it depends on how many whole rounds it was there."""
     chain = build_chain()
     header = chain.update(2)
     for _ in range(MAX_STALENESS + 1):
         chain.play_round(0, 1)
-    assert judge(chain, header, at_height) is fate
+    assert judge(chain, header, at_height) is status
 
 
 def test_under_bsp_who_was_waited_for_cannot_be_late() -> None:
@@ -133,8 +133,8 @@ def test_the_census_counts_whole_updates_of_a_topic() -> None:
         for value in records:
             writer.append(b"key", value).result(PATIENCE_S)
         delivery.catch_up(PATIENCE_S)
-        fates = delivery.count_statuses(build_book(chain))
-    assert fates == {DeliveryStatus.DECIDED: 1}
+        statuses = delivery.count_statuses(build_book(chain))
+    assert statuses == {DeliveryStatus.DECIDED: 1}
 
 
 def test_updates_from_before_do_not_count_unless_asked_for() -> None:

@@ -1,6 +1,6 @@
 """Counts beside a release what became of each of its updates: a line of JSON every few seconds, until it is ended.
 
-Usage, in a pod with a ledger's image: python census.py GENESIS LEDGER KAFKA
+Usage, in a pod with a ledger's image: python count_deliveries.py GENESIS LEDGER KAFKA
 
 It ends with an error when a block does not follow the one before, or decides what another one did (ROUND-12).
 """
@@ -60,19 +60,19 @@ def main(genesis: str, ledger: str, kafka: str) -> None:
     chain = load_genesis_file(Path(genesis))
     book = DecisionLog(chain)
     follower = Follower(ledger, book)
-    topic = KafkaTopic(KafkaSettings(kafka, "census"), get_topic_names(chain)[1])
-    with DeliveryCheck(topic, lambda: book.height, from_start=True) as census:
+    topic = KafkaTopic(KafkaSettings(kafka, "deliveries"), get_topic_names(chain)[1])
+    with DeliveryCheck(topic, lambda: book.height, from_start=True) as deliveries:
         while True:
             time.sleep(REPORT_S)
             if follower.failure is not None:
                 raise follower.failure
             try:
-                census.catch_up(CATCH_UP_S)
+                deliveries.catch_up(CATCH_UP_S)
             except TransientError:
                 continue  # Kafka may be away for a while
-            height, fates = book.height, census.count_statuses(book)
-            counts = {fate.value: number for fate, number in fates.items()}
-            print(json.dumps({"height": height, "updates": sum(fates.values()), **counts}), flush=True)
+            height, statuses = book.height, deliveries.count_statuses(book)
+            counts = {status.value: number for status, number in statuses.items()}
+            print(json.dumps({"height": height, "updates": sum(statuses.values()), **counts}), flush=True)
 
 
 if __name__ == "__main__":

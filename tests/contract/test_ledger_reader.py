@@ -42,9 +42,9 @@ def stores() -> ServedChain:
 @pytest.fixture(scope="module")
 def archive(stores: ServedChain) -> Iterator[LedgerReader]:
     server = LedgerServer(stores.genesis, stores.blocks, stores.states, stores.models)
-    archive = LedgerReader([server.start("127.0.0.1:0")])
-    yield archive
-    archive.close()
+    reader = LedgerReader([server.start("127.0.0.1:0")])
+    yield reader
+    reader.close()
     server.stop(0)
 
 
@@ -53,17 +53,17 @@ def archive(stores: ServedChain) -> Iterator[LedgerReader]:
     [range(1, BLOCKS + 1), range(BLOCKS, 0, -1), (1, 2, 9, 10, 2, 3, 1, 1, 2, BLOCKS, BLOCKS + 1), (0, 1, 2)],
     ids=["in order", "backwards", "there and back", "from the genesis on"],
 )
-def test_every_block_is_the_stored_one(archive: LedgerReader, stores: ServedChain, heights: list[int]) -> None:
+def test_every_block_is_the_stored_one(reader: LedgerReader, stores: ServedChain, heights: list[int]) -> None:
     for height in heights:
-        assert archive.block(height) == (stores.blocks.get(height) if 1 <= height <= BLOCKS else None)
+        assert reader.block(height) == (stores.blocks.get(height) if 1 <= height <= BLOCKS else None)
 
 
 def test_blocks_read_in_order_are_asked_for_together(stores: ServedChain) -> None:
     """A reader that asked for one after the other would wait for the barrier until it breaks."""
     server = LedgerServer(stores.genesis, Crowd(stores, 4), stores.states, stores.models)  # type: ignore[arg-type]
-    archive = LedgerReader([server.start("127.0.0.1:0")])
+    reader = LedgerReader([server.start("127.0.0.1:0")])
     try:
-        assert [archive.block(height) for height in range(1, 5)] == [stores.blocks.get(h) for h in range(1, 5)]
+        assert [reader.block(height) for height in range(1, 5)] == [stores.blocks.get(h) for h in range(1, 5)]
     finally:
-        archive.close()
+        reader.close()
         server.stop(0)

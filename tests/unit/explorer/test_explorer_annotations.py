@@ -13,8 +13,8 @@ import httpx
 import pytest
 
 from flobc.adapters.filesystem.key_files import create_key_file
-from flobc.chain.annotations import Annotations, find_notes, load_names
-from flobc.chain.readers.directory import open_archive
+from flobc.chain.annotations import Annotations, find_annotations, load_names
+from flobc.chain.readers.directory import open_chain
 from flobc.chain.readers.following import DirectorySource
 from flobc.chain.system_directory import NAMES
 from flobc.errors import DataError
@@ -37,8 +37,8 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @contextmanager
-def viewing(root: Path, notes: Annotations) -> Iterator[httpx.Client]:
-    explorer = Explorer(DirectorySource(root), is_trusted=True, notes=notes)
+def viewing(root: Path, annotations: Annotations) -> Iterator[httpx.Client]:
+    explorer = Explorer(DirectorySource(root), is_trusted=True, annotations=annotations)
     server = WebServer(explorer)
     try:
         with httpx.Client(base_url=server.start("127.0.0.1:0"), timeout=PATIENCE_S) as client:
@@ -52,11 +52,11 @@ def viewing(root: Path, notes: Annotations) -> Iterator[httpx.Client]:
 
 
 def test_trainers_have_names_counts_and_marks(root: Path) -> None:
-    archive = open_archive(root)
-    blocks = [block for height in range(1, ROUNDS + 1) if (block := archive.block(height)) is not None]
+    reader = open_chain(root)
+    blocks = [block for height in range(1, ROUNDS + 1) if (block := reader.block(height)) is not None]
     accepted = Counter(item.trainer.hex() for block in blocks for item in block.accepted)
     rejected = Counter(item.trainer.hex() for block in blocks for item in block.rejected)
-    with viewing(root, find_notes(root)) as client:
+    with viewing(root, find_annotations(root)) as client:
         rows = re.findall(r"<tr><td>(.*?)</tr>", client.get("/trainers").text, re.DOTALL)
         assert len(rows) == TRAINERS
         for row in rows:
@@ -69,7 +69,7 @@ def test_trainers_have_names_counts_and_marks(root: Path) -> None:
 
 
 def test_names_are_shown_as_text(root: Path) -> None:
-    keys = open_archive(root).genesis.trainers
+    keys = open_chain(root).genesis.trainers
     with viewing(root, Annotations({keys[0]: HOSTILE})) as client:
         for path in ("/trainers", f"/trainers/{keys[0].hex()}", f"/blocks/{ROUNDS}"):
             text = client.get(path).text
