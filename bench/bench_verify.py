@@ -22,7 +22,8 @@ from bench.figures import Report, format_stages, name_stages
 from bench.stopwatch import Stopwatch, TimedFunctions
 from flobc.adapters.filesystem.stores import get_block_name
 from flobc.chain import model_replay
-from flobc.chain.readers.directory import DirectoryReader, open_chain
+from flobc.chain.readers import open_chain
+from flobc.chain.readers.directory import DirectoryReader
 from flobc.chain.verification import verify_chain
 from flobc.memory import keep_freed_memory, sparing_collector
 from flobc.node.aggregation import UpdateEngine

@@ -22,12 +22,13 @@ from functools import partial
 from pathlib import Path
 
 from flobc.adapters.filesystem.object_store import FolderStore
-from flobc.chain.export import ExportReader, write_export
+from flobc.chain.export import write_export
+from flobc.chain.readers import ChainReader
+from flobc.chain.readers.export import ExportReader
 from flobc.chain.verify_segments import Segment, get_header_digest
 from flobc.errors import DataError, TransientError, UsageError, VerificationError
 from flobc.learning.task import Vector
 from flobc.ports.object_store import ObjectStore
-from flobc.ports.peers import ChainReader
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.machine import fold_log
@@ -77,7 +78,7 @@ def list_parts(store: ObjectStore) -> list[Segment]:
 
 
 def _open_part(store: ObjectStore, name: str) -> ExportReader:
-    return ExportReader(f"{store.name}/{name}", store.open(name))
+    return ExportReader(f"{store.name}/{name}", partial(store.open, name))
 
 
 @dataclass(frozen=True)
@@ -182,12 +183,11 @@ class _Part(ChainReader):
     """The source's next blocks after a joint. ``records`` must be read after all blocks, and sets ``end``."""
 
     def __init__(self, source: ChainReader, joint: _Joint, models: dict[bytes, Vector], payloads: bool) -> None:
-        self.name = source.name
-        self.genesis = source.genesis
+        super().__init__(source.name, source.genesis, 0, _find_start(source, joint))
         self._source = source
         self._joint = joint
         self._models = models
-        self.checkpoint = _find_start(source, joint)
+        self._payloads = payloads
         self.lost = range(joint.height + 1, self.first)
         self.height = min(max(self.first - 1, joint.height) + PART_BLOCKS, source.height)
         self._digests: dict[int, bytes] = {}
@@ -248,6 +248,13 @@ class _Part(ChainReader):
         model = self._source.model(digest) if model is None else model
         before = self._joint.before
         return before.model(digest) if model is None and before is not None else model
+
+    def state(self, digest: bytes) -> bytes | None:
+        """Return None, because states are not stored here, but follow from the log."""
+        return None
+
+    def _open_again(self) -> ChainReader:
+        return _Part(self._source, self._joint, self._models, self._payloads)
 
     def tests(self) -> dict[int, dict[str, float]]:
         """Return the test results by height."""

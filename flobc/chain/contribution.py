@@ -27,8 +27,8 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.chain.block_checks import require_certified
+from flobc.chain.readers import ChainReader
 from flobc.errors import UsageError
-from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import EMPTY_BODY, Backstop, Block, Reason, ScoringPass
 from flobc.protocol.genesis import Genesis, get_chain_id, get_fault_tolerance
 from flobc.protocol.joint_scoring import list_probed, list_solo

@@ -14,11 +14,11 @@ from flobc.chain.contribution import build_card_section
 from flobc.chain.export import require_free, writing
 from flobc.chain.model_replay import ModelReplay, load_model
 from flobc.chain.model_signature import sign_folder
+from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.party_files import new_directory, require_new
 from flobc.learning.task import ExplainedTask, ExportableTask, Task, Vector
 from flobc.node.aggregation import UpdateEngine
-from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import Block, Header, compute_header_digest
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode

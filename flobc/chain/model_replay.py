@@ -7,14 +7,13 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.run_directory import load_genesis_file
 from flobc.errors import DataError, NotFoundError, ProtocolError, VerificationError
 from flobc.learning.task import Vector
 from flobc.node.aggregation import UpdateEngine, build_unchanged_result, get_inputs, is_complete
 from flobc.node.payload_encryption import PayloadReader
 from flobc.numerics.server_optimizers import Moments
-from flobc.ports.peers import ChainReader
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import (
     Block,

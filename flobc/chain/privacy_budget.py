@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from flobc.chain.readers import ChainReader
 from flobc.config.privacy_defaults import get_epsilon
-from flobc.ports.peers import ChainReader
 from flobc.protocol.consensus.state import ChainState
 
 

@@ -16,11 +16,11 @@ from typing import TypeVar
 
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
 from flobc.adapters.filesystem.stores import FileModels, FileSeals
+from flobc.chain.readers import ChainReader
 from flobc.chain.run_directory import find_holder
 from flobc.errors import DataError, RemoteProtocolError, UsageError
 from flobc.learning.model_digest import compute_model_digest
 from flobc.learning.task import Vector
-from flobc.ports.peers import ChainReader
 from flobc.protocol.consensus.reconfiguration import (
     Start,
     build_approve,

@@ -32,10 +32,7 @@ from flobc.adapters.memory_stores import MemoryBlocks, MemoryLog, MemoryModels, 
 from flobc.chain.callbacks import TestReport
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, RemoteProtocolError, UsageError
-from flobc.learning.task import Vector
-from flobc.ports.peers import ChainReader
-from flobc.ports.stores import BlockStore, ModelStore, Payload, PayloadStore, RecordLog, SealStore
-from flobc.protocol.blocks import Block
+from flobc.ports.stores import BlockStore, ModelStore, PayloadStore, RecordLog, SealStore
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, validate_genesis
@@ -127,10 +124,10 @@ def validate_room(root: Path) -> None:
 def create_run_directory(root: Path, settings: RunSettings, genesis: Genesis) -> None:
     """Write settings and genesis of a new run. **Raises** UsageError if the directory contains anything else."""
     validate_room(root)
-    save_genesis_files(root, settings, genesis)
+    save_genesis_and_settings(root, settings, genesis)
 
 
-def save_genesis_files(root: Path, settings: RunSettings, genesis: Genesis) -> None:
+def save_genesis_and_settings(root: Path, settings: RunSettings, genesis: Genesis) -> None:
     """Write the genesis, then the settings. A directory without settings does not count as a run."""
     write_atomically(root / "genesis", [encode(genesis)])
     save_settings(root, settings)
@@ -265,33 +262,6 @@ class Stores:
     keeps_payloads: bool = True
     keep_test: Callable[[TestReport], None] = lambda _: None
     noise_key: Identity | None = None
-
-
-class StoresReader(ChainReader):
-    """A ``ChainReader`` that reads a chain from open stores. It does not close the stores."""
-
-    name = "this process's stores"
-
-    def __init__(self, genesis: Genesis, stores: Stores) -> None:
-        self.genesis = genesis
-        self.height = stores.blocks.height
-        self._stores = stores
-
-    def records(self) -> Iterator[bytes]:
-        """Yield the log's records in order."""
-        return self._stores.log.read()
-
-    def block(self, height: int) -> Block | None:
-        """Return the block at a height, or None."""
-        return self._stores.blocks.get(height)
-
-    def payload(self, update: bytes) -> Payload | None:
-        """Return a payload, or None."""
-        return self._stores.payloads.get(update)
-
-    def model(self, digest: bytes) -> Vector | None:
-        """Return a model, or None."""
-        return self._stores.models.get(digest)
 
 
 def build_memory_stores(genesis: Genesis, *, keeps_payloads: bool = True) -> Stores:

@@ -20,10 +20,10 @@ from dataclasses import dataclass
 from flobc.chain.block_checks import require_body, require_same, require_template
 from flobc.chain.model_replay import ModelReplay, damage_breaks, load_model
 from flobc.chain.privacy_budget import compute_spending, read_spending
+from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, VerificationError
 from flobc.learning.task import Vector
 from flobc.node.aggregation import UpdateEngine, find_result_defect, get_used
-from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.erasure import is_forgotten
 from flobc.protocol.consensus.machine import fold_log
@@ -140,7 +140,9 @@ def describe_beginning(reader: ChainReader) -> tuple[str, ...]:
 
 
 class Verification:
-    """Verifies what one reader has, height by height. ``missing`` says why the first model that was skipped was not recomputed.
+    """Verifies what one reader has, height by height.
+
+    ``missing`` says why the first model that was skipped was not recomputed.
 
     ``gaps`` has more about each skipped model, by height. ``state`` is the newest state that the log gives.
     ``base`` has the model and the moments to start from, if this segment continues one that was verified just before.

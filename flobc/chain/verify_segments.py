@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 
+from flobc.chain.readers import ChainReader
 from flobc.chain.verification import (
     Gap,
     Progress,
@@ -25,7 +26,6 @@ from flobc.chain.verification import (
 )
 from flobc.errors import VerificationError
 from flobc.learning.task import Vector
-from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.state import ChainState
 

@@ -11,19 +11,17 @@ from typing import TYPE_CHECKING
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.reading_keys import StoredSecrets
 from flobc.chain.audit_keys import load_grant
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.run_directory import load_genesis_file
 from flobc.cli.framework import argument, bundle, option, stack
 from flobc.cli.options import ANY_PATH, FILE, PATH
 from flobc.cli.run_directories import find_newest_run
 from flobc.config.value_types import expand_path
 from flobc.errors import UsageError, VerificationError
-from flobc.ports.peers import ChainReader
 from flobc.protocol.genesis import Genesis, get_chain_id
 
 if TYPE_CHECKING:
     from flobc.adapters.grpc import TlsSettings
-    from flobc.chain.readers.following import ChainSource
 
 # The clients of ledgers are imported where they are used, because most chains are read from files.
 
@@ -88,15 +86,19 @@ class ChainLocation:
 
         return LedgerReader(self.addresses, tls)
 
-    def follow(self, genesis: Genesis | None = None) -> ChainSource:
-        """Open the chain to follow its new blocks. ``genesis`` replaces the genesis that ledgers report.
+    def watch(self, genesis: Genesis | None = None) -> ChainReader:
+        """Open the chain for a viewer that outlasts outages of ledgers.
+
+        ``genesis`` replaces the genesis that ledgers report.
 
         **Raises** UsageError, DataError, TransientError.
         """
-        from flobc.chain.readers.following import LedgerSource, open_source  # noqa: PLC0415
-
         tls = self.read_tls()
-        return LedgerSource(self.addresses, tls, genesis) if self.path is None else open_source(self.path)
+        if self.path is not None:
+            return open_chain(self.path, watching=True)
+        from flobc.chain.readers.remote import watch_ledgers  # noqa: PLC0415
+
+        return watch_ledgers(self.addresses, tls, genesis)
 
 
 def find_local_chain(given: str | None) -> Path:

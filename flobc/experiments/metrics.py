@@ -14,7 +14,8 @@ from typing import Any
 
 from flobc.chain.callbacks import Observer, RoundReport
 from flobc.chain.node_shards import Shards, build_shards
-from flobc.chain.run_directory import Stores, StoresReader
+from flobc.chain.readers.stores import StoresReader
+from flobc.chain.run_directory import Stores
 from flobc.chain.verification import verify_chain
 from flobc.errors import FlobcError
 from flobc.experiments.privacy_attacks.evaluation import attack_chain

@@ -9,7 +9,7 @@ import threading
 from pathlib import Path
 
 from flobc.chain.annotations import find_annotations
-from flobc.chain.readers.following import DirectorySource
+from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import is_run_directory
 from flobc.explorer.server import WebServer, describe_listener, open_listener
 from flobc.explorer.state import Explorer
@@ -68,7 +68,7 @@ def _serve(root: Path, listener: socket.socket, ending: socket.socket) -> None:
     while not is_run_directory(root):
         if is_over.wait(POLL_S):
             return
-    server = WebServer(Explorer(DirectorySource(root), is_trusted=True, annotations=find_annotations(root)))
+    server = WebServer(Explorer(open_chain(root), is_trusted=True, annotations=find_annotations(root)))
     server.start_on(listener, HOST)
     try:
         is_over.wait()

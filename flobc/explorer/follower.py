@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 
 from flobc.chain.block_checks import require_body
-from flobc.chain.readers.following import ChainSource, SeenBlock
+from flobc.chain.readers import ChainReader, SeenBlock
 from flobc.errors import FlobcError, VerificationError
 from flobc.explorer.index import Index, IndexedBlock
 from flobc.protocol.blocks import (
@@ -87,14 +87,14 @@ class FollowerStatus:
         return "live" if self.target is not None and self.height >= self.target else "catching up"
 
 
-class ChainFollower:
-    """Follows one source until it is stopped; ``on_change`` is called on its thread after each step."""
+class Indexer:
+    """Adds the blocks that a reader follows to the index. ``on_change`` is called on its thread after each step."""
 
-    def __init__(self, source: ChainSource, index: Index) -> None:
+    def __init__(self, reader: ChainReader, index: Index) -> None:
         self.on_change: Callable[[FollowerStatus], None] = lambda _: None
-        self._source = source
+        self._reader = reader
         self._index = index
-        self._client = LightClient(source.genesis)
+        self._client = LightClient(reader.genesis)
         self._parent: bytes | None = None
         self._target: int | None = None
         self._trouble: str | None = None
@@ -144,21 +144,21 @@ class ChainFollower:
 
         **Raises** FlobcError. Blocks received before the error are indexed.
         """
-        target = self._source.read_height()
+        target = self._reader.read_height()
         if not self._is_own_past:
             self._require_own_past()
         self._target = target  # from now on, pages may say that the index is up to date
         if self._index.height >= self._target:
             self._trouble = None
         self.on_change(self.condition)
-        first = max(self._index.height + 1, self._source.read_first())
+        first = max(self._index.height + 1, self._reader.read_first())
         if first > self._index.height + 1:
             self._index.clear()  # the source has deleted the next block, and the index has no gaps
         self._waiting = []
         # if the parent is unknown, the certificate alone proves the first block
         self._parent = self._read_head() if first == self._index.height + 1 else None
         try:
-            for height, seen in enumerate(self._source.follow(first), first):
+            for height, seen in enumerate(self._reader.follow(first, states=True), first):
                 if self._stopping.is_set():
                     return
                 self._take(height, seen)
@@ -171,7 +171,7 @@ class ChainFollower:
         **Raises** FlobcError.
         """
         height = self._index.height
-        certified = [] if height < self._source.read_first() else self._source.list_certified(height, 1)
+        certified = [] if height < self._reader.read_first() else self._reader.read_headers(height, 1)
         if not certified or compute_header_digest(certified[0].header) != self._read_head():
             logger.warning("the source has no block %d, or another one; rebuilding the index", height)
             self._index.clear()
@@ -199,10 +199,10 @@ class ChainFollower:
         if height >= target or len(self._waiting) >= BATCH:
             self._enter()
         if height % FORGET_EVERY == 0:
-            self._index.forget_before(self._source.read_first())
+            self._index.forget_before(self._reader.read_first())
         if height == target:
             # blocks made during catch-up have no known arrival time
-            self._target = max(height, self._source.read_height())
+            self._target = max(height, self._reader.read_height())
 
     def _enter(self) -> None:
         """Add the waiting blocks to the index and notify listeners."""

@@ -79,7 +79,7 @@ def search(explorer: Explorer, text: str) -> list[SearchResult]:
     digits = text.lower().removeprefix("0x")
     if not _HEX.fullmatch(digits) or len(digits) < MIN_PREFIX:
         return results
-    genesis = explorer.source.genesis
+    genesis = explorer.reader.genesis
     if get_chain_id(genesis).hex().startswith(digits):
         results.append(SearchResult("chain", get_chain_id(genesis).hex(), "/"))
     for key in genesis.validators:
@@ -105,7 +105,7 @@ class Pages:
     def __init__(self, explorer: Explorer) -> None:
         self._explorer = explorer
         self._queries = explorer.queries
-        self._genesis = encode(explorer.source.genesis)
+        self._genesis = encode(explorer.reader.genesis)
 
     async def overview(self, _: Request) -> Response:
         """Height, charts, health and the newest blocks and updates."""
@@ -147,7 +147,7 @@ class Pages:
 
     async def genesis(self, request: Request) -> Response:
         """The encoded genesis, whose digest is the chain's id; browsers read the validators' keys from it."""
-        headers = {"etag": f'"{get_chain_id(self._explorer.source.genesis).hex()}"'}
+        headers = {"etag": f'"{get_chain_id(self._explorer.reader.genesis).hex()}"'}
         if request.headers.get("if-none-match") == headers["etag"]:
             return Response(status_code=304, headers=headers)  # a genesis with thousands of members is large
         return Response(self._genesis, media_type="application/octet-stream", headers=headers)
@@ -219,7 +219,7 @@ class Pages:
 
     async def contribution(self, request: Request) -> Response:
         """The contribution statement for a range of blocks; by default, for as many of the newest as a page can sum."""
-        obstacle = find_obstacle(self._explorer.source.genesis)
+        obstacle = find_obstacle(self._explorer.reader.genesis)
         if obstacle is not None:
             return self._answer("contribution.html", obstacle=obstacle)
         given = [request.query_params.get(name) for name in ("from", "to")]
@@ -231,7 +231,7 @@ class Pages:
     def _answer_contribution(self, first: int, last: int) -> Response:
         explorer = self._explorer
         start = max(first, last + 1 - count_summable(explorer.index, last))
-        statement = read_statement(explorer.source.genesis, explorer.index, start, last)
+        statement = read_statement(explorer.reader.genesis, explorer.index, start, last)
         names = explorer.annotations.names
         bars = [
             Bar(names.get(item.trainer, item.trainer.hex()[:SHORT_DIGITS])[:MAX_NAME], item.value, item.error or 0.0)
@@ -251,7 +251,7 @@ class Pages:
 
     def _find_epsilon(self, key: bytes) -> float | None:
         """Return the epsilon that a trainer had spent after its newest update in a block; None if it is unknown."""
-        privacy = self._explorer.source.genesis.params.privacy
+        privacy = self._explorer.reader.genesis.params.privacy
         newest = self._queries.list_updates(key).rows[:1]
         if not privacy.noise or not newest:
             return None
@@ -260,7 +260,7 @@ class Pages:
 
     async def validators(self, _: Request) -> Response:
         """All validators, with their numbers of votes and seals."""
-        keys = self._explorer.source.genesis.validators
+        keys = self._explorer.reader.genesis.validators
         core = self._explorer.follower.core
         forgetting = (0, 0) if core is None else count_forgetting(core)
         rows = [(key, self._queries.read_work(key)) for key in keys]
@@ -271,7 +271,7 @@ class Pages:
     async def validator(self, request: Request) -> Response:
         """One validator: its seals, its votes, and their distance from the median."""
         key = read_digest(request.path_params["key"], "A validator's key")
-        if key not in self._explorer.source.genesis.validators:
+        if key not in self._explorer.reader.genesis.validators:
             raise HTTPException(
                 404, f"There is no validator {key.hex()[:12]} in the genesis; see the list of validators."
             )
@@ -310,7 +310,7 @@ class Pages:
         """Return a block from the source. **Raises** HTTPException, TransientError, DataError."""
         block = self._explorer.read_block(height)
         if block is None:
-            raise HTTPException(404, f"{self._explorer.source.name} no longer has block {height}; use another ledger.")
+            raise HTTPException(404, f"{self._explorer.reader.name} no longer has block {height}; use another ledger.")
         return block
 
     async def _find_update(self, request: Request) -> tuple[Row, Block, UpdateProof]:

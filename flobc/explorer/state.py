@@ -15,10 +15,10 @@ from markupsafe import Markup
 from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
 from flobc.chain.callbacks import list_curves
 from flobc.chain.notices import list_sentences
-from flobc.chain.readers.following import ChainSource
+from flobc.chain.readers import ChainReader
 from flobc.errors import FlobcError, VerificationError
 from flobc.explorer.block_analysis import read_notices
-from flobc.explorer.follower import ChainFollower, EventBroadcaster, FollowerStatus, find_defect
+from flobc.explorer.follower import EventBroadcaster, FollowerStatus, Indexer, find_defect
 from flobc.explorer.index import Index
 from flobc.explorer.queries import Queries
 from flobc.explorer.svg_charts import Point, Series, build_environment, draw_chart
@@ -54,9 +54,9 @@ class VerificationProgress:
 class Verification:
     """Verifies the chain on a separate thread. All viewers share one verification."""
 
-    def __init__(self, source: ChainSource, meter: Meter = SILENCE) -> None:
+    def __init__(self, reader: ChainReader, meter: Meter = SILENCE) -> None:
         self.progress = VerificationProgress()
-        self._source = source
+        self._reader = reader
         self._meter = meter
         self._lock = threading.Lock()
         self._stopping = threading.Event()
@@ -77,9 +77,9 @@ class Verification:
 
     def _run(self) -> None:
         start_s = time.monotonic()
-        client = LightClient(self._source.genesis)
+        client = LightClient(self._reader.genesis)
         try:
-            self.progress = replace(self.progress, total=self._source.read_height())
+            self.progress = replace(self.progress, total=self._reader.read_height())
             self._accept_all(client, start_s)
             end = replace(self.progress, state="holds", total=self.progress.done)
         except VerificationError as error:
@@ -93,7 +93,7 @@ class Verification:
     def _accept_all(self, client: LightClient, start_s: float) -> None:
         """Verify all blocks. **Raises** VerificationError, TransientError, DataError."""
         while not self._stopping.is_set():
-            page = self._source.list_certified(client.head.height + 1, PAGE)
+            page = self._reader.read_headers(client.head.height + 1, PAGE)
             if not page:
                 if client.head.height < self.progress.total:
                     raise VerificationError(client.head.height + 1, "CHAIN-8", "the source no longer has this block")
@@ -134,21 +134,21 @@ class Explorer:
 
     def __init__(
         self,
-        source: ChainSource,
+        reader: ChainReader,
         is_trusted: bool,
         directory: Path | None = None,
         meter: Meter = SILENCE,
         annotations: Annotations = NO_ANNOTATIONS,
     ) -> None:
-        self.source = source
+        self.reader = reader
         self.meter = meter
         self.annotations = annotations
-        genesis = source.genesis
+        genesis = reader.genesis
         self.index = Index(genesis, directory)
         self.queries = Queries(self.index)
-        self.follower = ChainFollower(source, self.index)
+        self.follower = Indexer(reader, self.index)
         self._client = LightClient(genesis)
-        self.verification = Verification(source, meter)
+        self.verification = Verification(reader, meter)
         self.hub = EventBroadcaster(self.render_event, lambda viewers: meter.set("flobc_web_viewers", viewers))
         self.follower.on_change = self._on_change
         meter.set("flobc_web_viewers", 0)
@@ -161,7 +161,7 @@ class Explorer:
             "majority_ratio": genesis.params.sync.majority_ratio_ppm / PPM,
             "is_trusted": is_trusted,
             "annotations": annotations,
-            "source_name": source.name,
+            "source_name": reader.name,
             "version": __version__,
         }
         self._get_block = functools.lru_cache(KEPT_BLOCKS)(self._fetch_block)
@@ -175,7 +175,7 @@ class Explorer:
         """Stop following, and close the source and the index."""
         self.hub.close()
         self.verification.stop()
-        self.source.close()
+        self.reader.close()
         self.follower.stop(5.0)
         self.index.close()
 
@@ -206,7 +206,7 @@ class Explorer:
 
     def _fetch_block(self, height: int, _period: float) -> Block:
         """Return a block from the source. **Raises** LookupError if it is missing, so that this is not cached."""
-        block = self.source.get_block(height)
+        block = self.reader.read_block(height)
         if block is None:
             raise LookupError(height)
         return block
@@ -245,7 +245,7 @@ class Explorer:
             f"{name}_chart": draw_chart(*CURVES[name], [Series("validators' median", points)])
             for name, points in curves
         }
-        tests = list_curves(self.source.read_tests())
+        tests = list_curves(self.reader.read_tests())
         if not tests.get("accuracy", True):
             charts["accuracy_chart"] = Markup("")
         others = {name: points for name, points in tests.items() if name not in CURVES}
@@ -256,7 +256,7 @@ class Explorer:
 
     def list_notices(self, parties: Collection[bytes] | None = None) -> list[str]:
         """Return the texts of the notices about one of ``parties``, or by default of all notices."""
-        notices = read_notices(self.source.genesis, self.index)
+        notices = read_notices(self.reader.genesis, self.index)
         wanted = [item for item in notices if parties is None or any(key in parties for key in item.parties)]
         return list_sentences(wanted, self.annotations.names)
 
@@ -278,7 +278,7 @@ class Explorer:
 
     def _read_metric(self) -> tuple[str, float] | None:
         """Return the name and the newest value of the metric to show instead of an accuracy, if the task has none."""
-        tests = list_curves(self.source.read_tests())
+        tests = list_curves(self.reader.read_tests())
         if tests.get("accuracy", True):
             return None
         return next(((name, points[-1][1]) for name, points in tests.items() if points and name not in CURVES), None)

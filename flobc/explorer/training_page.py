@@ -115,7 +115,7 @@ class TrainingPages:
             raise HTTPException(503, "Another download of a model is in progress; try again in a few seconds.")
         try:
             with (
-                closing(self._explorer.source.open_chain()) as reader,
+                closing(self._explorer.reader.reopen()) as reader,
                 TemporaryDirectory(prefix="flobc-model-") as folder,
             ):
                 out = Path(folder) / f"model-{height}.safetensors"

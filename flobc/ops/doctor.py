@@ -26,7 +26,7 @@ from flobc.adapters.redis.stores import get_prefix
 from flobc.chain.annotations import find_annotations
 from flobc.chain.block_checks import read_certified_state
 from flobc.chain.notices import WINDOW, list_sentences, read_notices
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import is_run_directory, load_genesis
 from flobc.chain.system_directory import is_system_directory, list_processes, load_plan
 from flobc.errors import FlobcError, UsageError

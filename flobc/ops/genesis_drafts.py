@@ -20,7 +20,7 @@ from flobc.chain.genesis import build_genesis, state_budget
 from flobc.chain.run_directory import (
     is_run_directory,
     load_genesis_file,
-    save_genesis_files,
+    save_genesis_and_settings,
     validate_room,
 )
 from flobc.config.run_settings import RunSettings, validate_settings
@@ -121,7 +121,7 @@ def seal_draft(draft: Draft, root: Path) -> Genesis:
     settings = dataclasses.replace(draft.settings, trainers=len(genesis.trainers), validators=len(genesis.validators))
     (root / "initial").mkdir(parents=True, exist_ok=True)
     FileModels(root / "initial").put(genesis.initial_model, initial)
-    save_genesis_files(root, settings, genesis)
+    save_genesis_and_settings(root, settings, genesis)
     return genesis
 
 
@@ -218,7 +218,7 @@ class GenesisSummary:
         return " and ".join(role for role, member in self.list_members() if member == key) or None
 
 
-def load_genesis_files(path: Path) -> GenesisSummary:
+def load_genesis_summary(path: Path) -> GenesisSummary:
     """Read a chain's directory, a genesis file or a draft. **Raises** DataError, UsageError."""
     file = path / "genesis" if path.is_dir() else path
     if not file.is_file():
@@ -236,20 +236,20 @@ def load_genesis_files(path: Path) -> GenesisSummary:
     )
 
 
-def describe_genesis(beginning: GenesisSummary) -> dict[str, object]:
+def describe_genesis(summary: GenesisSummary) -> dict[str, object]:
     """Return what the parties compare before they start: identity, size, and the most important params."""
-    params = beginning.params
-    validators = beginning.validators
+    params = summary.params
+    validators = summary.validators
     count = len(validators)
     operator = params.admission.operator
     return {
-        "chain": None if beginning.chain is None else beginning.chain.hex(),
-        "sealed": beginning.chain is not None,
-        "name": beginning.name,
-        "task": beginning.task,
-        "first_model": beginning.initial_model.hex(),
+        "chain": None if summary.chain is None else summary.chain.hex(),
+        "sealed": summary.chain is not None,
+        "name": summary.name,
+        "task": summary.task,
+        "first_model": summary.initial_model.hex(),
         "validator_count": count,
-        "trainer_count": len(beginning.trainers),
+        "trainer_count": len(summary.trainers),
         "quorum": get_quorum(count) if count else None,
         "fault_tolerance": get_fault_tolerance(count) if count else None,
         "admission": params.admission.mode,
@@ -264,5 +264,5 @@ def describe_genesis(beginning: GenesisSummary) -> dict[str, object]:
         "codec": params.codec,
         "score_metric": params.scoring.metric,
         "validators": [key.hex() for key in validators],
-        "trainers": [key.hex() for key in beginning.trainers],
+        "trainers": [key.hex() for key in summary.trainers],
     }

@@ -18,8 +18,8 @@ from flobc.chain.annotations import Annotations, find_annotations
 from flobc.chain.callbacks import BACKSTOPS, describe_mark, describe_outcome, explain_outcome, get_trust_shares
 from flobc.chain.notices import NoticeWatch, list_sentences
 from flobc.chain.privacy_budget import compute_spending
+from flobc.chain.readers import ChainReader
 from flobc.errors import DataError
-from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import Backstop, Block
 from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import ChainState

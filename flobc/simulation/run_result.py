@@ -12,12 +12,12 @@ from flobc.chain.callbacks import TestReport, describe_mark, describe_outcome, e
 from flobc.chain.contribution import describe_contribution, describe_range, read_statement
 from flobc.chain.genesis import Federation
 from flobc.chain.notices import WINDOW, Notice, NoticeWatch, describe_notice
-from flobc.chain.readers.directory import open_chain
-from flobc.chain.run_directory import Stores, StoresReader
+from flobc.chain.readers import ChainReader, open_chain
+from flobc.chain.readers.stores import StoresReader
+from flobc.chain.run_directory import Stores
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.errors import NotFoundError, UsageError
 from flobc.learning.task import ExportableTask, Vector
-from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import ChainState

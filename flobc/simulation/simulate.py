@@ -9,7 +9,8 @@ from pathlib import Path
 from flobc.chain.callbacks import Observer
 from flobc.chain.genesis import Federation, build_genesis, derive_identities
 from flobc.chain.node_shards import Shards, build_shards
-from flobc.chain.run_directory import StoresReader, settings_to_json
+from flobc.chain.readers.stores import StoresReader
+from flobc.chain.run_directory import settings_to_json
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.config.run_settings import build_train_settings
 from flobc.learning.batched_task import prefers_many

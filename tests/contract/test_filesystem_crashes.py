@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from flobc.adapters.filesystem.atomic_files import remove_unfinished, write_atomically
 from flobc.adapters.filesystem.record_log import FileLog, frame_record
 from flobc.adapters.filesystem.stores import FileBlocks, FileModels, FilePayloads, FileSeals
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import lock_directory, open_file_stores
 from flobc.errors import UsageError
 from tests.contract.conftest import GENESIS_HEAD

@@ -20,7 +20,7 @@ before = read_collector()
 
 import flobc
 from examples.numpy_task import task
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.memory import keep_freed_memory
 from flobc.simulation.scenario_loader import read_simulation

@@ -13,7 +13,7 @@ from flobc.chain.callbacks import Observer
 from flobc.chain.genesis import build_federation
 from flobc.chain.node_shards import build_shards
 from flobc.chain.privacy_budget import compute_spending, read_spending
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.errors import UsageError
 from flobc.simulation.engine import EngineDeps, SimulationEngine

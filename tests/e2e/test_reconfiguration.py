@@ -16,9 +16,9 @@ from flobc.adapters.filesystem.stores import FileModels, FileSeals
 from flobc.chain.callbacks import Observer
 from flobc.chain.genesis import Federation, derive_identity
 from flobc.chain.model_replay import verify_reconfiguration
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.chain.reconfiguration import Changes, approve_plan, assemble_successor, build_plan
-from flobc.chain.run_directory import load_genesis_file, save_genesis_files
+from flobc.chain.run_directory import load_genesis_file, save_genesis_and_settings
 from flobc.chain.verification import verify_chain
 from flobc.cli.main import main
 from flobc.errors import UsageError, VerificationError
@@ -75,7 +75,7 @@ def run_child(out: Path, simulation: Simulation, genesis: Genesis, rounds: int) 
         numpy_task, simulation.federation.training, genesis, model, simulation.federation.trainers, validators
     )
     if not (out / "settings.json").exists():
-        save_genesis_files(out, SETTINGS, genesis)
+        save_genesis_and_settings(out, SETTINGS, genesis)
     settings = dataclasses.replace(SETTINGS, params=genesis.params)
     with open_stores(out, settings, federation) as stores:
         embedded = SimulationEngine(settings, EngineDeps(federation, simulation.shards, stores, Observer()))

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from examples.numpy_task import task
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.protocol.blocks import compute_header_digest
 from flobc.simulation.runner import run

@@ -14,7 +14,7 @@ from flobc.adapters.filesystem.stores import FilePayloads, get_payload_name
 from flobc.chain.callbacks import Observer
 from flobc.chain.genesis import build_federation
 from flobc.chain.node_shards import build_shards
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.config.run_settings import RunSettings
 from flobc.protocol.blocks import Block, compute_header_digest

@@ -14,7 +14,7 @@ from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.export import export_chain
 from flobc.chain.model_export import export_model
 from flobc.chain.model_replay import ModelReplay
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.config.parameters import build_settings, read_values
 from flobc.errors import UsageError, VerificationError

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.adapters.filesystem.stores import get_block_path
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.chain.verification import Verification, VerifyReport, verify_chain
 from flobc.errors import DataError, FlobcError, VerificationError
 from flobc.protocol.blocks import Block

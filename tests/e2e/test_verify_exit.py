@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from flobc.chain.export import export_chain
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
 from flobc.protocol.genesis import get_chain_id

@@ -23,12 +23,12 @@ from flobc.chain.callbacks import Observer, RoundReport
 from flobc.chain.export import export_chain
 from flobc.chain.model_export import export_model
 from flobc.chain.model_replay import build_update_proof
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.cli.main import main
 from flobc.errors import DataError, FlobcError, UsageError, VerificationError
 from flobc.node.payload_encryption import PayloadReader
-from flobc.ports.peers import ChainReader
+from flobc.chain.readers import ChainReader
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.merkle import merkle_root
 from flobc.simulation.runner import run
@@ -272,7 +272,7 @@ class Reader(Observer):
         actual = verify_chain(reader, full=True)
         assert actual.complete
         assert not actual.warnings
-        export_chain(reader self.root.parent / f"{report.height}.zip")
+        export_chain(reader, self.root.parent / f"{report.height}.zip")
         self.heights.append(actual.height)
 
 

@@ -11,7 +11,7 @@ from playwright.sync_api import Browser, Route, expect
 
 from flobc import RunResult, run
 from flobc.chain.annotations import find_annotations
-from flobc.chain.readers.following import open_source
+from flobc.chain.readers import open_chain
 from flobc.explorer import block_analysis
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
@@ -38,7 +38,7 @@ def result(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
 @pytest.fixture(scope="module")
 def address(result: RunResult) -> Iterator[str]:
     assert result.directory is not None
-    explorer = Explorer(open_source(result.directory), True, annotations=find_annotations(result.directory))
+    explorer = Explorer(open_chain(result.directory), True, annotations=find_annotations(result.directory))
     server = WebServer(explorer)
     try:
         actual = server.start("127.0.0.1:0")

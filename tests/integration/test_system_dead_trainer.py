@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis
 from flobc.protocol.blocks import Block, Closing
 from tests.support.system import WholeSystem, whole_system

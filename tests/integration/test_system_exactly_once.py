@@ -53,7 +53,10 @@ def test_every_acknowledged_update_is_decided_exactly_once_or_too_late(
     statuses = judge_all(deliveries)
     print(f"\nkilled: {dict(sorted(kills.items()))}")
     print(f"blocks: {deliveries.height}; headers in the topic: {len(deliveries.headers)}")
-    print(f"acknowledged: {sum(statuses.values())}: " + ", ".join(f"{n} {status.name.lower()}" for status, n in statuses.items()))
+    print(
+        f"acknowledged: {sum(statuses.values())}: "
+        + ", ".join(f"{n} {status.name.lower()}" for status, n in statuses.items())
+    )
     print("decided: " + ", ".join(f"{count} {reason}" for reason, count in deliveries.count_reasons().items()))
     require_exactly_once(deliveries)
     assert sum(statuses.values()) >= UPDATES

@@ -7,13 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import ChainReader, open_chain
 from flobc.cli.main import main
 from flobc.config.directories import get_data_directory
 from flobc.errors import FlobcError
 from flobc.learning.task import DataSource
 from flobc.learning.tasks import get_task
-from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import compute_header_digest
 from tests.support.chain_replay import replay
 from tests.support.system import WholeSystem, whole_system
@@ -55,7 +54,7 @@ def run_rounds(place: Path, options: Sequence[str]) -> None:
             root = str(system.root)
             assert main(["chain", "export", root, "--out", str(export), "--readable", "--quiet"]) == 0
             for path in (root, str(export)):
-                assert main(["verify", "--full", reader, "--quiet"]) == 0
+                assert main(["verify", "--full", path, "--quiet"]) == 0
         exported = open_chain(export)
         try:
             require_one_head(system, exported)

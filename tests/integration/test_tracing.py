@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from kafka import KafkaProducer
 
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
 from flobc.ops.local.traces import WrittenSpan, find_update, read_spans, select_update

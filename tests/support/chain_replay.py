@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryLog, MemoryModels, MemoryPayloads
+from flobc.chain.readers import ChainReader
 from flobc.learning.tasks import get_task
 from flobc.node.chain_followers import SharedLog
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.payload_encryption import PayloadReader
-from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import build_initial_state
 

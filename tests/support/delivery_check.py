@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.chain.export import read_blocks
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.ports.topics import Topic
 from flobc.protocol.blocks import Decision, Reason
 from flobc.protocol.messages import UpdateChunk, UpdateHeader, compute_update_id, decode_record, verify_header
@@ -70,7 +70,9 @@ class Deliveries:
         last = header.base_height + self.max_staleness  # the last head at which it may be voted on
         if last >= self.height:
             return DeliveryStatus.OPEN
-        return DeliveryStatus.LATE if last - self.get_head_at(acknowledged_s) < WHOLE_ROUNDS else DeliveryStatus.VANISHED
+        return (
+            DeliveryStatus.LATE if last - self.get_head_at(acknowledged_s) < WHOLE_ROUNDS else DeliveryStatus.VANISHED
+        )
 
     def _get_last_used(self, trainer: bytes) -> int:
         bases = [item.base_height for _, item in self.list_accepted() if item.trainer == trainer]

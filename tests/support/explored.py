@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from flobc.adapters.grpc import LedgerServer, Timeouts
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryStates
-from flobc.chain.readers.following import LedgerSource
+from flobc.chain.readers.remote import watch_ledgers
 from flobc.errors import DataError
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
@@ -149,8 +149,8 @@ class Viewer:
         self, simulation: ExploredChain, is_trusted: bool = True, meter: Meter = SILENCE, directory: Path | None = None
     ) -> None:
         self.simulation = simulation
-        source = LedgerSource([simulation.address], None, simulation.chain.genesis, Timeouts(retry_s=0.2))
-        self.explorer = Explorer(source, is_trusted, directory, meter)
+        reader = watch_ledgers([simulation.address], None, simulation.chain.genesis, Timeouts(retry_s=0.2))
+        self.explorer = Explorer(reader, is_trusted, directory, meter)
         self.server = WebServer(self.explorer)
         self.address = self.server.start("127.0.0.1:0")
         self.client = httpx.Client(base_url=self.address, timeout=PATIENCE_S)

@@ -44,6 +44,11 @@ class MemoryLedgerPeer:
         """Return the block at this height, or None."""
         return self._blocks.get(height)
 
+    def list_blocks(self, height: int, limit: int = 0) -> list[Block]:
+        """Return up to ``limit`` blocks from ``height`` on, with empty bodies; with a limit of 0, all of them."""
+        blocks = map(self._blocks.get, range(height, self._blocks.height + 1)[: limit or None])
+        return [_drop_body(block) for block in blocks if block is not None]
+
     def follow(self, height: int) -> Iterator[Block]:
         """Yield each block from ``height`` on, with an empty body, until closed. **Raises** UsageError if below 1."""
         if height < 1:

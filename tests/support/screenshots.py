@@ -12,7 +12,7 @@ from pathlib import Path
 from playwright.sync_api import Page
 
 from flobc.chain.annotations import find_annotations
-from flobc.chain.readers.following import DirectorySource
+from flobc.chain.readers import open_chain
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
 from tests.support.browser import PHONE, open_browser, open_page
@@ -40,7 +40,7 @@ def main() -> None:
     parser.add_argument("--out", type=Path, default=Path("docs/screenshots"))
     options = parser.parse_args()
     options.out.mkdir(parents=True, exist_ok=True)
-    explorer = Explorer(DirectorySource(options.dir), is_trusted=True, annotations=find_annotations(options.dir))
+    explorer = Explorer(open_chain(options.dir), is_trusted=True, annotations=find_annotations(options.dir))
     server = WebServer(explorer)
     address = server.start("127.0.0.1:0")
     try:

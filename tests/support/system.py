@@ -19,7 +19,7 @@ from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
 from flobc.adapters.redis.client import RedisClient, RedisSettings
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.chain.readers.remote import SystemReader
 from flobc.chain.run_directory import load_genesis
 from flobc.chain.system_directory import SystemPlan, get_process, get_server, list_processes, load_plan

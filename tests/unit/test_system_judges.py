@@ -68,9 +68,16 @@ def build_deliveries(base: int) -> Deliveries:
 
 @pytest.mark.parametrize(
     ("base", "acknowledged_s", "status"),
-    [(5, 5.5, DeliveryStatus.VANISHED), (5, 8.5, DeliveryStatus.VANISHED), (5, 9.5, DeliveryStatus.LATE), (14, 14.5, DeliveryStatus.OPEN)],
+    [
+        (5, 5.5, DeliveryStatus.VANISHED),
+        (5, 8.5, DeliveryStatus.VANISHED),
+        (5, 9.5, DeliveryStatus.LATE),
+        (14, 14.5, DeliveryStatus.OPEN),
+    ],
 )
-def test_an_undecided_update_is_judged_by_the_rounds_that_it_had(base: int, acknowledged_s: float, status: DeliveryStatus) -> None:
+def test_an_undecided_update_is_judged_by_the_rounds_that_it_had(
+    base: int, acknowledged_s: float, status: DeliveryStatus
+) -> None:
     """SYNC-11: from base 5 an update may be voted on up to head 11."""
     assert build_deliveries(base).judge(UPDATE, acknowledged_s) is status
 

@@ -1,9 +1,8 @@
-"""Open a chain for reading. Its data may be in a directory, in an export, at ledgers or in Kafka."""
+"""Read the chain in a run's directory."""
 
 from __future__ import annotations
 
 import math
-import zipfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -11,20 +10,18 @@ from pathlib import Path
 from flobc.adapters.filesystem.atomic_files import open_regular, read_regular
 from flobc.adapters.filesystem.record_log import LogReader
 from flobc.adapters.filesystem.stores import MAX_BLOCK_BYTES, FileModels, FilePayloads, get_block_path, read_block
-from flobc.chain.export import ExportReader
 from flobc.chain.genesis import derive_identity
+from flobc.chain.readers.base import ChainReader
 from flobc.chain.run_directory import load_genesis, load_height, load_settings, load_tests, require_usable
-from flobc.chain.system_directory import is_served, is_system_directory
 from flobc.errors import DataError
 from flobc.learning.task import Vector
-from flobc.ports.peers import ChainReader
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import encode
 
 
 class DirectoryReader(ChainReader):
-    """Reads the chain in a run's directory. The run may be in progress; blocks that it adds later are ignored.
+    """Reads the chain in a run's directory. The run may be in progress.
 
     A run stores each block after the log record that commits the block. Therefore this class reads the newest height
     first and the size of the log afterwards. So the log covers all blocks.
@@ -33,10 +30,8 @@ class DirectoryReader(ChainReader):
     """
 
     def __init__(self, root: Path) -> None:
-        self.name = str(root)
-        self.genesis = require_usable(load_genesis(root), self.name)
+        super().__init__(str(root), require_usable(load_genesis(root), str(root)), load_height(root))
         self._root = root
-        self.height = load_height(root)
         log = root / "log"
         self._log_bytes = log.stat().st_size if log.exists() else 0
         self._payloads = FilePayloads(root / "payloads")
@@ -83,6 +78,13 @@ class DirectoryReader(ChainReader):
             return self._models.get(digest)
         return None
 
+    def state(self, digest: bytes) -> bytes | None:
+        """Return None, because states are not stored here, but follow from the log."""
+        return None
+
+    def _open_again(self) -> ChainReader:
+        return DirectoryReader(self._root)
+
     def tests(self) -> dict[int, dict[str, float]]:
         """Return the test results by height. If a killed run left an incomplete line, that line is skipped."""
         with self._damage_named():
@@ -91,34 +93,3 @@ class DirectoryReader(ChainReader):
                 height: {name: value for name, value in report.values.items() if math.isfinite(value)}
                 for height, report in tests
             }
-
-
-def open_chain(path: Path) -> ChainReader:
-    """Open the chain in a run's directory, a system's directory or an export file.
-
-    Nothing is locked or changed, so the run or system may be in use.
-
-    **Raises** DataError if there is no chain, or if its genesis is damaged.
-    """
-    try:
-        if path.is_dir() and is_system_directory(path):
-            return _open_system(path)
-        if path.is_dir():
-            return DirectoryReader(path)
-        if not path.exists():
-            raise DataError(f"There is no {path}; give a run's directory or a file made by: flobc chain export")
-        if not zipfile.is_zipfile(path):
-            raise DataError(
-                f"{path} is not an export of a chain; give a run's directory or a file made by: flobc chain export"
-            )
-        return ExportReader(path)
-    except OSError as error:
-        raise DataError(f"Cannot read {path} ({error.strerror or error}); check its permissions.") from error
-
-
-def _open_system(root: Path) -> ChainReader:
-    # These load the clients of every server, which runs and exports do not need.
-    from flobc.chain.readers.offline import OfflineReader  # noqa: PLC0415
-    from flobc.chain.readers.remote import SystemReader  # noqa: PLC0415
-
-    return SystemReader(root) if is_served(root) else OfflineReader(root)

@@ -15,12 +15,13 @@ from pathlib import Path
 from flobc.adapters.filesystem.atomic_files import read_regular
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals
 from flobc.adapters.kafka import StoredTopic
+from flobc.chain.readers.base import ChainReader, build_start_state
 from flobc.chain.readers.kafka_records import TopicPayloads, read_topic
+from flobc.chain.readers.remote import SystemReader
 from flobc.chain.run_directory import load_genesis, require_usable
-from flobc.chain.system_directory import CHECKPOINT, load_reader, open_secrets
+from flobc.chain.system_directory import CHECKPOINT, is_served, load_reader, open_secrets
 from flobc.errors import DataError, RemoteProtocolError
 from flobc.learning.task import Vector
-from flobc.ports.peers import ChainReader
 from flobc.ports.stores import Payload
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import Block
@@ -40,15 +41,14 @@ class OfflineReader(ChainReader):
     """
 
     def __init__(self, root: Path) -> None:
-        self.name = str(root)
+        genesis = require_usable(load_genesis(root), str(root))
         self._root = root
-        self.genesis = require_usable(load_genesis(root), self.name)
-        log = self._open_log()
+        log = _open_topic(root, get_topic_names(genesis)[0])
         self._start = log.starts()[0]
         self._end = log.ends()[0]
         self._log_id = log.topic_id
-        self.checkpoint, self._blocks, self._state = _read_chain(root, self._log_id, self._start, self._end)
-        self.height = max(self._blocks, default=0)
+        checkpoint, self._blocks, self._state = _read_chain(root, self._log_id, self._start, self._end)
+        super().__init__(str(root), genesis, max(self._blocks, default=0), checkpoint)
         self._require_sealed()
         nodes = root / "nodes"
         self._models = [FileModels(path) for path in (root / "initial", *sorted(nodes.glob("validator-*/models")))]
@@ -108,6 +108,18 @@ class OfflineReader(ChainReader):
         """Return a model from a validator's folder, or None. **Shapes**: (D,)."""
         return next((model for store in self._models if (model := store.get(digest)) is not None), None)
 
+    def tests(self) -> dict[int, dict[str, float]]:
+        """Return no test results, because a system has no test set."""
+        return {}
+
+    def _open_again(self) -> ChainReader:
+        return open_system(self._root)
+
+
+def open_system(root: Path) -> ChainReader:
+    """Open a system's chain: at its services if it is running, else in its files. **Raises** like their readers."""
+    return SystemReader(root) if is_served(root) else OfflineReader(root)
+
 
 def _open_topic(root: Path, name: str) -> StoredTopic:
     return StoredTopic(root / "kafka" / "data", name)
@@ -117,15 +129,14 @@ def _open_topic(root: Path, name: str) -> StoredTopic:
 def _read_chain(root: Path, log_id: bytes, start: int, end: int) -> tuple[Checkpoint | None, dict[int, bytes], bytes]:
     """Return the checkpoint where the log begins, if it lacks older records, and the encoded blocks by height.
 
-    The last item is the encoded core state of the newest block. The explorer opens the archive for every page, so the
-    result is kept until the log changes.
+    The last item is the encoded core state of the newest block. The explorer opens the chain again for every page, so
+    the result is kept until the log changes.
     """
-    reader = ChainReader()
-    reader.genesis = require_usable(load_genesis(root), str(root))
-    reader.checkpoint = _load_checkpoint(root, log_id, start) if start else None
-    log = _open_topic(root, get_topic_names(reader.genesis)[0])
-    records = read_topic(log, 0 if reader.checkpoint is None else reader.checkpoint.offset, end)
-    state = reader.begin()
+    genesis = require_usable(load_genesis(root), str(root))
+    checkpoint = _load_checkpoint(root, log_id, start) if start else None
+    log = _open_topic(root, get_topic_names(genesis)[0])
+    records = read_topic(log, 0 if checkpoint is None else checkpoint.offset, end)
+    state = build_start_state(genesis, checkpoint)
     closed = state.core
     newest = state.core
     blocks = {}
@@ -135,7 +146,7 @@ def _read_chain(root: Path, log_id: bytes, start: int, end: int) -> tuple[Checkp
             newest = closed
         if step.closed is not None:
             closed = step.after.core
-    return reader.checkpoint, blocks, encode(newest)
+    return checkpoint, blocks, encode(newest)
 
 
 def _load_checkpoint(root: Path, log_id: bytes, start: int) -> Checkpoint:

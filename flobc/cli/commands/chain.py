@@ -11,13 +11,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from flobc.chain.annotations import NO_ANNOTATIONS, find_last_height, find_annotations
+from flobc.chain.annotations import NO_ANNOTATIONS, find_annotations, find_last_height
 from flobc.chain.archive import ArchiveReport, archive_chain, open_object_store
 from flobc.chain.callbacks import describe_block
 from flobc.chain.contribution import TITLES, describe_range, describe_statement, list_cells, read_statement
 from flobc.chain.export import export_chain
-from flobc.chain.readers.directory import open_chain
-from flobc.chain.readers.following import follow_blocks
+from flobc.chain.readers import open_chain
 from flobc.chain.readers.remote import RemoteReader
 from flobc.chain.verification import describe_span
 from flobc.cli.chain_location import (
@@ -66,7 +65,7 @@ from flobc.protocol.identity import short_id
 from flobc.runtime.settings import find_kafka, find_tls, split_addresses
 
 if TYPE_CHECKING:
-    from flobc.ports.peers import ChainReader
+    from flobc.chain.readers import ChainReader
 
 LAST_BLOCKS = 5
 """Number of existing blocks that ``flobc chain watch`` prints before new ones, if it does not use a live display."""
@@ -139,26 +138,28 @@ def watch(location: ChainLocation, until: int | None, console: Console) -> None:
 
     PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
     """
-    path = location.path
     with closing(location.open()) as reader:
-        height = reader.height
-        genesis = reader.genesis
+        show_new_blocks(reader, location.path, until, console)
+
+
+def show_new_blocks(reader: ChainReader, path: Path | None, until: int | None, console: Console) -> None:
+    """Show the newest blocks and then each new one, up to the height ``until`` or the end of the training."""
+    height = reader.height
     until = find_end(until, path, height)
-    if path is not None and (until is None or height < until) and not describe_run(path, genesis)["running"]:
+    if path is not None and (until is None or height < until) and not describe_run(path, reader.genesis)["running"]:
         console.say(f"Nothing is running in {path}; waiting for new blocks. Ctrl-C stops this.")
     is_live = not (console.json or is_plain(sys.stdout))
     if is_live:
         from flobc.cli.progress import WINDOW, LiveWatch  # noqa: PLC0415 - the ledger's image does not include rich
     elif not console.json:
         print_row(BLOCK_TITLES)
-    first = max(1, height - (WINDOW if is_live else LAST_BLOCKS) + 1)
+    first = max(reader.first, height - (WINDOW if is_live else LAST_BLOCKS) + 1)
     watching: AbstractContextManager[LiveWatch | None] = LiveWatch() if is_live else nullcontext()
     with watching as live:
-        source = location.follow()
-        for block in follow_blocks(source, first):
+        for block in reader.follow_blocks(first):
             shown = describe_block(block)
             if live is not None:
-                live.show(shown, block.height > height, source.read_tests())
+                live.show(shown, block.height > height, reader.read_tests())
             elif console.json:
                 print(json.dumps(shown), flush=True)
             else:

@@ -37,16 +37,16 @@ def explorer(location: ChainLocation, genesis_path: Path | None, host: str, port
             "--genesis out."
         )
     genesis = None if genesis_path is None else read_genesis(genesis_path)
-    source = location.follow(genesis)
+    reader = location.watch(genesis)
     from flobc.explorer.server import WebServer  # noqa: PLC0415
     from flobc.explorer.state import Explorer  # noqa: PLC0415 - loads the web's libraries
 
     annotations = Annotations() if location.path is None else find_annotations(location.path)
-    server = WebServer(Explorer(source, is_trusted=genesis is not None or not is_served, annotations=annotations))
+    server = WebServer(Explorer(reader, is_trusted=genesis is not None or not is_served, annotations=annotations))
     try:
         address = server.start(f"{host}:{port}")
-        data = {"address": address, "source": source.name}
-        console.answer(data, f"Open {source.name} in a browser: {address}")
+        data = {"address": address, "source": reader.name}
+        console.answer(data, f"Open {reader.name} in a browser: {address}")
         console.say("Press Ctrl-C to stop.")
         threading.Event().wait()
     finally:

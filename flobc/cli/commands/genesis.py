@@ -33,8 +33,8 @@ from flobc.ops.genesis_drafts import (
     add_member,
     build_draft,
     describe_genesis,
-    load_genesis_files,
     load_draft,
+    load_genesis_summary,
     save_draft,
     seal_draft,
 )
@@ -194,7 +194,7 @@ def show(file: Path, key_file: Path | None, console: Console) -> None:
 
     FILE is a chain's directory, a genesis, or a draft.
     """
-    summary = load_genesis_files(file)
+    summary = load_genesis_summary(file)
     own = None if key_file is None else load_key_file(key_file).public_key
     role = None if own is None else summary.find_role(own)
     data = describe_genesis(summary)

@@ -16,7 +16,7 @@ from flobc.adapters.kafka import KafkaTopic
 from flobc.chain.audit_keys import encode_grant
 from flobc.chain.block_checks import read_certified_block, read_certified_state
 from flobc.chain.invitations import create_invitation, find_join, wait_for_admission
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.chain.readers.remote import LedgerReader
 from flobc.chain.run_directory import load_genesis
 from flobc.chain.submit_requests import send_request, send_requests

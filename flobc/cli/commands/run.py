@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from flobc.chain.callbacks import build_trainer_reports
 from flobc.chain.notices import list_sentences
 from flobc.chain.privacy_budget import compute_spending, describe_spending
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import (
     find_holder,
     is_run_directory,

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from flobc.chain.annotations import find_last_height, find_annotations
+from flobc.chain.annotations import find_annotations, find_last_height
 from flobc.chain.callbacks import describe_block
 from flobc.chain.notices import Notice, describe_notice, list_sentences, read_notices
 from flobc.chain.privacy_budget import describe_spending, read_spending
@@ -25,7 +25,7 @@ from flobc.runtime.disk_usage import UsageRecord, find_records, show_record
 from flobc.runtime.health import read_health_issues
 
 if TYPE_CHECKING:
-    from flobc.ports.peers import ChainReader
+    from flobc.chain.readers import ChainReader
 
 MAX_SPENT = 20
 """``flobc status`` prints the spent epsilon of at most this many trainers; ``--json`` prints all."""

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from flobc.chain.archive import is_archive, list_parts, open_object_store
 from flobc.chain.model_replay import verify_reconfiguration
+from flobc.chain.readers import ChainReader
 from flobc.chain.verification import VerifyReport
 from flobc.chain.verify_segments import Segment, verify_segments
 from flobc.cli.chain_location import ChainLocation, chain_argument, let_read, reader_options, require_chain_id
@@ -18,7 +19,6 @@ from flobc.cli.options import ANY_PATH, PATH, chain_id_option
 from flobc.cli.output import Console, Fields, show_steps
 from flobc.errors import IncompleteError, UsageError, VerificationError
 from flobc.memory import keep_freed_memory
-from flobc.ports.peers import ChainReader
 
 
 @command(example="verify chain --full")
@@ -73,12 +73,12 @@ def open_segments(
     All segments belong to one chain, so keys and secrets that are stored beside one of them read the updates of all.
     """
     segments: list[Segment] = []
-    beside = ChainReader()
+    beside: ChainReader | None = None
     for location in locations:
         if location.given is None or not is_archive(location.given):
             segment, probed = probe(location, is_alone=len(locations) == 1)
             segments.append(segment)
-            beside = beside if beside.keys else probed
+            beside = beside if beside is not None and beside.keys else probed
             continue
         parts = list_parts(open_object_store(location.given))
         if not parts:
@@ -87,7 +87,7 @@ def open_segments(
 
     def open_readable(open_segment: Callable[[], ChainReader]) -> ChainReader:
         reader = let_read(open_segment(), key_file, secrets)
-        if not reader.keys and secrets is None:
+        if beside is not None and not reader.keys and secrets is None:
             reader.keys = beside.keys
             reader.secrets = reader.secrets or beside.secrets
         return reader

@@ -12,10 +12,9 @@ from pathlib import Path
 
 from flobc.chain.export import export_chain
 from flobc.chain.genesis import Federation
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import ChainReader, open_chain
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.payload_transfer import Assembler, build_records
-from flobc.ports.peers import ChainReader
 from flobc.ports.stores import Payload
 from flobc.protocol.genesis import get_fault_tolerance
 from flobc.protocol.identity import Identity

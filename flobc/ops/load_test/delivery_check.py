@@ -1,6 +1,6 @@
 """Follows a chain during a load test, and finds updates that were lost or decided twice.
 
-``BlockWatch`` records when each block arrives. ``DeliveryCheck`` records all updates that are published in Kafka.
+``BlockArrivals`` records when each block arrives. ``DeliveryCheck`` records all updates that are published in Kafka.
 ``DecisionLog`` records the blocks' decisions, and finds the status of each published update.
 """
 
@@ -14,8 +14,8 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
+from flobc.chain.readers import ChainReader
 from flobc.errors import FlobcError, TransientError, VerificationError
-from flobc.ports.peers import LedgerPeer
 from flobc.ports.topics import Topic
 from flobc.protocol.blocks import Block, Closing, compute_header_digest
 from flobc.protocol.genesis import Genesis
@@ -219,7 +219,7 @@ STOP_S = 5.0
 
 @dataclass(frozen=True)
 class AnnouncedBlock:
-    """A block that a ledger announced. ``at_s`` is the time at which it arrived, on the clock of ``BlockWatch``."""
+    """A block that a ledger announced. ``at_s`` is the time at which it arrived, on the clock of ``BlockArrivals``."""
 
     height: int
     at_s: float
@@ -227,31 +227,30 @@ class AnnouncedBlock:
     digest: bytes
 
 
-class BlockWatch:
-    """Follows a chain in a thread; use it as a context manager.
+class BlockArrivals:
+    """Records in a thread when each new block of a reader arrives. As a context manager, it closes the reader.
 
     It reconnects when a ledger is unreachable. A repeated, missing or unlinked block raises a VerificationError in the
     methods that wait.
     """
 
-    def __init__(self, ledger: LedgerPeer, now: Callable[[], float] = time.monotonic) -> None:
-        self._ledger = ledger
+    def __init__(self, reader: ChainReader, now: Callable[[], float] = time.monotonic) -> None:
+        self._reader = reader
         self._now = now
         self._condition = threading.Condition()
         self._blocks: list[AnnouncedBlock] = []
         self._failure: FlobcError | None = None
         self._stopped = False
-        head = ledger.get_head()
-        self._first = 1 if head is None else head.height + 1
+        self._first = reader.height + 1
         self._thread = threading.Thread(target=self._follow, name="flobc-watch", daemon=True)
 
-    def __enter__(self) -> BlockWatch:
+    def __enter__(self) -> BlockArrivals:
         self._thread.start()
         return self
 
     def __exit__(self, *exception: object) -> None:
         self._stopped = True
-        self._ledger.close()  # otherwise the thread would block until the next block arrives
+        self._reader.close()  # otherwise the thread would block until the next block arrives
         self._thread.join(STOP_S)
 
     @property
@@ -321,8 +320,8 @@ class BlockWatch:
     def _follow(self) -> None:
         while not self._stopped and self._failure is None:
             try:
-                for block in self._ledger.follow(self.height + 1):
-                    self._note(block)
+                for seen in self._reader.follow(self.height + 1, bodies=False):
+                    self._note(seen.block)
             except TransientError:
                 time.sleep(RETRY_S)
             except FlobcError as error:

@@ -23,7 +23,7 @@ from flobc.adapters.kafka import KafkaTopic
 from flobc.chain.readers.remote import LedgerReader
 from flobc.chain.verification import verify_chain
 from flobc.errors import DataError, TransientError, UsageError, VerificationError
-from flobc.ops.load_test.delivery_check import AnnouncedBlock, BlockWatch, DecisionLog, DeliveryCheck, DeliveryStatus
+from flobc.ops.load_test.delivery_check import AnnouncedBlock, BlockArrivals, DecisionLog, DeliveryCheck, DeliveryStatus
 from flobc.ops.load_test.local_scaler import scale
 from flobc.ops.load_test.plan import LoadPlan, LoadStep, Window
 from flobc.ops.load_test.targets import LoadTarget
@@ -159,7 +159,7 @@ def open_bench(site: LoadTarget, plan: LoadPlan, say: Say) -> Iterator[StepRunne
         genesis = ledger.get_genesis()
         if genesis is None:
             raise DataError(f"The ledgers at {', '.join(site.ledgers)} have no genesis; use other ledgers.")
-        watch = stack.enter_context(BlockWatch(LedgerClient(site.ledgers, tls)))
+        watch = stack.enter_context(BlockArrivals(LedgerReader(site.ledgers, tls, genesis)))
         delivery = None
         if site.kafka is not None:
             topic = KafkaTopic(find_kafka(site.kafka, "load"), get_topic_names(genesis)[1])
@@ -177,7 +177,7 @@ class StepRunner:
         say: Say,
         ledger: LedgerClient,
         genesis: Genesis,
-        watch: BlockWatch,
+        watch: BlockArrivals,
         delivery: DeliveryCheck | None,
     ) -> None:
         self._site = site
@@ -259,7 +259,9 @@ class StepRunner:
         seen = {block.height: block.digest for block in self._watch.list_blocks(0)}
         for address in self._site.ledgers:
             wait_until(
-                functools.partial(_is_at, address, height, seen), f"{address} to be at height {height}", DELIVERY_CHECK_S
+                functools.partial(_is_at, address, height, seen),
+                f"{address} to be at height {height}",
+                DELIVERY_CHECK_S,
             )
         return f"no gap up to {height}, same head at {show_count(len(self._site.ledgers), 'ledger')}"
 

@@ -29,8 +29,8 @@ from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.grpc import LedgerClient, is_serving
 from flobc.chain.genesis import build_federation, state_budget
 from flobc.chain.node_shards import build_shards
-from flobc.chain.readers.following import ASKING
-from flobc.chain.run_directory import load_genesis, load_settings, save_genesis_files
+from flobc.chain.readers.remote import ASKING
+from flobc.chain.run_directory import load_genesis, load_settings, save_genesis_and_settings
 from flobc.chain.system_directory import (
     CHECKPOINT,
     NAMES,
@@ -88,7 +88,7 @@ def create_system(root: Path, settings: RunSettings, ledgers: int) -> None:
     FileModels(root / "initial").put(federation.genesis.initial_model, federation.initial_model)
     for index in range(ledgers):
         (root / "nodes" / f"ledger-{index}").mkdir(parents=True, exist_ok=True)
-    save_genesis_files(root, settings, state_budget(federation.genesis, settings.dp_epsilon))
+    save_genesis_and_settings(root, settings, state_budget(federation.genesis, settings.dp_epsilon))
 
 
 def ensure_key(root: Path, role: str, index: int) -> Identity:

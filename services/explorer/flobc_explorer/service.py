@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 
 from flobc.chain.annotations import Annotations, load_names
-from flobc.chain.readers.following import LedgerSource
+from flobc.chain.readers.remote import watch_ledgers
 from flobc.chain.run_directory import load_genesis_file
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
@@ -20,9 +20,11 @@ def run_explorer(settings: ExplorerSettings, loop: EventLoop) -> None:
     """Run an explorer until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
     files = settings.get_web_files()
     genesis = load_genesis_file(settings.genesis)
-    source = LedgerSource(split_addresses(settings.ledgers), settings.build_tls(), genesis)
-    annotations = Annotations({} if settings.names is None else load_names(settings.names), rounds=settings.rounds or None)
-    server = WebServer(Explorer(source, True, settings.data, loop.metrics, annotations), files)
+    reader = watch_ledgers(split_addresses(settings.ledgers), settings.build_tls(), genesis)
+    annotations = Annotations(
+        {} if settings.names is None else load_names(settings.names), rounds=settings.rounds or None
+    )
+    server = WebServer(Explorer(reader, True, settings.data, loop.metrics, annotations), files)
     try:
         logger.info("serving the explorer on %s", server.start(settings.listen))
         if settings.data is not None:

@@ -42,7 +42,9 @@ class Counting:
     def check(self, what: str) -> dict[str, Any]:
         """Nothing is lost or decided twice up to a block that is made from now on; printed and returned."""
         height = max(self._release.read_height(), 0) + 1
-        self._release.wait_until(f"a count of deliveries at block {height}", lambda: self._read().get("height", 0) >= height)
+        self._release.wait_until(
+            f"a count of deliveries at block {height}", lambda: self._read().get("height", 0) >= height
+        )
         actual = self._read()
         print(f"\n  {what}: {json.dumps(actual)}", end="", flush=True)
         assert actual["updates"] > 0

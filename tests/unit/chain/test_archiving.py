@@ -15,13 +15,12 @@ from flobc.chain import archive as archiving
 from flobc.chain.archive import ArchiveReport, archive_chain, list_parts
 from flobc.chain.export import read_blocks
 from flobc.chain.model_replay import ModelReplay
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.chain.verify_segments import Segment, verify_segments
 from flobc.cli.main import main
 from flobc.errors import UsageError, VerificationError
 from flobc.learning.task import Vector
-from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import Block
 from tests.support.s3_server import bucket, s3_address
 from tests.support.small_chain import build_chain, get_validators

@@ -20,11 +20,11 @@ from flobc.chain import contribution
 from flobc.chain.contribution import ContributionTotals, compute_factors, describe_range, estimate_block, read_statement
 from flobc.cli.main import main
 from flobc.errors import UsageError, VerificationError
-from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import Losses
 from tests.support.dialogue import Chain, build_joint_params
+from tests.support.empty_reader import EmptyReader
 
 ROUNDS, TRAINERS = 8, 6
 OPTIONS = {"task": "examples.numpy_task:task", "trainers": TRAINERS, "validators": 4, "workers": 1}
@@ -37,11 +37,11 @@ def result(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
     return run(directory=directory, rounds=ROUNDS, partition="dirichlet:0.5", attack="free_rider@0.17", **OPTIONS)
 
 
-class ChangedReader(ChainReader):
+class ChangedReader(EmptyReader):
     """The blocks of a run, each passed through ``change``."""
 
     def __init__(self, result: RunResult, change: Callable[[Block], Block | None]) -> None:
-        self.name, self.genesis, self.height = "changed", result.state.genesis, result.state.height
+        super().__init__("changed", result.state.genesis, result.state.height)
         self._blocks = {block.height: change(block) for block in result.blocks}
 
     def block(self, height: int) -> Block | None:

@@ -14,7 +14,7 @@ import pytest
 
 from flobc import RunResult, run
 from flobc.chain.notices import WINDOW, Notice, NoticeWatch, decode_signs, encode_signs, list_sentences, read_signs
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.ops.doctor import check_notices, check_run
 from flobc.ports.telemetry import Meter

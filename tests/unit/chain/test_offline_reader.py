@@ -10,7 +10,7 @@ import pytest
 
 from flobc.adapters.filesystem.stores import FileSeals
 from flobc.adapters.kafka import StoredTopic
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis
 from flobc.chain.system_directory import CHECKPOINT
 from flobc.chain.verification import verify_chain

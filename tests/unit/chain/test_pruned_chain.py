@@ -11,7 +11,8 @@ import pytest
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryCheckpoints, MemoryModels, MemoryStates
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.export import export_chain
-from flobc.chain.readers.directory import DirectoryReader, open_chain
+from flobc.chain.readers import open_chain
+from flobc.chain.readers.directory import DirectoryReader
 from flobc.chain.rebuild_ledger import rebuild
 from flobc.chain.verification import verify_chain
 from flobc.errors import VerificationError

@@ -12,13 +12,12 @@ import pytest
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryCheckpoints, MemoryModels, MemoryStates
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.export import export_chain
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.kafka_records import read_topic
 from flobc.chain.readers.remote import KafkaLogReader, LedgerReader
 from flobc.chain.rebuild_ledger import RebuildReport, open_rebuild_source, rebuild
 from flobc.chain.run_directory import load_genesis
 from flobc.errors import DataError, FlobcError, TransientError, UsageError, VerificationError
-from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode

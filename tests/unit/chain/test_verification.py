@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from flobc.chain.model_replay import build_update_proof, verify_update
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.errors import VerificationError
 from flobc.protocol.blocks import Block, InclusionProof, Reason, UpdateProof
 from flobc.protocol.encoding import decode, encode

@@ -8,11 +8,11 @@ import pytest
 
 from flobc.cli.commands.status import describe_state
 from flobc.cli.main import main
-from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import encode
 from flobc.protocol.sync import UNBOUNDED_STALENESS
 from tests.support.dialogue import build_genesis, build_params
+from tests.support.empty_reader import EmptyReader
 from tests.support.secretive_chain import SecretiveChain
 
 PLACES = ["--genesis", "genesis", "--kafka", "kafka:1", "--ledger", "ledger:1"]
@@ -41,14 +41,14 @@ def test_invalid_requests_that_no_validator_could_fulfil(
     assert why in capsys.readouterr().err
 
 
-class StateReader(ChainReader):
+class StateReader(EmptyReader):
     """The newest block and its state."""
 
     def __init__(self, chain: SecretiveChain) -> None:
         chain.close_round()
         self._state = encode(chain.state.core)
         self._block = chain.commit()
-        self.height = self._block.height
+        super().__init__("state", chain.genesis, self._block.height)
 
     def block(self, height: int) -> Block | None:
         return self._block

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from flobc.chain.genesis import build_federation
-from flobc.chain.run_directory import save_genesis_files
+from flobc.chain.run_directory import save_genesis_and_settings
 from flobc.cli.commands.run import find_unfinished
 from flobc.cli.output import Console
 from flobc.cli.run_directories import claim_run
@@ -23,7 +23,7 @@ def test_a_run_that_this_release_cannot_read_is_no_health_issue(
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     root = claim_run(SETTINGS.task)
     genesis = build_federation(SETTINGS, get_task(SETTINGS.task)).genesis
-    save_genesis_files(root, SETTINGS, genesis)
+    save_genesis_and_settings(root, SETTINGS, genesis)
     (root / "blocks").mkdir(exist_ok=True)
     assert find_unfinished(SETTINGS, Console(quiet=False)) == root
     (root / "genesis").write_bytes((root / "genesis").read_bytes()[:-1])

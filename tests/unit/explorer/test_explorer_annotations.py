@@ -14,8 +14,7 @@ import pytest
 
 from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.chain.annotations import Annotations, find_annotations, load_names
-from flobc.chain.readers.directory import open_chain
-from flobc.chain.readers.following import DirectorySource
+from flobc.chain.readers import open_chain
 from flobc.chain.system_directory import NAMES
 from flobc.errors import DataError
 from flobc.explorer.server import WebServer
@@ -38,7 +37,7 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @contextmanager
 def viewing(root: Path, annotations: Annotations) -> Iterator[httpx.Client]:
-    explorer = Explorer(DirectorySource(root), is_trusted=True, annotations=annotations)
+    explorer = Explorer(open_chain(root), is_trusted=True, annotations=annotations)
     server = WebServer(explorer)
     try:
         with httpx.Client(base_url=server.start("127.0.0.1:0"), timeout=PATIENCE_S) as client:

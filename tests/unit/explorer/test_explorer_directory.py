@@ -12,7 +12,7 @@ import httpx
 import pytest
 
 from flobc.adapters.filesystem.stores import get_block_path
-from flobc.chain.readers.following import DirectorySource
+from flobc.chain.readers import open_chain
 from flobc.explorer import follower
 from flobc.explorer.index import Index
 from flobc.explorer.server import WebServer
@@ -48,7 +48,7 @@ def wait_for(condition: Callable[[], bool]) -> None:
 @pytest.mark.parametrize("height", [1, 2**64 - 1])
 def test_a_block_in_the_place_of_another_is_broken_and_the_chain_goes_on(tmp_path: Path, height: int) -> None:
     """CHAIN-8."""
-    explorer = Explorer(DirectorySource(build_directory(tmp_path / "run", height)), is_trusted=True)
+    explorer = Explorer(open_chain(build_directory(tmp_path / "run", height)), is_trusted=True)
     server = WebServer(explorer)
     try:
         with httpx.Client(base_url=server.start("127.0.0.1:0"), timeout=PATIENCE_S) as client:
@@ -68,7 +68,7 @@ def test_a_block_in_the_place_of_another_is_broken_and_the_chain_goes_on(tmp_pat
 
 def test_a_task_without_accuracy_shows_its_own_metric(tmp_path: Path) -> None:
     root = build_directory(tmp_path / "run", FORGED)
-    explorer = Explorer(DirectorySource(root), is_trusted=True)
+    explorer = Explorer(open_chain(root), is_trusted=True)
     try:
         assert "<dt>Accuracy</dt>" in explorer.render_live()
         lines = [{"height": height, "loss": 1.0, "r2": height / 8} for height in range(BLOCKS + 1)]
@@ -89,7 +89,7 @@ def test_whatever_ends_the_following_is_told_and_tried_again(tmp_path: Path, mon
         raise OverflowError("too large")
 
     monkeypatch.setattr(Index, "add", fail)
-    explorer = Explorer(DirectorySource(build_directory(tmp_path / "run", FORGED)), is_trusted=True)
+    explorer = Explorer(open_chain(build_directory(tmp_path / "run", FORGED)), is_trusted=True)
     explorer.start()
     try:
         wait_for(lambda: explorer.follower.condition.trouble is not None)
@@ -103,10 +103,10 @@ def test_whatever_ends_the_following_is_told_and_tried_again(tmp_path: Path, mon
 
 def test_a_block_that_was_missing_once_is_asked_for_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A ledger may lag behind for one request."""
-    source = DirectorySource(build_directory(tmp_path / "run", 1))
-    explorer, get_block = Explorer(source, is_trusted=True), source.get_block
-    answers = [None, get_block(1)]
-    monkeypatch.setattr(source, "get_block", lambda _: answers.pop(0))
+    source = open_chain(build_directory(tmp_path / "run", 1))
+    explorer, read_block = Explorer(source, is_trusted=True), source.read_block
+    answers = [None, read_block(1)]
+    monkeypatch.setattr(source, "read_block", lambda _: answers.pop(0))
     assert explorer.read_block(1) is None
     assert explorer.read_block(1) is not None
     explorer.close()

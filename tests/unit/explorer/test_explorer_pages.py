@@ -267,7 +267,7 @@ def test_who_asks_for_a_model_while_another_is_sent_is_told_to_come_again(viewer
 
 
 def test_so_many_threads_ask_the_source_at_once_and_no_more(viewer: Viewer, monkeypatch: pytest.MonkeyPatch) -> None:
-    get, lock, is_above, now, maximum = viewer.explorer.source.get_block, threading.Lock(), threading.Event(), [0], [0]
+    get, lock, is_above, now, maximum = viewer.explorer.reader.read_block, threading.Lock(), threading.Event(), [0], [0]
 
     def hold(height: int) -> Block | None:
         with lock:
@@ -280,7 +280,7 @@ def test_so_many_threads_ask_the_source_at_once_and_no_more(viewer: Viewer, monk
             now[0] -= 1
         return get(height)
 
-    monkeypatch.setattr(viewer.explorer.source, "get_block", hold)
+    monkeypatch.setattr(viewer.explorer.reader, "read_block", hold)
     with ThreadPoolExecutor(2 * THREADS) as others:
         heights = range(BLOCKS - 2 * THREADS, BLOCKS)
         for page in others.map(lambda height: viewer.get(f"/blocks/{height}"), heights):

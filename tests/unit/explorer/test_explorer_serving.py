@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from flobc.adapters.grpc import LedgerServer
-from flobc.chain.readers.following import LedgerSource
+from flobc.chain.readers.remote import watch_ledgers
 from flobc.errors import UsageError
 from flobc.explorer import server as serving
 from flobc.explorer.server import WebServer, open_listener
@@ -31,7 +31,7 @@ def test_everything_goes_over_tls_when_it_is_told_to(tmp_path: Path, monkeypatch
     ledger = LedgerServer(simulation.chain.genesis, simulation.blocks, simulation.states, simulation.models, files)
     address = ledger.start("localhost:0")
     server = WebServer(
-        Explorer(LedgerSource([address], files, simulation.chain.genesis), True), (files.certificate, files.key)
+        Explorer(watch_ledgers([address], files, simulation.chain.genesis), True), (files.certificate, files.key)
     )
     try:
         pages = server.start("localhost:0")

@@ -25,7 +25,6 @@ from flobc.node.schedulers import VirtualScheduler
 from flobc.node.seeds import Durations
 from flobc.node.trainer import TrainerNode, TrainerSpec
 from flobc.numerics.codecs.chunking import EncodedUpdate
-from flobc.ports.peers import ChainReader
 from flobc.ports.stores import Payload
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import Genesis
@@ -34,6 +33,7 @@ from flobc.runtime.settings import TrainerSettings
 from flobc_trainer.spool import count_earlier
 from flobc_trainer.task_setup import build_learning, load_task
 from tests.support.dialogue import Chain, build_genesis, build_params
+from tests.support.empty_reader import EmptyReader
 from tests.support.reconfiguration import succeed
 
 
@@ -118,8 +118,7 @@ def test_a_successor_counts_updates_that_its_parent_never_saw(tmp_path: Path) ->
     FileLastHeader(tmp_path / "signed", chain.state.chain, trainer.public_key).save(unseen)
     genesis = succeed(chain, params=build_private_params(noise=4))
     assert build_initial_state(genesis).core.trainers[trainer.public_key].updates == 4
-    reader = ChainReader()
-    reader.genesis, reader.height = genesis, 0
+    reader = EmptyReader("successor", genesis, 0)
     spent = read_spending(reader)
     assert spent == dict.fromkeys(genesis.trainers, compute_epsilon(4, 4.0, 1e-5)), "before its first block"
     earlier = count_earlier(tmp_path, genesis, trainer.public_key)

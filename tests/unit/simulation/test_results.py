@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from flobc.chain.export import export_chain
-from flobc.chain.readers.directory import open_chain
+from flobc.chain.readers import open_chain
 from flobc.errors import FlobcError
 from flobc.node.aggregation import is_genuine
 from flobc.simulation.results import save_results

@@ -11,6 +11,7 @@ from flobc.adapters.grpc import BlobClient
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.stores import build_stores, get_prefix
 from flobc.chain.archive import open_object_store
+from flobc.chain.readers import ChainReader
 from flobc.chain.readers.remote import LedgerReader, open_kafka_log
 from flobc.chain.rebuild_ledger import open_rebuild_source, rebuild
 from flobc.cli.chain_location import ADDRESSES_PATTERN, read_genesis
@@ -22,7 +23,6 @@ from flobc.errors import UsageError
 from flobc.ops.local.backup import back_up
 from flobc.ops.local.backup import restore as restore_system
 from flobc.ports.object_store import ObjectStore
-from flobc.ports.peers import ChainReader
 from flobc.protocol.genesis import get_chain_id
 from flobc.report.tables import show_count
 from flobc.runtime.settings import find_kafka, find_redis, find_tls, split_addresses

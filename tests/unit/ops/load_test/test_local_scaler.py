@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from flobc.chain.genesis import build_federation
-from flobc.chain.run_directory import load_genesis, save_genesis_files
+from flobc.chain.run_directory import load_genesis, save_genesis_and_settings
 from flobc.chain.system_directory import SystemPlan, load_plan, save_plan
 from flobc.cli.main import main
 from flobc.config.run_settings import RunSettings
@@ -36,7 +36,7 @@ def make_system(root: Path, admission: AdmissionParams | None = None, **plan: in
     members = identities("trainer", TRAINERS), identities("validator", VALIDATORS)
     federation = build_federation(settings, get_task(settings.task), members)
     root.mkdir()
-    save_genesis_files(root, settings, federation.genesis)
+    save_genesis_and_settings(root, settings, federation.genesis)
     save_plan(root, dataclasses.replace(PLAN, **plan))
     return LocalScaler(root)
 

@@ -7,8 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from flobc.chain.readers.remote import LedgerReader
 from flobc.errors import TransientError, VerificationError
-from flobc.ops.load_test.delivery_check import BlockWatch
+from flobc.ops.load_test.delivery_check import BlockArrivals
 from flobc.protocol.blocks import Block, compute_header_digest
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.served_chain import ServedChain
@@ -21,13 +22,14 @@ def served() -> ServedChain:
     return ServedChain()
 
 
-def open_ledger(served: ServedChain) -> MemoryLedgerPeer:
-    return MemoryLedgerPeer(served.genesis, served.blocks, served.states, served.models)
+def open_ledger(served: ServedChain, kind: type[MemoryLedgerPeer] = MemoryLedgerPeer) -> LedgerReader:
+    peer = kind(served.genesis, served.blocks, served.states, served.models)
+    return LedgerReader(["memory"], None, served.genesis, peer)
 
 
 def test_blocks_that_come_are_noted_in_their_order(served: ServedChain) -> None:
     served.grow(2)
-    with BlockWatch(open_ledger(served)) as watch:
+    with BlockArrivals(open_ledger(served)) as watch:
         assert watch.height == 2
         blocks = served.grow(3)
         watch.wait(lambda _: watch.height == 5, "five", PATIENCE_S)
@@ -39,14 +41,14 @@ def test_blocks_that_come_are_noted_in_their_order(served: ServedChain) -> None:
 
 
 def test_a_chain_that_stands_still_is_said(served: ServedChain) -> None:
-    with BlockWatch(open_ledger(served)) as watch:
+    with BlockArrivals(open_ledger(served)) as watch:
         with pytest.raises(TransientError, match="No block arrived for 0 s after block 0 while waiting for a wonder"):
             watch.wait(lambda _: False, "a wonder", 0.05)
         watch.wait_for_silence(0.05, PATIENCE_S)
 
 
 def test_blocks_of_which_it_is_never_so_end_the_wait(served: ServedChain) -> None:
-    with BlockWatch(open_ledger(served)) as watch:
+    with BlockArrivals(open_ledger(served)) as watch:
         served.grow()
         with pytest.raises(TransientError, match="Timed out after 0 s waiting for a wonder, although blocks arrived"):
             watch.wait(lambda _: served.grow() == [], "a wonder", PATIENCE_S, 0.05)
@@ -64,8 +66,7 @@ class Liar(MemoryLedgerPeer):
 def test_a_block_that_does_not_follow_ends_the_watch(served: ServedChain) -> None:
     """CHAIN-8."""
     served.grow(1)
-    liar = Liar(served.genesis, served.blocks, served.states, served.models)
-    with BlockWatch(liar) as watch:
+    with BlockArrivals(open_ledger(served, Liar)) as watch:
         served.grow(3)
         with pytest.raises(VerificationError, match="height 3 breaks CHAIN-8"):
             watch.wait(lambda _: False, "nothing", PATIENCE_S)
@@ -80,7 +81,7 @@ def test_a_silence_that_never_comes_is_said(served: ServedChain) -> None:
                 served.grow()
 
     served.grow()
-    with BlockWatch(Busy(served.genesis, served.blocks, served.states, served.models)) as watch:
+    with BlockArrivals(open_ledger(served, Busy)) as watch:
         served.grow()
         with pytest.raises(TransientError, match=r"Blocks still arrived .*drain.timeout_s"):
             watch.wait_for_silence(PATIENCE_S, 0.1)

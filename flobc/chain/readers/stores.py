@@ -1,0 +1,47 @@
+"""Read the chain of a run in this process from its open stores."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from flobc.chain.readers.base import ChainReader
+from flobc.chain.run_directory import Stores
+from flobc.learning.task import Vector
+from flobc.ports.stores import Payload
+from flobc.protocol.blocks import Block
+from flobc.protocol.genesis import Genesis
+
+
+class StoresReader(ChainReader):
+    """A ``ChainReader`` that reads a chain from open stores. It does not close the stores."""
+
+    def __init__(self, genesis: Genesis, stores: Stores) -> None:
+        super().__init__("this process's stores", genesis, stores.blocks.height)
+        self._stores = stores
+
+    def records(self) -> Iterator[bytes]:
+        """Yield the log's records in order."""
+        return self._stores.log.read()
+
+    def block(self, height: int) -> Block | None:
+        """Return the block at a height, or None."""
+        return self._stores.blocks.get(height)
+
+    def payload(self, update: bytes) -> Payload | None:
+        """Return a payload, or None."""
+        return self._stores.payloads.get(update)
+
+    def model(self, digest: bytes) -> Vector | None:
+        """Return a model, or None."""
+        return self._stores.models.get(digest)
+
+    def state(self, digest: bytes) -> bytes | None:
+        """Return None, because states are not stored here, but follow from the log."""
+        return None
+
+    def tests(self) -> dict[int, dict[str, float]]:
+        """Return no test results, because open stores only write them."""
+        return {}
+
+    def _open_again(self) -> ChainReader:
+        return StoresReader(self.genesis, self._stores)
