@@ -27,9 +27,11 @@ from rich.progress import (
 from rich.table import Table
 from rich.text import Text
 
-from flobc.chain.callbacks import BACKSTOPS, Observer, RoundReport, TestReport, TrainerReport, list_curves
+from flobc.chain.callbacks import Observer, RoundReport, TestReport, list_curves
+from flobc.chain.summary import BACKSTOPS, TrainerSummary
 from flobc.cli.output import BLOCK_TITLES, Console, describe_row, is_plain, show_share, show_text
 from flobc.config.run_settings import RunSettings
+from flobc.protocol.blocks import Backstop
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import short_id
 from flobc.report.tables import show_count
@@ -68,7 +70,7 @@ class PlainProgress(Observer):
 
     def on_test(self, report: TestReport) -> None:
         """Print the round whose model was tested."""
-        if self._report and self._report.height == report.height:
+        if self._report and self._report.block.height == report.height:
             self._flush(report)
 
     def _flush(self, test: TestReport | None) -> None:
@@ -81,23 +83,25 @@ def describe_round(report: RoundReport, test: TestReport | None) -> str:
     """Return a round as one line."""
     values = {} if test is None else test.metrics or test.values
     shown = ", ".join(f"{name} {value:.4f}" for name, value in values.items()) or "pending"
-    backstop = f"  backstop: {BACKSTOPS[report.backstop]}" if report.backstop else ""
+    block = report.block
+    level = Backstop[block.backstop.upper()]
+    backstop = f"  backstop: {BACKSTOPS[level]}" if level else ""
     return (
-        f"round {report.height}/{report.rounds}  {report.accepted} accepted, {report.rejected} rejected  "
+        f"round {block.height}/{report.rounds}  {block.accepted} accepted, {block.num_rejected} rejected  "
         f"test {shown}  {report.seconds:.1f} s{backstop}"
     )
 
 
-def list_values(trainer: TrainerReport) -> tuple[Any, ...]:
+def list_values(index: int, trainer: TrainerSummary, attack: str | None) -> tuple[Any, ...]:
     """Return a trainer's values for JSON output. Their names are in ``TRAINER_TITLES``."""
-    shares = (trainer.trust_share, trainer.weight_share, trainer.score)
-    return trainer.index, trainer.key.hex(), *shares, trainer.outcome, trainer.attack
+    shares = (trainer.trust_share, trainer.last_weight, trainer.last_score)
+    return index, trainer.key.hex(), *shares, trainer.last_outcome, attack
 
 
-def describe_trainer(trainer: TrainerReport) -> tuple[str, ...]:
+def describe_trainer(index: int, trainer: TrainerSummary, attack: str | None) -> tuple[str, ...]:
     """Return a trainer's cells in a table whose columns are ``TRAINER_TITLES``."""
-    index, _, trust, weight, score, outcome, attack = list_values(trainer)
-    return str(index), short_id(trainer.key), *map(show_share, (trust, weight, score)), outcome, attack or "-"
+    shares = map(show_share, (trainer.trust_share, trainer.last_weight, trainer.last_score))
+    return str(index), short_id(trainer.key), *shares, trainer.last_outcome, attack or "-"
 
 
 def describe_opening(settings: RunSettings, kept: str, moved: Path | None, what: str = "") -> str:
@@ -205,22 +209,23 @@ class LiveProgress(PlainProgress):
     def on_round(self, report: RoundReport) -> None:
         """Show the outcome of each trainer's update."""
         super().on_round(report)
-        self._bars.update(self._rounds, completed=report.height)
+        self._bars.update(self._rounds, completed=report.block.height)
         self._bars.reset(self._updates)
-        self.shown.update(Group(build_table(report.trainers), self._bars))
+        self.shown.update(Group(build_table(report.trainers, report.attacks), self._bars))
 
 
-def build_table(trainers: tuple[TrainerReport, ...]) -> Table:
+def build_table(trainers: Mapping[int, TrainerSummary], attacks: Mapping[int, str]) -> Table:
     """Return the table of trainers. If there are too many trainers, show only those with the most trust."""
     table = Table(box=None, pad_edge=False, header_style="bold")
     for title in TRAINER_TITLES:
         table.add_column(title, justify="right" if title in ("trust", "weight", "score") else "left")
-    shown = trainers
+    shown = list(trainers)
     if len(trainers) > MAX_ROWS:
-        shown = tuple(sorted(trainers, key=lambda trainer: (-trainer.trust_share, trainer.index))[:MAX_ROWS])
-    for trainer in shown:
-        style = {"accepted": "", "none": "dim"}.get(trainer.outcome, "red")
-        table.add_row(*describe_trainer(trainer), style=style)
+        shown = sorted(trainers, key=lambda index: (-trainers[index].trust_share, index))[:MAX_ROWS]
+    for index in shown:
+        trainer = trainers[index]
+        style = {"accepted": "", "none": "dim"}.get(trainer.last_outcome, "red")
+        table.add_row(*describe_trainer(index, trainer, attacks.get(index)), style=style)
     if len(shown) < len(trainers):
         table.add_row(Text(f"... and {len(trainers) - len(shown)} more", style="dim"))
     return table

@@ -29,7 +29,7 @@ from flobc.report.tables import NOT_NEGATIVE, PERCENT, Range
 from flobc.simulation.attackers import build_attacks
 from flobc.simulation.engine import EngineDeps
 from flobc.simulation.faulty_engine import FaultyEngine
-from flobc.simulation.results import Results, RoundRow, TrainerRow
+from flobc.simulation.results import Results
 from flobc.simulation.runner import open_stores
 from flobc.simulation.scenario_loader import SimulationSpec, read_simulation
 from flobc.simulation.simulate import build_federation, build_results
@@ -212,7 +212,7 @@ MEASURES: dict[str, Measure] = {
     "log_bytes": Measure("log a round", "B", _per_round(lambda cell: sum(cell.get_column("log_bytes")))),
     "backdoor_success": Measure("backdoor success", "%", _of_record("backdoor", _PERCENT)),
     "attackers_trust": Measure("attackers' share of trust", "%", _of_trainers("trust_share", bool, sum)),
-    "attackers_weight": Measure("attackers' weight in a block", "%", _of_trainers("weight_share", bool, sum)),
+    "attackers_weight": Measure("attackers' weight in a block", "%", _of_trainers("mean_weight", bool, sum)),
     "highest_trust": Measure("highest trust share", "%", _of_trainers("trust_share", lambda _: True, max)),
     "lowest_trust": Measure("lowest trust share", "%", _of_trainers("trust_share", lambda _: True, min)),
     "lowest_honest_trust": Measure(
@@ -239,8 +239,11 @@ MAX_NAMED = 100
 MAX_FOLLOWED = 20
 """With more trainers than this, a record does not list each trainer's trust by round."""
 _DIGITS = 6
-_ROUND_NAMES = tuple(item.name for item in dataclasses.fields(RoundRow) if item.name != "head")
-_TRAINER_NAMES = ("examples", "training_ms", "trust_share", "weight_share", "accepted", "rejected", "attack")
+_ROUND_NAMES = (
+    *("height", "virtual_ms", "closing", "test_accuracy", "test_loss", "accuracy", "loss", "accepted", "rejected"),
+    *("unused", "payload_bytes", "log_bytes", "mean_staleness", "max_staleness", "awake"),
+)
+_TRAINER_NAMES = ("examples", "training_ms", "trust_share", "mean_weight", "accepted", "rejected", "attack")
 
 
 class TrustWatcher(Observer):
@@ -251,8 +254,8 @@ class TrustWatcher(Observer):
 
     def on_round(self, report: RoundReport) -> None:
         """Record a round."""
-        for trainer in report.trainers[: MAX_FOLLOWED + 1]:
-            self.shares[trainer.index].append(round(trainer.trust_share, _DIGITS))
+        for index, trainer in list(report.trainers.items())[: MAX_FOLLOWED + 1]:
+            self.shares[index].append(round(trainer.trust_share, _DIGITS))
 
 
 LEAKAGE_MEASURES = ("found", "guessed", "advantage")
@@ -311,7 +314,8 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
 
 
 def _describe(results: Results, watcher: TrustWatcher) -> Record:
-    trainers = results.trainers if len(results.trainers) <= MAX_NAMED else ()
+    rounds = [item.to_row() for item in results.rounds]
+    trainers = [item.to_row() for item in results.trainers] if len(results.trainers) <= MAX_NAMED else []
     followed = len(results.trainers) <= MAX_FOLLOWED
     return {
         "version": __version__,
@@ -319,14 +323,14 @@ def _describe(results: Results, watcher: TrustWatcher) -> Record:
         "height": results.height,
         "virtual_ms": results.virtual_ms,
         "network_bytes": results.network_bytes,
-        "rounds": {name: [_get_value(row, name) for row in results.rounds] for name in _ROUND_NAMES},
+        "rounds": {name: [_get_value(row, name) for row in rounds] for name in _ROUND_NAMES},
         "trainers": {name: [_get_value(row, name) for row in trainers] for name in _TRAINER_NAMES},
         "trust": [shares for _, shares in sorted(watcher.shares.items())] if followed else [],
     }
 
 
-def _get_value(row: RoundRow | TrainerRow, name: str) -> Any:
-    value = getattr(row, name)
+def _get_value(row: dict[str, Any], name: str) -> Any:
+    value = row[name]
     return round(value, _DIGITS) if isinstance(value, float) else value
 
 

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.experiments.definition import Chart, Experiment
 from flobc.experiments.metrics import MEASURES
 from flobc.experiments.privacy_attacks.evaluation import ORIGINAL, SAMPLE
@@ -25,6 +23,7 @@ from flobc.experiments.statistics import (
 from flobc.experiments.trials import Failure, list_combinations
 from flobc.report.plots import AxisLabels, Gallery, HeatPanel, Line, Panel, draw_heat, draw_images, draw_lines
 from flobc.report.tables import INTERVALS, build_csv, build_table, get_interval
+from flobc.report.writer import build_json, write_files
 from flobc.version import __version__
 
 _ACCURACY = "test accuracy (%)"
@@ -187,13 +186,12 @@ def write_report(
             ["part", "point", "seed", "status", "height", "head", *measures],
             [row for part in all_results for row in _iterate_cells(part)],
         ),
-        f"{REPORT}.json": json.dumps(_describe(name, experiment, rows, finding.verdicts), indent=1) + "\n",
+        f"{REPORT}.json": build_json(_describe(name, experiment, rows, finding.verdicts)),
         f"{REPORT}.md": _build_markdown(
             name, experiment, all_results, list(_draw_all(directory, all_results)), finding
         ),
     }
-    for file, text in texts.items():
-        write_atomically(directory / file, [text.encode()])
+    write_files(directory, texts)
 
 
 def _list_points(part_results: PartResults) -> list[Points]:

@@ -22,9 +22,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any
 
-from flobc.chain.callbacks import describe_mark, explain_outcome
 from flobc.chain.contribution import estimate_block
 from flobc.chain.notices import encode_signs, read_signs
+from flobc.chain.summary import describe_mark, explain_outcome
 from flobc.errors import UsageError
 from flobc.protocol.blocks import Block, Decision, Reason, compute_header_digest
 from flobc.protocol.consensus.state import CoreState

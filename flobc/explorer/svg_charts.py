@@ -10,7 +10,7 @@ from pathlib import Path
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup
 
-from flobc.chain.callbacks import BACKSTOPS, describe_mark, explain_outcome
+from flobc.chain.summary import BACKSTOPS, describe_mark, explain_outcome
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
 from flobc.protocol.trust import WEIGHT_ONE

@@ -2,33 +2,41 @@
 
 from __future__ import annotations
 
-import dataclasses
 import itertools
 import json
 import re
-import statistics
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
-from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
+from flobc.adapters.filesystem.atomic_files import read_regular
 from flobc.chain import contribution
 from flobc.chain.annotations import Annotations, find_annotations
-from flobc.chain.callbacks import BACKSTOPS, describe_mark, describe_outcome, explain_outcome, get_trust_shares
 from flobc.chain.notices import NoticeWatch, list_sentences
 from flobc.chain.privacy_budget import compute_spending
 from flobc.chain.readers import ChainReader
+from flobc.chain.summary import (
+    BACKSTOPS,
+    BlockSummary,
+    TrainerSummary,
+    TrainerTotals,
+    describe_mark,
+    explain_outcome,
+    get_trust_shares,
+    summarize_block,
+)
 from flobc.errors import DataError
-from flobc.protocol.blocks import Backstop, Block
+from flobc.protocol.blocks import Backstop
 from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import ChainState
-from flobc.protocol.genesis import SCORE_ONE, get_chain_id
+from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import short_id
-from flobc.protocol.trust import WEIGHT_ONE
 from flobc.report.html import build_html
 from flobc.report.plots import AxisLabels, Line, Panel, draw_bars, draw_lines
-from flobc.report.tables import build_block_csv, build_csv, build_table, describe_machine
+from flobc.report.tables import build_table, describe_machine
+from flobc.report.writer import build_json, build_rows_csv, write_files
 
 SIMULATED = "results.json"
 """Name of the file in which a simulation stores its results, in the same directory as the chain."""
@@ -38,53 +46,13 @@ Progress = Callable[[int, int], None]
 
 
 @dataclass(frozen=True)
-class BlockRow:
-    """One block. Accuracies are shares from 0 to 1; values that were not measured are None.
-
-    ``test``: loss and metrics of the block's model on the test set, by name.
-    ``validators_accuracy``: the validators' median for the model that the round started from. ``decided_s``: seconds
-    from the start of the round until validators had voted on all updates (median of the validators). ``virtual_s``: in
-    a simulation, the virtual time at which the block was certified.
-    """
-
-    height: int
-    closing: str
-    test: dict[str, float]
-    validators_accuracy: float | None
-    validators_loss: float | None
-    accepted: int
-    rejected: dict[str, int]
-    unused: int
-    payload_bytes: int
-    log_bytes: int
-    decided_s: float | None
-    virtual_s: float | None
-    backstop: str = "none"
-
-
-@dataclass(frozen=True)
-class TrainerStory:
-    """One trainer: its trust after each block (None before it joined), and counts of its updates.
-
-    ``attack``: the attack that this trainer was told to make; empty if it is honest or nothing is known.
-    ``epsilon``: the epsilon that it has spent, or None without differential privacy.
-    """
-
-    name: str
-    key: str
-    attack: str
-    trust: tuple[float | None, ...]
-    accepted: int
-    rejected: int
-    mean_weight: float
-    epsilon: float | None = None
-
-
-@dataclass(frozen=True)
 class ChainSummary:
     """All data of the report.
 
     ``outcomes`` and ``marks`` count the updates. ``statement`` is a sentence if the chain can have no statement.
+    ``trust`` has each trainer's share of all trust after each block, with None before it joined. ``epsilons`` has what
+    each trainer spent, if the chain uses differential privacy. ``virtual_ms`` has the virtual time at which each block
+    of a simulation was certified.
     """
 
     chain: str
@@ -94,12 +62,20 @@ class ChainSummary:
     scheme: str
     policy: str
     rule: str
-    blocks: tuple[BlockRow, ...]
-    trainers: tuple[TrainerStory, ...]
+    blocks: tuple[BlockSummary, ...]
+    trainers: tuple[TrainerSummary, ...]
     outcomes: dict[str, int]
     marks: dict[str, int]
     notices: tuple[str, ...]
     statement: contribution.Statement | str
+    annotations: Annotations
+    trust: dict[bytes, list[float | None]]
+    epsilons: dict[bytes, float]
+    virtual_ms: dict[int, int]
+
+    def get_name(self, key: bytes) -> str:
+        """Return a trainer's name, or else the beginning of its key."""
+        return self.annotations.names.get(key, short_id(key))
 
 
 def read_summary(reader: ChainReader, path: Path, progress: Progress | None = None) -> ChainSummary:
@@ -112,10 +88,9 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
     genesis = reader.genesis
     state = reader.begin()
     tests = reader.tests()
-    times = _load_virtual_times(path)
-    rows: list[BlockRow] = []
+    rows: list[BlockSummary] = []
     trust: list[dict[bytes, float]] = []
-    counts: dict[str, Counter[bytes]] = {name: Counter() for name in ("accepted", "rejected", "weight")}
+    totals = TrainerTotals()
     outcomes: Counter[str] = Counter()
     marks: Counter[str] = Counter()
     watch = NoticeWatch(genesis)
@@ -129,9 +104,9 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
         block = step.committed
         if block is None:
             continue
-        rows.append(_build_row(block, log_bytes, tests.get(block.height, {}), times.get(block.height)))
+        rows.append(summarize_block(block, log_bytes, tests.get(block.height)))
         trust.append(get_trust_shares(state))
-        _count(block, counts)
+        totals.add(block)
         outcomes.update(map(explain_outcome, block.body.decisions))
         marks.update(filter(None, map(describe_mark, block.body.decisions)))
         watch.add(block)
@@ -145,6 +120,7 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
             "the chain with the whole log."
         )
     params = genesis.params
+    keys = _list_trainers(state, annotations)
     return ChainSummary(
         chain=get_chain_id(genesis).hex(),
         head=state.head_digest.hex(),
@@ -154,76 +130,33 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
         policy=params.trust.policy,
         rule=params.aggregation.rule,
         blocks=tuple(rows),
-        trainers=_build_trainers(state, trust, counts, annotations),
+        trainers=tuple(totals.summarize(state, keys)),
         outcomes=dict(outcomes.most_common()),
         marks=dict(sorted(marks.items())),
         notices=tuple(list_sentences(watch.list_notices(), annotations.names)),
         statement=contribution.find_obstacle(genesis) or tally.build_statement(1, state.height, range(1, start + 1)),
+        annotations=annotations,
+        trust={key: [shares.get(key) for shares in trust] for key in keys},
+        epsilons=compute_spending(state),
+        virtual_ms=_load_virtual_times(path),
     )
 
 
-def _load_virtual_times(path: Path) -> dict[int, float]:
-    """Return when each block of a simulation was certified, in virtual seconds; empty for other chains."""
+def _load_virtual_times(path: Path) -> dict[int, int]:
+    """Return when each block of a simulation was certified, in virtual milliseconds; empty for other chains."""
     data = read_regular(path / SIMULATED, _MAX_BYTES) if path.is_dir() else None
     if data is None:
         return {}
     try:
-        return {int(row["height"]): row["virtual_ms"] / _S_MS for row in json.loads(data)["rounds"]}
-    except (ValueError, TypeError, KeyError) as error:
+        return {int(row["height"]): int(row["virtual_ms"]) for row in json.loads(data)["rounds"]}
+    except (ValueError, TypeError, KeyError, OverflowError) as error:
         raise DataError(f"{path / SIMULATED} is damaged ({error}); delete it, or repeat the simulation.") from error
 
 
-def _build_row(block: Block, log_bytes: int, test: dict[str, float], virtual_s: float | None) -> BlockRow:
-    header = block.header
-    votes = [
-        statistics.median_low(vote.elapsed_ms for vote in counted.votes)
-        for counted in block.body.votes
-        if counted.votes
-    ]
-    return BlockRow(
-        height=block.height,
-        closing=header.closing.name.lower(),
-        test=test,
-        validators_accuracy=None if header.accuracy is None else header.accuracy / SCORE_ONE,
-        validators_loss=None if header.loss is None else header.loss / SCORE_ONE,
-        accepted=len(block.accepted),
-        rejected=dict(sorted(Counter(describe_outcome(decision) for decision in block.rejected).items())),
-        unused=len(block.body.decisions) - len(block.accepted) - len(block.rejected),
-        payload_bytes=sum(update.size_bytes for update in block.body.headers),
-        log_bytes=log_bytes,
-        decided_s=max(votes) / _S_MS if votes else None,
-        virtual_s=virtual_s,
-        backstop=header.backstop.name.lower(),
-    )
-
-
-def _count(block: Block, counts: dict[str, Counter[bytes]]) -> None:
-    for decision in block.accepted:
-        counts["accepted"][decision.trainer] += 1
-        counts["weight"][decision.trainer] += decision.share
-    for decision in block.rejected:
-        counts["rejected"][decision.trainer] += 1
-
-
-def _build_trainers(
-    state: ChainState, trust: list[dict[bytes, float]], counts: dict[str, Counter[bytes]], annotations: Annotations
-) -> tuple[TrainerStory, ...]:
+def _list_trainers(state: ChainState, annotations: Annotations) -> list[bytes]:
+    """Return the trainers' keys: first those with names, in the order of the names."""
     order = {key: index for index, key in enumerate(annotations.names)}
-    spent = compute_spending(state)
-    keys = sorted(state.core.trainers, key=lambda key: (order.get(key, len(order)), key))
-    return tuple(
-        TrainerStory(
-            name=annotations.names.get(key, short_id(key)),
-            key=key.hex(),
-            attack=annotations.attacks.get(key, ""),
-            trust=tuple(shares.get(key) for shares in trust),
-            accepted=counts["accepted"][key],
-            rejected=counts["rejected"][key],
-            mean_weight=counts["weight"][key] / WEIGHT_ONE / max(1, state.height),
-            epsilon=spent.get(key),
-        )
-        for key in keys
-    )
+    return sorted(state.core.trainers, key=lambda key: (order.get(key, len(order)), key))
 
 
 MAX_TRAINERS = 20
@@ -239,8 +172,11 @@ def write_chain_report(summary: ChainSummary, output: Path, command: str) -> Non
     output.mkdir(parents=True, exist_ok=True)
     reasons = sorted({reason for row in summary.blocks for reason in row.rejected})
     pictures = list(_draw_all(summary, reasons, output))
+    blocks = [block.to_row() | {"virtual_ms": summary.virtual_ms.get(block.height)} for block in summary.blocks]
     trainers = [
-        dataclasses.asdict(trainer) | {"trust": trainer.trust[-1] if trainer.trust else None}
+        {"name": summary.get_name(trainer.key), "attack": summary.annotations.attacks.get(trainer.key, "")}
+        | trainer.to_row()
+        | {"epsilon": summary.epsilons.get(trainer.key)}
         for trainer in summary.trainers
     ]
     page = _build_page(summary, pictures, command)
@@ -248,23 +184,41 @@ def write_chain_report(summary: ChainSummary, output: Path, command: str) -> Non
         name: (output / f"{name}.svg").read_text()
         for name in (*(name for _, name in pictures), *_draw_contributions(summary, output))
     }
-    statement = None if isinstance(summary.statement, str) else contribution.describe_statement(summary.statement)
     texts = {
-        "blocks.csv": build_block_csv(BlockRow, summary.blocks),
-        "trainers.csv": build_csv([item.name for item in dataclasses.fields(TrainerStory)], trainers),
-        "report.json": json.dumps(dataclasses.asdict(summary) | {"statement": statement}, indent=1) + "\n",
+        "blocks.csv": build_rows_csv(blocks),
+        "trainers.csv": build_rows_csv(trainers),
+        "report.json": build_json(_describe(summary, blocks, trainers)),
         "report.md": page,
         "report.html": build_html(f"Chain {summary.chain[:12]}", page, drawn),
     }
-    for name, text in texts.items():
-        write_atomically(output / name, [text.encode()])
+    write_files(output, texts)
 
 
-def choose_trainers(summary: ChainSummary) -> list[TrainerStory]:
+def _describe(summary: ChainSummary, blocks: list[dict[str, Any]], trainers: list[dict[str, Any]]) -> dict[str, Any]:
+    """Return the content of ``report.json``: the rows of the CSV files, and everything else that the page shows."""
+    curves = [summary.trust[trainer.key] for trainer in summary.trainers]
+    return {
+        "chain": summary.chain,
+        "head": summary.head,
+        "task": summary.task,
+        "validators": summary.validators,
+        "scheme": summary.scheme,
+        "policy": summary.policy,
+        "rule": summary.rule,
+        "blocks": blocks,
+        "trainers": [row | {"trust": curve} for row, curve in zip(trainers, curves, strict=True)],
+        "outcomes": summary.outcomes,
+        "marks": summary.marks,
+        "notices": summary.notices,
+        "statement": None if isinstance(summary.statement, str) else contribution.describe_statement(summary.statement),
+    }
+
+
+def choose_trainers(summary: ChainSummary) -> list[TrainerSummary]:
     """Return the trainers to show. If there are too many, return those with the most and those with the least trust."""
     if len(summary.trainers) <= MAX_TRAINERS:
         return list(summary.trainers)
-    ranked = sorted(summary.trainers, key=lambda trainer: -(trainer.trust[-1] or 0.0) if trainer.trust else 0.0)
+    ranked = sorted(summary.trainers, key=lambda trainer: -trainer.trust_share)
     half = MAX_TRAINERS // 2
     return [*ranked[:half], *ranked[-half:]]
 
@@ -276,7 +230,7 @@ def _draw_all(summary: ChainSummary, reasons: Sequence[str], output: Path) -> It
     is_share = metric == "accuracy"
     quality = [("test set, after the block", [row.test.get(metric) for row in rows])]
     if is_share:
-        quality.append(("validators' median, before it", [row.validators_accuracy for row in rows]))
+        quality.append(("validators' median, before it", [row.accuracy for row in rows]))
     updates = [("accepted", [row.accepted for row in rows])]
     if any(row.unused for row in rows):
         updates.append(("unused", [row.unused for row in rows]))
@@ -285,15 +239,15 @@ def _draw_all(summary: ChainSummary, reasons: Sequence[str], output: Path) -> It
         ("updates' payload", [row.payload_bytes / 1000 for row in rows]),
         ("log", [row.log_bytes / 1000 for row in rows]),
     ]
-    certified_s = itertools.pairwise([0.0, *(row.virtual_s for row in rows)])
+    certified_ms = itertools.pairwise([0, *(summary.virtual_ms.get(row.height) for row in rows)])
     times = [
         ("until the last decided update had its median vote", [row.decided_s for row in rows]),
         (
             "between two certificates (virtual)",
-            [None if now is None else now - (last or 0) for last, now in certified_s],
+            [None if now is None else (now - (last or 0)) / _S_MS for last, now in certified_ms],
         ),
     ]
-    trust = [(trainer.name, trainer.trust) for trainer in choose_trainers(summary)]
+    trust = [(summary.get_name(trainer.key), summary.trust[trainer.key]) for trainer in choose_trainers(summary)]
     charts: tuple[tuple[str, str, str, Sequence[tuple[str, Sequence[float | None]]], int], ...] = (
         (
             re.sub(r"[^A-Za-z0-9_]+", "-", metric),  # a task can choose any name
@@ -318,9 +272,8 @@ def _draw_all(summary: ChainSummary, reasons: Sequence[str], output: Path) -> It
 
 def _name_contributions(summary: ChainSummary) -> list[tuple[str, contribution.Contribution]]:
     """Return the contributions to show, each with the name of its trainer."""
-    names = {trainer.key: trainer.name for trainer in summary.trainers}
     shown = [] if isinstance(summary.statement, str) else contribution.choose_extremes(summary.statement.contributions)
-    return [(names[item.trainer.hex()], item) for item in shown]
+    return [(summary.get_name(item.trainer), item) for item in shown]
 
 
 def _draw_contributions(summary: ChainSummary, output: Path) -> list[str]:
@@ -369,7 +322,7 @@ def _build_page(summary: ChainSummary, pictures: Sequence[tuple[str, str]], comm
     return "\n".join(lines) + "\n"
 
 
-def choose_metric(rows: Sequence[BlockRow]) -> str:
+def choose_metric(rows: Sequence[BlockSummary]) -> str:
     """Return the metric that the report shows: the accuracy, or the first metric of a task that has other metrics."""
     names = dict.fromkeys(name for row in rows for name in row.test)
     return next((name for name in names if name != "loss"), "loss") if names and "accuracy" not in names else "accuracy"
@@ -394,8 +347,8 @@ def _build_summary(summary: ChainSummary) -> list[str]:
         ("payload in all", f"{sum(row.payload_bytes for row in summary.blocks):,} bytes"),
         ("log in all", f"{sum(row.log_bytes for row in summary.blocks):,} bytes"),
     ]
-    if summary.blocks and summary.blocks[-1].virtual_s is not None:
-        rows.append(("virtual time", f"{summary.blocks[-1].virtual_s:.1f} s"))
+    if summary.blocks and summary.blocks[-1].height in summary.virtual_ms:
+        rows.append(("virtual time", f"{summary.virtual_ms[summary.blocks[-1].height] / _S_MS:.1f} s"))
     return build_table(("what", "found"), rows)
 
 
@@ -412,17 +365,17 @@ def _build_outcomes(summary: ChainSummary) -> list[str]:
 
 def _build_rounds(summary: ChainSummary) -> list[str]:
     closings = Counter(row.closing for row in summary.blocks)
-    refused: Counter[str] = Counter()
+    rejected: Counter[str] = Counter()
     for row in summary.blocks:
-        refused.update(row.rejected)
+        rejected.update(row.rejected)
     lines = ["## How rounds closed", ""]
     lines += build_table(
         ("closed by", "blocks"), [(_name(name), str(count)) for name, count in sorted(closings.items())]
     )
     lines += ["", "## Why updates were rejected", ""]
-    if not refused:
+    if not rejected:
         return [*lines, "No update was rejected.", ""]
-    rows = [(_name(reason), str(count)) for reason, count in sorted(refused.items())]
+    rows = [(_name(reason), str(count)) for reason, count in sorted(rejected.items())]
     return [*lines, *build_table(("reason", "updates"), rows), ""]
 
 
@@ -430,16 +383,21 @@ def _name(word: str) -> str:
     return word.replace("_", " ")
 
 
+def _label(summary: ChainSummary, key: bytes) -> str:
+    attack = summary.annotations.attacks.get(key)
+    return f"{summary.get_name(key)} ({attack})" if attack else summary.get_name(key)
+
+
 def _describe_trainers(summary: ChainSummary) -> list[str]:
     rows = [
         (
-            f"{trainer.name} ({trainer.attack})" if trainer.attack else trainer.name,
-            f"`{trainer.key[:16]}`",
-            "-" if not trainer.trust or trainer.trust[-1] is None else f"{trainer.trust[-1]:.2%}",
+            _label(summary, trainer.key),
+            f"`{trainer.key.hex()[:16]}`",
+            f"{trainer.trust_share:.2%}",
             f"{trainer.mean_weight:.2%}",
             str(trainer.accepted),
             str(trainer.rejected),
-            *([f"{trainer.epsilon:.4g}"] if trainer.epsilon is not None else []),
+            *([f"{summary.epsilons[trainer.key]:.4g}"] if trainer.key in summary.epsilons else []),
         )
         for trainer in choose_trainers(summary)
     ]

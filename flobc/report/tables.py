@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import csv
-import dataclasses
 import io
 import math
 import os
@@ -39,24 +38,6 @@ def build_csv(titles: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> str:
     writer.writeheader()
     writer.writerows(rows)
     return text.getvalue()
-
-
-def build_block_csv(kind: type[Any], rows: Sequence[Any]) -> str:
-    """Return the text of a CSV file with one line per block.
-
-    The blocks are dataclasses of the type ``kind``. Their field ``rejected`` contains the number of updates for each
-    reason, and their field ``test``, if they have one, the test results by name. Each key of a field gets its own
-    column, such as ``rejected_low_score``.
-    """
-    missing = {item.name: 0 if item.name == "rejected" else "" for item in dataclasses.fields(kind)}
-    maps = [name for name in ("test", "rejected") if name in missing]
-    keys = [(name, key) for name in maps for key in sorted({key for row in rows for key in getattr(row, name)})]
-    lines = []
-    for row in rows:
-        line = dataclasses.asdict(row)
-        lines.append(line | {f"{name}_{key}": line[name].get(key, missing[name]) for name, key in keys})
-    titles = [*(name for name in missing if name not in maps), *(f"{name}_{key}" for name, key in keys)]
-    return build_csv(titles, [{title: line[title] for title in titles} for line in lines])
 
 
 def describe_machine() -> str:

@@ -2,33 +2,26 @@
 
 from __future__ import annotations
 
-import json
 import time
-from collections import Counter
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, fields, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from flobc.adapters.filesystem.atomic_files import write_atomically
-from flobc.chain.callbacks import (
-    Observer,
-    RoundReport,
-    TestReport,
-    build_trainer_reports,
-    describe_outcome,
-    get_trust_shares,
-)
+from flobc.chain.callbacks import Observer, RoundReport, TestReport
 from flobc.chain.genesis import Federation
 from flobc.chain.node_shards import Shards
+from flobc.chain.summary import (
+    BlockSummary,
+    TrainerSummary,
+    TrainerTotals,
+    summarize_block,
+)
 from flobc.config.run_settings import RunSettings, describe_fault_tolerance
 from flobc.learning.attacks import Attack
 from flobc.ports.scheduler import Scheduler
-from flobc.protocol.blocks import Reason
 from flobc.protocol.consensus.state import ChainState
-from flobc.protocol.genesis import SCORE_ONE
-from flobc.protocol.trust import WEIGHT_ONE
-from flobc.report.tables import build_block_csv, build_csv
+from flobc.report.writer import build_json, build_rows_csv, write_files
 from flobc.simulation.stragglers import Speeds
 from flobc.version import __version__
 
@@ -38,46 +31,32 @@ TRAINERS_NAME = "trainers.csv"
 
 
 @dataclass(frozen=True)
-class RoundRow:
-    """One block. ``loss`` and ``accuracy`` are the validators' medians for the model that the round started from.
+class SimulatedRound:
+    """A block, the virtual time at which it was certified, and the number of trainers that were awake then."""
 
-    ``virtual_ms``: virtual time at which the block was certified. ``payload_bytes``, ``log_bytes``: bytes that this
-    round added to the updates and to the log. ``rejected``: number of rejected updates by reason. ``unused``: number of
-    valid updates that were superseded, duplicates, or left out by the rule or the backstop. ``mean_staleness``,
-    ``max_staleness``: by how many blocks the base models of the accepted updates were older than the round's model.
-    """
-
-    height: int
+    block: BlockSummary
     virtual_ms: int
-    closing: str
-    test_accuracy: float | None
-    test_loss: float | None
-    accuracy: float | None
-    loss: float | None
-    accepted: int
-    rejected: dict[str, int]
-    unused: int
-    payload_bytes: int
-    log_bytes: int
-    mean_staleness: float
-    max_staleness: int
     awake: int
-    head: str
+
+    def to_row(self) -> dict[str, Any]:
+        """Return a row of ``results.csv``."""
+        return {"height": self.block.height, "virtual_ms": self.virtual_ms, "awake": self.awake} | self.block.to_row()
 
 
 @dataclass(frozen=True)
-class TrainerRow:
-    """One trainer at the end of a run: share of all trust, mean weight in a block, and counts of updates."""
+class SimulatedTrainer:
+    """A trainer at the end of a run, with its number, its data, its mean virtual training time and its attack."""
 
-    trainer: int
-    key: str
+    summary: TrainerSummary
+    index: int
     examples: int
     training_ms: int
-    trust_share: float
-    weight_share: float
-    accepted: int
-    rejected: int
     attack: str
+
+    def to_row(self) -> dict[str, Any]:
+        """Return a row of ``trainers.csv``."""
+        simulated = {"examples": self.examples, "training_ms": self.training_ms, "attack": self.attack}
+        return {"trainer": self.index} | self.summary.to_row() | simulated
 
 
 @dataclass(frozen=True)
@@ -89,41 +68,14 @@ class Results:
     head: str
     height: int
     virtual_ms: int
-    rounds: tuple[RoundRow, ...]
-    trainers: tuple[TrainerRow, ...]
+    rounds: tuple[SimulatedRound, ...]
+    trainers: tuple[SimulatedTrainer, ...]
     network_bytes: dict[str, int]
 
     @property
     def test_accuracy(self) -> float | None:
         """The last model's accuracy on the test set."""
-        return self.rounds[-1].test_accuracy if self.rounds else None
-
-
-def build_row(state: ChainState, virtual_ms: int, log_bytes: int, awake: int) -> RoundRow:
-    """Return the row of a new block. Its test results are missing, because its model is tested later."""
-    head = state.head
-    rejected = Counter(describe_outcome(decision) for decision in head.rejected)
-    unused = len(head.body.decisions) - len(head.accepted) - len(head.rejected)
-    staleness = [decision.staleness for decision in head.accepted]
-    header = head.header
-    return RoundRow(
-        height=head.height,
-        virtual_ms=virtual_ms,
-        closing=header.closing.name.lower(),
-        test_accuracy=None,
-        test_loss=None,
-        accuracy=None if header.accuracy is None else header.accuracy / SCORE_ONE,
-        loss=None if header.loss is None else header.loss / SCORE_ONE,
-        accepted=len(head.accepted),
-        rejected=dict(sorted(rejected.items())),
-        unused=unused,
-        payload_bytes=sum(item.size_bytes for item in head.body.headers),
-        log_bytes=log_bytes,
-        mean_staleness=sum(staleness) / len(staleness) if staleness else 0.0,
-        max_staleness=max(staleness, default=0),
-        awake=awake,
-        head=state.head_digest.hex(),
-    )
+        return self.rounds[-1].block.test.get("accuracy") if self.rounds else None
 
 
 def save_results(directory: Path, results: Results) -> None:
@@ -131,14 +83,11 @@ def save_results(directory: Path, results: Results) -> None:
 
     The files contain nothing about the machine, so the same simulation always gives the same files.
     """
-    directory.mkdir(parents=True, exist_ok=True)
-    texts = {
-        JSON_NAME: json.dumps({"version": __version__, **asdict(results)}, indent=1) + "\n",
-        CSV_NAME: build_block_csv(RoundRow, results.rounds),
-        TRAINERS_NAME: build_csv([item.name for item in fields(TrainerRow)], map(asdict, results.trainers)),
-    }
-    for name, text in texts.items():
-        write_atomically(directory / name, [text.encode()])
+    rounds = [item.to_row() for item in results.rounds]
+    trainers = [item.to_row() for item in results.trainers]
+    data = {"version": __version__, **vars(results), "rounds": rounds, "trainers": trainers}
+    texts = {JSON_NAME: build_json(data), CSV_NAME: build_rows_csv(rounds), TRAINERS_NAME: build_rows_csv(trainers)}
+    write_files(directory, texts)
 
 
 class ResultCollector:
@@ -153,26 +102,22 @@ class ResultCollector:
         clock: Scheduler,
     ) -> None:
         self._settings = settings
-        self._federation = federation
-        self._attacks = attacks
         self._observer = observer
         self._clock = clock
-        self._indices = {key.public_key: index for index, key in enumerate(federation.trainers)}
-        self._attack_names = {federation.trainers[index].public_key: item.name for index, item in attacks.items()}
-        self._rows: dict[int, RoundRow] = {}
-        self._accepted: Counter[bytes] = Counter()
-        self._rejected: Counter[bytes] = Counter()
-        self._weights: Counter[bytes] = Counter()
+        self._keys = [identity.public_key for identity in federation.trainers]
+        self._attacks = {index: attack.name for index, attack in attacks.items()}
+        self._rows: dict[int, SimulatedRound] = {}
+        self._totals = TrainerTotals()
         self._last = (0.0, 0, 0)
         self._rounds = 0
         self.tests: dict[int, TestReport] = {}
 
     @property
-    def rows(self) -> tuple[RoundRow, ...]:
+    def rows(self) -> tuple[SimulatedRound, ...]:
         """One row per block. A row contains test results if the block's model was tested."""
         tests = self.tests
         return tuple(
-            replace(row, test_loss=tests[height].loss, test_accuracy=tests[height].accuracy) if height in tests else row
+            replace(row, block=replace(row.block, test=tests[height].values)) if height in tests else row
             for height, row in sorted(self._rows.items())
         )
 
@@ -187,23 +132,16 @@ class ResultCollector:
         (last_s, last_ms, last_bytes) = self._last
         now_ms = self._clock.now_ms
         self._last = (time.monotonic(), now_ms, log_bytes)
-        row = self._rows[state.height] = build_row(state, now_ms, log_bytes - last_bytes, awake)
-        for decision in state.head.body.decisions:
-            if decision.reason is Reason.ACCEPTED and not decision.is_left_out:
-                self._accepted[decision.trainer] += 1
-                self._weights[decision.trainer] += decision.share
-            elif decision.is_rejected:
-                self._rejected[decision.trainer] += 1
+        block = summarize_block(state.head, log_bytes - last_bytes)
+        self._rows[state.height] = SimulatedRound(block, now_ms, awake)
+        self._totals.add(state.head)
         report = RoundReport(
-            height=row.height,
+            block=block,
+            trainers=self._totals.summarize_admitted(state, self._keys),
+            attacks=self._attacks,
             rounds=self._rounds,
-            closing=row.closing,
-            accepted=row.accepted,
-            rejected=len(state.head.rejected),
             seconds=self._last[0] - last_s,
-            virtual_ms=now_ms - last_ms,
-            trainers=build_trainer_reports(state, self._indices, self._attack_names),
-            backstop=state.head.header.backstop,
+            duration_ms=now_ms - last_ms,
         )
         self._observer.on_round(report)
 
@@ -212,28 +150,18 @@ class ResultCollector:
         self.tests[report.height] = report
         return self._observer.on_test(report)
 
-    def build_trainer_rows(self, state: ChainState, shards: Shards, speeds: Speeds) -> tuple[TrainerRow, ...]:
+    def build_trainer_rows(self, state: ChainState, shards: Shards, speeds: Speeds) -> tuple[SimulatedTrainer, ...]:
         """Return a row for each trainer, including trainers that were never admitted."""
-        shares = get_trust_shares(state)
-        blocks = max(1, state.height)
-        rows = []
-        for index, identity in enumerate(self._federation.trainers):
-            key = identity.public_key
-            attack = self._attacks.get(index)
-            rows.append(
-                TrainerRow(
-                    trainer=index,
-                    key=key.hex(),
-                    examples=len(shards.trainers[index]),
-                    training_ms=round(speeds.get_mean_ms(index)),
-                    trust_share=shares.get(key, 0.0),
-                    weight_share=self._weights[key] / WEIGHT_ONE / blocks,
-                    accepted=self._accepted[key],
-                    rejected=self._rejected[key],
-                    attack="" if attack is None else attack.name,
-                )
+        return tuple(
+            SimulatedTrainer(
+                summary=summary,
+                index=index,
+                examples=len(shards.trainers[index]),
+                training_ms=round(speeds.get_mean_ms(index)),
+                attack=self._attacks.get(index, ""),
             )
-        return tuple(rows)
+            for index, summary in enumerate(self._totals.summarize(state, self._keys))
+        )
 
 
 def explain_stop(state: ChainState) -> str:

@@ -8,13 +8,21 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from flobc.chain.callbacks import TestReport, describe_mark, describe_outcome, explain_outcome, get_trust_shares
+from flobc.chain.callbacks import TestReport
 from flobc.chain.contribution import describe_contribution, describe_range, read_statement
 from flobc.chain.genesis import Federation
 from flobc.chain.notices import WINDOW, Notice, NoticeWatch, describe_notice
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.stores import StoresReader
 from flobc.chain.run_directory import Stores
+from flobc.chain.summary import (
+    BlockSummary,
+    describe_mark,
+    describe_outcome,
+    explain_outcome,
+    get_trust_shares,
+    summarize_block,
+)
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.errors import NotFoundError, UsageError
 from flobc.learning.task import ExportableTask, Vector
@@ -31,10 +39,11 @@ Callback = Callable[[Row], object]
 """A function that gets the row of each finished round. If it returns True, the run ends."""
 
 
-def build_round_row(test: TestReport | None, height: int, accepted: int, rejected: int, seconds: float | None) -> Row:
+def build_history_row(block: BlockSummary, test: TestReport | None, seconds: float | None) -> Row:
     """Return a round as a row: its model's results on the test set, the numbers of updates, and its duration."""
     values = {} if test is None else test.values
-    return {"height": height, **values, "accepted": accepted, "rejected": rejected, "seconds": seconds}
+    counts = {"accepted": block.accepted, "rejected": block.num_rejected}
+    return {"height": block.height, **values, **counts, "seconds": seconds}
 
 
 @dataclass(frozen=True, eq=False, repr=False)
@@ -75,13 +84,7 @@ class RunResult:
     def history(self) -> list[Row]:
         """One row per round: height, loss and metrics on the test set, accepted and rejected updates, seconds."""
         return [
-            build_round_row(
-                self.tests.get(block.height),
-                block.height,
-                len(block.accepted),
-                len(block.rejected),
-                self.seconds.get(block.height),
-            )
+            build_history_row(summarize_block(block), self.tests.get(block.height), self.seconds.get(block.height))
             for block in self.blocks
         ]
 

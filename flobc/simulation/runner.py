@@ -51,7 +51,7 @@ from flobc.protocol.identity import SEED_BYTES, Identity
 from flobc.report.tables import describe_machine
 from flobc.simulation.engine import EngineDeps, SimulationEngine
 from flobc.simulation.memory_budget import count_workers, has_room, move_to_disk, move_to_file
-from flobc.simulation.run_result import Callback, RunResult, build_round_row
+from flobc.simulation.run_result import Callback, RunResult, build_history_row
 
 logger = logging.getLogger(__name__)
 
@@ -85,7 +85,7 @@ class Recorder(Observer):
 
     def on_round(self, report: RoundReport) -> None:
         """Keep the round until its model is tested."""
-        self._rounds[report.height] = report
+        self._rounds[report.block.height] = report
         self._observer.on_round(report)
 
     def on_test(self, report: TestReport) -> bool:
@@ -93,13 +93,14 @@ class Recorder(Observer):
         ends = [self._observer.on_test(report)]
         round_row = self._rounds.get(report.height)
         if round_row is not None:  # the first test is of a model that this run did not train
-            row = build_round_row(report, round_row.height, round_row.accepted, round_row.rejected, round_row.seconds)
+            row = build_history_row(round_row.block, report, round_row.seconds)
             ends += [is_true(callback(dict(row))) for callback in self._callbacks]
             del row["height"]
-            row |= {f"trust/trainer_{item.index}": item.trust_share for item in round_row.trainers[:MAX_TRACKED]}
+            tracked = list(round_row.trainers.items())[:MAX_TRACKED]
+            row |= {f"trust/trainer_{index}": trainer.trust_share for index, trainer in tracked}
             for tracker in self._trackers:
                 tracker.log(report.height, row)
-            self._rounds[report.height] = dataclasses.replace(round_row, trainers=())
+            self._rounds[report.height] = dataclasses.replace(round_row, trainers={})
         return any(ends)
 
 

@@ -174,12 +174,12 @@ def test_the_page_about_a_run_and_about_its_export(tmp_path: Path, capsys: pytes
     for row, simulated in zip(summary["blocks"], results["rounds"], strict=True):
         for name in ("height", "closing", "accepted", "rejected", "payload_bytes", "log_bytes"):
             assert row[name] == simulated[name]
-        assert row["test"]["accuracy"] == pytest.approx(simulated["test_accuracy"])
-        assert row["virtual_s"] == simulated["virtual_ms"] / 1000
+        assert row["test_accuracy"] == pytest.approx(simulated["test_accuracy"])
+        assert row["virtual_ms"] == simulated["virtual_ms"]
     for row, simulated in zip(summary["trainers"], results["trainers"], strict=True):
         assert row["key"] == simulated["key"]
         assert row["trust"][-1] == pytest.approx(simulated["trust_share"])
-        assert row["mean_weight"] == pytest.approx(simulated["weight_share"])
+        assert row["mean_weight"] == pytest.approx(simulated["mean_weight"])
     assert "| trainer 3 (" in page  # with its attack
     reasons = {reason: count for row in results["rounds"] for reason, count in row["rejected"].items()}
     assert reasons
@@ -188,7 +188,7 @@ def test_the_page_about_a_run_and_about_its_export(tmp_path: Path, capsys: pytes
         assert f"| {reason.replace('_', ' ')} | {total} |" in page
     other, exported = pages[1]
     assert {row["key"] for row in other["trainers"]} == {row["key"] for row in summary["trainers"]}
-    assert all(row["virtual_s"] is None for row in other["blocks"])
+    assert all(row["virtual_ms"] is None for row in other["blocks"])
     assert "trainer 3" not in exported
 
 

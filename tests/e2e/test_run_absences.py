@@ -37,25 +37,27 @@ def run_with_dead_trainer(scheme: str, rounds: int = 4) -> Simulation:
 def test_bsp_waits_for_a_dead_trainer_until_it_is_no_longer_active() -> None:
     """SYNC-3, SYNC-6: the deadline closes, and after ``liveness_rounds`` blocks nobody waits any more."""
     rounds = run_with_dead_trainer("bsp").recorder.rounds
-    assert [item.closing for item in rounds] == ["deadline"] * LIVENESS_ROUNDS + ["complete"] * 2
-    assert all(ROUND_TIMEOUT_MS <= item.virtual_ms < ROUND_TIMEOUT_MS + TRAINED_MS for item in rounds[:LIVENESS_ROUNDS])
-    assert all(item.virtual_ms < TRAINED_MS for item in rounds[LIVENESS_ROUNDS:])
+    assert [item.block.closing for item in rounds] == ["deadline"] * LIVENESS_ROUNDS + ["complete"] * 2
+    assert all(
+        ROUND_TIMEOUT_MS <= item.duration_ms < ROUND_TIMEOUT_MS + TRAINED_MS for item in rounds[:LIVENESS_ROUNDS]
+    )
+    assert all(item.duration_ms < TRAINED_MS for item in rounds[LIVENESS_ROUNDS:])
 
 
 def test_ssp_extends_once_for_a_dead_trainer() -> None:
     """SYNC-7: one trainer of four is unfinished, so the extension is a quarter of the period."""
     rounds = run_with_dead_trainer("ssp").recorder.rounds
-    assert [item.closing for item in rounds] == ["deadline"] * LIVENESS_ROUNDS + ["complete"] * 2
+    assert [item.block.closing for item in rounds] == ["deadline"] * LIVENESS_ROUNDS + ["complete"] * 2
     extended_ms = ROUND_TIMEOUT_MS + ROUND_TIMEOUT_MS // 4
-    assert all(extended_ms <= item.virtual_ms < extended_ms + TRAINED_MS for item in rounds[:LIVENESS_ROUNDS])
-    assert all(item.virtual_ms < TRAINED_MS for item in rounds[LIVENESS_ROUNDS:])
+    assert all(extended_ms <= item.duration_ms < extended_ms + TRAINED_MS for item in rounds[:LIVENESS_ROUNDS])
+    assert all(item.duration_ms < TRAINED_MS for item in rounds[LIVENESS_ROUNDS:])
 
 
 def test_bap_does_not_wait_for_a_dead_trainer() -> None:
     """SYNC-4: a majority is there without it."""
     rounds = run_with_dead_trainer("bap").recorder.rounds
-    assert [item.closing for item in rounds] == ["majority"] * 4
-    assert all(item.virtual_ms < TRAINED_MS for item in rounds)
+    assert [item.block.closing for item in rounds] == ["majority"] * 4
+    assert all(item.duration_ms < TRAINED_MS for item in rounds)
 
 
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
@@ -67,7 +69,7 @@ def test_a_trainer_that_dies_later_stalls_nothing(scheme: str) -> None:
     )
     assert simulation.verify().height == 5
     assert all(item.base_height == 0 for item in simulation.get_decisions(DEAD))
-    assert simulation.recorder.rounds[-1].virtual_ms < TRAINED_MS
+    assert simulation.recorder.rounds[-1].duration_ms < TRAINED_MS
 
 
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
@@ -174,7 +176,7 @@ class Releaser(RoundRecorder):
 
     def on_round(self, report: RoundReport) -> None:
         super().on_round(report)
-        if report.height == 4:
+        if report.block.height == 4:
             self._task.released.set()
 
 

@@ -57,7 +57,7 @@ def test_the_same_seed_makes_the_same_log(scheme: str, seed: int) -> None:
         simulation.run()
     first, second = [list(simulation.stores.log.read()) for simulation in simulations]
     assert first == second
-    durations = [[report.virtual_ms for report in simulation.recorder.rounds] for simulation in simulations]
+    durations = [[report.duration_ms for report in simulation.recorder.rounds] for simulation in simulations]
     assert durations[0] == durations[1]
 
 
@@ -106,8 +106,8 @@ def test_real_deadlines_close_rounds_too(scheme: str) -> None:
     """SYNC-6, SYNC-7: a period of a tenth of a second is waited for and no longer."""
     simulation = Simulation(build_settings(scheme, params={"round_timeout_ms": 100}, clock="wall", rounds=2))
     simulation.run(2, ForgedRun, forgers={3: publish_nothing})
-    assert [report.closing for report in simulation.recorder.rounds] == ["deadline"] * 2
-    assert all(report.virtual_ms >= 100 for report in simulation.recorder.rounds)
+    assert [report.block.closing for report in simulation.recorder.rounds] == ["deadline"] * 2
+    assert all(report.duration_ms >= 100 for report in simulation.recorder.rounds)
     assert simulation.verify().height == 2
 
 

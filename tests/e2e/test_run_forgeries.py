@@ -190,7 +190,7 @@ def test_invalid_payload_that_proves_nothing_is_ignored(forger: Forger) -> None:
     """ROUND-1 to ROUND-4: no vote, no penalty, for anyone could have sent it; the deadline closes the round."""
     simulation = forge(forger)
     assert simulation.get_decisions(FORGER) == []
-    assert [round.closing for round in simulation.recorder.rounds] == ["deadline"] * ROUNDS
+    assert [round.block.closing for round in simulation.recorder.rounds] == ["deadline"] * ROUNDS
     assert get_trust(simulation, FORGER) == INITIAL_TRUST
     require_honest_unharmed(simulation)
 

@@ -23,12 +23,11 @@ from flobc.chain.callbacks import Observer, RoundReport
 from flobc.chain.export import export_chain
 from flobc.chain.model_export import export_model
 from flobc.chain.model_replay import build_update_proof
-from flobc.chain.readers import open_chain
+from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.verification import verify_chain
 from flobc.cli.main import main
 from flobc.errors import DataError, FlobcError, UsageError, VerificationError
 from flobc.node.payload_encryption import PayloadReader
-from flobc.chain.readers import ChainReader
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.merkle import merkle_root
 from flobc.simulation.runner import run
@@ -157,9 +156,7 @@ def test_failed_export_leaves_nothing(small_chain: Path, tmp_path: Path) -> None
 
 def test_progress_of_an_export_ends_at_all(small_chain: Path, tmp_path: Path) -> None:
     seen: list[tuple[int, int]] = []
-    export_chain(
-        open_chain(small_chain), tmp_path / "out.zip", progress=lambda done, total: seen.append((done, total))
-    )
+    export_chain(open_chain(small_chain), tmp_path / "out.zip", progress=lambda done, total: seen.append((done, total)))
     assert seen == [(done, len(seen)) for done in range(1, len(seen) + 1)]
 
 
@@ -272,7 +269,7 @@ class Reader(Observer):
         actual = verify_chain(reader, full=True)
         assert actual.complete
         assert not actual.warnings
-        export_chain(reader, self.root.parent / f"{report.height}.zip")
+        export_chain(reader, self.root.parent / f"{report.block.height}.zip")
         self.heights.append(actual.height)
 
 

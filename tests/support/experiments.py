@@ -53,7 +53,7 @@ def make_outcome(accuracies: Sequence[float], **others: Any) -> Outcome:
             "payload_bytes": [100] * len(accuracies),
             "log_bytes": [10] * len(accuracies),
         },
-        "trainers": {"trust_share": [0.6, 0.3, 0.1], "weight_share": [0.5, 0.5, 0.0], "attack": ["", "", "nan"]},
+        "trainers": {"trust_share": [0.6, 0.3, 0.1], "mean_weight": [0.5, 0.5, 0.0], "attack": ["", "", "nan"]},
         "trust": [],
     }
     return Outcome({**record, **others})

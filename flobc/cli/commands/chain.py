@@ -13,11 +13,11 @@ import click
 
 from flobc.chain.annotations import NO_ANNOTATIONS, find_annotations, find_last_height
 from flobc.chain.archive import ArchiveReport, archive_chain, open_object_store
-from flobc.chain.callbacks import describe_block
 from flobc.chain.contribution import TITLES, describe_range, describe_statement, list_cells, read_statement
 from flobc.chain.export import export_chain
 from flobc.chain.readers import open_chain
 from flobc.chain.readers.remote import RemoteReader
+from flobc.chain.summary import describe_block
 from flobc.chain.verification import describe_span
 from flobc.cli.chain_location import (
     ADDRESSES_PATTERN,

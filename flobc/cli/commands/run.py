@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from flobc.chain.callbacks import build_trainer_reports
 from flobc.chain.notices import list_sentences
 from flobc.chain.privacy_budget import compute_spending, describe_spending
 from flobc.chain.readers import open_chain
@@ -25,6 +24,7 @@ from flobc.chain.run_directory import (
     validate_room,
     validate_unused,
 )
+from flobc.chain.summary import TrainerTotals
 from flobc.chain.verification import verify_chain
 from flobc.cli.commands.explorer import DEFAULT_PORT, EXPLORER_PACKAGES
 from flobc.cli.commands.verify import require_complete
@@ -164,9 +164,9 @@ def describe_patience(settings: RunSettings) -> str:
 
 def print_end(settings: RunSettings, result: RunResult, root: Path, seconds: float, console: Console) -> None:
     """Print the summary: a JSON object, or fields and a table of trainers after the last block."""
-    keys = {identity.public_key: index for index, identity in enumerate(result.federation.trainers)}
-    attackers = {key: result.attacks[index] for key, index in keys.items() if index in result.attacks}
-    trainers = build_trainer_reports(result.state, keys, attackers)
+    keys = [identity.public_key for identity in result.federation.trainers]
+    admitted = TrainerTotals(result.blocks).summarize_admitted(result.state, keys)
+    trainers = [(index, trainer, result.attacks.get(index)) for index, trainer in admitted.items()]
     summary = {
         "height": result.state.height,
         "head": compute_header_digest(result.state.head.header).hex(),
@@ -175,7 +175,7 @@ def print_end(settings: RunSettings, result: RunResult, root: Path, seconds: flo
         "history": [{name: replace_infinite(value) for name, value in row.items()} for row in result.history],
         "accepted": sum(len(block.accepted) for block in result.blocks),
         "rejected": sum(len(block.rejected) for block in result.blocks),
-        "trust": [dict(zip(TRAINER_TITLES, list_values(trainer), strict=True)) for trainer in trainers],
+        "trust": [dict(zip(TRAINER_TITLES, list_values(*trainer), strict=True)) for trainer in trainers],
         "notices": result.notices,
         "directory": str(root),
         **describe_spending(compute_spending(result.state)),
@@ -183,7 +183,7 @@ def print_end(settings: RunSettings, result: RunResult, root: Path, seconds: flo
     answer_end(console, settings, seconds, summary, privacy=describe_privacy(settings, summary), directory=root)
     if not console.json:
         print()
-        print_table(TRAINER_TITLES, map(describe_trainer, trainers))
+        print_table(TRAINER_TITLES, (describe_trainer(*trainer) for trainer in trainers))
 
 
 def describe_privacy(settings: RunSettings, summary: Mapping[str, object]) -> str:

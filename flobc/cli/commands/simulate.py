@@ -16,7 +16,7 @@ from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import path
 from flobc.errors import UsageError
 from flobc.memory import keep_freed_memory, sparing_collector
-from flobc.simulation.results import JSON_NAME, RoundRow
+from flobc.simulation.results import JSON_NAME, SimulatedRound
 from flobc.simulation.scenario_loader import SimulationSpec, load_simulation
 from flobc.simulation.simulate import simulate as run_simulation
 
@@ -74,8 +74,8 @@ def simulate(
         "head": results.head,
         "virtual_s": results.virtual_ms / 1000,
         "test_accuracy": results.test_accuracy,
-        "accepted": sum(row.accepted for row in results.rounds),
-        "rejected": sum(sum(row.rejected.values()) for row in results.rounds),
+        "accepted": sum(row.block.accepted for row in results.rounds),
+        "rejected": sum(row.block.num_rejected for row in results.rounds),
         "kept": kept_in,
     }
     answer_end(
@@ -113,16 +113,16 @@ def describe_stop(simulation: SimulationSpec, root: Path | None, out: Path | Non
     )
 
 
-def describe_round(row: RoundRow) -> tuple[str, ...]:
+def describe_round(row: SimulatedRound) -> tuple[str, ...]:
     """Return a round's cells in a table whose columns are ``_ROUND_TITLES``."""
-    rejected = ", ".join(f"{count} {reason}" for reason, count in row.rejected.items())
+    rejected = ", ".join(f"{count} {reason}" for reason, count in row.block.rejected.items())
     return (
-        str(row.height),
+        str(row.block.height),
         f"{row.virtual_ms / 1000:.1f} s",
-        show_share(row.test_accuracy),
-        str(row.accepted),
+        show_share(row.block.test.get("accuracy")),
+        str(row.block.accepted),
         rejected or "-",
-        str(row.payload_bytes),
-        f"{row.mean_staleness:.2f}",
-        row.closing,
+        str(row.block.payload_bytes),
+        f"{row.block.mean_staleness:.2f}",
+        row.block.closing,
     )

@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from flobc.chain.annotations import find_annotations, find_last_height
-from flobc.chain.callbacks import describe_block
 from flobc.chain.notices import Notice, describe_notice, list_sentences, read_notices
 from flobc.chain.privacy_budget import describe_spending, read_spending
 from flobc.chain.run_directory import find_holder, is_run_directory, load_settings
+from flobc.chain.summary import describe_block
 from flobc.chain.system_directory import is_system_directory, list_processes
 from flobc.cli.chain_location import ChainLocation, chain_argument
 from flobc.cli.framework import command

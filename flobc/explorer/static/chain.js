@@ -10,10 +10,10 @@ const REASONS = ["accepted", "low score", "fault", "superseded", "duplicate", "l
 const FAULTS = ["none", "bad length", "bad encoding", "non finite", "out of range", "norm mismatch", "norm bound"];
 const TREATMENTS = ["unused", "used", "shortened", "reweighted", "per coordinate", "left out", "too long"];
 const MARKS = ["-", "replay", "copy"];
-// The same words as in flobc/chain/callbacks.py, by reason, by treatment, and by level.
+// The same words as in flobc/chain/summary.py, by reason, by treatment, and by level.
 const BY_REASON = [
   null, "rejected for its score", "rejected for a fault", "replaced by a newer update", "identical to another update",
-  "left out for low trust", "left out by the backstop",
+  "rejected for low trust", "left out by the backstop",
 ];
 const BY_TREATMENT = [
   "has no weight", "used", "used, but shortened", "used, but reweighted by the rule", "used per coordinate",

@@ -6,14 +6,12 @@ A curve is fitted to the results. It shows how many trainers saturate the system
 from __future__ import annotations
 
 import dataclasses
-import json
 import math
 import statistics
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.ops.load_test.measurement import SOURCE, Measurement, compute_percentile
 from flobc.ops.load_test.plan import MIN_FIT, LoadPlan, LoadStep, Window
 from flobc.report.plots import AxisLabels, Line, Panel, draw_lines
@@ -28,6 +26,7 @@ from flobc.report.tables import (
     get_interval,
     show_count,
 )
+from flobc.report.writer import build_json, write_files
 
 
 @dataclass(frozen=True)
@@ -203,11 +202,10 @@ def write_report(plan: LoadPlan, target: str, output: Path, measurements: Sequen
     figures = compute_figures(plan, measurements)
     texts = {
         "report.csv": _build_csv(figures),
-        "report.json": json.dumps(describe(plan, target, figures), indent=2, allow_nan=False) + "\n",
+        "report.json": build_json(describe(plan, target, figures), allow_nan=False),
         "report.md": build_markdown(plan, target, figures, measurements),
     }
-    for name, text in texts.items():
-        write_atomically(output / name, [text.encode()])
+    write_files(output, texts)
     if figures.points:
         draw(figures, output)
 

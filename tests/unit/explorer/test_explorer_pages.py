@@ -16,7 +16,7 @@ import numpy as np
 import pytest
 from safetensors.numpy import load
 
-from flobc.chain.callbacks import get_trust_shares
+from flobc.chain.summary import get_trust_shares
 from flobc.explorer.server import THREADS
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.encoding import decode, encode

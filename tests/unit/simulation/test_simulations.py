@@ -17,14 +17,15 @@ BAP = "run: {trainers: 6, validators: 4, rounds: 6, sync: bap, majority_ratio: 6
 def test_a_quiet_simulation_learns() -> None:
     actual = simulate_text(TINY)
     rows = actual.results.rounds
-    assert [row.height for row in rows] == [1, 2, 3]
-    assert all((row.accepted, row.rejected, row.awake, row.closing) == (4, {}, 4, "complete") for row in rows)
-    assert rows[-1].test_accuracy == actual.results.test_accuracy > 0.9
+    assert [row.block.height for row in rows] == [1, 2, 3]
+    for row in rows:
+        assert (row.block.accepted, row.block.rejected, row.awake, row.block.closing) == (4, {}, 4, "complete")
+    assert rows[-1].block.test["accuracy"] == actual.results.test_accuracy > 0.9
     assert [row.virtual_ms for row in rows] == sorted({row.virtual_ms for row in rows})
     assert actual.verified.height == 3
-    assert actual.verified.head.hex() == actual.results.head == rows[-1].head
-    assert sum(row.trust_share for row in actual.results.trainers) == pytest.approx(1)
-    assert [row.accepted for row in actual.results.trainers] == [3, 3, 3, 3]
+    assert actual.verified.head.hex() == actual.results.head == rows[-1].block.head
+    assert sum(row.summary.trust_share for row in actual.results.trainers) == pytest.approx(1)
+    assert [row.summary.accepted for row in actual.results.trainers] == [3, 3, 3, 3]
 
 
 def test_one_seed_gives_one_chain_and_another_one_another() -> None:
@@ -45,7 +46,7 @@ def test_bsp_waits_for_stragglers_and_bap_does_not() -> None:
     bsp = simulate_text(BAP.replace("sync: bap, majority_ratio: 60%, round_timeout: 5s", "sync: bsp") + straggling)
     bap = simulate_text(BAP + straggling)
     assert bap.results.virtual_ms < bsp.results.virtual_ms / 2
-    assert max(row.max_staleness for row in bap.results.rounds) > 0
+    assert max(row.block.max_staleness for row in bap.results.rounds) > 0
     assert min(row.training_ms for row in bap.results.trainers) * 9 < max(
         row.training_ms for row in bap.results.trainers
     )
@@ -56,11 +57,11 @@ def test_a_crashed_trainer_is_missing_until_it_returns() -> None:
     rows = simulate_text(
         TINY.replace("rounds: 3", "rounds: 8, round_timeout: 3s") + f"churn: {{events: [{events}]}}"
     ).results.rounds
-    accepted = [row.accepted for row in rows]
+    accepted = [row.block.accepted for row in rows]
     assert accepted[0] == 4
     assert 3 in accepted
     assert accepted[-1] == 4
-    assert "deadline" in {row.closing for row in rows}
+    assert "deadline" in {row.block.closing for row in rows}
 
 
 def test_a_trainer_that_joins_an_open_chain_is_admitted_on_probation() -> None:
@@ -69,9 +70,9 @@ def test_a_trainer_that_joins_an_open_chain_is_admitted_on_probation() -> None:
         + "churn: {events: [{at: 1500ms, what: join, trainers: [3]}]}"
     )
     late = actual.results.trainers[3]
-    assert bytes.fromhex(late.key) not in actual.state.genesis.trainers
-    assert late.accepted >= 2
-    assert late.trust_share < min(row.trust_share for row in actual.results.trainers[:3])
+    assert late.summary.key not in actual.state.genesis.trainers
+    assert late.summary.accepted >= 2
+    assert late.summary.trust_share < min(row.summary.trust_share for row in actual.results.trainers[:3])
 
 
 def test_a_chain_outlives_a_validator_that_crashes_and_catches_up() -> None:
@@ -94,8 +95,8 @@ def test_a_partition_holds_its_nodes_back_and_nobody_else() -> None:
     rows = actual.results.rounds
     during = [row for row in rows if 2_000 < row.virtual_ms < 8_000]
     assert during
-    assert all(row.accepted <= 4 for row in during)
-    assert all(actual.results.trainers[index].accepted for index in (0, 1))
+    assert all(row.block.accepted <= 4 for row in during)
+    assert all(actual.results.trainers[index].summary.accepted for index in (0, 1))
 
 
 def test_without_a_quorum_the_chain_stops_and_says_so() -> None:
@@ -107,19 +108,19 @@ def test_without_a_quorum_the_chain_stops_and_says_so() -> None:
 def test_one_dishonest_validator_of_four_changes_no_outcome() -> None:
     for attack in ("silent", "random"):
         actual = simulate_text(TINY + f"attacks: {{validators: [{attack}@0.25]}}")
-        assert [row.accepted for row in actual.results.rounds] == [4, 4, 4]
+        assert [row.block.accepted for row in actual.results.rounds] == [4, 4, 4]
 
 
 def test_attacking_trainers_are_those_with_the_highest_numbers() -> None:
     actual = simulate_text(BAP + "attacks: {trainers: ['sign_flip:factor=5@0.34']}")
     assert [row.attack for row in actual.results.trainers] == [""] * 4 + ["sign_flip"] * 2
-    assert sum(row.rejected for row in actual.results.trainers[4:]) >= 4
-    assert {"low_score"} <= {reason for row in actual.results.rounds for reason in row.rejected}
+    assert sum(row.summary.rejected for row in actual.results.trainers[4:]) >= 4
+    assert {"low_score"} <= {reason for row in actual.results.rounds for reason in row.block.rejected}
 
 
 def test_validators_whose_clocks_are_off_agree_all_the_same() -> None:
     actual = simulate_text(TINY + "clocks: {drift: 30%, offset: 1min}")
-    assert [row.accepted for row in actual.results.rounds] == [4, 4, 4]
+    assert [row.block.accepted for row in actual.results.rounds] == [4, 4, 4]
 
 
 def test_only_a_share_is_awake_and_takes_turns() -> None:
@@ -128,9 +129,9 @@ def test_only_a_share_is_awake_and_takes_turns() -> None:
         "speeds: {training: 1s}"
     )
     rows = actual.results.rounds
-    assert all(row.accepted <= 4 for row in rows)
+    assert all(row.block.accepted <= 4 for row in rows)
     assert max(row.awake for row in rows) <= 8
-    trained = [row.trainer for row in actual.results.trainers if row.accepted]
+    trained = [row.index for row in actual.results.trainers if row.summary.accepted]
     assert 10 < len(trained) < 30
 
 
@@ -138,7 +139,7 @@ def test_lost_doubled_and_reordered_messages_change_no_record_twice() -> None:
     rough = "network: {loss: 20%, retry: 100ms, duplication: 50%, reordering: 50%, held_back: 200ms}"
     actual = simulate_text(BAP + rough)
     assert actual.verified.rejected_records > 0
-    assert all(row.accepted for row in actual.results.rounds)
+    assert all(row.block.accepted for row in actual.results.rounds)
 
 
 def test_shards_are_those_of_a_run() -> None:
