@@ -110,9 +110,9 @@ def test_opening_a_run_to_write_sweeps_up_what_a_kill_left(small_run: Path) -> N
     parts = [small_run / folder / ".name.1.1.part" for folder in (".", "payloads", "models", "blocks", "seals")]
     for part in parts:
         part.write_bytes(b"half")
-    archive = open_chain(small_run)
+    reader = open_chain(small_run)
     assert all(part.exists() for part in parts)
-    with open_file_stores(small_run, archive.genesis):
+    with open_file_stores(small_run, reader.genesis):
         pass
     assert not any(part.exists() for part in parts)
 

@@ -360,7 +360,7 @@ def test_proof_from_an_export_holds(exported: Path) -> None:
 def test_verifying_needs_no_torch(exported: Path) -> None:
     """The ledger's image carries no torch."""
     program = (
-        "import sys; from pathlib import Path; from flobc.chain.readers.directory import open_chain; "
+        "import sys; from pathlib import Path; from flobc.chain.readers import open_chain; "
         "from flobc.chain.verification import verify_chain; "
         f"print(verify_chain(open_chain(Path({str(exported)!r})), full=True).complete, 'torch' in sys.modules)"
     )
