@@ -40,7 +40,7 @@ def stores() -> ServedChain:
 
 
 @pytest.fixture(scope="module")
-def archive(stores: ServedChain) -> Iterator[LedgerReader]:
+def reader(stores: ServedChain) -> Iterator[LedgerReader]:
     server = LedgerServer(stores.genesis, stores.blocks, stores.states, stores.models)
     reader = LedgerReader([server.start("127.0.0.1:0")])
     yield reader
