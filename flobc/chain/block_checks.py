@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import dataclasses
 
+from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, TransientError, VerificationError
-from flobc.ports.peers import ChainReader, LedgerPeer
+from flobc.ports.peers import LedgerPeer
 from flobc.protocol.blocks import BLOCK_VERSION, EMPTY_BODY, Block, Header, find_body_defect
 from flobc.protocol.consensus.state import ChainState, build_closed_round, build_initial_state, decode_state
 from flobc.protocol.genesis import Genesis
@@ -14,15 +15,15 @@ from flobc.protocol.roles.light_client import LightClient
 RETRY_S = 0.5
 
 
-def read_certified_block(archive: ChainReader, height: int) -> Block:
+def read_certified_block(reader: ChainReader, height: int) -> Block:
     """Return a block after checking its certificate and its body (CHAIN-6, CHAIN-8).
 
     **Raises** VerificationError, and DataError if the block is missing.
     """
-    block = archive.block(height)
+    block = reader.block(height)
     if block is None:
-        raise DataError(f"The block of height {height} is not stored in {archive.name}; rebuild it from the log.")
-    return require_certified(archive.genesis, block, height)
+        raise DataError(f"The block of height {height} is not stored in {reader.name}; rebuild it from the log.")
+    return require_certified(reader.genesis, block, height)
 
 
 def require_certified(genesis: Genesis, block: Block, height: int) -> Block:

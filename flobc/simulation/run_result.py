@@ -8,16 +8,24 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from flobc.chain.callbacks import TestReport, describe_mark, describe_outcome, explain_outcome, get_trust_shares
+from flobc.chain.callbacks import TestReport
 from flobc.chain.contribution import describe_contribution, describe_range, read_statement
 from flobc.chain.genesis import Federation
 from flobc.chain.notices import WINDOW, Notice, NoticeWatch, describe_notice
-from flobc.chain.readers.directory import open_archive
-from flobc.chain.run_directory import Stores, StoresReader
+from flobc.chain.readers import ChainReader, open_chain
+from flobc.chain.readers.stores import StoresReader
+from flobc.chain.run_directory import Stores
+from flobc.chain.summary import (
+    BlockSummary,
+    describe_mark,
+    describe_outcome,
+    explain_outcome,
+    get_trust_shares,
+    summarize_block,
+)
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.errors import NotFoundError, UsageError
 from flobc.learning.task import ExportableTask, Vector
-from flobc.ports.peers import ChainReader
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import ChainState
@@ -31,10 +39,11 @@ Callback = Callable[[Row], object]
 """A function that gets the row of each finished round. If it returns True, the run ends."""
 
 
-def build_round_row(test: TestReport | None, height: int, accepted: int, rejected: int, seconds: float | None) -> Row:
+def build_history_row(block: BlockSummary, test: TestReport | None, seconds: float | None) -> Row:
     """Return a round as a row: its model's results on the test set, the numbers of updates, and its duration."""
     values = {} if test is None else test.values
-    return {"height": height, **values, "accepted": accepted, "rejected": rejected, "seconds": seconds}
+    counts = {"accepted": block.accepted, "rejected": block.num_rejected}
+    return {"height": block.height, **values, **counts, "seconds": seconds}
 
 
 @dataclass(frozen=True, eq=False, repr=False)
@@ -82,13 +91,7 @@ class RunResult:
     def history(self) -> list[Row]:
         """One row per round: height, loss and metrics on the test set, accepted and rejected updates, seconds."""
         return [
-            build_round_row(
-                self.tests.get(block.height),
-                block.height,
-                len(block.accepted),
-                len(block.rejected),
-                self.seconds.get(block.height),
-            )
+            build_history_row(summarize_block(block), self.tests.get(block.height), self.seconds.get(block.height))
             for block in self.blocks
         ]
 
@@ -103,8 +106,8 @@ class RunResult:
         level of the block's backstop.
         """
         rows = []
-        archive = self.open_archive()
-        for step in fold_log(archive.begin(), archive.records()):
+        reader = self.open_chain()
+        for step in fold_log(reader.begin(), reader.records()):
             if step.committed is None:
                 continue
             shares = get_trust_shares(step.after)
@@ -145,7 +148,7 @@ class RunResult:
         last = self.state.height if last is None else last
         if not 1 <= first <= last <= self.state.height:
             raise UsageError(f"The run has the blocks 1 to {self.state.height}; {first} to {last} is no range of them.")
-        statement = read_statement(self.open_archive(), first, last)
+        statement = read_statement(self.open_chain(), first, last)
         if statement.missing:
             raise NotFoundError(describe_range(statement))
         numbers = [self._numbers.get(item.trainer) for item in statement.contributions]
@@ -205,15 +208,15 @@ class RunResult:
 
         **Raises** VerificationError if the chain is invalid.
         """
-        return verify_chain(self.open_archive(), full=full)
+        return verify_chain(self.open_chain(), full=full)
 
-    def open_archive(self) -> ChainReader:
+    def open_chain(self) -> ChainReader:
         """Return the stored chain, for the functions of ``flobc.chain``."""
         if self.directory is None:
-            archive = StoresReader(self.state.genesis, self.stores)
-            archive.keys = self.federation.validators
-            return archive
-        return open_archive(self.directory)
+            reader = StoresReader(self.state.genesis, self.stores)
+            reader.keys = self.federation.validators
+            return reader
+        return open_chain(self.directory)
 
     @cached_property
     def _numbers(self) -> dict[bytes, int]:
