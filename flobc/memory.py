@@ -10,8 +10,10 @@ import ctypes
 import gc
 import platform
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
+
+from flobc.cgroups import list_free_bytes
 
 # Option numbers of glibc's mallopt, from malloc.h.
 _TRIM_THRESHOLD = -1
@@ -25,16 +27,6 @@ _COLLECT_AFTER = 200_000
 _is_allocator_tuned = False
 
 
-_CGROUP_FILES = {
-    "": ("memory.max", ("anon", "shmem")),
-    "memory": ("memory.limit_in_bytes", ("total_rss", "total_shmem")),
-}
-"""The file with a control group's limit, and the lines of ``memory.stat`` with its use: in version 2, and in version 1.
-
-Cached files do not count as use, because the system evicts them before it ends a process.
-"""
-
-
 def measure_free_bytes(root: Path = Path("/")) -> int:
     """Return how much more memory this process can use, within the limits of its container or batch job.
 
@@ -42,25 +34,7 @@ def measure_free_bytes(root: Path = Path("/")) -> int:
     """
     import psutil  # noqa: PLC0415 - every command imports this module, and few need this function
 
-    return min([int(psutil.virtual_memory().available), *_measure_cgroups(root)])
-
-
-def _measure_cgroups(root: Path) -> Iterator[int]:
-    """Yield the free bytes of each control group of Linux that contains this process and has a limit."""
-    try:
-        groups = [line.split(":", 2) for line in (root / "proc/self/cgroup").read_text().splitlines()]
-    except OSError:
-        return
-    for _, controller, name in groups:
-        if controller not in _CGROUP_FILES:
-            continue
-        limit, used = _CGROUP_FILES[controller]
-        own = Path(name.lstrip("/"))
-        for group in (own, *own.parents):  # a container may see its own group as the root
-            folder = root / "sys/fs/cgroup" / controller / group
-            with suppress(OSError, ValueError):  # the group is not visible, or its limit is "max"
-                statistics = dict(line.split() for line in (folder / "memory.stat").read_text().splitlines())
-                yield max(0, int((folder / limit).read_text()) - sum(int(statistics.get(each, 0)) for each in used))
+    return min([int(psutil.virtual_memory().available), *list_free_bytes(root)])
 
 
 def keep_freed_memory() -> bool:

@@ -15,6 +15,8 @@ from pathlib import Path
 from flobc.errors import FlobcError, UsageError
 
 _POLL_S = 0.05
+_BUSY_SHARE = 0.05
+"""A process that uses this share of a core works. One that only waits and answers health checks uses less."""
 _ASK_S = 20.0
 _STOP_S = 30.0
 _LAST_LINES_BYTES = 2000
@@ -61,19 +63,42 @@ class DetachedProcess:
         self.pid_file.write_text(f"{child.pid} {_read_start(child.pid)}")
         return child.pid
 
-    def wait_until(self, is_ready: Callable[[], bool], timeout_s: float) -> None:
+    def wait_until(self, is_ready: Callable[[], bool], timeout_s: float, *, while_busy: bool = False) -> None:
         """Wait until the process is ready.
+
+        With ``while_busy``, wait for another ``timeout_s`` as long as the process or its children work, for example to
+        load a large model.
 
         **Raises** FlobcError with the last lines of its log if the process ends or takes too long. If it takes too
         long, it is also stopped.
         """
         until_s = time.monotonic() + timeout_s
+        cpu_s = self._measure_cpu_s() if while_busy else 0.0
         while not is_ready():
+            if while_busy and time.monotonic() > until_s:
+                before_s = cpu_s
+                cpu_s = self._measure_cpu_s()
+                if cpu_s - before_s >= _BUSY_SHARE * timeout_s:
+                    until_s = time.monotonic() + timeout_s
             if self.pid is None or time.monotonic() > until_s:
                 ended = "ended" if self.pid is None else f"was not ready after {timeout_s:.0f} s"
                 self.stop(5)
                 raise FlobcError(f"{self.name} {ended}; its log {self.log} ends with: {self.read_last_lines()}")
             time.sleep(_POLL_S)
+
+    def _measure_cpu_s(self) -> float:
+        """Return the CPU seconds of the process and its running children so far, or 0 if it has ended."""
+        import psutil  # noqa: PLC0415 - the explorer's image imports this module, and has no psutil
+
+        pid = self.pid
+        total_s = 0.0
+        if pid is not None:
+            with contextlib.suppress(psutil.Error):
+                process = psutil.Process(pid)
+                for member in (process, *process.children(recursive=True)):
+                    times = member.cpu_times()
+                    total_s += times.user + times.system
+        return total_s
 
     def ask_to_end(self) -> None:
         """Ask the process to end, without waiting for it."""

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import itertools
 import logging
 import queue
 import threading
-import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from concurrent.futures import Future, wait
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Mapping, Sequence
+from concurrent.futures import Future
 from functools import partial
 
 from flobc.errors import FlobcError, TransientError
@@ -152,104 +149,6 @@ def _hand_on(answer: Future[None], future: Future[None]) -> None:
         future.set_exception(error)
 
 
-ACKNOWLEDGED_S = 60.0
-ACKNOWLEDGEMENT_POLL_S = 0.1
-
-
-@dataclass(frozen=True)
-class _Item:
-    key: bytes
-    records: Iterable[bytes]
-    done: Callable[[bool], None]
-    trace: str
-
-
-class UpdateSender:
-    """Sends the updates of all trainers of a process. Errors that no retry can fix go to ``on_failure``, on the loop.
-
-    The thread is a daemon, because an append can block longer than a stopping process may wait. Updates that were not
-    sent are still in the spools.
-    """
-
-    def __init__(
-        self, updates: Topic, scheduler: Scheduler, on_failure: Callable[[FlobcError], None] = lambda _: None
-    ) -> None:
-        self._on_failure = on_failure
-        self._updates = updates
-        self._scheduler = scheduler
-        self._queue: queue.SimpleQueue[_Item | None] = queue.SimpleQueue()
-        self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="flobc-sender", daemon=True)
-
-    def start(self) -> None:
-        """Start to send updates."""
-        self._thread.start()
-
-    def send(self, key: bytes, records: Iterable[bytes], done: Callable[[bool], None], trace: str = "") -> None:
-        """Send a trainer's records in this order, then call ``done`` on the loop.
-
-        ``done`` gets True if all records were acknowledged.
-
-        Only the first record contains ``trace``, but the trace applies to all records.
-        """
-        self._queue.put(_Item(key, records, done, trace))
-
-    def stop(self, timeout_s: float) -> None:
-        """Stop sending and wait up to ``timeout_s`` for the current append. ``done`` is not called any more."""
-        self._stopping.set()
-        self._queue.put(None)
-        if self._thread.is_alive():
-            self._thread.join(timeout_s)
-
-    def _run(self) -> None:
-        while not self._stopping.is_set():
-            item = self._queue.get()
-            items = [] if item is None else [item]
-            while not self._queue.empty():  # send everything that is waiting, to wait for the answers only once
-                item = self._queue.get()
-                items += [] if item is None else [item]
-            self._send(items)
-
-    def _send(self, items: list[_Item]) -> None:
-        answers: list[list[Future[None]]] = []
-        try:
-            for item in items:
-                if self._stopping.is_set():
-                    return
-                traces = itertools.chain(((item.trace,),), itertools.repeat(()))
-                answers.append(
-                    [self._updates.append(item.key, *each) for each in zip(item.records, traces, strict=False)]
-                )
-        except FlobcError as error:
-            self._note(error)
-        until_s = time.monotonic() + ACKNOWLEDGED_S
-        for index, item in enumerate(items):
-            sent = index < len(answers) and self._is_acknowledged(answers[index], until_s)
-            if self._stopping.is_set():
-                return
-            self._scheduler.post(lambda item=item, sent=sent: item.done(sent))  # type: ignore[misc]
-
-    def _is_acknowledged(self, answers: list[Future[None]], until_s: float) -> bool:
-        while wait(answers, ACKNOWLEDGEMENT_POLL_S).not_done:
-            if self._stopping.is_set():
-                return False
-            if time.monotonic() > until_s:
-                logger.warning("the updates topic did not acknowledge within %.0f s", ACKNOWLEDGED_S)
-                return False
-        for answer in answers:
-            try:
-                answer.result()
-            except FlobcError as error:
-                self._note(error)
-                return False
-        return True
-
-    def _note(self, error: FlobcError) -> None:
-        logger.warning("an update could not be sent completely: %s", error)
-        if not isinstance(error, TransientError):
-            self._scheduler.post(lambda: self._on_failure(error))
-
-
 READ_S = 1.0
 QUIET_READS = 10
 """If this many reads in a row return nothing, the reader assumes that a partition's missing records were deleted."""
@@ -267,8 +166,12 @@ def find_last_headers(
     """
     ends = updates.ends()
     starts = updates.starts()
-    updates.seek({})
-    left = {number for number, end in ends.items() if end > starts[number]}
+    own = {updates.find_partition(trainer) for trainer in trainers}
+    updates.seek({number: end for number, end in ends.items() if number not in own})
+    left = {number for number in own if ends[number] > starts[number]}
+    if left:
+        count = sum(ends[number] - starts[number] for number in left)
+        logger.info("searching %d records of the updates topic for the last signed update", count)
     headers: dict[bytes, UpdateHeader] = {}
     quiet = 0
     while left and quiet < QUIET_READS and not stopping.is_set():

@@ -15,6 +15,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from typing import Generic, TypeVar
 
+from flobc.cgroups import list_core_limits
+
 Item = TypeVar("Item")
 Result = TypeVar("Result")
 
@@ -27,10 +29,9 @@ RANGES_PER_THREAD = 4
 
 
 def available_cores() -> int:
-    """Return how many cores this process may use."""
-    if hasattr(os, "sched_getaffinity"):
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1
+    """Return how many cores this process may use. More threads than its container's quota would only be throttled."""
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    return min([cores, *list_core_limits()])
 
 
 class _Pool:

@@ -20,7 +20,17 @@ from typing import Literal
 
 from flobc.adapters.filesystem.key_files import is_private, load_key_file
 from flobc.adapters.grpc import LedgerClient, Timeouts, is_serving
-from flobc.adapters.kafka import check_topic, get_version, list_volumes
+from flobc.adapters.kafka import (
+    COPIES,
+    Replication,
+    check_topic,
+    describe_replication,
+    get_version,
+    get_wanted_in_sync,
+    list_volumes,
+    read_newest,
+    read_socket_buffers,
+)
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.stores import get_prefix
 from flobc.chain.annotations import find_notes
@@ -38,6 +48,7 @@ from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis
 from flobc.protocol.identity import short_id
+from flobc.protocol.messages import Seal, read_record, verify_message
 from flobc.protocol.roles.light_client import LightClient
 from flobc.runtime.disk_usage import SOON_DAYS, UsageRecord, find_records, measure_disk, measure_redis, show_record
 from flobc.runtime.event_loop import UPDATE_PARTITIONS
@@ -45,7 +56,7 @@ from flobc.runtime.health import compute_quiet_span, read_health_issues
 from flobc.runtime.settings import find_kafka, find_redis, find_tls
 from flobc.version import __version__
 
-_PATIENCE = Timeouts(call_s=5.0, stream_s=10.0, retry_s=1.0)
+_TIMEOUTS = Timeouts(call_s=5.0, stream_s=10.0, retry_s=1.0)
 
 Level = Literal["ok", "warning", "problem"]
 
@@ -146,21 +157,34 @@ def read_exit_reason(log: Path) -> str:
     return sentence.rstrip(".") if program.startswith("flobc-") else ""
 
 
+MIN_BUFFER_BYTES = 1_000_000
+"""A connection carries one buffer per round trip. With this size, that is 10 MB/s at 100 ms."""
+NEWEST_RECORDS = 500
+"""How many records of the log are searched for the last seal."""
 SKEW_S = 2.0
 """Smallest clock difference that is reported. TLS certificates and timestamps in logs depend on clocks."""
 LAG = 3
 """How many blocks a ledger may lag behind another while the chain grows."""
 
 
-def check_kafka(address: str, genesis: Genesis | None, root: Path | None = None) -> Iterator[CheckResult]:
-    """Yield whether Kafka answers and has room, and whether the chain's topics have the required settings."""
+def check_kafka(
+    address: str, genesis: Genesis | None, root: Path | None = None, rounds: int | None = None
+) -> Iterator[CheckResult]:
+    """Yield whether Kafka answers and has room, whether the chain's topics are sound, and whether the chain grows.
+
+    ``rounds`` is the height at which training ends, if it does.
+    """
     try:
         settings = dataclasses.replace(find_kafka(address, "doctor"), connect_timeout_s=5, request_timeout_s=5)
         yield CheckResult("ok", "Kafka", f"answers at {address}, version {get_version(settings)} or newer")
-        yield from (check_store(usage, root) for usage in list_volumes(settings))
     except FlobcError as error:
         yield CheckResult("problem", "Kafka", str(error))
         return
+    try:
+        yield from check_socket_buffers(read_socket_buffers(settings))
+        yield from (check_store(usage, root) for usage in list_volumes(settings))
+    except FlobcError as error:  # the other brokers may serve the chain
+        yield CheckResult("warning", "Kafka's brokers", f"one of them does not answer: {error}")
     if genesis is None:
         yield CheckResult("warning", "Kafka's topics", "not checked, because the genesis is missing; give --genesis.")
         return
@@ -168,16 +192,94 @@ def check_kafka(address: str, genesis: Genesis | None, root: Path | None = None)
     window_s = compute_updates_window_s(genesis.params.sync)
     for name, partitions, retention_s in ((log, 1, None), (updates, UPDATE_PARTITIONS, window_s)):
         try:
-            is_there = check_topic(settings, name, partitions, retention_s)
+            if not check_topic(settings, name, partitions, retention_s):
+                missing = "does not exist yet; the first validator that starts creates it."
+                yield CheckResult("warning", f"topic {name}", missing)
+                continue
+            yield CheckResult("ok", f"topic {name}", "settings are correct")
+            copies = check_copies(name, describe_replication(settings, name))
+            yield copies
+            if name == log and copies.level != "problem":
+                yield check_progress(genesis, read_newest(settings, log, NEWEST_RECORDS), time.time(), rounds)
         except FlobcError as error:
             yield CheckResult("problem", f"topic {name}", str(error))
-            continue
-        if is_there:
-            yield CheckResult("ok", f"topic {name}", "settings are correct")
-        else:
-            yield CheckResult(
-                "warning", f"topic {name}", "does not exist yet; the first validator that starts creates it."
-            )
+
+
+def check_socket_buffers(buffers: Mapping[str, int]) -> Iterator[CheckResult]:
+    """Yield whether a broker's socket buffers limit nodes that are far away. Yield nothing if they are unknown."""
+    small = {name: size for name, size in buffers.items() if 0 < size < MIN_BUFFER_BYTES}
+    if small:
+        yield CheckResult(
+            "warning",
+            "Kafka's socket buffers",
+            f"they limit a connection with a round trip of 100 ms to about {min(small.values()) / 1e5:.1f} MB/s; set "
+            f"{' and '.join(small)} to -1 in each broker's properties, and restart the brokers one by one.",
+        )
+    elif buffers:
+        yield CheckResult("ok", "Kafka's socket buffers", "large enough for nodes that are far away")
+
+
+def check_copies(name: str, replication: Replication) -> CheckResult:
+    """Return whether a topic can be written, and whether it would survive the loss of a broker."""
+    check = f"copies of {name}"
+    copies = replication.copies
+    needed = min(replication.min_in_sync, copies)
+    leaderless = [number for number, count in sorted(replication.in_sync.items()) if not count]
+    in_sync = min(replication.in_sync.values(), default=0)
+    if leaderless:
+        numbers = ", ".join(map(str, leaderless))
+        return CheckResult("problem", check, f"no broker leads the partitions {numbers}; start the missing brokers.")
+    if in_sync < needed:
+        todo = f"only {in_sync} of {copies} are in sync, but a write needs {needed}; start the missing brokers."
+        return CheckResult("problem", check, todo)
+    if in_sync < copies:
+        return CheckResult("warning", check, f"only {in_sync} of {copies} are in sync; start the missing brokers.")
+    if copies < min(COPIES, replication.brokers):
+        todo = (
+            f"{copies}, although Kafka has {replication.brokers} brokers, so fewer failures lose the topic; add copies."
+        )
+        return CheckResult("warning", check, todo, "kafka-reassign-partitions.sh --help")
+    if needed < get_wanted_in_sync(copies):
+        todo = f"{copies}, but a record counts when only one has it, so the loss of that broker can lose it."
+        alter = f"--alter --entity-type topics --entity-name {name} --add-config min.insync.replicas=2"
+        return CheckResult("warning", check, todo, f"kafka-configs.sh --bootstrap-server ADDRESS {alter}")
+    if copies == 1:
+        return CheckResult("ok", check, "1, on the only broker; if its disk is lost, so is the topic")
+    return CheckResult("ok", check, f"{copies}, all in sync; a write needs {needed}")
+
+
+def check_progress(
+    genesis: Genesis, records: Sequence[tuple[float, bytes]], now_s: float, rounds: int | None
+) -> CheckResult:
+    """Return whether the chain grows, by the limit of the alert ChainStalled.
+
+    ``records`` are the newest ones of the log, each with the broker's time in seconds. Blocks have no time, so the age
+    of the head is that of the last seal.
+    """
+    if not records:
+        return CheckResult("warning", "progress", "the log is empty, so no validator has begun to work yet.")
+    messages = ((time_s, read_record(value)) for time_s, value in records)
+    seals = [
+        (seal.height, time_s)
+        for time_s, seal in messages
+        if isinstance(seal, Seal) and seal.validator in genesis.validators and verify_message(seal)
+    ]
+    height = max((height for height, _ in seals), default=0)
+    if rounds and height >= rounds:
+        return CheckResult("ok", "progress", f"training is finished at block {height}")
+    # The first seal of that height, because a validator repeats its seal while the others are silent.
+    since_s = min((time_s for sealed, time_s in seals if sealed == height), default=records[0][0])
+    age_s = max(0.0, now_s - since_s)
+    limit_s = 60 + 5 * genesis.params.sync.round_timeout_ms / 1000
+    age = f"block {height} was sealed {age_s:.0f} s ago" if seals else f"no block was sealed for at least {age_s:.0f} s"
+    if age_s <= limit_s:
+        return CheckResult("ok", "progress", age)
+    return CheckResult(
+        "problem",
+        "progress",
+        f"{age}, so the chain stands still; see docs/runbooks/ChainStalled.md. If training is finished, name its last "
+        "height with --rounds.",
+    )
 
 
 def check_redis(address: str, genesis: Genesis | None, root: Path | None = None) -> Iterator[CheckResult]:
@@ -201,7 +303,7 @@ def check_redis_settings(client: RedisClient) -> Iterator[CheckResult]:
     except FlobcError as error:
         yield CheckResult("problem", "Redis's settings", str(error))
     else:
-        yield CheckResult("ok", "Redis's settings", "appendonly yes, maxmemory-policy noeviction")
+        yield CheckResult("ok", "Redis's settings", "writable, appendonly yes, maxmemory-policy noeviction")
 
 
 def check_clock(name: str, ahead_s: float) -> CheckResult:
@@ -239,7 +341,7 @@ def check_heads(addresses: tuple[str, ...], genesis: Genesis | None) -> Iterator
     tls = find_tls()
     with ExitStack() as stack:
         clients = {
-            address: stack.enter_context(closing(LedgerClient((address,), tls, _PATIENCE))) for address in addresses
+            address: stack.enter_context(closing(LedgerClient((address,), tls, _TIMEOUTS))) for address in addresses
         }
         heads: dict[str, Block | None] = {}
         for address, client in clients.items():
@@ -308,7 +410,7 @@ def check_participation(
     addresses: tuple[str, ...], genesis: Genesis, root: Path | None = None
 ) -> Iterator[CheckResult]:
     """Yield which members have not contributed to recent blocks, and the chain's notices. **Raises** UsageError."""
-    with closing(LedgerClient(addresses, find_tls(), _PATIENCE)) as client:
+    with closing(LedgerClient(addresses, find_tls(), _TIMEOUTS)) as client:
         try:
             state = read_certified_state(genesis, client)
             yield from compare_members(state, client)
@@ -383,6 +485,7 @@ class DoctorTarget:
     redis: str | None = None
     ledgers: tuple[str, ...] = ()
     validators: tuple[str, ...] = ()
+    rounds: int | None = None
 
 
 def find_subject(root: Path) -> DoctorTarget:
@@ -391,7 +494,7 @@ def find_subject(root: Path) -> DoctorTarget:
     if not is_system_directory(root):
         return DoctorTarget(root, genesis)
     plan = load_plan(root)
-    return DoctorTarget(root, genesis, plan.kafka, plan.redis, plan.ledgers, plan.validators)
+    return DoctorTarget(root, genesis, plan.kafka, plan.redis, plan.ledgers, plan.validators, plan.rounds)
 
 
 def examine(subject: DoctorTarget) -> Iterator[CheckResult]:
@@ -406,7 +509,7 @@ def examine(subject: DoctorTarget) -> Iterator[CheckResult]:
         elif is_run_directory(subject.root):
             yield from check_run(subject.root)
     if subject.kafka is not None:
-        yield from check_kafka(subject.kafka, subject.genesis, subject.root)
+        yield from check_kafka(subject.kafka, subject.genesis, subject.root, subject.rounds)
     if subject.redis is not None:
         yield from check_redis(subject.redis, subject.genesis, subject.root)
     if subject.validators:

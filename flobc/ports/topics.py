@@ -43,6 +43,9 @@ class Topic(Protocol):
     def topic_id(self) -> bytes:
         """An id that changes if the topic is deleted and created again with the same name; empty if unknown."""
 
+    def find_partition(self, key: bytes) -> int:
+        """Return the partition that belongs to ``key``."""
+
     def append(self, key: bytes, value: bytes, traces: Sequence[str] = ()) -> Future[None]:
         """Append a record to the partition that belongs to ``key``. Records with the same key keep their order.
 

@@ -67,6 +67,10 @@ class EventLoop:
             for end in self.on_stop:
                 end()
             self._executor.shutdown(wait=True, cancel_futures=True)
+        self.raise_failure()
+
+    def raise_failure(self) -> None:
+        """Raise the error that was passed to ``fail``, if any."""
         if self._failure is not None:
             raise self._failure
 

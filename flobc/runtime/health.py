@@ -6,6 +6,7 @@ import contextlib
 import logging
 import threading
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 
 from flobc.chain.invitations import find_health_issue
@@ -88,7 +89,11 @@ class Participation:
         health_issues: HealthIssues,
         scheduler: Scheduler,
         find_gap: Callable[[int], str | None] = lambda _: None,
+        get_block: Callable[[int], Block | None] = lambda _: None,
     ) -> None:
+        self._get_block = get_block
+        self._searched = 0
+        self._in_time = -1
         self._name = f"trainer {index}"
         self._key = key
         self._index = index
@@ -100,7 +105,9 @@ class Participation:
         self._fetching_since: int | None = None
         self._sending_since: int | None = None
         self._published = -1
-        self._useless = self._refused = self._is_spent = False
+        self._useless = False
+        self._refused = False
+        self._is_spent = False
 
     def on_fetch(self, came: bool) -> None:
         """Record that a model for training was requested (``came`` is False) or has arrived (True)."""
@@ -119,6 +126,8 @@ class Participation:
         """Record that Kafka acknowledged an update."""
         self._sending_since = None
         self._published = max(self._published, base_height)
+        if base_height >= self._height:  # no block has followed its base yet
+            self._in_time = base_height
 
     def on_useless_training(self) -> None:
         """Record that the result of a training cannot be published. The first time, a worker looks for the cause."""
@@ -169,19 +178,59 @@ class Participation:
         span = compute_quiet_span(state.params.sync)
         if entry.last_accepted_height is not None and entry.last_accepted_height > state.height - span:
             self._refused = False
+            self._searched = state.height  # so that a search that still runs is ignored
             if not self._useless:
                 self._health_issues.clear(self._name)
         elif self._useless or state.height - max(self._begun, entry.admitted_height) < span:
             return
         elif self._published < state.height - span:
+            self._searched = 0  # search at once if it publishes again
             self._health_issues.tell(self._name, self._explain_silence(span))
-        else:
-            self._health_issues.clear(self._name)
-            if not self._refused:  # the trainer takes part, but its data may differ from the validators'
-                logger.warning(
-                    "no update of %s was accepted in %d rounds; see its scores: flobc chain blocks", self._name, span
+        elif state.height >= self._searched + span:
+            self._searched = state.height
+            heights = range(state.height - span + 1, state.height + 1)
+            self._scheduler.submit("examine", partial(self._is_decided, heights), 0, partial(self._on_search, heights))
+
+    def _is_decided(self, heights: range) -> bool | None:
+        """Return whether one of these blocks decides an update of this trainer, or None if that is unknown.
+
+        Trainers follow only headers and states, so this fetches the blocks' bodies. It runs on a worker.
+        """
+        is_complete = True
+        for height in reversed(heights):
+            try:
+                block = self._get_block(height)
+            except FlobcError:
+                return None
+            if block is None:
+                is_complete = False
+            elif any(decision.trainer == self._key for decision in block.body.decisions):
+                return True
+        return False if is_complete else None
+
+    def _on_search(self, heights: range, is_decided: bool | None) -> None:
+        """Tell a trainer that is rejected from one whose acknowledged updates reach no block at all."""
+        if heights[-1] != self._searched:
+            return
+        span = len(heights)
+        if is_decided is False:
+            cause = "they arrive after their rounds have closed; give it a faster machine or link."
+            if self._in_time >= heights[0] - 1:
+                cause = (
+                    "Kafka may withhold them from the validators, because they were sent before their rounds ended; "
+                    "check that all nodes use the same Kafka, and ask its operator."
                 )
-            self._refused = True
+            self._health_issues.tell(
+                self._name,
+                f"Kafka acknowledges its updates, but none of the last {span} blocks accepted or rejected one: {cause}",
+            )
+            return
+        self._health_issues.clear(self._name)
+        if not self._refused:  # the trainer takes part, but its data may differ from the validators'
+            logger.warning(
+                "no update of %s was accepted in %d rounds; see its scores: flobc chain blocks", self._name, span
+            )
+        self._refused = True
 
     def _explain_silence(self, span: int) -> str:
         """Return why the trainer published nothing in ``span`` rounds.

@@ -14,6 +14,7 @@ import time
 from argparse import ArgumentParser, RawDescriptionHelpFormatter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TextIO, TypeVar
 
@@ -88,12 +89,14 @@ def run_service(
         loop.scheduler.call_later(pause_ms, lambda: loop.repeat(release_freed_memory, pause_ms))
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: _end(program, loop))
+        threading.excepthook = partial(_end_after_thread, program, loop)
         logger.info("%s starts on %s", program, describe_machine())
         loop.metrics.set("flobc_build_info", 1, version=__version__, role=program.removeprefix("flobc-"))
         if settings.metrics:
             logger.info("serving metrics on %s", loop.metrics.serve(settings.metrics))
         try:
             run(settings, loop)
+            loop.raise_failure()  # of a thread that died while the service waited for its servers
         finally:
             loop.metrics.close()
     except UsageError as error:
@@ -111,16 +114,28 @@ def run_service(
     return 0
 
 
-def _end(program: str, loop: EventLoop) -> None:
+def _end_after_thread(program: str, loop: EventLoop, death: threading.ExceptHookArgs) -> None:
+    """End the service, because a thread died. Without it, the service would look healthy and do nothing."""
+    name = "unknown" if death.thread is None else death.thread.name
+    logger.error("the thread %s died", name, exc_info=death.exc_value)
+    if not loop.stopping.is_set():
+        cause = f"{death.exc_type.__name__}: {death.exc_value}"
+        _end(program, loop, FlobcError(f"The thread {name} died ({cause}), so this service ends; start it again."))
+
+
+def _end(program: str, loop: EventLoop, failure: FlobcError | None = None) -> None:
     """Stop the loop, and end the process if that takes too long."""
     if loop.stopping.is_set():
         return
-    loop.stop()
+    if failure is None:
+        loop.stop()
+    else:
+        loop.fail(failure)
 
     def give_up() -> None:
         logger.warning("%s did not stop within %.0f s and is now ended", program, DRAIN_S)
         logging.shutdown()
-        os._exit(0)
+        os._exit(0 if failure is None else EXIT_STOPPED)
 
     timer = threading.Timer(DRAIN_S, give_up)
     timer.daemon = True

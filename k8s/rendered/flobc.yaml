@@ -302,6 +302,10 @@ data: {server.properties: 'process.roles=broker,controller
 
     group.initial.rebalance.delay.ms=0
 
+    socket.send.buffer.bytes=-1
+
+    socket.receive.buffer.bytes=-1
+
     auto.create.topics.enable=false
 
     log.retention.check.interval.ms=60000

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import os
 import shlex
+import shutil
 import signal
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from flobc.adapters.detached_processes import LocalServer
+from flobc.adapters.detached_processes import DetachedProcess, LocalServer, is_port_open
 from flobc.adapters.redis.client import RedisClient, RedisSettings, check_server
 from flobc.adapters.redis.stores import RedisBlocks, RedisModels
 from flobc.errors import FlobcError, StoreFullError, TransientError, UsageError
+from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.redis import start_redis
 from tests.contract.conftest import CHUNK_SIZE, GENESIS_HEAD, name_model
 from tests.contract.test_block_store import build_chain
@@ -158,6 +161,35 @@ def test_a_server_with_wrong_settings_is_refused_with_the_cure(
     client.call(*command[4:])
     check_server(client)
     wait_until(lambda: client.get_info()["aof_rewrite_in_progress"] == 0)  # before that it does not end when asked to
+
+
+def test_a_replica_is_named_as_such(client: RedisClient) -> None:
+    client.call("REPLICAOF", "127.0.0.1", "1")
+    for use in (lambda: check_server(client), lambda: client.call("SET", "key", "value")):
+        with pytest.raises(TransientError, match="read-only replica"):
+            use()
+    client.call("REPLICAOF", "NO", "ONE")
+    check_server(client)
+
+
+@pytest.mark.parametrize(
+    ("options", "words"), [(["--cluster-enabled", "yes"], "cluster mode"), (["--sentinel"], "Sentinel")]
+)
+def test_invalid_kind_of_server(options: list[str], words: str, tmp_path: Path) -> None:
+    program = shutil.which("redis-server") or shutil.which("valkey-server")
+    if program is None:
+        pytest.skip("there is no redis-server on this machine")
+    port = find_free_port("127.0.0.1")
+    (tmp_path / "redis.conf").write_text(f"port {port}\nbind 127.0.0.1\ndir {tmp_path}\n")
+    bus = ["--cluster-port", str(find_free_port("127.0.0.1"))] if "--cluster-enabled" in options else []
+    process = DetachedProcess("Redis", tmp_path / "pid", tmp_path / "log")
+    process.start([program, str(tmp_path / "redis.conf"), *options, *bus])
+    try:
+        process.wait_until(lambda: is_port_open("127.0.0.1", port), 30)
+        with closing(RedisClient(RedisSettings("test", port=port))) as client, pytest.raises(UsageError, match=words):
+            check_server(client)
+    finally:
+        process.stop(0)
 
 
 def test_a_refused_login_names_no_password(server: LocalServer, client: RedisClient) -> None:

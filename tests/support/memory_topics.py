@@ -104,13 +104,17 @@ class MemoryTopic:
         """An id that changes if the topic is deleted and created again with the same name."""
         return self._log.topic_id
 
+    def find_partition(self, key: bytes) -> int:
+        """Return the partition that belongs to ``key``."""
+        return zlib.crc32(key) % self.partitions
+
     def append(self, key: bytes, value: bytes, traces: Sequence[str] = ()) -> Future[None]:
         """Append a record to the partition that belongs to ``key``."""
         require_entry(key, value, self._max_record_bytes)
         future: Future[None] = Future()
         with self._log.changed:
             self._require_reachable("append to")
-            partition = self._log.partitions[zlib.crc32(key) % self.partitions]
+            partition = self._log.partitions[self.find_partition(key)]
             partition.values.append((value, tuple(traces[:MAX_TRACES])))
             self._log.changed.notify_all()
         future.set_result(None)

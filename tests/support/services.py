@@ -75,6 +75,9 @@ class SilentUpdates:
         self.partitions, self.read, self.seek = UPDATE_PARTITIONS, self._inner.read, self._inner.seek
         self.ends, self.starts, self.close = self._inner.ends, self._inner.starts, self._inner.close
 
+    def find_partition(self, key: bytes) -> int:
+        return self._inner.find_partition(key)
+
     def append(self, key: bytes, value: bytes, traces: object = ()) -> Future[None]:
         self.taken.set()
         return Future()

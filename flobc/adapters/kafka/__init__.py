@@ -1,19 +1,36 @@
 """Topics in Apache Kafka. Every replica acknowledges each record, and readers never skip a record silently."""
 
-from flobc.adapters.kafka.admin import check_topic, delete_topic, ensure_topic, get_version, list_volumes
+from flobc.adapters.kafka.admin import (
+    COPIES,
+    Replication,
+    check_topic,
+    delete_topic,
+    describe_replication,
+    ensure_topic,
+    get_version,
+    get_wanted_in_sync,
+    list_volumes,
+    read_socket_buffers,
+)
 from flobc.adapters.kafka.clients import KafkaSettings
 from flobc.adapters.kafka.patches import TASK_LOGGER
 from flobc.adapters.kafka.segment_reader import StoredTopic
-from flobc.adapters.kafka.topic import KafkaTopic
+from flobc.adapters.kafka.topic import KafkaTopic, read_newest
 
 __all__ = [
+    "COPIES",
     "TASK_LOGGER",
     "KafkaSettings",
     "KafkaTopic",
+    "Replication",
     "StoredTopic",
     "check_topic",
     "delete_topic",
+    "describe_replication",
     "ensure_topic",
     "get_version",
+    "get_wanted_in_sync",
     "list_volumes",
+    "read_newest",
+    "read_socket_buffers",
 ]

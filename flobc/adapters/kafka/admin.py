@@ -11,6 +11,7 @@ from kafka import TopicPartition  # type: ignore[import-untyped]
 from kafka.admin import ConfigResource, KafkaAdminClient  # type: ignore[import-untyped]
 from kafka.errors import (  # type: ignore[import-untyped]
     AuthorizationError,
+    KafkaError,
     TopicAlreadyExistsError,
     TopicAuthorizationFailedError,
 )
@@ -27,6 +28,9 @@ from flobc.errors import TransientError, UsageError
 from flobc.ports.stores import Usage
 
 _MISSING_TOPIC_DELAY_S = 1.0
+COPIES = 3
+"""With three copies, of which two must have each record, a topic loses nothing and stays writable if a broker fails."""
+_SOCKET_BUFFERS = ("socket.send.buffer.bytes", "socket.receive.buffer.bytes")
 SEGMENT_BYTES = 16 * 1024 * 1024
 """Size of a segment of the log topic. So much more than the kept records may be on the broker's disk."""
 
@@ -77,13 +81,76 @@ def ensure_topic(settings: KafkaSettings, name: str, partitions: int, retention_
                 configs["flush.messages"] = "1"
             else:
                 configs["segment.ms"] = configs["retention.ms"]
-            options = {"num_partitions": partitions, "replication_factor": -1, "configs": configs}
             # another service may create the topic first; then it is checked below
             with contextlib.suppress(TopicAlreadyExistsError), _waiting_for_the_maker(settings, name):
-                admin.create_topics({name: options}, timeout_ms=to_ms(settings.request_timeout_s))
+                _create(admin, settings, name, partitions, configs)
         admin.wait_for_topics([name], timeout_ms=to_ms(settings.request_timeout_s))
         _set_clock(admin, settings, name)
         _check(admin, settings, name, partitions, [each for each in requirements if each != _BROKERS_CLOCK])
+
+
+def _create(
+    admin: KafkaAdminClient, settings: KafkaSettings, name: str, partitions: int, configs: Mapping[str, str]
+) -> None:
+    """Create a topic with ``COPIES`` copies, or with one on each broker if there are fewer."""
+    timeout_ms = to_ms(settings.request_timeout_s)
+    # This fails while fewer brokers run than the cluster's own default needs. They may still be starting, and a topic
+    # that was created now would keep too few copies for ever.
+    trial = {"num_partitions": partitions, "replication_factor": -1, "configs": dict(configs)}
+    admin.create_topics({name: trial}, timeout_ms=timeout_ms, validate_only=True)
+    copies = min(COPIES, len(admin.describe_cluster()["brokers"]))
+    in_sync = {"min.insync.replicas": str(get_wanted_in_sync(copies))}
+    admin.create_topics(
+        {name: {"num_partitions": partitions, "replication_factor": copies, "configs": {**configs, **in_sync}}},
+        timeout_ms=timeout_ms,
+    )
+
+
+def get_wanted_in_sync(copies: int) -> int:
+    """Return how many copies must have a record before it counts: two, unless one broker's loss would stop writes."""
+    return 2 if copies >= COPIES else 1
+
+
+@dataclass(frozen=True)
+class Replication:
+    """How well a topic survives the loss of a broker.
+
+    Attributes:
+        brokers: The number of brokers that run.
+        copies: The smallest number of copies of a partition.
+        min_in_sync: How many copies must have a record before it is acknowledged.
+        in_sync: For each partition, how many copies have all records, or 0 if the partition has no leader.
+    """
+
+    brokers: int
+    copies: int
+    min_in_sync: int
+    in_sync: Mapping[int, int]
+
+
+def describe_replication(settings: KafkaSettings, name: str) -> Replication:
+    """Return the copies of an existing topic. **Raises** TransientError, UsageError."""
+    with _asking(settings, f"describe the topic {name}") as admin:
+        partitions = admin.describe_topics([name])[0]["partitions"]
+        configs = admin.describe_configs([ConfigResource("topic", name)], config_filter="all")["topic"][name]
+        return Replication(
+            len(admin.describe_cluster()["brokers"]),
+            min((len(item["replica_nodes"]) for item in partitions), default=0),
+            int(configs["min.insync.replicas"]["value"]),
+            {item["partition_index"]: len(item["isr_nodes"]) if item["leader_id"] >= 0 else 0 for item in partitions},
+        )
+
+
+def read_socket_buffers(settings: KafkaSettings) -> dict[str, int]:
+    """Return the socket buffers of a broker by setting, in bytes; -1 lets the system adapt one to the link.
+
+    The result is empty if this user may not read a broker's settings. **Raises** TransientError.
+    """
+    with _asking(settings, "ask for the socket buffers") as admin, contextlib.suppress(AuthorizationError):
+        broker = str(admin.describe_cluster()["brokers"][0]["broker_id"])
+        configs = admin.describe_configs([ConfigResource("broker", broker)], config_filter="all")["broker"][broker]
+        return {name: int(configs[name]["value"]) for name in _SOCKET_BUFFERS if name in configs}
+    return {}
 
 
 def check_topic(settings: KafkaSettings, name: str, partitions: int, retention_s: float | None) -> bool:
@@ -113,8 +180,11 @@ def delete_records(settings: KafkaSettings, name: str, positions: Mapping[int, i
 def get_version(settings: KafkaSettings) -> str:
     """Return Kafka's version, or an older version that supports the same requests. **Raises** TransientError."""
     with _asking(settings, "ask for the version") as admin:
-        first = admin.describe_cluster()["brokers"][0]["broker_id"]
-        return ".".join(map(str, admin.get_broker_version_data(first).broker_version))
+        brokers = admin.describe_cluster()["brokers"]
+        for broker in brokers:
+            with contextlib.suppress(KafkaError):  # a broker that has just died is still listed for some seconds
+                return ".".join(map(str, admin.get_broker_version_data(broker["broker_id"]).broker_version))
+        raise TransientError(f"No broker of Kafka at {settings.address} tells its version.", _MISSING_TOPIC_DELAY_S)
 
 
 def list_volumes(settings: KafkaSettings) -> list[Usage]:

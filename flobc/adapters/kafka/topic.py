@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from typing import Any
 
@@ -79,17 +79,16 @@ class KafkaTopic:
         """The topic's number of partitions."""
         return len(self._partitions)
 
-    def append(self, key: bytes, value: bytes, traces: Sequence[str] = ()) -> Future[None]:
-        """Append a record to the partition that Kafka's own clients would choose for ``key``.
+    def find_partition(self, key: bytes) -> int:
+        """Return the partition that Kafka's own clients would choose for ``key``."""
+        return int(murmur2(key) & 0x7FFFFFFF) % self.partitions
 
-        ``traces`` become headers of the record.
-        """
+    def append(self, key: bytes, value: bytes, traces: Sequence[str] = ()) -> Future[None]:
+        """Append a record to the partition of ``key``. ``traces`` become headers of the record."""
         require_entry(key, value, MAX_RECORD_BYTES)
         start_s = time.monotonic()
         try:
-            future = self._writer.append(
-                (murmur2(key) & 0x7FFFFFFF) % self.partitions, key, value, write_traces(traces)
-            )
+            future = self._writer.append(self.find_partition(key), key, value, write_traces(traces))
         except FlobcError:
             self._meter.add("flobc_kafka_publish_errors_total", topic=self._label)
             raise
@@ -245,15 +244,24 @@ class KafkaTopic:
 
     def ends(self) -> dict[int, int]:
         """Return the offset after the last record, by partition. **Raises** TransientError, UsageError."""
-        with in_our_words(self._settings, f"read the end of {self._topic}"):
-            offsets = self._consumer.end_offsets(self._partitions, to_ms(self._settings.request_timeout_s))
+        ends = self._ask_for_offsets(self._consumer.end_offsets, f"read the end of {self._topic}")
         self._heard_s = time.monotonic()
-        return {partition.partition: offset for partition, offset in offsets.items()}
+        return ends
 
     def starts(self) -> dict[int, int]:
         """Return the offset of the oldest available record, by partition. **Raises** TransientError, UsageError."""
-        with in_our_words(self._settings, f"read the beginning of {self._topic}"):
-            offsets = self._consumer.beginning_offsets(self._partitions, to_ms(self._settings.request_timeout_s))
+        return self._ask_for_offsets(self._consumer.beginning_offsets, f"read the beginning of {self._topic}")
+
+    def _ask_for_offsets(self, ask: Callable[..., Mapping[TopicPartition, int]], what: str) -> dict[int, int]:
+        try:
+            with in_our_words(self._settings, what):
+                offsets = ask(self._partitions, to_ms(self._settings.request_timeout_s))
+        except KeyError as error:  # the library's answer if only some partitions have a leader
+            raise TransientError(
+                f"Cannot {what} now: a partition has no leader, because a broker of Kafka at {self._settings.address} "
+                "is away; trying again.",
+                _MISSING_TOPIC_DELAY_S,
+            ) from error
         return {partition.partition: offset for partition, offset in offsets.items()}
 
     def forget(self, positions: Mapping[int, int]) -> None:
@@ -275,6 +283,28 @@ class KafkaTopic:
                 _MISSING_TOPIC_DELAY_S,
             )
         return len(partitions)
+
+
+def read_newest(settings: KafkaSettings, name: str, count: int) -> list[tuple[float, bytes]]:
+    """Return the last ``count`` records of a topic with one partition, oldest first.
+
+    Each comes with the time at which the broker appended it, in seconds since 1970. **Raises** TransientError.
+    """
+    partition = TopicPartition(name, 0)
+    timeout_ms = to_ms(settings.request_timeout_s)
+    with contextlib.closing(_open_consumer(settings)) as consumer, in_our_words(settings, f"read {name}"):
+        consumer.assign([partition])
+        end = consumer.end_offsets([partition], timeout_ms)[partition]
+        position = max(end - count, consumer.beginning_offsets([partition], timeout_ms)[partition])
+        consumer.seek(partition, position)
+        newest: list[tuple[float, bytes]] = []
+        while position < end:
+            records = consumer.poll(timeout_ms).get(partition)
+            if not records:
+                raise TransientError(f"The newest records of {name} do not arrive.", _MISSING_TOPIC_DELAY_S)
+            newest += [(record.timestamp / 1000, record.value or b"") for record in records]
+            position = records[-1].offset + 1
+        return newest
 
 
 def _open_consumer(settings: KafkaSettings) -> KafkaConsumer:

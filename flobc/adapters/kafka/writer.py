@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from kafka import KafkaProducer  # type: ignore[import-untyped]
 from kafka.errors import KafkaError, MessageSizeTooLargeError, RecordListTooLargeError  # type: ignore[import-untyped]
@@ -27,6 +27,10 @@ _BATCH_BYTES = 900_000
 _GRACE_S = 2.0
 """The writer waits this much longer for a record than the library, because the library's errors are more precise."""
 _RETRY_DELAY_S = 1.0
+_LARGE_BYTES = 50_000
+_MAX_STRETCH = 8
+"""A record above ``_LARGE_BYTES`` that fails may only need more time, on a slow link. So each such failure doubles the
+timeouts of the next producer, up to this factor. With the defaults, the largest record then needs 13 kB/s."""
 _TOO_LARGE = (MessageSizeTooLargeError, RecordListTooLargeError)
 
 
@@ -59,6 +63,8 @@ class RecordWriter:
         self._failure: FlobcError | None = None
         self._too_large_bytes: int | None = None
         self._closed = False
+        self._stretch = 1
+        self._has_lost_large = False
         self._producer: KafkaProducer | None = None
         self._watchman: threading.Thread | None = None
 
@@ -114,14 +120,14 @@ class RecordWriter:
         if self._producer is None:
             self._producer = open_client(
                 KafkaProducer,
-                self._settings,
+                replace(self._settings, request_timeout_s=self._stretch * self._settings.request_timeout_s),
                 acks="all",
                 enable_idempotence=True,
                 linger_ms=0,
                 batch_size=_BATCH_BYTES,
                 max_request_size=2 * MAX_RECORD_BYTES,
                 max_block_ms=to_ms(self._settings.request_timeout_s),
-                delivery_timeout_ms=to_ms(self._settings.delivery_timeout_s),
+                delivery_timeout_ms=to_ms(self._stretch * self._settings.delivery_timeout_s),
                 allow_auto_create_topics=False,
                 metrics_enabled=False,
             )
@@ -142,7 +148,7 @@ class RecordWriter:
                 raise self._failure
             if not has_room:
                 raise self._build_failure(f"{self._waiting_bytes} bytes already wait for acknowledgement")
-            given_up_s = time.monotonic() + self._settings.delivery_timeout_s + _GRACE_S
+            given_up_s = time.monotonic() + self._stretch * self._settings.delivery_timeout_s + _GRACE_S
             self._waiting[future] = _Waiting(size_bytes, given_up_s)
             self._waiting_bytes += size_bytes
             if len(self._waiting) == 1:
@@ -168,6 +174,7 @@ class RecordWriter:
             if waiting is None:
                 return
             self._waiting_bytes -= waiting.size_bytes
+            self._has_lost_large |= isinstance(failure, TransientError) and waiting.size_bytes > _LARGE_BYTES
             if failure is not None and self._too_large_bytes is not None:
                 self._failure = self._failure or self._build_failure("it waited behind a record that is too large")
             self._failure = self._failure or failure
@@ -183,6 +190,7 @@ class RecordWriter:
                     now_s = time.monotonic()
                     if oldest is not None and oldest.until_s <= now_s:
                         self._failure = self._build_failure("it was not acknowledged in time")
+                        self._has_lost_large = oldest.size_bytes > _LARGE_BYTES
                         break
                     self._changed.wait(None if oldest is None else oldest.until_s - now_s)
             with self._sending:
@@ -200,6 +208,8 @@ class RecordWriter:
             failure = self._failure
             self._failure = None
             self._too_large_bytes = None
+            self._stretch = min(_MAX_STRETCH, 2 * self._stretch) if self._has_lost_large else 1
+            self._has_lost_large = False
             lost = self._waiting
             self._waiting = {}
             self._waiting_bytes = 0

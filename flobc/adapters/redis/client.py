@@ -105,6 +105,10 @@ RETRY_DELAY_S = 1.0
 _READ_SIZE_BYTES = 1 << 18
 _SCANNED_KEYS = 1_000
 _OLDEST_VERSION = (6, 2)
+_OTHER_MODES = {
+    "cluster": "runs in cluster mode, which cannot write a block and its state together; use a server without it.",
+    "sentinel": "is a Sentinel, which stores nothing; give an address that always leads to the master.",
+}
 _OUT_OF_MEMORY = "command not allowed when used memory"
 """The server's error contains this text if a write exceeds maxmemory, also in transactions and scripts."""
 
@@ -210,6 +214,8 @@ class RedisClient:
             raise UsageError(
                 f"Redis at {self.address} refuses the user {self._user} ({error}); check its password and permissions."
             ) from error
+        except redis.ReadOnlyError as error:
+            raise _build_replica_error(self.address) from error
         except redis.RedisError as error:
             is_away = isinstance(error, redis.ConnectionError)
             refusal = find_refusal(self._settings) if is_away and self._settings.tls else None
@@ -228,11 +234,17 @@ class RedisClient:
 
 
 def check_server(client: RedisClient) -> None:
-    """Check that the server never loses data: AOF enabled, no eviction, version 6.2 or newer.
+    """Check that the server takes writes and never loses data: AOF enabled, no eviction, version 6.2 or newer.
 
-    **Raises** UsageError that names a wrong setting and the command to fix it, TransientError if Redis is unreachable.
+    **Raises** UsageError that names a wrong setting and the command to fix it, TransientError if Redis is unreachable
+    or a replica.
     """
     info = client.get_info()
+    mode = str(info.get("redis_mode", info.get("server_mode")))  # Valkey has the second name
+    if mode in _OTHER_MODES:
+        raise UsageError(f"Redis at {client.address} {_OTHER_MODES[mode]}")
+    if info.get("role") == "slave":
+        raise _build_replica_error(client.address)
     version = str(info.get("redis_version", "0.0"))
     if _parse_version(version) < _OLDEST_VERSION:
         raise UsageError(f"Redis at {client.address} has version {version}, but 6.2 or newer is required; upgrade it.")
@@ -252,6 +264,15 @@ def check_server(client: RedisClient) -> None:
                 f"Redis at {client.address} has {setting} {actual} instead of {expected}, so {why}; fix it "
                 f"with: redis-cli -h {host.strip('[]')} -p {port} CONFIG SET {setting} {expected}"
             )
+
+
+def _build_replica_error(address: str) -> TransientError:
+    """Return the error for a server that takes no writes. It is transient, because a failover may be under way."""
+    return TransientError(
+        f"Redis at {address} is a read-only replica, so ledgers cannot write; give them an address that always leads "
+        "to the master, such as a proxy that follows a failover.",
+        RETRY_DELAY_S,
+    )
 
 
 def _parse_version(text: str) -> tuple[int, ...]:

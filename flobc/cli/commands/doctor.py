@@ -9,9 +9,10 @@ from typing import Any
 import click
 
 from flobc.cli.chain_location import read_genesis
-from flobc.cli.framework import command
+from flobc.cli.framework import command, option
 from flobc.cli.options import genesis_option, kafka_option, ledger_option, redis_option, system_option
 from flobc.cli.output import Console, show_text
+from flobc.config.value_types import whole
 from flobc.errors import UsageError
 from flobc.ops.doctor import CheckResult, DoctorTarget, examine, find_subject
 from flobc.runtime.settings import split_addresses
@@ -25,12 +26,14 @@ EXIT_PROBLEM = 1
 @redis_option()
 @ledger_option()
 @genesis_option()
+@option("--rounds", whole(1), "height at which training ends; from there on, a chain may stand still")
 def doctor(
     root: Path | None,
     kafka: str | None,
     redis: str | None,
     ledger: str | None,
     genesis_path: Path | None,
+    rounds: int | None,
     console: Console,
 ) -> None:
     """Find faults of a chain's servers, and say how to fix them.
@@ -39,7 +42,8 @@ def doctor(
     The exit code is 1 if there is a problem.
     """
     findings = []
-    for finding in examine(read_target(root, kafka, redis, ledger, genesis_path)):
+    target = read_target(root, kafka, redis, ledger, genesis_path)
+    for finding in examine(dataclasses.replace(target, rounds=rounds or target.rounds)):
         findings.append(finding)
         if not console.json and not (console.quiet and finding.level == "ok"):
             print(describe(finding), flush=True)

@@ -17,7 +17,6 @@ import dataclasses
 import functools
 import json
 import sys
-import time
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
@@ -255,12 +254,11 @@ def _build_environment(root: Path, settings: RunSettings, plan: SystemPlan, role
 
 
 def _wait_until_ready(root: Path, plan: SystemPlan) -> None:
-    until_s = time.monotonic() + START_S
     for role, addresses in (("validator", plan.validators), ("ledger", plan.ledgers)):
         for index, address in enumerate(addresses):
             process = get_process(root, role, index)
-            process.wait_until(functools.partial(is_serving, address), max(1.0, until_s - time.monotonic()))
+            process.wait_until(functools.partial(is_serving, address), START_S, while_busy=True)
     if plan.explorer:
         host, _, port = plan.explorer.rpartition(":")
         is_open = functools.partial(is_port_open, host, int(port))
-        get_process(root, "explorer", 0).wait_until(is_open, max(1.0, until_s - time.monotonic()))
+        get_process(root, "explorer", 0).wait_until(is_open, START_S)

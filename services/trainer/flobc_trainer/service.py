@@ -29,11 +29,12 @@ from flobc.node.payload_transfer import build_records
 from flobc.node.peer_fetching import FetchedModels
 from flobc.node.retention import compute_updates_window_s
 from flobc.node.seeds import Durations
-from flobc.node.topic_threads import UpdateSender
 from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec
+from flobc.node.update_sender import UpdateSender, Upload
 from flobc.ports.stores import Payload
 from flobc.ports.telemetry import NO_SPAN, Span, mark, within
 from flobc.ports.topics import Topic
+from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import Join, UpdateHeader, compute_update_id, decode_record
 from flobc.protocol.roles.duties import Train
@@ -97,6 +98,7 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop) -> None:
         host.watch(settings.data / FILE_NAME, build_gap_finder(task, settings.get_place(), indices[0]))
         names = {identity.public_key: f"trainer {index}" for identity, index in zip(identities, indices, strict=True)}
         host.review = ShareReview(genesis, names, ledger.get_block, loop.scheduler, loop.metrics)
+        host.get_block = ledger.get_block
         models.on_fetch = host.on_fetch
         learning = build_learning(engine, settings)
         for index, identity, shard, keep, join in zip(indices, identities, shards, keeps, joins, strict=True):
@@ -126,6 +128,7 @@ class TrainerHost:
         self.stop_height = StopHeight(loop.metrics)
         self.health_issues = HealthIssues(loop.metrics)
         self.find_gap: Callable[[int], str | None] = lambda _: None
+        self.get_block: Callable[[int], Block | None] = lambda _: None
         self.review: ShareReview | None = None
         self._services: list[TrainerService] = []
 
@@ -247,7 +250,7 @@ class TrainerService:
             starting=self.trace_training,
         )
         self._participation = Participation(
-            member.index, self.key, host.health_issues, self._loop.scheduler, host.find_gap
+            member.index, self.key, host.health_issues, self._loop.scheduler, host.find_gap, host.get_block
         )
         for payload in spooled:
             self._send(payload)
@@ -324,7 +327,7 @@ class TrainerService:
                 logger.info("asked to join")
             self._loop.scheduler.call_later(REJOIN_MS, ask_again)
 
-        self._host.sender.send(self.key, [record], finish)
+        self._host.sender.send(Upload(self.key, [record]), finish)
 
     def _send(self, payload: Payload, trace: str = "") -> None:
         """Send an update, with retries while it is useful.
@@ -335,23 +338,26 @@ class TrainerService:
         update = identity.hex()
         self._sending.add(identity)
         span = self._loop.tracer.start("publish", trace, update=update, trainer=self.key.hex())
+        upload = Upload(self.key, build_records(payload), span.trace)
 
         def finish(sent: bool) -> None:
             header = payload.header
-            span.end(**({} if sent else {"error": "not taken"}))
             if sent:
+                span.end()
                 self._participation.on_published(header.base_height)
                 mark("published", header.base_height + 1)
                 self._loop.metrics.add("flobc_updates_published_total")
                 extra = {"trace": span.trace, "update": update}
                 logger.info("published an update from base %d", header.base_height, extra=extra)
             elif self._is_of_use(header):
-                logger.warning("Kafka did not acknowledge an update from base %d; sending it again", header.base_height)
-                self._loop.scheduler.call_later(RETRY_MS, lambda: self._send(payload, trace))
+                logger.warning("Kafka did not acknowledge an update from base %d; continuing it", header.base_height)
+                self._loop.scheduler.call_later(RETRY_MS, lambda: self._host.sender.send(upload, finish))
                 return
+            else:
+                span.end(error="not taken")
             self._sending.discard(identity)
 
-        self._host.sender.send(payload.header.trainer, build_records(payload), finish, span.trace)
+        self._host.sender.send(upload, finish)
 
     def _is_own(self, header: UpdateHeader) -> bool:
         return (header.chain, header.trainer) == (self._follower.state.chain, self.key)

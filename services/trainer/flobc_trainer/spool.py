@@ -67,7 +67,7 @@ def count_earlier(data: Path, genesis: Genesis, trainer: bytes) -> int:
 def recall_headers(signed: Sequence[FileLastHeader], chain: bytes, updates: Topic, loop: EventLoop) -> bool:
     """Restore the last signed headers from the updates topic, for trainers whose store is empty.
 
-    A new trainer reads the whole topic too, because it cannot know that it never signed anything. Return False if the
+    A new trainer reads its partition too, because it cannot know that it never signed anything. Return False if the
     loop stops.
     """
     lost = {each.trainer: each for each in signed if each.load() is None}

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import sys
 import time
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 from flobc.adapters.detached_processes import DetachedProcess
+from flobc.errors import FlobcError
 
 PATIENCE_S = 60.0
 _FIRST_THREAD_ENDS = """
@@ -32,3 +34,17 @@ def test_a_process_runs_until_its_last_thread_has_ended(tmp_path: Path) -> None:
     finally:
         process.kill()
     assert process.pid is None
+
+
+@pytest.mark.parametrize(
+    ("code", "is_waited_for"), [("while True: pass", True), ("import time; time.sleep(60)", False)]
+)
+def test_a_process_that_works_may_take_longer_to_get_ready(code: str, is_waited_for: bool, tmp_path: Path) -> None:
+    process = DetachedProcess("A service", tmp_path / "pid", tmp_path / "log")
+    process.start([sys.executable, "-c", code])
+    ready_s = time.monotonic() + 3.5
+    try:
+        with nullcontext() if is_waited_for else pytest.raises(FlobcError, match="was not ready after 1 s"):
+            process.wait_until(lambda: time.monotonic() > ready_s, 1.0, while_busy=True)
+    finally:
+        process.stop(0)

@@ -14,7 +14,7 @@ from flobc.node.topic_threads import QUIET_READS, find_last_headers
 from flobc.ports.topics import Entry
 from flobc.protocol.messages import UpdateHeader, encode_record, sign
 from tests.support.dialogue import identity
-from tests.support.memory_topics import MemoryBroker
+from tests.support.memory_topics import MemoryBroker, MemoryTopic
 from tests.support.payloads import build_payload
 
 CHAIN = bytes(32)
@@ -69,6 +69,9 @@ class DeletedRecords:
     def __init__(self) -> None:
         self.reads = 0
 
+    def find_partition(self, key: bytes) -> int:
+        return 0
+
     def ends(self) -> dict[int, int]:
         return {0: 5}
 
@@ -81,6 +84,26 @@ class DeletedRecords:
     def read(self, timeout_s: float) -> list[Entry]:
         self.reads += 1
         return []
+
+
+def test_the_updates_of_other_partitions_are_not_downloaded(monkeypatch: pytest.MonkeyPatch) -> None:
+    broker = MemoryBroker()
+    topic = broker.open("updates", 2)
+    other = next(
+        bytes([byte]) for byte in range(256) if topic.find_partition(bytes([byte])) != topic.find_partition(KEYS[0])
+    )
+    topic.append(other, b"another trainer's update")
+    fill(broker, (0, 3, 0))
+    read: list[Entry] = []
+
+    def read_and_note(timeout_s: float) -> list[Entry]:
+        entries = MemoryTopic.read(topic, timeout_s)
+        read.extend(entries)
+        return entries
+
+    monkeypatch.setattr(topic, "read", read_and_note)
+    assert list(find_last_headers(topic, CHAIN, KEYS[:1], threading.Event())) == KEYS[:1]
+    assert {entry.partition for entry in read} == {topic.find_partition(KEYS[0])}
 
 
 def test_deleted_records_are_not_waited_for_for_ever() -> None:

@@ -9,8 +9,9 @@ from concurrent.futures import Future
 
 import pytest
 
-from flobc.errors import FlobcError, UsageError
-from flobc.node.topic_threads import UpdateSender
+from flobc.errors import FlobcError, TransientError, UsageError
+from flobc.node import update_sender
+from flobc.node.update_sender import UpdateSender, Upload
 from flobc.ports.topics import Entry
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.memory_topics import MemoryBroker, MemoryTopic
@@ -76,7 +77,7 @@ def test_records_arrive_in_order_and_everybody_is_told(
     told: list[tuple[int, bool]] = []
     for number in range(20):
         records = [b"%d/%d" % (number, part) for part in range(3)]
-        sender.send(b"trainer", records, lambda sent, number=number: told.append((number, sent)))  # type: ignore[misc]
+        sender.send(Upload(b"trainer", records), lambda sent, number=number: told.append((number, sent)))  # type: ignore[misc]
     assert scheduler.run_until(lambda: len(told) == 20)
     assert told == [(number, True) for number in range(20)]
     values = [entry.value for entry in topic.read(0.0)]
@@ -86,10 +87,10 @@ def test_records_arrive_in_order_and_everybody_is_told(
 def test_what_was_not_taken_is_told_so(sender: UpdateSender, broker: MemoryBroker, scheduler: HandScheduler) -> None:
     told: list[bool] = []
     broker.set_away(True)
-    sender.send(b"trainer", [b"lost"], told.append)
+    sender.send(Upload(b"trainer", [b"lost"]), told.append)
     assert scheduler.run_until(lambda: len(told) == 1)
     broker.set_away(False)
-    sender.send(b"trainer", [b"there"], told.append)
+    sender.send(Upload(b"trainer", [b"there"]), told.append)
     assert scheduler.run_until(lambda: len(told) == 2)
     assert told == [False, True]
 
@@ -99,7 +100,7 @@ def test_a_topic_that_does_not_answer_keeps_nobody_from_ending(scheduler: HandSc
     topic = SilentTopic(blocks=blocks)
     sender = UpdateSender(topic, scheduler)
     sender.start()
-    sender.send(b"trainer", [b"record"], lambda _: pytest.fail("nobody knows what became of it"))
+    sender.send(Upload(b"trainer", [b"record"]), lambda _: pytest.fail("nobody knows what became of it"))
     assert topic.called.wait(10)
     start_s = time.monotonic()
     sender.stop(0.2 if blocks else 10.0)
@@ -123,8 +124,63 @@ def test_what_no_trying_again_can_mend_is_handed_on(broker: MemoryBroker, schedu
     told: list[bool] = []
     sender = UpdateSender(Refusing("updates", broker.open("updates")._log), scheduler, failures.append)
     sender.start()
-    sender.send(b"trainer", [b"record"], told.append)
+    sender.send(Upload(b"trainer", [b"record"]), told.append)
     assert scheduler.run_until(lambda: bool(failures) and bool(told))
     assert told == [False]
     assert str(failures[0]) == "Kafka refuses it."
     sender.stop(10)
+
+
+@pytest.mark.parametrize("how", ["refused", "not acknowledged"])
+def test_an_upload_continues_where_it_failed(broker: MemoryBroker, scheduler: HandScheduler, how: str) -> None:
+    records = [bytes([number]) * 300_000 for number in range(1, 9)]
+    fails_at = {records[3], records[6]}
+
+    class Cut(MemoryTopic):
+        is_cut = False
+
+        def append(self, key: bytes, value: bytes, traces: object = ()) -> Future[None]:
+            self.is_cut |= value in fails_at
+            fails_at.discard(value)
+            if not self.is_cut:
+                return super().append(key, value)
+            if how == "refused":
+                raise TransientError("The link is cut.", 0)
+            lost: Future[None] = Future()
+            lost.set_exception(TransientError("The link is cut.", 0))
+            return lost
+
+    topic = Cut("updates", broker.open("updates")._log)
+    sender = UpdateSender(topic, scheduler)
+    sender.start()
+    upload, told = Upload(b"trainer", records), list[bool]()
+    while True not in told:
+        topic.is_cut, count = False, len(told)
+        sender.send(upload, told.append)
+        assert scheduler.run_until(lambda count=count: len(told) > count)  # type: ignore[misc]
+    sender.stop(STOP_S)
+    assert False in told
+    assert [entry.value for entry in topic.read(0.0)] == records, "each record once, in order"
+
+
+def test_no_more_than_the_window_waits_for_a_slow_link(
+    scheduler: HandScheduler, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Every acknowledgement counts as slow here, so the window stays at its smallest: three of these records."""
+    monkeypatch.setattr(update_sender, "SLOW_S", -1.0)
+    answers: list[Future[None]] = []
+    waiting: list[int] = []
+
+    class Slow(SilentTopic):
+        def append(self, key: bytes, value: bytes, traces: object = ()) -> Future[None]:
+            answers.append(Future())
+            waiting.append(sum(not answer.done() for answer in answers))
+            threading.Timer(0.02, answers[-1].set_result, [None]).start()
+            return answers[-1]
+
+    sender, told = UpdateSender(Slow(), scheduler), list[bool]()
+    sender.start()
+    sender.send(Upload(b"trainer", [bytes(100_000)] * 30), told.append)
+    assert scheduler.run_until(lambda: told == [True])
+    sender.stop(STOP_S)
+    assert (len(waiting), max(waiting) <= 3) == (30, True)

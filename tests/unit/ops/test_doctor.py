@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.filesystem.key_files import create_key_file
+from flobc.adapters.kafka import Replication
 from flobc.chain.system_directory import SystemPlan, save_plan
 from flobc.cli.main import main
 from flobc.errors import TransientError
@@ -19,9 +20,11 @@ from flobc.ops.doctor import (
     LAG,
     CheckResult,
     check_clock,
+    check_copies,
     check_kafka,
     check_keys,
     check_processes,
+    check_progress,
     check_redis,
     check_store,
     check_versions,
@@ -31,6 +34,7 @@ from flobc.ops.local.free_ports import find_free_port
 from flobc.ports.stores import Usage
 from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import encode
+from flobc.protocol.messages import Seal, read_record
 from flobc.runtime.disk_usage import FILE_NAME
 from tests.support.dialogue import Chain, build_genesis
 
@@ -181,3 +185,32 @@ def test_invalid_nothing_to_look_at(tmp_path: Path, capsys: pytest.CaptureFixtur
     ):
         assert main(["doctor", *arguments]) == 2
         assert sentence in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("replication", "level", "words"),
+    [
+        (Replication(1, 1, 1, {0: 1}), "ok", "if its disk is lost"),
+        (Replication(3, 3, 1, {0: 3}), "warning", "a record counts when only one has it"),
+        (Replication(1, 3, 2, {0: 1}), "problem", "a write needs 2"),
+        (Replication(2, 1, 1, {0: 1, 1: 0, 2: 0}), "problem", "partitions 1, 2"),
+    ],
+)
+def test_the_copies_of_a_topic_are_judged(replication: Replication, level: str, words: str) -> None:
+    result = check_copies("log", replication)
+    assert (result.level, words in result.message) == (level, True)
+
+
+@pytest.mark.parametrize(
+    ("late_s", "rounds", "level"), [(0, None, "ok"), (1, None, "problem"), (1, 3, "problem"), (1, 2, "ok")]
+)
+def test_a_chain_that_stands_still_is_a_problem_unless_it_is_finished(
+    late_s: int, rounds: int | None, level: str
+) -> None:
+    chain = Chain()
+    chain.play_round()
+    chain.play_round()
+    now_s = 1_000 + 60 + 5 * chain.genesis.params.sync.round_timeout_ms / 1000 + late_s
+    last_seal = next(value for value in reversed(chain.log) if isinstance(read_record(value), Seal))
+    records = [*((1_000.0, value) for value in chain.log), (now_s, last_seal), (now_s, b"anything else")]
+    assert check_progress(chain.genesis, records, now_s, rounds).level == level

@@ -5,8 +5,9 @@ from __future__ import annotations
 import logging
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -22,6 +23,7 @@ from flobc.errors import DataError, TransientError
 from flobc.learning.tasks import get_task
 from flobc.ops.doctor import CheckResult, check_health_issues, compare_members
 from flobc.ports.telemetry import SILENCE
+from flobc.protocol.blocks import Block
 from flobc.protocol.identity import short_id
 from flobc.protocol.roles.duties import EvaluateBase
 from flobc.runtime.event_loop import Topics
@@ -49,10 +51,12 @@ def chain() -> Chain:
     return chain
 
 
-def watch(chain: Chain, trainer: int, path: Path | None = None) -> tuple[Participation, HealthIssues, HandScheduler]:
+def watch(
+    chain: Chain, trainer: int, path: Path | None = None, get_block: Callable[[int], Block | None] = lambda _: None
+) -> tuple[Participation, HealthIssues, HandScheduler]:
     health_issues, scheduler = HealthIssues(SILENCE, path), HandScheduler()
     key = chain.trainers[trainer].public_key
-    actual = Participation(trainer, key, health_issues, scheduler, lambda _: "row 3 has nan")  # type: ignore[arg-type]
+    actual = Participation(trainer, key, health_issues, scheduler, lambda _: "row 3 has nan", get_block)  # type: ignore[arg-type]
     actual._begun = 0
     return actual, health_issues, scheduler
 
@@ -94,17 +98,37 @@ def test_a_spent_privacy_budget_is_told_for_good(
     assert "FLOBC_DP_EPSILON" in finding.message
 
 
-@pytest.mark.parametrize(("publishes", "cause"), [(False, "rounds close before"), (True, "no update of trainer 2")])
+@pytest.mark.parametrize(
+    ("published", "cause"),
+    [
+        ("nothing", "rounds close before"),
+        ("in time", "Kafka may withhold them"),
+        ("too late", "after their rounds have closed"),
+        ("and rejected", "no update of trainer 2"),
+        ("and no ledger tells", "no update of trainer 2"),
+    ],
+)
 def test_a_trainer_of_which_nothing_is_accepted_says_what_it_knows(
-    chain: Chain, caplog: pytest.LogCaptureFixture, *, publishes: bool, cause: str
+    chain: Chain, caplog: pytest.LogCaptureFixture, published: str, cause: str
 ) -> None:
-    participation, health_issues, _ = watch(chain, ABSENT)
-    if publishes:
-        participation.on_published(chain.state.height)
+    def get_block(height: int) -> Block | None:
+        block = chain.blocks[height - 1]
+        if published == "and rejected":
+            decision = replace(block.body.decisions[0], trainer=chain.trainers[ABSENT].public_key)
+            return replace(block, body=replace(block.body, decisions=(decision,)))
+        return None if published == "and no ledger tells" else block
+
+    participation, health_issues, scheduler = watch(chain, ABSENT, get_block=get_block)
+    participation._height = chain.state.height
+    if published != "nothing":
+        participation.on_published(chain.state.height - (published == "too late"))
     for _ in range(2):
         participation.on_block(chain.state)
+        scheduler.advance(1)
     assert caplog.text.count(cause) == 1
-    assert health_issues.is_told(f"trainer {ABSENT}") is not publishes, "one that is refused takes part"
+    assert health_issues.is_told(f"trainer {ABSENT}") is not published.startswith("and"), (
+        "one that is refused takes part"
+    )
     present, health_issues, _ = watch(chain, 0)
     present.on_block(chain.state)
     assert not health_issues.is_told("trainer 0")

@@ -6,6 +6,8 @@ import io
 import json
 import logging
 import signal
+import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -224,6 +226,26 @@ def test_each_log_line_is_one_json_object() -> None:
     assert (first["message"], first["level"], first["height"]) == ('block 3\nis "there"', "warning", 3)
     assert first["time"].endswith("Z")
     assert "ValueError: bad" in second["error"]
+
+
+@pytest.mark.parametrize("waits", ["loop.run()", "loop.stopping.wait()"], ids=["at work", "while it starts"])
+def test_a_thread_that_dies_ends_its_service(waits: str) -> None:
+    program = f"""
+import sys, threading
+from flobc.runtime.main import run_service
+from flobc.runtime.settings import LedgerSettings
+
+def run(settings, loop):
+    threading.Thread(target=lambda: {{}}["lost"], name="reader").start()
+    {waits}
+
+sys.exit(run_service("flobc-node", "Is a node.", LedgerSettings, run, arguments=[]))
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
+    *lines, last = done.stderr.splitlines()
+    assert done.returncode == EXIT_STOPPED
+    assert last == "flobc-node: The thread reader died (KeyError: 'lost'), so this service ends; start it again."
+    assert any("Traceback" in json.loads(line).get("error", "") for line in lines)
 
 
 def test_other_libraries_speak_from_warning_on() -> None:

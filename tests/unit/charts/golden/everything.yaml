@@ -456,6 +456,10 @@ data: {server.properties: 'process.roles=broker,controller
 
     group.initial.rebalance.delay.ms=0
 
+    socket.send.buffer.bytes=-1
+
+    socket.receive.buffer.bytes=-1
+
     auto.create.topics.enable=false
 
     log.retention.check.interval.ms=60000
@@ -726,8 +730,8 @@ spec:
         release) flobc:finished:min == 1
       for: 1m
       labels: {severity: critical}
-      annotations: {summary: 'No block for {{ $value | humanizeDuration }}.', description: 'Five round timeouts and a minute have
-          gone by without a new certified block: training stands still.', runbook: docs/runbooks/ChainStalled.md}
+      annotations: {summary: 'No block for {{ $value | humanizeDuration }}.', description: 'Five round timeouts and a minute
+          have gone by without a new certified block: training stands still.', runbook: docs/runbooks/ChainStalled.md}
     - alert: QuorumAtRisk
       expr: max by (namespace, release) (flobc_validators_heard) <= max by (namespace, release) (flobc_quorum) and max by
         (namespace, release) (flobc_validators) > max by (namespace, release) (flobc_quorum) unless on (namespace, release)
@@ -1418,7 +1422,7 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: prometheus}
-      annotations: {checksum/rules: 47969ff065bbe45450b73d730f196302e42e0e6b77cf053524cee4bba4a4d846}
+      annotations: {checksum/rules: 059e99a0306b4fc1abfedc93c6e4ee0e651418b4dcc3343c5b0b833bc7c97554}
     spec:
       enableServiceLinks: false
       serviceAccountName: r1-flobc-prometheus

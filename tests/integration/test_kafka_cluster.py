@@ -1,0 +1,86 @@
+"""Three brokers: topics get three copies, a broker may go, and the doctor says what is left."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing, suppress
+
+import pytest
+from kafka.admin import KafkaAdminClient
+
+from flobc.adapters.kafka import KafkaSettings, KafkaTopic, describe_replication, ensure_topic
+from flobc.errors import TransientError
+from flobc.ops.doctor import check_copies, check_kafka
+from flobc.ops.polling import wait_until
+from flobc.ports.topics import get_topic_names
+from tests.support.dialogue import build_genesis
+from tests.support.kafka_cluster import KafkaCluster, running_cluster
+from tests.support.topics import keep_trying
+
+pytestmark = pytest.mark.slow
+LIMIT_S = 90
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KafkaCluster]:
+    with running_cluster(tmp_path_factory.mktemp("brokers")) as running:
+        with closing(KafkaAdminClient(bootstrap_servers=running.address.split(","))) as admin:
+            wait_until(lambda: len(admin.describe_cluster()["brokers"]) == 3, "three brokers", LIMIT_S)
+        yield running
+
+
+def read_values(topic: KafkaTopic) -> list[bytes]:
+    return [entry.value for entry in keep_trying(lambda: topic.read(1))]
+
+
+def wait_for_doctor(settings: KafkaSettings, name: str, level: str, words: str) -> None:
+    def is_said() -> bool:
+        with suppress(TransientError):
+            result = check_copies(name, describe_replication(settings, name))
+            return result.level == level and words in result.message
+        return False
+
+    wait_until(is_said, f"the doctor to say '{words}'", LIMIT_S)
+
+
+def test_the_log_has_three_copies_and_survives_the_loss_of_each_broker(cluster: KafkaCluster) -> None:
+    genesis = build_genesis()
+    name, _ = get_topic_names(genesis)
+    settings = KafkaSettings(cluster.address)
+    ensure_topic(settings, name, 1, None)
+    wait_for_doctor(settings, name, "ok", "3, all in sync; a write needs 2")
+    said = {result.check: result for result in check_kafka(cluster.address, genesis)}
+    assert "1.0 MB/s" in said["Kafka's socket buffers"].message, "Kafka's default buffers are 100 KiB"
+    topic = KafkaTopic(settings, name)
+    try:
+        for broker in (1, 2, 3):
+            cluster.nodes[broker].stop(0)
+            value = b"without broker %d" % broker
+            keep_trying(lambda value=value: topic.append(b"key", value).result())
+            wait_until(lambda value=value: value in read_values(topic), "the record", LIMIT_S)
+            wait_for_doctor(settings, name, "warning", "only 2 of 3 are in sync")
+            cluster.start(broker)
+            wait_for_doctor(settings, name, "ok", "all in sync")
+    finally:
+        topic.close(1)
+
+
+def test_a_partition_without_a_leader_is_waited_for(cluster: KafkaCluster) -> None:
+    """A topic that an operator created with one copy. The library then raises a KeyError, which killed the reader."""
+    name = "one-copy"
+    settings = KafkaSettings(cluster.address)
+    with closing(KafkaAdminClient(bootstrap_servers=cluster.address.split(","))) as admin:
+        admin.create_topics({name: {"num_partitions": 6, "replication_factor": 1}})
+        admin.wait_for_topics([name])
+    wait_for_doctor(settings, name, "warning", "1, although Kafka has 3 brokers")
+    topic = KafkaTopic(settings, name)
+    try:
+        cluster.nodes[2].stop(30)
+        wait_for_doctor(settings, name, "problem", "no broker leads the partitions")
+        for ask in (topic.ends, topic.starts):
+            with pytest.raises(TransientError):
+                ask()
+        cluster.start(2)
+        assert keep_trying(topic.ends) == dict.fromkeys(range(6), 0)
+    finally:
+        topic.close(1)
