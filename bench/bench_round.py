@@ -18,6 +18,7 @@ from typing import Any
 
 from bench.figures import Report, format_stages, name_stages
 from bench.stopwatch import Stopwatch, TimedFunctions
+from flobc import api
 from flobc.chain.callbacks import Observer, RoundReport
 from flobc.config.run_settings import RunSettings, get_preset
 from flobc.learning import model_digest
@@ -25,7 +26,6 @@ from flobc.memory import keep_freed_memory
 from flobc.node import chain_followers, learning_engine, local_update, schedulers, trainer, validator
 from flobc.numerics import weighted_mean
 from flobc.numerics.codecs.chunking import EncodedSource
-from flobc.simulation import runner
 
 TRAINERS = 10
 VALIDATORS = 4
@@ -87,7 +87,7 @@ def measure(
         on_warm()
 
     observer = Rounds(options.warm_up, begin)
-    runner.run(build_settings(options, preset), observer=observer, **changes)
+    api.run(build_settings(options, preset), observer=observer, **changes)
     return observer.seconds[options.warm_up :], (time.process_time() - warm_cpu_s) / options.rounds
 
 

@@ -17,7 +17,7 @@ from bench.virtual_trainers import BATCH_SIZE, EPOCHS, ROUNDS, SHARDING, TASK, T
 from flobc.chain.callbacks import Observer, RoundReport
 from flobc.memory import keep_freed_memory, sparing_collector
 from flobc.simulation.scenario_loader import read_simulation
-from flobc.simulation.simulate import simulate
+from flobc.simulation.simulate import run_simulation
 
 VALIDATORS = 4
 
@@ -42,7 +42,7 @@ def measure(trainers: int, rounds: int, workers: int, validators: int = VALIDATO
     start_cpu_s = time.process_time()
     observer = Rounds()
     with sparing_collector():
-        result = simulate(read_simulation("bench", text), observer=observer, workers=workers)
+        result = run_simulation(read_simulation("bench", text), observer=observer, workers=workers)
     return {
         "simulation_s": time.monotonic() - start_s,
         "round_s": statistics.median(observer.seconds),

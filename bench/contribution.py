@@ -18,6 +18,7 @@ from pathlib import Path
 import numpy as np
 from scipy.stats import spearmanr
 
+from flobc import run
 from flobc.chain.model_replay import ModelReplay
 from flobc.chain.node_shards import build_shards
 from flobc.config.run_settings import RunSettings
@@ -30,7 +31,7 @@ from flobc.protocol.joint_scoring import list_probed
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.report.tables import describe_machine
 from flobc.simulation.run_result import RunResult
-from flobc.simulation.runner import choose_settings, run
+from flobc.simulation.runner import choose_settings
 
 SHARDINGS = ("dirichlet:0.5", "quantity:0.3", "label:2")
 GAMES = ("mean", "partial")

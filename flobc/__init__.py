@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 from flobc.version import __version__
 
 if TYPE_CHECKING:
+    from flobc.api import run, simulate, verify
     from flobc.chain.verification import VerifyReport
-    from flobc.chain.verify import verify
     from flobc.config.run_settings import RunSettings
     from flobc.errors import DataError, FlobcError, UsageError, VerificationError
     from flobc.learning.data.partitioning import split_three_ways
@@ -33,8 +33,7 @@ if TYPE_CHECKING:
     from flobc.learning.tasks.registry import get_task
     from flobc.learning.train_settings import TrainSettings
     from flobc.simulation.run_result import RunResult
-    from flobc.simulation.runner import run
-    from flobc.simulation.simulate import SimulationResult, simulate
+    from flobc.simulation.simulate import SimulationResult
 
 __all__ = [
     "DataError",
@@ -95,10 +94,10 @@ _MODULES = {
     "get_task": "flobc.learning.tasks.registry",
     "TrainSettings": "flobc.learning.train_settings",
     "RunResult": "flobc.simulation.run_result",
-    "run": "flobc.simulation.runner",
+    "run": "flobc.api",
     "SimulationResult": "flobc.simulation.simulate",
-    "simulate": "flobc.simulation.simulate",
-    "verify": "flobc.chain.verify",
+    "simulate": "flobc.api",
+    "verify": "flobc.api",
 }
 
 if not TYPE_CHECKING:  # or type checkers would accept any name

@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import sysconfig
 import traceback
-from pathlib import PurePath
 
 MAX_QUOTED = 200
 """An error quotes at most this many characters of received data, because errors are written to logs."""
@@ -34,7 +33,7 @@ _LIBRARIES = (__file__.removesuffix("errors.py"), sysconfig.get_path("stdlib"), 
 def find_own_code(error: BaseException) -> str | None:
     """Return the innermost line of a user's own code in an exception's traceback, as ``FILE:LINE``, or None."""
     for frame in reversed(traceback.extract_tb(error.__traceback__)):
-        is_service = PurePath(frame.filename).parent.name in PACKAGES[1:]
+        is_service = any(f"/{package}/" in frame.filename for package in PACKAGES[1:])
         if not (is_service or frame.filename.startswith(_LIBRARIES) or "site-packages" in frame.filename):
             return f"{frame.filename}:{frame.lineno}"
     return None

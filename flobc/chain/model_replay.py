@@ -204,8 +204,13 @@ def verify_reconfiguration(path: Path, child: Genesis) -> bool:
         validate_successor(load_genesis_file(path), child)
         return False
     with closing(open_chain(path)) as reader:
-        validate_successor(reader.genesis, child)
-        return child.parent is not None and _compare_start(reader, child.parent.header)
+        return verify_successor(reader, child)
+
+
+def verify_successor(parent: ChainReader, child: Genesis) -> bool:
+    """Like ``verify_reconfiguration``, for a parent that is open."""
+    validate_successor(parent.genesis, child)
+    return child.parent is not None and _compare_start(parent, child.parent.header)
 
 
 def _compare_start(reader: ChainReader, start: Header) -> bool:

@@ -21,13 +21,14 @@ from flobc.chain.block_checks import require_body, require_same, require_templat
 from flobc.chain.model_replay import ModelReplay, damage_breaks, load_model
 from flobc.chain.privacy_budget import compute_spending, read_spending
 from flobc.chain.readers import ChainReader
-from flobc.errors import DataError, VerificationError
+from flobc.errors import DataError, IncompleteError, VerificationError
 from flobc.learning.task import Vector
 from flobc.node.aggregation import UpdateEngine, find_result_defect, get_used
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.erasure import is_forgotten
 from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.messages import Ready, Seal, Signed, read_record
 from flobc.protocol.roles.light_client import LightClient
 
@@ -85,6 +86,44 @@ def verify_chain(reader: ChainReader, *, full: bool, progress: Progress | None =
     report = mark_forgotten(verification.run(), verification.gaps, verification.state)
     warnings = (*describe_beginning(reader), *report.warnings, *describe_skipped(report, verification.missing))
     return dataclasses.replace(report, warnings=warnings)
+
+
+def require_chain_id(genesis: Genesis, expected: bytes | None) -> None:
+    """Check that this is the chain given as ``--chain-id``, if one was given. **Raises** VerificationError."""
+    actual = get_chain_id(genesis)
+    if expected is not None and expected != actual:
+        sentence = f"this is chain {actual.hex()}, not the expected {expected.hex()}; get another copy."
+        raise VerificationError(0, "CHAIN-1", sentence)
+
+
+def require_complete(report: VerifyReport, *, has_log: bool = True) -> None:
+    """Check that no requested check was skipped. **Raises** IncompleteError.
+
+    ``has_log`` is False for ledgers, which need not store the log. Blocks from ledgers are accepted without the log,
+    because a quorum of validators signed them.
+    """
+    if report.unlogged and has_log:
+        raise IncompleteError(
+            report.unlogged[0],
+            "complete verification",
+            f"only the certificates of {count_blocks(report.unlogged)} were checked, because the log lacks "
+            "their records; verify a copy of the chain with the whole log.",
+        )
+    if report.certificate_only:
+        raise IncompleteError(
+            report.certificate_only[0],
+            "full verification",
+            f"the updates of {count_blocks(report.certificate_only)} are not stored, or cannot be read here, so "
+            "their models could not be recomputed; verify without --full, give the secrets that a validator has stored "
+            "with --secrets, or verify a copy with readable updates (flobc chain export --readable).",
+        )
+
+
+def count_blocks(heights: Sequence[int]) -> str:
+    """Return the number of blocks and their heights as text."""
+    if len(heights) == 1:
+        return f"block {heights[0]}"
+    return f"{len(heights)} blocks from {heights[0]} to {heights[-1]}"
 
 
 def describe_skipped(report: VerifyReport, missing: str) -> list[str]:

@@ -2,31 +2,26 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from flobc.adapters.filesystem.key_files import load_key_file
-from flobc.adapters.filesystem.reading_keys import StoredSecrets
-from flobc.chain.audit_keys import load_grant
+from flobc.chain.locations import open_location, parse_ledgers
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.run_directory import load_genesis_file
 from flobc.cli.framework import argument, bundle, option, stack
 from flobc.cli.options import ANY_PATH, FILE, PATH
 from flobc.cli.run_directories import find_newest_run
 from flobc.config.value_types import expand_path
-from flobc.errors import UsageError, VerificationError
-from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.errors import UsageError
+from flobc.protocol.genesis import Genesis
 
 if TYPE_CHECKING:
     from flobc.adapters.grpc import TlsSettings
 
 # The clients of ledgers are imported where they are used, because most chains are read from files.
 
-_ADDRESS = r"(\[[0-9A-Fa-f:]+\]|[A-Za-z0-9._-]+):\d{1,5}"
-ADDRESSES_PATTERN = re.compile(rf"{_ADDRESS}(,{_ADDRESS})*")
 _TLS_FLAGS = ("--tls-ca", "--tls-certificate", "--tls-key")
 
 
@@ -42,15 +37,19 @@ class ChainLocation:
     @property
     def addresses(self) -> tuple[str, ...]:
         """The addresses of ledgers if PATH has the form HOST:PORT,HOST:PORT and is no file, else an empty tuple."""
-        given = self.given or ""
-        if not ADDRESSES_PATTERN.fullmatch(given) or Path(given).exists():
-            return ()
-        return tuple(given.split(","))
+        return parse_ledgers(self.given or "")
 
     @cached_property
     def path(self) -> Path | None:
         """The directory or export, or None for ledgers. **Raises** UsageError, DataError."""
-        return None if self.addresses else find_local_chain(self.given)
+        if self.addresses:
+            return None
+        return find_newest_run() if self.given is None else expand_path(self.given)
+
+    @property
+    def text(self) -> str:
+        """What the user gave, or else the path of the newest run. **Raises** DataError if there is none."""
+        return self.given or str(self.path)
 
     def read_tls(self) -> TlsSettings | None:
         """Return the files for mutual TLS: those of the options, or else those that services find in the environment.
@@ -80,11 +79,7 @@ class ChainLocation:
     def open(self) -> ChainReader:
         """Open the chain. **Raises** UsageError, DataError, TransientError."""
         tls = self.read_tls()
-        if self.path is not None:
-            return open_local_chain(self.path)
-        from flobc.chain.readers.remote import LedgerReader  # noqa: PLC0415
-
-        return LedgerReader(self.addresses, tls)
+        return open_location(self.text, lambda: tls)
 
     def watch(self, genesis: Genesis | None = None) -> ChainReader:
         """Open the chain for a viewer that outlasts outages of ledgers.
@@ -101,18 +96,6 @@ class ChainLocation:
         return watch_ledgers(self.addresses, tls, genesis)
 
 
-def find_local_chain(given: str | None) -> Path:
-    """Return the run or export that the user named, or else the newest run. **Raises** UsageError, DataError."""
-    return find_newest_run() if given is None else expand_path(given)
-
-
-def open_local_chain(path: Path) -> ChainReader:
-    """Open the chain in a directory or an export. **Raises** UsageError, DataError."""
-    if path.is_dir() and any(path.glob("*.flobc.zip")):
-        raise UsageError(f"{path} is an archive; name one of the files in it. Only flobc verify reads all of them.")
-    return open_chain(path)
-
-
 _TLS = "ledgers over mutual TLS (PATH is then HOST:PORT,HOST:PORT)"
 chain_argument = bundle(
     "location",
@@ -124,39 +107,11 @@ chain_argument = bundle(
     option("--tls-key", FILE, "PEM file of its key", section=_TLS),
 )
 """Gives a command ``location: ChainLocation``."""
-local_chain_argument = bundle("root", find_local_chain, ("given",), argument("given", ANY_PATH, required=False))
-"""Gives a command ``root: Path``, for chains that cannot be at ledgers."""
 reader_options = stack(
     option("--key", FILE, "secret key of a validator or auditor, to read encrypted updates", "key_file"),
     option("--secrets", PATH, "secrets of encrypted updates: a validator's FLOBC_DATA/secrets, or an auditor's file"),
 )
 """Gives a command the arguments of ``let_read``."""
-
-
-def let_read(reader: ChainReader, key_file: Path | None, secrets: Path | None) -> ChainReader:
-    """Let the chain's updates be read with the files that the user gave as ``--key`` and ``--secrets``, if any.
-
-    ``--secrets`` can be a directory of a validator. It can also be a file for an auditor, and ``--key`` is then the
-    auditor's key.
-
-    **Raises** DataError if a file is missing or damaged, and UsageError if it does not belong to this chain or key.
-    """
-    key = None if key_file is None else load_key_file(key_file)
-    chain = get_chain_id(reader.genesis)
-    if secrets is not None and not secrets.is_dir():
-        if key is None:
-            raise UsageError(f"The file {secrets} can be used only with the auditor's key; give it with --key.")
-        reader.keys = ()
-        reader.secrets = load_grant(secrets, chain, key)
-        return reader
-    if key is not None and key.public_key not in reader.genesis.validators:
-        raise UsageError(
-            f"The key in {key_file} is not one of this chain's validators, and only they can read the updates."
-        )
-    reader.keys = reader.keys if key is None else (key,)
-    if secrets is not None:
-        reader.secrets = StoredSecrets([secrets], chain)
-    return reader
 
 
 def require_height(value: int, flag: str, height: int) -> int:
@@ -175,14 +130,6 @@ def require_range(first: int | None, last: int | None, height: int) -> tuple[int
         1 if first is None else require_height(first, "--from", height),
         height if last is None else require_height(last, "--to", height),
     )
-
-
-def require_chain_id(genesis: Genesis, expected: bytes | None) -> None:
-    """Check that this is the chain given as ``--chain-id``, if one was given. **Raises** VerificationError."""
-    actual = get_chain_id(genesis)
-    if expected is not None and expected != actual:
-        sentence = f"this is chain {actual.hex()}, not the expected {expected.hex()}; get another copy."
-        raise VerificationError(0, "CHAIN-1", sentence)
 
 
 def read_genesis(path: Path) -> Genesis:

@@ -11,7 +11,6 @@ from typing import Annotated
 
 from pydantic import BeforeValidator, Field, PlainValidator
 
-import flobc
 from flobc.adapters.filesystem.text_files import load_text
 from flobc.config.file_models import FileModel, parsed, read_model, require_text
 from flobc.config.parameters import PARAMETERS
@@ -223,7 +222,7 @@ class ExperimentFile:
 
 def find_folders() -> list[Path]:
     """Return the directories of the shipped experiments, in the source tree or in the installed package."""
-    roots = [Path(flobc.__file__).parent.parent / "examples", Path(sysconfig.get_path("data")) / "share" / "flobc"]
+    roots = [Path(__file__).parents[2] / "examples", Path(sysconfig.get_path("data")) / "share" / "flobc"]
     return [folder / "experiments" for folder in roots if (folder / "experiments").is_dir()]
 
 

@@ -109,49 +109,19 @@ def is_true(answer: object) -> bool:
     return isinstance(answer, bool | np.bool_) and bool(answer)
 
 
-def run(
-    settings: RunSettings | None = None,
+def run_federation(
+    settings: RunSettings,
+    task: Task,
     *,
-    task: Task | str | None = None,
-    directory: Path | str | None = None,
-    callbacks: Callback | Sequence[Callback] = (),
-    observer: Observer | None = None,
-    **parameters: Any,
+    is_named: bool,
+    directory: Path | str | None,
+    callbacks: Callback | Sequence[Callback],
+    observer: Observer | None,
 ) -> RunResult:
-    """Train a model on a chain, with all trainers and validators in this process.
+    """Do the work of :func:`flobc.api.run`.
 
-    The function prints nothing, and the same arguments give the same chain.
-
-    Args:
-        settings: Complete settings that a program has computed, in place of a ``preset``.
-        task: A name as for ``get_task``, or an object with the members of ``Task``. Default: the preset's task.
-        directory: Where the run is stored. A run that was stopped there is resumed. Default: only in memory.
-        callbacks: Functions that get the new row of ``result.history`` after each round. If one returns True, the run
-        ends.
-        observer: An object that is also told what happens within a round.
-        **parameters: The options of ``flobc run`` with underscores, such as ``trainers=10`` or
-        ``partition="dirichlet:0.5"`` (docs/parameters.md). A share is ``0.6`` or ``"60%"``, and a time is ``20``
-        (seconds) or ``"20s"``.
-
-    Returns:
-        The history, the decision on each update, and the trained model.
-
-    Raises:
-        UsageError: A name or value is invalid, or ``directory`` holds another run.
-        DataError: Data is missing or malformed.
-
-    Examples:
-        >>> from flobc import run
-        >>> result = run(task="digits:softmax", trainers=5, rounds=3, attack="sign_flip:factor=3@0.2")
-        >>> [row["height"] for row in result.history]
-        [1, 2, 3]
-        >>> [row["weight"] for row in result.updates if row["attack"]]
-        [0.0, 0.0, 0.0]
-        >>> result.verify().complete
-        True
+    ``is_named``: whether the settings name the task, so workers can load it.
     """
-    is_named = task is None or isinstance(task, str)
-    settings, task = choose_settings(settings, task, parameters)
     validate_settings(settings)
     validate_budget(settings)
     set_device(settings.device)
@@ -245,7 +215,7 @@ def tracking(trackers: Sequence[Tracker], settings: RunSettings, federation: Fed
 def choose_settings(
     settings: RunSettings | None, task: Task | str | None, parameters: Mapping[str, Any]
 ) -> tuple[RunSettings, Task]:
-    """Return the settings and the task that the arguments of :func:`run` describe. **Raises** UsageError."""
+    """Return the settings and the task that the arguments of :func:`flobc.api.run` describe. **Raises** UsageError."""
     given = dict(read_values(parameters, ("task", "directory", "callbacks")))
     if isinstance(task, str):
         given["task"] = task

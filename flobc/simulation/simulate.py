@@ -1,10 +1,11 @@
-"""Simulate a scenario: the function behind ``flobc simulate``."""
+"""Simulate a scenario: the function behind ``flobc simulate`` and ``from flobc import simulate``."""
 
 from __future__ import annotations
 
 import dataclasses
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from flobc.chain.callbacks import Observer
 from flobc.chain.genesis import Federation, build_genesis, derive_identities
@@ -32,14 +33,35 @@ MIN_FOR_PROCESSES = 200
 
 @dataclass(frozen=True)
 class SimulationResult:
-    """The result of a simulation: its measured results, the chain's last state, and the verification report."""
+    """What ``simulate`` returns. Its tables are lists of dictionaries, which ``pandas.DataFrame`` accepts.
+
+    Attributes:
+        results: Everything that results.json contains, such as ``head`` and ``virtual_ms``.
+        state: The chain's last state.
+        verified: What the verification of the chain checked.
+    """
 
     results: Results
     state: ChainState
     verified: VerifyReport
 
+    @property
+    def history(self) -> list[dict[str, Any]]:
+        """One row per round, with the columns of results.csv (docs/simulation.md)."""
+        return [item.to_row() for item in self.results.rounds]
 
-def simulate(
+    @property
+    def trainers(self) -> list[dict[str, Any]]:
+        """One row per trainer, with the columns of trainers.csv."""
+        return [item.to_row() for item in self.results.trainers]
+
+    @property
+    def test_accuracy(self) -> float | None:
+        """The last model's accuracy on the test set. It is None if the task has other metrics."""
+        return self.results.test_accuracy
+
+
+def run_simulation(
     simulation: SimulationSpec,
     *,
     task: Task | None = None,

@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from examples.numpy_task import task
+from flobc import run
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.protocol.blocks import compute_header_digest
-from flobc.simulation.runner import run
 from tests.support.embedded import Simulation, build_settings
 from tests.support.forgers import ForgedRun, publish_nothing
 from tests.support.print_runs import ROUNDS, SCHEMES, describe_run

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from examples.numpy_task import task
+from flobc import run
 from flobc.adapters.filesystem.stores import FilePayloads, get_payload_name
 from flobc.chain.callbacks import Observer
 from flobc.chain.genesis import build_federation
@@ -21,7 +22,7 @@ from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.state import build_identity_key
 from flobc.protocol.messages import Seal, compute_update_id, decode_record
 from flobc.simulation.engine import EngineDeps, SimulationEngine
-from flobc.simulation.runner import open_stores, run
+from flobc.simulation.runner import open_stores
 from tests.support.crashes import Killed, KillSwitch
 from tests.support.embedded import Simulation, build_settings
 from tests.support.power import Disk

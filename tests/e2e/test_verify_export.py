@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 from nacl.bindings import crypto_sign_open
 from safetensors.numpy import load_file
 
+from flobc import run
 from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.reading_keys import FileSecrets, StoredSecrets
 from flobc.chain.audit_keys import encode_grant
@@ -30,7 +31,6 @@ from flobc.errors import DataError, FlobcError, UsageError, VerificationError
 from flobc.node.payload_encryption import PayloadReader
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.merkle import merkle_root
-from flobc.simulation.runner import run
 from tests.support import small_chain as chain
 
 

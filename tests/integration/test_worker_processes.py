@@ -17,15 +17,15 @@ import numpy as np
 import pytest
 
 import flobc.simulation.simulate as simulation
+from flobc import run
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, FlobcError
 from flobc.learning.task import DataSource, Examples
 from flobc.learning.tasks import get_task
 from flobc.node.scorer import LocalScorer
 from flobc.node.task_workers import TaskInProcesses
-from flobc.simulation.runner import run
 from flobc.simulation.scenario_loader import read_simulation
-from flobc.simulation.simulate import simulate
+from flobc.simulation.simulate import run_simulation
 from tests.support.ports import wait_until
 
 pytestmark = pytest.mark.slow
@@ -137,12 +137,12 @@ def test_a_simulation_is_the_same_with_and_without_processes(
     sync: str, codec: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     text = SIMULATION.format(task=SPEC, sync=sync, codec=codec)
-    alone = simulate(read_simulation("simulation", text), workers=1)
+    alone = run_simulation(read_simulation("simulation", text), workers=1)
     monkeypatch.setattr(simulation, "MIN_FOR_PROCESSES", 1)
     used: list[int] = []
     original = TaskInProcesses.train_updates
     monkeypatch.setattr(TaskInProcesses, "train_updates", lambda self, *rest: used.append(1) or original(self, *rest))
-    together = simulate(read_simulation("simulation", text), workers=2)
+    together = run_simulation(read_simulation("simulation", text), workers=2)
     assert used
     assert together.results.head == alone.results.head
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 import json
 import sys
 
+from flobc import run
 from flobc.config.run_settings import RunSettings
 from flobc.protocol.blocks import compute_header_digest
-from flobc.simulation.runner import run
 from tests.support.dialogue import build_joint_params
 
 ROUNDS = 3

@@ -7,11 +7,11 @@ from typing import Any
 from examples.numpy_task import task as numpy_task
 from flobc.learning.task import Task
 from flobc.simulation.scenario_loader import read_simulation
-from flobc.simulation.simulate import SimulationResult, simulate
+from flobc.simulation.simulate import SimulationResult, run_simulation
 
 TINY = "run: {trainers: 4, validators: 4, rounds: 3, sync: bsp}\n"
 
 
 def simulate_text(text: str, *, task: Task = numpy_task, workers: int = 2, **options: Any) -> SimulationResult:
     """Simulate the simulation that a text describes."""
-    return simulate(read_simulation("simulation.yaml", text), task=task, workers=workers, **options)
+    return run_simulation(read_simulation("simulation.yaml", text), task=task, workers=workers, **options)

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+from flobc import run
 from flobc.adapters.filesystem.record_log import LogReader, frame_record
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, get_block_path, read_block
 from flobc.chain.genesis import derive_identity
@@ -19,7 +20,6 @@ from flobc.protocol.consensus.state import ChainState, build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Ready, Seal, encode_record, sign
-from flobc.simulation.runner import run
 
 ROUNDS, VALIDATORS, QUORUM = 3, 4, 3
 PARAMETERS = 700

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 from kafka import errors  # type: ignore[import-untyped]
 from kafka.net.compat import KafkaNetClient  # type: ignore[import-untyped]
+from kafka.partitioner import murmur2  # type: ignore[import-untyped]
 
 from flobc.adapters.kafka.patches import LOGIN_REFUSED, prepare_library, raise_refusals, stop_network_thread
 from flobc.errors import DataError, FlobcError, TransientError, UsageError
@@ -80,6 +81,11 @@ class KafkaSettings:
             "ssl_certfile": self.tls_certificate_file and str(self.tls_certificate_file),
             "ssl_keyfile": self.tls_key_file and str(self.tls_key_file),
         }
+
+
+def find_partition(key: bytes, partitions: int) -> int:
+    """Return the partition that Kafka's own clients would choose for ``key``."""
+    return int(murmur2(key) & 0x7FFFFFFF) % partitions
 
 
 def to_ms(duration_s: float) -> int:

@@ -17,6 +17,7 @@ from pathlib import Path
 from kafka.errors import CorruptRecordError  # type: ignore[import-untyped]
 from kafka.record import MemoryRecords  # type: ignore[import-untyped]
 
+from flobc.adapters.kafka.clients import find_partition
 from flobc.adapters.kafka.patches import read_traces
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.ports.topics import Entry
@@ -72,6 +73,10 @@ class StoredTopic:
     def partitions(self) -> int:
         """The topic's number of partitions."""
         return len(self._folders)
+
+    def find_partition(self, key: bytes) -> int:
+        """Return the partition that belongs to ``key``."""
+        return find_partition(key, self.partitions)
 
     def append(self, key: bytes, value: bytes, traces: Sequence[str] = ()) -> Future[None]:
         """Refuse the record, because only a broker may write. **Raises** UsageError."""

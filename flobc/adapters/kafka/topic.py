@@ -11,10 +11,16 @@ from typing import Any
 
 from kafka import KafkaConsumer, TopicPartition  # type: ignore[import-untyped]
 from kafka.errors import LogTruncationError, OffsetOutOfRangeError  # type: ignore[import-untyped]
-from kafka.partitioner import murmur2  # type: ignore[import-untyped]
 
 from flobc.adapters.kafka.admin import delete_records
-from flobc.adapters.kafka.clients import MAX_RECORD_BYTES, KafkaSettings, in_our_words, open_client, to_ms
+from flobc.adapters.kafka.clients import (
+    MAX_RECORD_BYTES,
+    KafkaSettings,
+    find_partition,
+    in_our_words,
+    open_client,
+    to_ms,
+)
 from flobc.adapters.kafka.patches import get_topic_id, read_traces, write_traces
 from flobc.adapters.kafka.writer import RecordWriter
 from flobc.errors import DataError, FlobcError, TransientError
@@ -80,8 +86,8 @@ class KafkaTopic:
         return len(self._partitions)
 
     def find_partition(self, key: bytes) -> int:
-        """Return the partition that Kafka's own clients would choose for ``key``."""
-        return int(murmur2(key) & 0x7FFFFFFF) % self.partitions
+        """Return the partition that belongs to ``key``."""
+        return find_partition(key, self.partitions)
 
     def append(self, key: bytes, value: bytes, traces: Sequence[str] = ()) -> Future[None]:
         """Append a record to the partition of ``key``. ``traces`` become headers of the record."""

@@ -12,7 +12,15 @@ from flobc.adapters.filesystem.record_log import LogReader
 from flobc.adapters.filesystem.stores import MAX_BLOCK_BYTES, FileModels, FilePayloads, get_block_path, read_block
 from flobc.chain.genesis import derive_identity
 from flobc.chain.readers.base import ChainReader
-from flobc.chain.run_directory import load_genesis, load_height, load_settings, load_tests, require_usable
+from flobc.chain.run_directory import (
+    is_run_directory,
+    load_genesis,
+    load_genesis_file,
+    load_height,
+    load_settings,
+    load_tests,
+    require_usable,
+)
 from flobc.errors import DataError
 from flobc.learning.task import Vector
 from flobc.ports.stores import Payload
@@ -30,12 +38,15 @@ class DirectoryReader(ChainReader):
     """
 
     def __init__(self, root: Path) -> None:
-        super().__init__(str(root), require_usable(load_genesis(root), str(root)), load_height(root))
+        # A party that holds only its own keys gets a genesis with the first model, but no settings of a run.
+        is_genesis_only = (root / "initial").is_dir() and not is_run_directory(root)
+        genesis = load_genesis_file(root / "genesis") if is_genesis_only else load_genesis(root)
+        super().__init__(str(root), require_usable(genesis, str(root)), load_height(root))
         self._root = root
         log = root / "log"
         self._log_bytes = log.stat().st_size if log.exists() else 0
         self._payloads = FilePayloads(root / "payloads")
-        self._models = FileModels(root / "models", 4 * self.genesis.model.size)
+        self._models = FileModels(root / ("initial" if is_genesis_only else "models"), 4 * self.genesis.model.size)
         with suppress(DataError):  # only --full needs the keys, and says so if they are missing
             self.keys = [derive_identity(load_settings(root, self.genesis.params).seed, "validator", 0)]
 

@@ -15,20 +15,17 @@ from flobc.chain.annotations import NO_ANNOTATIONS, find_annotations, find_last_
 from flobc.chain.archive import ArchiveReport, archive_chain, open_object_store
 from flobc.chain.contribution import TITLES, describe_range, describe_statement, list_cells, read_statement
 from flobc.chain.export import export_chain
+from flobc.chain.locations import parse_ledgers
 from flobc.chain.readers import open_chain
+from flobc.chain.readers.decryption import let_read
 from flobc.chain.readers.remote import RemoteReader
 from flobc.chain.summary import describe_block
-from flobc.chain.verification import describe_span
+from flobc.chain.verification import describe_span, require_chain_id
 from flobc.cli.chain_location import (
-    ADDRESSES_PATTERN,
     ChainLocation,
     chain_argument,
-    let_read,
-    local_chain_argument,
-    open_local_chain,
     read_genesis,
     reader_options,
-    require_chain_id,
     require_height,
     require_range,
 )
@@ -207,9 +204,9 @@ def contribution(
 
 
 @chain.command(example="chain report --out page")
-@local_chain_argument
+@chain_argument
 @option("--out", DIR, "directory for the report (default: report/ in a run, or NAME-report beside an export)")
-def report(root: Path, out: Path | None, console: Console) -> None:
+def report(location: ChainLocation, out: Path | None, console: Console) -> None:
     """Write a page about a chain: accuracy, trust, rejections, bytes.
 
     PATH is a run, a system or an exported chain (default: the newest run).
@@ -217,10 +214,15 @@ def report(root: Path, out: Path | None, console: Console) -> None:
     require_packages("flobc chain report", "operator", "matplotlib", "markdown_it")
     from flobc.report.chain_report import read_summary, write_chain_report  # noqa: PLC0415 - loads matplotlib
 
+    root = location.path
+    if root is None:
+        raise UsageError(
+            "A report needs the chain's log, which ledgers do not have; use flobc explorer, or an archive."
+        )
     out = out or (root / "report" if root.is_dir() else root.with_name(f"{root.stem}-report"))
     if out.exists() and not out.is_dir():
         raise UsageError(f"{out} is a file, not a directory; choose another --out.")
-    with closing(open_chain(root)) as reader, show_steps("reading", console) as progress:
+    with closing(location.open()) as reader, show_steps("reading", console) as progress:
         summary = read_summary(reader, root, progress)
     write_chain_report(summary, out, shlex.join(["flobc", "chain", "report", root.name]))
     last = next((row.test for row in reversed(summary.blocks) if row.test), {})
@@ -234,7 +236,7 @@ def report(root: Path, out: Path | None, console: Console) -> None:
 
 
 @chain.command(example="chain export --out chain.flobc.zip")
-@local_chain_argument
+@chain_argument
 @option("--out", FILE, "the file to write", required=True)
 @flag(
     "--payloads/--no-payloads", "include the updates, which flobc verify --full needs", default=True, show_default=True
@@ -243,7 +245,7 @@ def report(root: Path, out: Path | None, console: Console) -> None:
 @reader_options
 @force_option
 def export(
-    root: Path,
+    location: ChainLocation,
     out: Path,
     payloads: bool,
     readable: bool,
@@ -254,10 +256,10 @@ def export(
 ) -> None:
     """Write a chain as one file that anyone can verify.
 
-    PATH is a run, a system or an exported chain (default: the newest run).
+    PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
     """
     check_parent_folder(out)
-    reader = let_read(open_local_chain(root), key_file, secrets)
+    reader = let_read(location.open(), key_file, secrets)
     with show_steps("exporting", console) as progress:
         try:
             export_chain(
@@ -270,6 +272,11 @@ def export(
             )
         except NotFoundError as error:
             raise UsageError(str(error)) from error
+    if location.addresses:
+        console.warn(
+            "Ledgers have neither the log nor the updates, so the file has only blocks and models, and flobc verify "
+            "can check only their certificates."
+        )
     size = out.stat().st_size
     data = {"out": str(out), "height": reader.height, "bytes": size}
     console.answer(data, (("written", out), ("height", reader.height), ("bytes", size)))
@@ -331,7 +338,7 @@ def describe_losses(report: ArchiveReport) -> list[str]:
 def open_source(given: str, kafka: str | None, genesis_path: Path | None) -> ChainReader:
     """Open the chain to archive. **Raises** UsageError, DataError, TransientError."""
     path = expand_path(given)
-    if path.exists() or not ADDRESSES_PATTERN.fullmatch(given):
+    if not parse_ledgers(given):
         if kafka is not None or genesis_path is not None:
             raise UsageError(
                 "--kafka and --genesis work only with ledgers; leave them out, or give HOST:PORT as SOURCE."

@@ -11,10 +11,12 @@ import click
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.chain.model_export import export_folder, export_model
 from flobc.chain.node_shards import find_source
+from flobc.chain.readers.decryption import let_read
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
-from flobc.cli.chain_location import let_read, local_chain_argument, open_local_chain, reader_options, require_height
+from flobc.chain.verification import require_chain_id
+from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options, require_height
 from flobc.cli.framework import Group, argument, option
-from flobc.cli.options import FILE, PATH, force_option
+from flobc.cli.options import FILE, PATH, chain_id_option, force_option
 from flobc.cli.output import Console
 from flobc.cli.run_directories import check_parent_folder
 from flobc.config.directories import get_data_directory
@@ -31,33 +33,36 @@ def model() -> None:
 
 
 @model.command(example="model export chain --out model.safetensors")
-@local_chain_argument
+@chain_argument
 @option("--out", FILE, "the .safetensors file to write, or a new folder", required=True)
 @option("--height", whole(0, metavar="H"), "height of the model (default: the newest)")
 @reader_options
+@chain_id_option
 @option("--sign", FILE, "sign the folder with this EC key (PEM), for model_signing verify")
 @force_option
 def export(
-    root: Path,
+    location: ChainLocation,
     out: Path,
     height: int | None,
     key_file: Path | None,
     secrets: Path | None,
+    chain_id: bytes | None,
     sign: Path | None,
     force: bool,
     console: Console,
 ) -> None:
     """Write a model as safetensors, with a manifest for checking it against the chain.
 
-    PATH is a run, a system or an exported chain (default: the newest run).
+    PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
     """
     check_parent_folder(out)
     if out.suffix and sign:
         raise UsageError(f"--sign writes a folder, but --out {out.name} names a file; leave out its extension.")
-    reader = let_read(open_local_chain(root), key_file, secrets)
+    reader = let_read(location.open(), key_file, secrets)
+    require_chain_id(reader.genesis, chain_id)
     if height:
         require_height(height, "--height", reader.height)
-    task = find_task(reader.genesis, read_source(root), console)
+    task = find_task(reader.genesis, read_source(location.path), console)
     if out.suffix:
         manifest = export_model(reader, out, height, force=force, task=task)
     else:
@@ -67,9 +72,9 @@ def export(
     console.answer({"out": str(out), **manifest}, fields)
 
 
-def read_source(path: Path) -> DataSource:
+def read_source(path: Path | None) -> DataSource:
     """Return where a run's data is, which some tasks need to build their model."""
-    if not is_run_directory(path):
+    if path is None or not is_run_directory(path):
         return DataSource(get_data_directory())
     settings = load_settings(path, load_genesis(path).params)
     return find_source(settings.data_directory, settings.seed)

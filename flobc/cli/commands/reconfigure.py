@@ -17,7 +17,7 @@ from flobc.chain.reconfiguration import (
     load_message,
     save_message,
 )
-from flobc.cli.chain_location import local_chain_argument, open_local_chain, read_genesis
+from flobc.cli.chain_location import ChainLocation, chain_argument, read_genesis
 from flobc.cli.framework import Group, argument, flag, option
 from flobc.cli.options import DIR, FILE, PATH, genesis_option
 from flobc.cli.output import Console
@@ -42,7 +42,7 @@ def reconfigure() -> None:
     common=("--out", "--add-validator", "--remove-validator", "--add-trainer", "--remove-trainer"),
     example="reconfigure propose chain --add-validator KEY --out plan",
 )
-@local_chain_argument
+@chain_argument
 @option("--out", PATH, "file to write the plan to", required=True)
 @option("--add-validator", digest("KEY"), "a validator to add; repeatable", multiple=True)
 @option("--remove-validator", digest("KEY"), "a validator to remove; repeatable", multiple=True)
@@ -50,7 +50,7 @@ def reconfigure() -> None:
 @option("--remove-trainer", digest("KEY"), "a trainer to remove; repeatable", multiple=True)
 @parameter_options(CHAIN_PARAMETERS)
 def propose(
-    root: Path,
+    location: ChainLocation,
     out: Path,
     add_validator: tuple[bytes, ...],
     remove_validator: tuple[bytes, ...],
@@ -61,9 +61,9 @@ def propose(
 ) -> None:
     """Write a plan: the successor's validators, trainers and parameters.
 
-    PATH is a run, a system or an exported chain (default: the newest run).
+    PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
     """
-    reader = open_local_chain(root)
+    reader = location.open()
     parent = reader.genesis
     reader.close()
     params = change_settings(RunSettings(params=parent.params), given).params
@@ -119,13 +119,13 @@ def approve(
 
 
 @reconfigure.command()
-@local_chain_argument
+@chain_argument
 @option("--plan", path("PLAN"), "the plan's file", "plan_file", required=True)
 @option("--approval", FILE, "an approval; repeatable", "approval_files", required=True, multiple=True)
 @option("--node-key", FILE, "a new member's secret key on this machine; repeatable", "node_keys", multiple=True)
 @option("--out", PATH, "directory to create for the successor", required=True)
 def assemble(
-    root: Path,
+    location: ChainLocation,
     plan_file: Path,
     approval_files: tuple[Path, ...],
     node_keys: tuple[Path, ...],
@@ -134,15 +134,15 @@ def assemble(
 ) -> None:
     """Write the successor's genesis and first model from a plan and enough approvals.
 
-    PATH is a run, a system or an exported chain (default: the newest run).
+    PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
     """
     plan = load_message(plan_file, Plan)
     approvals = [load_message(given, Approve) for given in approval_files]
-    with closing(open_local_chain(root)) as reader:
+    with closing(location.open()) as reader:
         genesis = assemble_successor(reader, plan, approvals, out)
     if genesis.parent is None:
         raise UsageError("The genesis names no parent chain; assemble it again.")
-    missing = prepare_nodes(root, out, genesis, node_keys)
+    missing = prepare_nodes(location.path, out, genesis, node_keys)
     description: dict[str, object] = {
         "successor": get_chain_id(genesis).hex(),
         "start": genesis.parent.header.height,

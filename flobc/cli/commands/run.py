@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from flobc import api
 from flobc.chain.notices import list_sentences
 from flobc.chain.privacy_budget import compute_spending, describe_spending
 from flobc.chain.readers import open_chain
@@ -25,9 +26,8 @@ from flobc.chain.run_directory import (
     validate_unused,
 )
 from flobc.chain.summary import TrainerTotals
-from flobc.chain.verification import verify_chain
+from flobc.chain.verification import require_complete, verify_chain
 from flobc.cli.commands.explorer import DEFAULT_PORT, EXPLORER_PACKAGES
-from flobc.cli.commands.verify import require_complete
 from flobc.cli.framework import argument, command, flag, option
 from flobc.cli.options import DIR, PORT
 from flobc.cli.output import Console, describe_test, print_table, replace_infinite, require_packages, show_steps
@@ -48,7 +48,6 @@ from flobc.errors import DataError, UsageError
 from flobc.memory import keep_freed_memory
 from flobc.protocol.blocks import Reason, compute_header_digest
 from flobc.report.tables import show_count
-from flobc.simulation import runner
 from flobc.simulation.run_result import RunResult
 
 if TYPE_CHECKING:
@@ -130,7 +129,7 @@ def run(
         keep_freed_memory()
         try:
             with shown:
-                result = runner.run(plan.settings, directory=root, observer=progress)
+                result = api.run(plan.settings, directory=root, observer=progress)
         except KeyboardInterrupt:
             console.say(describe_stop(plan.settings, root))
             raise

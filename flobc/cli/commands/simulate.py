@@ -18,7 +18,7 @@ from flobc.errors import UsageError
 from flobc.memory import keep_freed_memory, sparing_collector
 from flobc.simulation.results import JSON_NAME, SimulatedRound
 from flobc.simulation.scenario_loader import SimulationSpec, load_simulation
-from flobc.simulation.simulate import simulate as run_simulation
+from flobc.simulation.simulate import run_simulation
 
 MAX_ROWS = 20
 """Number of rounds, and of trainers, that are printed. The result files contain all of them."""

@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Sequence
 from contextlib import closing
-from functools import partial
 from pathlib import Path
 
-from flobc.chain.archive import is_archive, list_parts, open_object_store
-from flobc.chain.model_replay import verify_reconfiguration
+from flobc.chain.locations import open_segments, parse_ledgers
+from flobc.chain.model_replay import verify_reconfiguration, verify_successor
 from flobc.chain.readers import ChainReader
-from flobc.chain.verification import VerifyReport
-from flobc.chain.verify_segments import Segment, verify_segments
-from flobc.cli.chain_location import ChainLocation, chain_argument, let_read, reader_options, require_chain_id
+from flobc.chain.verification import VerifyReport, count_blocks, require_chain_id, require_complete
+from flobc.chain.verify_segments import verify_segments
+from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options
 from flobc.cli.framework import argument, command, flag, option
-from flobc.cli.options import ANY_PATH, PATH, chain_id_option
+from flobc.cli.options import ANY_PATH, chain_id_option
 from flobc.cli.output import Console, Fields, show_steps
-from flobc.errors import IncompleteError, UsageError, VerificationError
+from flobc.config.value_types import expand_path
+from flobc.errors import VerificationError
 from flobc.memory import keep_freed_memory
+from flobc.protocol.genesis import Genesis
 
 
 @command(example="verify chain --full")
@@ -27,7 +27,12 @@ from flobc.memory import keep_freed_memory
 @flag("--full", "also recompute each model from its updates")
 @reader_options
 @chain_id_option
-@option("--parent", PATH, "the parent chain or its genesis, to verify the reconfiguration", "parent_path")
+@option(
+    "--parent",
+    ANY_PATH,
+    "the parent chain, its ledgers or its genesis, to verify the reconfiguration",
+    "parent_location",
+)
 def verify(
     location: ChainLocation,
     more: tuple[str, ...],
@@ -35,7 +40,7 @@ def verify(
     key_file: Path | None,
     secrets: Path | None,
     chain_id: bytes | None,
-    parent_path: Path | None,
+    parent_location: str | None,
     console: Console,
 ) -> None:
     """Verify a chain from its genesis to its head.
@@ -44,7 +49,8 @@ def verify(
     run). Several parts of one chain are verified as one.
     """
     locations = [location, *(dataclasses.replace(location, given=given) for given in more)]
-    reader, segments = open_segments(locations, key_file, secrets)
+    tls = next((each for each in locations if each.addresses), location).read_tls()
+    reader, segments = open_segments([each.text for each in locations], lambda: tls, key_file, secrets)
     try:
         require_chain_id(reader.genesis, chain_id)
         keep_freed_memory()  # every block needs arrays of the same sizes
@@ -54,65 +60,22 @@ def verify(
             console.warn(warning)
         has_ledgers = any(each.addresses for each in locations)
         require_complete(report, has_log=not has_ledgers)
-        check_parent(reader, parent_path, console)
+        check_parent(reader, parent_location, console)
     except VerificationError as error:
         if console.json:
             console.answer({"verified": False, "height": error.height, "rule": error.rule, "message": str(error)})
         raise
-    parent = describe_parent(reader, parent_path)
+    parent = describe_parent(reader, parent_location)
     data = dataclasses.asdict(report) | {"chain": report.chain.hex(), "head": report.head.hex()}
     data = {"verified": True, **data, "complete": report.complete, **parent}
     console.answer(data, (*show_report(report, full=full), *parent.items()))
 
 
-def open_segments(
-    locations: Sequence[ChainLocation], key_file: Path | None, secrets: Path | None
-) -> tuple[ChainReader, list[Segment]]:
-    """Return a reader whose genesis is the chain's, and all segments to verify. **Raises** like ``ChainLocation.open``.
-
-    All segments belong to one chain, so keys and secrets that are stored beside one of them read the updates of all.
-    """
-    segments: list[Segment] = []
-    beside: ChainReader | None = None
-    for location in locations:
-        if location.given is None or not is_archive(location.given):
-            segment, probed = probe(location, is_alone=len(locations) == 1)
-            segments.append(segment)
-            beside = beside if beside is not None and beside.keys else probed
-            continue
-        parts = list_parts(open_object_store(location.given))
-        if not parts:
-            raise UsageError(f"There is no archive in {location.given} yet; write one with: flobc chain archive")
-        segments += parts
-
-    def open_readable(open_segment: Callable[[], ChainReader]) -> ChainReader:
-        reader = let_read(open_segment(), key_file, secrets)
-        if beside is not None and not reader.keys and secrets is None:
-            reader.keys = beside.keys
-            reader.secrets = reader.secrets or beside.secrets
-        return reader
-
-    segments = [dataclasses.replace(segment, open=partial(open_readable, segment.open)) for segment in segments]
-    return segments[0].open(), segments
-
-
-def probe(location: ChainLocation, *, is_alone: bool) -> tuple[Segment, ChainReader]:
-    """Return the segment at a location, and its reader, which knows the keys and secrets stored there.
-
-    If there are other segments, it is opened again in its turn, because ledgers may have deleted blocks by then.
-    """
-    reader = location.open()
-    if is_alone:
-        return Segment(reader.first, reader.height, lambda: reader), reader
-    with closing(reader):
-        return Segment(reader.first, reader.height, location.open), reader
-
-
-def check_parent(reader: ChainReader, parent_path: Path | None, console: Console) -> None:
+def check_parent(reader: ChainReader, parent_location: str | None, console: Console) -> None:
     """Check the link to the parent chain given as ``--parent``. **Raises** VerificationError, DataError."""
     parent = reader.genesis.parent
-    if parent_path is not None:
-        if not verify_reconfiguration(parent_path, reader.genesis):
+    if parent_location is not None:
+        if not verify_parent(parent_location, reader.genesis):
             console.warn(
                 "Only the proof in the genesis was checked, because the parent chain lacks the block that this chain "
                 "continues."
@@ -124,7 +87,15 @@ def check_parent(reader: ChainReader, parent_path: Path | None, console: Console
         )
 
 
-def describe_parent(reader: ChainReader, parent_path: Path | None) -> dict[str, object]:
+def verify_parent(location: str, child: Genesis) -> bool:
+    """Like ``verify_reconfiguration``, for a parent at any location."""
+    if not parse_ledgers(location):
+        return verify_reconfiguration(expand_path(location), child)
+    with closing(ChainLocation(location).open()) as parent:
+        return verify_successor(parent, child)
+
+
+def describe_parent(reader: ChainReader, parent_location: str | None) -> dict[str, object]:
     """Return the parent that the genesis names, and whether it was verified, as JSON data."""
     parent = reader.genesis.parent
     if parent is None:
@@ -132,38 +103,8 @@ def describe_parent(reader: ChainReader, parent_path: Path | None) -> dict[str, 
     return {
         "parent": parent.header.chain.hex(),
         "start": parent.header.height,
-        "reconfiguration": "verified" if parent_path is not None else "not checked",
+        "reconfiguration": "verified" if parent_location is not None else "not checked",
     }
-
-
-def require_complete(report: VerifyReport, *, has_log: bool = True) -> None:
-    """Check that no requested check was skipped. **Raises** IncompleteError.
-
-    ``has_log`` is False for ledgers, which need not store the log. Blocks from ledgers are accepted without the log,
-    because a quorum of validators signed them.
-    """
-    if report.unlogged and has_log:
-        raise IncompleteError(
-            report.unlogged[0],
-            "complete verification",
-            f"only the certificates of {count_blocks(report.unlogged)} were checked, because the log lacks "
-            "their records; verify a copy of the chain with the whole log.",
-        )
-    if report.certificate_only:
-        raise IncompleteError(
-            report.certificate_only[0],
-            "full verification",
-            f"the updates of {count_blocks(report.certificate_only)} are not stored, or cannot be read here, so "
-            "their models could not be recomputed; verify without --full, give the secrets that a validator has stored "
-            "with --secrets, or verify a copy with readable updates (flobc chain export --readable).",
-        )
-
-
-def count_blocks(heights: Sequence[int]) -> str:
-    """Return the number of blocks and their heights as text."""
-    if len(heights) == 1:
-        return f"block {heights[0]}"
-    return f"{len(heights)} blocks from {heights[0]} to {heights[-1]}"
 
 
 def describe_rejected(count: int) -> str:

@@ -46,7 +46,7 @@ SUCCESSOR = "successor"
 """Name of a file in a validator's folder ``seals``. It contains the id of the chain to which the seals were copied."""
 
 
-def prepare_nodes(parent: Path, out: Path, genesis: Genesis, keys: Iterable[Path]) -> tuple[bytes, ...]:
+def prepare_nodes(parent: Path | None, out: Path, genesis: Genesis, keys: Iterable[Path]) -> tuple[bytes, ...]:
     """Copy all members' keys and the validators' seals into ``out``, so that ``flobc up --dir OUT`` can start them.
 
     Keys come from the parent's nodes and from the given files. Members keep the parent's order, so a trainer keeps its
@@ -57,10 +57,11 @@ def prepare_nodes(parent: Path, out: Path, genesis: Genesis, keys: Iterable[Path
 
     **Raises** DataError when a key file is damaged, UsageError when a validator here serves another successor.
     """
-    nodes = sorted((parent / "nodes").glob("*-*/key"), key=lambda path: (len(path.parent.name), path.parent.name))
+    stored = () if parent is None else (parent / "nodes").glob("*-*/key")  # None: the parent is at ledgers
+    nodes = sorted(stored, key=lambda path: (len(path.parent.name), path.parent.name))
     identities = {load_key_file(path).public_key: path for path in (*nodes, *keys)}
     missing = tuple(key for key in (*genesis.validators, *genesis.trainers) if key not in identities)
-    if missing or not is_run_directory(parent):
+    if missing or parent is None or not is_run_directory(parent):
         return missing
     for path in identities.values():
         _require_unclaimed(path.parent / "seals", get_chain_id(genesis))

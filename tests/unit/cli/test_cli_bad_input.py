@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from flobc import run
 from flobc.chain.run_directory import lock_directory
 from flobc.cli.main import main
-from flobc.simulation.runner import run
 
 
 @pytest.fixture(scope="module")

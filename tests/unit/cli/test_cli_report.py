@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from flobc import run
 from flobc.cli.main import main
-from flobc.simulation.runner import run
 
 
 def test_a_run_without_tests_has_a_dash_for_its_accuracy(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

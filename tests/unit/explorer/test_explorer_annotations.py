@@ -12,6 +12,7 @@ from pathlib import Path
 import httpx
 import pytest
 
+from flobc import run
 from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.chain.annotations import Annotations, find_annotations, load_names
 from flobc.chain.readers import open_chain
@@ -20,7 +21,6 @@ from flobc.errors import DataError
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
 from flobc.ops.local.system import save_names
-from flobc.simulation.runner import run
 from tests.support.explored import HOSTILE, PATIENCE_S
 from tests.support.small_chain import build_task
 from tests.support.stopped_system import PLAN

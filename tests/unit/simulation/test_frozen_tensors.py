@@ -7,13 +7,13 @@ import pytest
 import torch
 from torch import nn
 
+from flobc import run
 from flobc.chain.genesis import build_genesis, validate_same_model
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, UsageError
 from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import Examples, Splits, compute_tensor_digest
 from flobc.protocol.genesis import get_chain_id, validate_genesis
-from flobc.simulation.runner import run
 
 SETTINGS = RunSettings(trainers=2, validators=1, rounds=1, workers=1)
 

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from examples.numpy_task import task
+from flobc import run
 from flobc.adapters.filesystem import stores
 from flobc.simulation import memory_budget
-from flobc.simulation.runner import run
 from tests.support.embedded import build_settings
 
 

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from flobc import run
 from flobc.chain.export import export_chain
 from flobc.chain.readers import open_chain
 from flobc.errors import FlobcError
 from flobc.node.aggregation import is_genuine
 from flobc.simulation.results import save_results
-from flobc.simulation.runner import run
 from tests.support.simulations import TINY, simulate_text
 from tests.support.small_chain import build_task
 

@@ -11,10 +11,11 @@ from flobc.adapters.grpc import BlobClient
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.stores import build_stores, get_prefix
 from flobc.chain.archive import open_object_store
+from flobc.chain.locations import parse_ledgers
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.remote import LedgerReader, open_kafka_log
 from flobc.chain.rebuild_ledger import open_rebuild_source, rebuild
-from flobc.cli.chain_location import ADDRESSES_PATTERN, read_genesis
+from flobc.cli.chain_location import read_genesis
 from flobc.cli.framework import argument, command, flag, option
 from flobc.cli.options import ADDRESSES, ANY_PATH, genesis_option, kafka_option, redis_option, system_option
 from flobc.cli.output import Console, show_steps
@@ -117,7 +118,7 @@ def open_source(given: str | None, kafka: str | None, genesis_path: Path | None,
     """Return the source to read the chain from. **Raises** UsageError, DataError, TransientError."""
     if (given is None) == (kafka is None):
         raise UsageError("flobc ops rebuild-ledger needs one source: a path, a ledger's address, or --kafka ADDRESS.")
-    if given is not None and (expand_path(given).exists() or not ADDRESSES_PATTERN.fullmatch(given)):
+    if given is not None and not parse_ledgers(given):
         source = open_rebuild_source(expand_path(given))
         if genesis_path is not None and get_chain_id(read_genesis(genesis_path)) != get_chain_id(source.genesis):
             source.close()

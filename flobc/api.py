@@ -1,0 +1,188 @@
+"""``run``, ``simulate`` and ``verify``: what the commands of these names do, for Python programs.
+
+The functions print nothing, and change neither the allocator nor the garbage collector of the calling program.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from flobc.chain.callbacks import Observer
+from flobc.chain.locations import open_segments, parse_ledgers
+from flobc.chain.verification import VerifyReport, require_chain_id, require_complete
+from flobc.chain.verify_segments import verify_segments
+from flobc.config.directories import get_data_directory
+from flobc.config.parameters import read_values, spell
+from flobc.config.run_settings import RunSettings
+from flobc.config.value_types import digest, expand_path
+from flobc.errors import UsageError
+from flobc.learning.task import Task
+from flobc.simulation.run_result import Callback, RunResult
+from flobc.simulation.runner import choose_settings, run_federation
+from flobc.simulation.scenario_loader import load_simulation, read_simulation
+from flobc.simulation.simulate import SimulationResult, run_simulation
+
+if TYPE_CHECKING:
+    from flobc.adapters.grpc import TlsSettings
+
+
+def run(
+    settings: RunSettings | None = None,
+    *,
+    task: Task | str | None = None,
+    directory: Path | str | None = None,
+    callbacks: Callback | Sequence[Callback] = (),
+    observer: Observer | None = None,
+    **parameters: Any,
+) -> RunResult:
+    """Train a model on a chain, with all trainers and validators in this process.
+
+    The function prints nothing, and the same arguments give the same chain.
+
+    Args:
+        settings: Complete settings that a program has computed, in place of a ``preset``.
+        task: A name as for ``get_task``, or an object with the members of ``Task``. Default: the preset's task.
+        directory: Where the run is stored. A run that was stopped there is resumed. Default: only in memory.
+        callbacks: Functions that get the new row of ``result.history`` after each round. If one returns True, the run
+        ends.
+        observer: An object that is also told what happens within a round.
+        **parameters: The options of ``flobc run`` with underscores, such as ``trainers=10`` or
+        ``partition="dirichlet:0.5"`` (docs/parameters.md). A share is ``0.6`` or ``"60%"``, and a time is ``20``
+        (seconds) or ``"20s"``.
+
+    Returns:
+        The history, the decision on each update, and the trained model.
+
+    Raises:
+        UsageError: A name or value is invalid, or ``directory`` holds another run.
+        DataError: Data is missing or malformed.
+
+    Examples:
+        >>> from flobc import run
+        >>> result = run(task="digits:softmax", trainers=5, rounds=3, attack="sign_flip:factor=3@0.2")
+        >>> [row["height"] for row in result.history]
+        [1, 2, 3]
+        >>> [row["weight"] for row in result.updates if row["attack"]]
+        [0.0, 0.0, 0.0]
+        >>> result.verify().complete
+        True
+    """
+    is_named = task is None or isinstance(task, str)
+    settings, task = choose_settings(settings, task, parameters)
+    return run_federation(
+        settings, task, is_named=is_named, directory=directory, callbacks=callbacks, observer=observer
+    )
+
+
+def simulate(
+    scenario: Path | str | Mapping[str, Any],
+    *,
+    task: Task | None = None,
+    seed: int | None = None,
+    rounds: int | None = None,
+    directory: Path | str | None = None,
+    out: Path | str | None = None,
+    workers: int = 0,
+) -> SimulationResult:
+    """Simulate a federation with a network, faults and attackers on a virtual clock, and verify its chain.
+
+    Args:
+        scenario: The path of a scenario file, or a dictionary with the same keys (docs/simulation.md). Times and shares
+        have their unit, as in ``"200ms"`` and ``"30%"``.
+        task: An object that replaces the task that the scenario names.
+        seed: Replaces the scenario's seed. The same scenario and seed give the same chain.
+        rounds: Replaces the scenario's number of rounds.
+        directory: A new directory for the chain and the results. Default: the chain is only in memory.
+        out: A directory for only the results: results.json, results.csv and trainers.csv.
+        workers: The number of cores to use; 0 means all.
+
+    Returns:
+        A row for each round and each trainer, and the chain's last state.
+
+    Raises:
+        UsageError: A key or value of the scenario is invalid. The message names it.
+        DataError: The scenario's file or data is missing.
+        FlobcError: The chain stopped before its last round, for example for want of a quorum.
+
+    Examples:
+        >>> from flobc import simulate
+        >>> rules = {"sync": "bap", "majority_ratio": "75%"}
+        >>> speeds = {"training": "2s", "stragglers": [{"share": "25%", "factor": 20}]}
+        >>> result = simulate({"run": {"task": "digits:softmax", "trainers": 8, **rules}, "speeds": speeds}, rounds=3)
+        >>> [row["accepted"] for row in result.history]  # nobody waits for the two stragglers
+        [6, 6, 6]
+    """
+    given = dict(read_values({"seed": seed, "rounds": rounds, "workers": workers}))
+    workers = given.pop("workers")
+    if isinstance(scenario, Mapping):
+        # JSON is YAML, so a dictionary gets the same checks and messages as a file.
+        text = json.dumps(dict(scenario), indent=1, default=spell)
+        simulation = read_simulation("scenario", text, given, get_data_directory())
+    else:
+        simulation = load_simulation(expand_path(str(scenario)), given, get_data_directory())
+    return run_simulation(simulation, task=task, directory=_to_path(directory), out=_to_path(out), workers=workers)
+
+
+def verify(
+    *locations: Path | str,
+    full: bool = False,
+    chain_id: bytes | str | None = None,
+    key: Path | str | None = None,
+    secrets: Path | str | None = None,
+) -> VerifyReport:
+    """Verify a chain from its genesis to its head. This needs neither the task nor torch.
+
+    If the function returns, every check that was asked for was made and passed. The only exceptions are blocks and
+    updates that were deleted on purpose, which the report's ``warnings`` name.
+
+    Args:
+        *locations: The directory of a run or system, an exported chain, an archive, or ledgers as
+        ``"HOST:PORT,HOST:PORT"``. Several parts of one chain are verified as one. Ledgers have no log, so there only
+        certificates and bodies are checked.
+        full: Also recompute every model from its updates.
+        chain_id: The expected chain id, as 32 bytes or 64 hex digits. Without it, you trust the genesis that you found.
+        key: The key file of a validator or auditor, to read encrypted updates.
+        secrets: The secrets of encrypted updates: a validator's directory of them, or an auditor's file.
+
+    Returns:
+        What was checked.
+
+    Raises:
+        VerificationError: The chain is invalid, or data for a check is missing. ``height`` and ``rule`` say where.
+        DataError: There is no chain at a location.
+        UsageError: An argument is invalid.
+
+    Examples:
+        >>> from flobc import run, verify
+        >>> result = run(task="digits:softmax", rounds=2, directory="chain")
+        >>> verify("chain", full=True, chain_id=result.state.chain).recomputed
+        (1, 2)
+        >>> verify("chain", chain_id=bytes(32))  # doctest: +ELLIPSIS
+        Traceback (most recent call last):
+        flobc.errors.VerificationError: ... not the expected 0000...
+    """
+    if not locations:
+        raise UsageError("Say which chain to verify: a directory, an exported chain, an archive or ledgers.")
+    expected = None if chain_id is None else digest().read("chain_id", spell(chain_id))
+    texts = [str(location) for location in locations]
+    reader, segments = open_segments(texts, _find_tls, _to_path(key), _to_path(secrets))
+    with closing(reader):
+        require_chain_id(reader.genesis, expected)
+        report = verify_segments(segments, full=full)
+    require_complete(report, has_log=not any(map(parse_ledgers, texts)))
+    return report
+
+
+def _to_path(given: Path | str | None) -> Path | None:
+    return None if given is None else expand_path(str(given))
+
+
+def _find_tls() -> TlsSettings | None:
+    """Return the files for mutual TLS that the environment names, as for a service."""
+    from flobc.runtime.settings import find_tls  # noqa: PLC0415 - loads the clients of servers
+
+    return find_tls()

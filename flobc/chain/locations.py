@@ -1,0 +1,90 @@
+"""Open a chain where a user says that it is: a directory, an export, an archive, or ledgers as HOST:PORT,HOST:PORT."""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from flobc.chain.archive import is_archive, list_parts, open_object_store
+from flobc.chain.readers import ChainReader, open_chain
+from flobc.chain.readers.decryption import let_read
+from flobc.chain.verify_segments import Segment
+from flobc.config.value_types import expand_path
+from flobc.errors import UsageError
+
+if TYPE_CHECKING:
+    from flobc.adapters.grpc import TlsSettings
+
+FindTls = Callable[[], "TlsSettings | None"]
+"""Returns the files for mutual TLS with ledgers. It is called only if the chain is at ledgers."""
+_ADDRESS = r"(\[[0-9A-Fa-f:]+\]|[A-Za-z0-9._-]+):\d{1,5}"
+_ADDRESSES = re.compile(rf"{_ADDRESS}(,{_ADDRESS})*")
+
+
+def parse_ledgers(location: str) -> tuple[str, ...]:
+    """Return the addresses if a location has the form HOST:PORT,HOST:PORT and is no file, else an empty tuple."""
+    if not _ADDRESSES.fullmatch(location) or Path(location).exists():
+        return ()
+    return tuple(location.split(","))
+
+
+def open_location(location: str, find_tls: FindTls) -> ChainReader:
+    """Open the chain in a directory, in an export or at ledgers. **Raises** UsageError, DataError, TransientError."""
+    addresses = parse_ledgers(location)
+    if addresses:
+        from flobc.chain.readers.remote import LedgerReader  # noqa: PLC0415 - loads the clients of servers
+
+        return LedgerReader(addresses, find_tls())
+    path = expand_path(location)
+    if path.is_dir() and any(path.glob("*.flobc.zip")):
+        raise UsageError(f"{path} is an archive; name one of the files in it. Only flobc verify reads all of them.")
+    return open_chain(path)
+
+
+def open_segments(
+    locations: Sequence[str], find_tls: FindTls, key_file: Path | None = None, secrets: Path | None = None
+) -> tuple[ChainReader, list[Segment]]:
+    """Return a reader whose genesis is the chain's, and the segments at all locations, which may also be archives.
+
+    All segments belong to one chain, so keys and secrets that are stored beside one of them read the updates of all.
+    ``key_file`` and ``secrets`` are those of ``let_read``. **Raises** like ``open_location``.
+    """
+    segments: list[Segment] = []
+    beside: ChainReader | None = None
+    for location in locations:
+        if not is_archive(location):
+            segment, probed = _probe(partial(open_location, location, find_tls), is_alone=len(locations) == 1)
+            segments.append(segment)
+            beside = beside if beside is not None and beside.keys else probed
+            continue
+        parts = list_parts(open_object_store(location))
+        if not parts:
+            raise UsageError(f"There is no archive in {location} yet; write one with: flobc chain archive")
+        segments += parts
+
+    def open_readable(open_segment: Callable[[], ChainReader]) -> ChainReader:
+        reader = let_read(open_segment(), key_file, secrets)
+        if beside is not None and not reader.keys and secrets is None:
+            reader.keys = beside.keys
+            reader.secrets = reader.secrets or beside.secrets
+        return reader
+
+    segments = [dataclasses.replace(segment, open=partial(open_readable, segment.open)) for segment in segments]
+    return segments[0].open(), segments
+
+
+def _probe(open_reader: Callable[[], ChainReader], *, is_alone: bool) -> tuple[Segment, ChainReader]:
+    """Return the segment at a location, and its reader, which knows the keys and secrets stored there.
+
+    If there are other segments, it is opened again in its turn, because ledgers may have deleted blocks by then.
+    """
+    reader = open_reader()
+    if is_alone:
+        return Segment(reader.first, reader.height, lambda: reader), reader
+    with closing(reader):
+        return Segment(reader.first, reader.height, open_reader), reader
