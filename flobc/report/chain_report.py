@@ -114,11 +114,7 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
         log_bytes = 0
         if progress is not None:
             progress(block.height, reader.height)
-    if state.height < reader.height:
-        raise DataError(
-            f"{reader.name} has {reader.height} blocks, but its log ends at height {state.height}; use a copy of "
-            "the chain with the whole log."
-        )
+    _require_whole_log(reader, state.height)
     params = genesis.params
     keys = _list_trainers(state, annotations)
     return ChainSummary(
@@ -140,6 +136,14 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
         epsilons=compute_spending(state),
         virtual_ms=_load_virtual_times(path),
     )
+
+
+def _require_whole_log(reader: ChainReader, log_height: int) -> None:
+    if log_height < reader.height:
+        raise DataError(
+            f"{reader.name} has {reader.height} blocks, but its log ends at height {log_height}; use a copy of "
+            "the chain with the whole log."
+        )
 
 
 def _load_virtual_times(path: Path) -> dict[int, int]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import io
 import json
 import logging
 import os
@@ -12,8 +13,8 @@ import sys
 import threading
 import time
 from argparse import ArgumentParser, RawDescriptionHelpFormatter
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
 from functools import partial
 from pathlib import Path
 from typing import TextIO, TypeVar
@@ -95,7 +96,8 @@ def run_service(
         if settings.metrics:
             logger.info("serving metrics on %s", loop.metrics.serve(settings.metrics))
         try:
-            run(settings, loop)
+            with logging_output():
+                run(settings, loop)
             loop.raise_failure()  # of a thread that died while the service waited for its servers
         finally:
             loop.metrics.close()
@@ -144,6 +146,8 @@ def _end(program: str, loop: EventLoop, failure: FlobcError | None = None) -> No
 
 MAX_LOG_BYTES = 16 * 1024 * 1024
 """If stderr is a file, as under ``flobc up``, the file keeps its newest half when it reaches this size."""
+MAX_LINE_CHARACTERS = 10_000
+"""Of a longer line that a library prints, the log keeps the end."""
 _LINES_PER_CHECK = 1_000
 
 
@@ -176,12 +180,54 @@ def cut_log(file: int) -> None:
     os.write(file, kept)
 
 
+class LoggedOutput(io.TextIOBase):
+    """A stream that turns each line into a record of the log.
+
+    Libraries and tasks print warnings and progress bars. Written to stderr as they are, these would be lines that a
+    collector of JSON logs cannot read.
+    """
+
+    encoding = "utf-8"
+
+    def __init__(self, real: TextIO) -> None:
+        self._real = real
+        self._lock = threading.Lock()
+        self._unfinished = ""
+
+    def write(self, text: str) -> int:
+        """Log the lines that ``text`` completes. Of a line that a progress bar redraws, only the last form counts."""
+        with self._lock:
+            *lines, rest = (self._unfinished + text).split("\n")
+            self._unfinished = _get_last_form(rest)[-MAX_LINE_CHARACTERS:] + "\r" * rest.endswith("\r")
+        for line in map(_get_last_form, lines):
+            if line.strip():
+                logging.getLogger("flobc.output").info("%s", line[-MAX_LINE_CHARACTERS:])
+        return len(text)
+
+    def fileno(self) -> int:
+        """Return the real stream's descriptor, for libraries that pass it to other programs."""
+        return self._real.fileno()
+
+
+def _get_last_form(line: str) -> str:
+    return line.rstrip("\r").rpartition("\r")[2]
+
+
+@contextmanager
+def logging_output() -> Iterator[None]:
+    """Context manager: what Python code prints goes to the log. Call ``set_up_logging`` first."""
+    with redirect_stdout(LoggedOutput(sys.stdout)), redirect_stderr(LoggedOutput(sys.stderr)):
+        yield
+
+
 def set_up_logging(level: str) -> None:
     """Write the log as JSON lines to stderr. Libraries log only warnings and errors.
 
     Kafka's client logs only failures of its own tasks. Otherwise it would log many times a second that a broker is
     missing, which the services report anyway.
     """
+    logging.raiseExceptions = False  # the report of a failed write would go to stderr, and so into the log again
+    logging.captureWarnings(True)
     handler = BoundedHandler()
     handler.setFormatter(JsonFormatter())
     logging.basicConfig(level=logging.WARNING, handlers=[handler], force=True)

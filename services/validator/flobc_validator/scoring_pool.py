@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import gc
 import logging
+import sys
 import threading
 import time
 from collections import deque
@@ -39,7 +40,7 @@ from flobc.protocol.individual_scoring import LOSS_LIMIT
 from flobc.protocol.messages import Losses, RoundResult, Vote
 from flobc.protocol.roles.duties import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.runtime.event_loop import EventLoop
-from flobc.runtime.main import set_up_logging
+from flobc.runtime.main import LoggedOutput, set_up_logging
 from flobc.runtime.settings import ValidatorSettings, split_addresses
 
 BATCH_SIZE = 8
@@ -223,6 +224,8 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
     """Load the worker's task and shard. **Raises** UsageError, which the pool raises again for every job."""
     threading.Thread(target=_release_memory_regularly, name="flobc-memory", daemon=True).start()
     set_up_logging(settings.log_level)
+    sys.stdout = LoggedOutput(sys.stdout)
+    sys.stderr = LoggedOutput(sys.stderr)
     keep_freed_memory()
     try:
         set_device(settings.device)

@@ -66,11 +66,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
     """Run a validator until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
     genesis = load_genesis_file(settings.genesis)
     loop.metrics.set("flobc_ready", 0)
-    identity = load_key_file(settings.key)
-    if identity.public_key not in genesis.validators:
-        raise UsageError(
-            f"The key in {settings.key} is not one of this chain's validators; correct FLOBC_KEY or FLOBC_GENESIS."
-        )
+    identity = load_identity(settings, genesis)
     lock = open_data(settings.data, loop)
     models, payloads, seals, reading = open_stores(settings, genesis)
     snapshots = Snapshots(settings.data / "snapshot", loop)
@@ -123,6 +119,16 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
         if topics is not None:
             topics.close(STOP_S)
         lock.close()
+
+
+def load_identity(settings: ValidatorSettings, genesis: Genesis) -> Identity:
+    """Return the validator's key. **Raises** UsageError if the genesis does not name it."""
+    identity = load_key_file(settings.key)
+    if identity.public_key not in genesis.validators:
+        raise UsageError(
+            f"The key in {settings.key} is not one of this chain's validators; correct FLOBC_KEY or FLOBC_GENESIS."
+        )
+    return identity
 
 
 def wait_for_start(

@@ -248,6 +248,32 @@ sys.exit(run_service("flobc-node", "Is a node.", LedgerSettings, run, arguments=
     assert any("Traceback" in json.loads(line).get("error", "") for line in lines)
 
 
+def test_what_libraries_print_becomes_lines_of_the_log() -> None:
+    program = r"""
+import logging, sys, warnings
+from flobc.runtime.main import run_service
+from flobc.runtime.settings import LedgerSettings
+
+def run(settings, loop):
+    print("loading", "weights")
+    sys.stderr.write("\r 10%|#\r")
+    sys.stderr.write("100%|##")
+    sys.stderr.write("\n")
+    warnings.warn("this is old")
+    own = logging.getLogger("a library")
+    own.addHandler(logging.StreamHandler())
+    own.propagate = False
+    own.warning("its own handler")
+
+sys.exit(run_service("flobc-node", "Is a node.", LedgerSettings, run, arguments=[]))
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
+    messages = [json.loads(line)["message"] for line in done.stderr.splitlines()]
+    assert done.stdout == ""
+    assert {"loading weights", "100%|##", "its own handler"} <= set(messages)
+    assert any("this is old" in message for message in messages)
+
+
 def test_other_libraries_speak_from_warning_on() -> None:
     set_up_logging("DEBUG")
     assert logging.getLogger("flobc").isEnabledFor(logging.DEBUG)
