@@ -266,9 +266,9 @@ def test_reconfiguration_on_the_command_line(
 
 
 def build_approve_command(root: Path, plan: Path, place: Path, index: int) -> list[str]:
-    files = ["--genesis", str(root / "genesis"), "--data", str(root), "--key", str(place / f"key-{index}")]
+    files = ["--genesis", str(root / "genesis"), "--node-dir", str(root), "--key", str(place / f"key-{index}")]
     return [
-        "reconfiguration",
+        "reconfigure",
         "approve",
         str(plan),
         *files,
@@ -296,7 +296,7 @@ def test_invalid_approvals_are_refused_in_one_sentence(
         assert main(build_approve_command(root, plan, tmp_path, 0)) == 2
     assert "stop it and approve again" in capsys.readouterr().err
     empty = [*build_approve_command(root, plan, tmp_path, 0)]
-    empty[empty.index("--data") + 1] = str(tmp_path / "elsewhere")
+    empty[empty.index("--node-dir") + 1] = str(tmp_path / "elsewhere")
     empty.remove("--never-sealed")
     assert main(empty) == 2
     assert "--never-sealed" in capsys.readouterr().err
