@@ -21,7 +21,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))  # so that this fil
 from bench.bench_services import AGGREGATOR, PARAMETERS, SYNC, TRAINERS, VALIDATORS, WARM_UP
 from bench.bench_verify import build_command
 from bench.system_usage import measure_usage
-from flobc.chain.system_directory import get_process
+from flobc.chain.local_system_directory import get_process
 
 SYSTEM = (
     f"--task synthetic:parameters={PARAMETERS} --trainers {TRAINERS} --validators {VALIDATORS} --ledgers 1 "

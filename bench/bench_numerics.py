@@ -24,7 +24,7 @@ from bench import arrays
 from bench.machine import format_machine, get_machine
 from flobc.numerics.aggregation_rules import RuleSpec, apply_rule
 from flobc.numerics.codecs.chunking import decode_update, encode_update
-from flobc.numerics.vectors import Layout, build_candidate, check_model
+from flobc.numerics.flat_vectors import Layout, build_candidate, check_model
 from flobc.protocol.merkle import chunk_digest
 
 CHUNK_SIZE = 1 << 17
@@ -46,7 +46,7 @@ start = time.perf_counter()
 import numpy as np
 from flobc.numerics.codecs.chunking import decode_update, encode_update
 from flobc.numerics.aggregation_rules import RULE_NAMES, RuleSpec, apply_rule
-from flobc.numerics.vectors import Layout, build_candidate
+from flobc.numerics.flat_vectors import Layout, build_candidate
 layout = Layout.uniform(1000)
 delta = np.full(1000, 0.1, np.float32)
 encoded = encode_update(delta, layout, "int16", 500)

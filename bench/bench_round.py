@@ -19,13 +19,13 @@ from typing import Any
 from bench.figures import Report, format_stages, name_stages
 from bench.stopwatch import Stopwatch, TimedFunctions
 from flobc import api
-from flobc.chain.callbacks import Observer, RoundReport
+from flobc.chain.round_observers import Observer, RoundReport
 from flobc.config.run_settings import RunSettings, get_preset
 from flobc.learning import model_digest
-from flobc.memory import keep_freed_memory
 from flobc.node import chain_followers, learning_engine, local_update, schedulers, trainer, validator
 from flobc.numerics import weighted_mean
 from flobc.numerics.codecs.chunking import EncodedSource
+from flobc.process_memory import keep_freed_memory
 
 TRAINERS = 10
 VALIDATORS = 4

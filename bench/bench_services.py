@@ -26,7 +26,7 @@ from bench.figures import name_stages
 from bench.stages import Stages, read_stages
 from bench.system_usage import count_bytes, measure_usage, subtract_bytes
 from flobc.adapters.grpc import LedgerClient
-from flobc.chain.system_directory import list_processes, load_plan
+from flobc.chain.local_system_directory import list_processes, load_plan
 from flobc.cli.main import main as flobc
 
 TRAINERS = 10

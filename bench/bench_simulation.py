@@ -14,8 +14,8 @@ import statistics
 import time
 
 from bench.virtual_trainers import BATCH_SIZE, EPOCHS, ROUNDS, SHARDING, TASK, TRAINERS
-from flobc.chain.callbacks import Observer, RoundReport
-from flobc.memory import keep_freed_memory, sparing_collector
+from flobc.chain.round_observers import Observer, RoundReport
+from flobc.process_memory import keep_freed_memory, reduced_garbage_collection
 from flobc.simulation.scenario_loader import read_simulation
 from flobc.simulation.simulate import run_simulation
 
@@ -41,7 +41,7 @@ def measure(trainers: int, rounds: int, workers: int, validators: int = VALIDATO
     start_s = time.monotonic()
     start_cpu_s = time.process_time()
     observer = Rounds()
-    with sparing_collector():
+    with reduced_garbage_collection():
         result = run_simulation(read_simulation("bench", text), observer=observer, workers=workers)
     return {
         "simulation_s": time.monotonic() - start_s,

@@ -25,18 +25,18 @@ from flobc.chain import model_replay
 from flobc.chain.readers import open_chain
 from flobc.chain.readers.directory import DirectoryReader
 from flobc.chain.verification import verify_chain
-from flobc.memory import keep_freed_memory, sparing_collector
 from flobc.node.aggregation import UpdateEngine
 from flobc.node.payload_encryption import PayloadReader
+from flobc.process_memory import keep_freed_memory, reduced_garbage_collection
 from flobc.protocol import identity
-from flobc.protocol.consensus import machine
+from flobc.protocol.consensus import state_machine
 
 ROOT = Path(__file__).resolve().parent.parent
 PROGRAM = "import sys; from flobc.cli.main import main; sys.exit(main())"
 TASK = "synthetic:parameters=40000"
 STAGES: TimedFunctions = (
     ("check signatures", identity, "crypto_sign_open"),
-    ("decode and apply the log", machine, "take_record"),
+    ("decode and apply the log", state_machine, "take_record"),
     ("compare with stored blocks and models", DirectoryReader, "has_block"),
     ("compare with stored blocks and models", DirectoryReader, "model"),
     ("read updates", model_replay.ModelReplay, "_load_payload"),
@@ -108,7 +108,7 @@ def measure_stages(chain: Path) -> Report:
     start_s = time.process_time()
     watch = Stopwatch(STAGES)
     keep_freed_memory()
-    with sparing_collector(), closing(open_chain(chain)) as reader:
+    with reduced_garbage_collection(), closing(open_chain(chain)) as reader:
         verify_chain(reader, full=True)
     cpu_s = time.process_time()
     return {"staged_cpu_s": cpu_s, **name_stages("staged_cpu_s", {"start and import": start_s, **watch.add_up()})}

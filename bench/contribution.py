@@ -19,8 +19,8 @@ import numpy as np
 from scipy.stats import spearmanr
 
 from flobc import run
+from flobc.chain.data_shards import build_shards
 from flobc.chain.model_replay import ModelReplay
-from flobc.chain.node_shards import build_shards
 from flobc.config.run_settings import RunSettings
 from flobc.learning.batched_task import judge_many
 from flobc.learning.task import Examples, Vector
@@ -29,7 +29,7 @@ from flobc.node.payload_encryption import PayloadReader
 from flobc.protocol.blocks import FACTOR_ONE, Block
 from flobc.protocol.joint_scoring import list_probed
 from flobc.protocol.trust import WEIGHT_ONE
-from flobc.report.tables import describe_machine
+from flobc.report.machine_info import describe_machine
 from flobc.simulation.run_result import RunResult
 from flobc.simulation.runner import choose_settings
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 
-from flobc.chain.system_directory import get_process, load_plan
+from flobc.chain.local_system_directory import get_process, load_plan
 from flobc.protocol.genesis import get_quorum
 
 LOGGER = "flobc.ports.telemetry"

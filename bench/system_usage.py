@@ -9,7 +9,7 @@ from collections import defaultdict
 from pathlib import Path
 
 from bench.processes import Process, Usage, add_up, iterate_all, select_family
-from flobc.chain.system_directory import load_plan
+from flobc.chain.local_system_directory import load_plan
 
 
 def measure_usage(processes: dict[str, int | None]) -> dict[str, Usage]:

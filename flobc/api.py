@@ -11,8 +11,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from flobc.chain.callbacks import Observer
 from flobc.chain.locations import open_segments, parse_ledgers
+from flobc.chain.round_observers import Observer
 from flobc.chain.verification import VerifyReport, require_chain_id, require_complete
 from flobc.chain.verify_segments import verify_segments
 from flobc.config.directories import get_data_directory

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 
 from flobc.config.parameters import PARAMETERS, Parameter
 from flobc.config.run_settings import PRESETS, RunSettings, get_preset
-from flobc.protocol.consensus.machine import TRANSITIONS, Phase
+from flobc.protocol.consensus.state_machine import TRANSITIONS, Phase
 from tools import sizing
 from tools.generated import ROOT, write_or_check
 

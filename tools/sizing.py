@@ -17,7 +17,7 @@ from flobc.numerics.codecs.quantization import get_codec
 from flobc.numerics.server_optimizers import MOMENTS
 from flobc.protocol.genesis import get_quorum
 from flobc.protocol.roles.validator import MAX_BASES
-from flobc.protocol.sync import SyncParams
+from flobc.protocol.sync_schemes import SyncParams
 from flobc_ledger.pruning import STEPS
 
 PARAMS = get_preset("default").params

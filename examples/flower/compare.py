@@ -30,7 +30,7 @@ from flobc.learning.pytorch.determinism import own_randomness
 from flobc.learning.task import DataSource
 from flobc.learning.tasks import get_task
 from flobc.node.seeds import derive_seed
-from flobc.report.tables import estimate_mean
+from flobc.report.confidence_intervals import estimate_mean
 
 
 class LocalGrid(Grid):

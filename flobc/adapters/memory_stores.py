@@ -16,7 +16,7 @@ from flobc.ports.stores import (
 )
 from flobc.protocol.blocks import Block, Header, compute_header_digest
 from flobc.protocol.messages import Approve, Seal, UpdateHeader
-from flobc.protocol.roles.checkpoint import Checkpoint
+from flobc.protocol.roles.log_checkpoint import Checkpoint
 
 
 class MemoryLog:

@@ -31,10 +31,10 @@ from flobc.learning.task import Vector
 from flobc.ports.object_store import ObjectStore
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import Block
-from flobc.protocol.consensus.machine import fold_log
+from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import get_chain_id
-from flobc.protocol.roles.checkpoint import Checkpoint, CheckpointKeeper
+from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 
 PART_BLOCKS = 1_000
 """Most new blocks in a part. It limits the memory and disk that writing and verifying a part need."""

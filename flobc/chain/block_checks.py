@@ -6,7 +6,7 @@ import dataclasses
 
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, TransientError, VerificationError
-from flobc.ports.peers import LedgerPeer
+from flobc.ports.ledger_client import LedgerPeer
 from flobc.protocol.blocks import BLOCK_VERSION, EMPTY_BODY, Block, Header, find_body_defect
 from flobc.protocol.consensus.state import ChainState, build_closed_round, build_initial_state, decode_state
 from flobc.protocol.genesis import Genesis

@@ -14,9 +14,9 @@ from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import read_regular
 from flobc.adapters.filesystem.key_files import create_private_file
-from flobc.chain.submit_requests import send_requests
+from flobc.chain.member_requests import send_requests
 from flobc.errors import DataError, ProtocolError, UsageError
-from flobc.ports.peers import LedgerPeer
+from flobc.ports.ledger_client import LedgerPeer
 from flobc.ports.topics import Topic
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import decode, encode

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from flobc.chain.archive import is_archive, list_parts, open_object_store
 from flobc.chain.readers import ChainReader, open_chain
-from flobc.chain.readers.decryption import let_read
+from flobc.chain.readers.key_loading import load_decryption_keys
 from flobc.chain.verify_segments import Segment
 from flobc.config.value_types import expand_path
 from flobc.errors import UsageError
@@ -37,7 +37,7 @@ def open_location(location: str, find_tls: FindTls) -> ChainReader:
     """Open the chain in a directory, in an export or at ledgers. **Raises** UsageError, DataError, TransientError."""
     addresses = parse_ledgers(location)
     if addresses:
-        from flobc.chain.readers.remote import LedgerReader  # noqa: PLC0415 - loads the clients of servers
+        from flobc.chain.readers.remote_ledgers import LedgerReader  # noqa: PLC0415 - loads the clients of servers
 
         return LedgerReader(addresses, find_tls())
     path = expand_path(location)
@@ -52,7 +52,7 @@ def open_segments(
     """Return a reader whose genesis is the chain's, and the segments at all locations, which may also be archives.
 
     All segments belong to one chain, so keys and secrets that are stored beside one of them read the updates of all.
-    ``key_file`` and ``secrets`` are those of ``let_read``. **Raises** like ``open_location``.
+    ``key_file`` and ``secrets`` are those of ``load_decryption_keys``. **Raises** like ``open_location``.
     """
     segments: list[Segment] = []
     beside: ChainReader | None = None
@@ -68,7 +68,7 @@ def open_segments(
         segments += parts
 
     def open_readable(open_segment: Callable[[], ChainReader]) -> ChainReader:
-        reader = let_read(open_segment(), key_file, secrets)
+        reader = load_decryption_keys(open_segment(), key_file, secrets)
         if beside is not None and not reader.keys and secrets is None:
             reader.keys = beside.keys
             reader.secrets = reader.secrets or beside.secrets

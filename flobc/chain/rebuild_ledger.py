@@ -18,20 +18,20 @@ from flobc.adapters.grpc import BlobClient
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.redis.stores import KEPT_MODELS, LedgerStores
 from flobc.chain.block_checks import require_body, require_same
+from flobc.chain.local_system_directory import is_system_directory, load_plan
 from flobc.chain.readers import ChainReader, open_chain
-from flobc.chain.readers.remote import open_kafka_log
+from flobc.chain.readers.remote_ledgers import open_kafka_log
 from flobc.chain.run_directory import load_genesis, require_usable
-from flobc.chain.system_directory import is_system_directory, load_plan
 from flobc.errors import DataError, RemoteProtocolError, UsageError, VerificationError
 from flobc.learning.model_digest import compute_model_digest
 from flobc.learning.task import Vector
 from flobc.protocol.blocks import Block
-from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import decode_state
+from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis, get_chain_id
-from flobc.protocol.roles.checkpoint import Checkpoint
 from flobc.protocol.roles.light_client import LightClient
+from flobc.protocol.roles.log_checkpoint import Checkpoint
 
 
 @dataclass(frozen=True)

@@ -29,7 +29,7 @@ from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.record_log import FileLog
 from flobc.adapters.filesystem.stores import FileBlocks, FileModels, FilePayloads, FileSeals, list_block_heights
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryLog, MemoryModels, MemoryPayloads, MemorySeals
-from flobc.chain.callbacks import TestReport
+from flobc.chain.round_observers import TestReport
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, RemoteProtocolError, UsageError
 from flobc.ports.stores import BlockStore, ModelStore, PayloadStore, RecordLog, SealStore

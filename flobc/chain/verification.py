@@ -26,8 +26,8 @@ from flobc.learning.task import Vector
 from flobc.node.aggregation import UpdateEngine, find_result_defect, get_used
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.erasure import is_forgotten
-from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.messages import Ready, Seal, Signed, read_record
 from flobc.protocol.roles.light_client import LightClient

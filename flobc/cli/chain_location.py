@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 from flobc.chain.locations import open_location, parse_ledgers
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.run_directory import load_genesis_file
-from flobc.cli.framework import argument, bundle, option, stack
-from flobc.cli.options import ANY_PATH, FILE, PATH
+from flobc.cli.click_extensions import argument, bundle, option, stack
 from flobc.cli.run_directories import find_newest_run
+from flobc.cli.shared_options import ANY_PATH, FILE, PATH
 from flobc.config.value_types import expand_path
 from flobc.errors import UsageError
 from flobc.protocol.genesis import Genesis
@@ -91,7 +91,7 @@ class ChainLocation:
         tls = self.read_tls()
         if self.path is not None:
             return open_chain(self.path, watching=True)
-        from flobc.chain.readers.remote import watch_ledgers  # noqa: PLC0415
+        from flobc.chain.readers.remote_ledgers import watch_ledgers  # noqa: PLC0415
 
         return watch_ledgers(self.addresses, tls, genesis)
 
@@ -111,7 +111,7 @@ reader_options = stack(
     option("--key", FILE, "secret key of a validator or auditor, to read encrypted updates", "key_file"),
     option("--secrets", PATH, "secrets of encrypted updates: a validator's FLOBC_DATA/secrets, or an auditor's file"),
 )
-"""Gives a command the arguments of ``let_read``."""
+"""Gives a command the arguments of ``load_decryption_keys``."""
 
 
 def require_height(value: int, flag: str, height: int) -> int:

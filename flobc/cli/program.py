@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 from click.shell_completion import shell_complete
 
-from flobc.cli.framework import LazyCommand, Program, option
+from flobc.cli.click_extensions import LazyCommand, Program, option
 from flobc.config.value_types import choice
 from flobc.version import __version__
 

@@ -27,7 +27,7 @@ from rich.progress import (
 from rich.table import Table
 from rich.text import Text
 
-from flobc.chain.callbacks import Observer, RoundReport, TestReport, list_curves
+from flobc.chain.round_observers import Observer, RoundReport, TestReport, list_curves
 from flobc.chain.summary import BACKSTOPS, TrainerSummary
 from flobc.cli.output import BLOCK_TITLES, Console, describe_row, is_plain, show_share, show_text
 from flobc.config.run_settings import RunSettings
@@ -35,7 +35,7 @@ from flobc.experiments.callbacks import TrialObserver
 from flobc.protocol.blocks import Backstop
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import short_id
-from flobc.report.tables import show_count
+from flobc.report.text_formatting import show_count
 
 if TYPE_CHECKING:
     from flobc.experiments.trials import ResourceUsage, Trial  # loads torch

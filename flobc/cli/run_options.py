@@ -13,9 +13,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from flobc.cli.framework import Decorator, bundle, flag, option
-from flobc.cli.options import NAME, PATH
+from flobc.cli.click_extensions import Decorator, bundle, flag, option
 from flobc.cli.output import Console
+from flobc.cli.shared_options import NAME, PATH
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS, Given, Parameter
 from flobc.config.run_settings import RunSettings, build_train_settings, validate_settings

@@ -15,7 +15,7 @@ from flobc.errors import UsageError
 from flobc.learning.train_settings import TrainSettings
 from flobc.protocol.parameter_fields import PPM, convert_parameters, declare, validate_parameters
 from flobc.protocol.params import PICO, AggregationParams, ChainParams, OptimizerParams, ScoringParams
-from flobc.protocol.sync import UNBOUNDED_STALENESS, SyncParams
+from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS, SyncParams
 from flobc.protocol.trust import TrustParams, WeightParams
 
 Clock = Literal["virtual", "wall"]

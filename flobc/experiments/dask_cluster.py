@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from distributed import Client
 
 from flobc.errors import UsageError
-from flobc.experiments.execution import require_version
-from flobc.report.tables import show_count
+from flobc.experiments.trial_execution import require_version
+from flobc.report.text_formatting import show_count
 from flobc.version import __version__
 
 CONNECT_TIMEOUT_S = 10

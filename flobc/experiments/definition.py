@@ -12,7 +12,7 @@ from typing import Annotated
 from pydantic import BeforeValidator, Field, PlainValidator
 
 from flobc.adapters.filesystem.text_files import load_text
-from flobc.config.file_models import FileModel, parsed, read_model, require_text
+from flobc.config.file_validation import FileModel, parsed, read_model, require_text
 from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import ValueType, choice, number, switch, text, whole
 from flobc.config.yaml_loader import Located, Node, SourceFile, nest, parse_document

@@ -12,9 +12,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from flobc.chain.callbacks import Observer, RoundReport
-from flobc.chain.node_shards import Shards, build_shards
-from flobc.chain.readers.stores import StoresReader
+from flobc.chain.data_shards import Shards, build_shards
+from flobc.chain.readers.in_process import StoresReader
+from flobc.chain.round_observers import Observer, RoundReport
 from flobc.chain.run_directory import Stores
 from flobc.chain.verification import verify_chain
 from flobc.errors import FlobcError
@@ -25,11 +25,11 @@ from flobc.learning.tasks import get_task
 from flobc.node.seeds import derive_seed
 from flobc.protocol.genesis import Genesis, get_quorum
 from flobc.protocol.messages import Seal, decode_record
-from flobc.report.tables import NOT_NEGATIVE, PERCENT, Range
+from flobc.report.confidence_intervals import NOT_NEGATIVE, PERCENT, Range
 from flobc.simulation.attackers import build_attacks
 from flobc.simulation.engine import EngineDeps
 from flobc.simulation.faulty_engine import FaultyEngine
-from flobc.simulation.results import Results
+from flobc.simulation.result_tables import Results
 from flobc.simulation.runner import open_stores
 from flobc.simulation.scenario_loader import SimulationSpec, read_simulation
 from flobc.simulation.simulate import build_federation, build_results

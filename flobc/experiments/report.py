@@ -10,7 +10,7 @@ from typing import Any
 from flobc.experiments.definition import Chart, Experiment
 from flobc.experiments.metrics import MEASURES
 from flobc.experiments.privacy_attacks.evaluation import ORIGINAL, SAMPLE
-from flobc.experiments.privacy_attacks.image_records import Pictures, decode_pictures
+from flobc.experiments.privacy_attacks.image_serialization import Pictures, decode_pictures
 from flobc.experiments.statistics import (
     Curve,
     PartResults,
@@ -21,8 +21,9 @@ from flobc.experiments.statistics import (
     build_trust_curves,
 )
 from flobc.experiments.trials import Failure, list_combinations
+from flobc.report.confidence_intervals import INTERVALS, get_interval
 from flobc.report.plots import AxisLabels, Gallery, HeatPanel, Line, Panel, draw_heat, draw_images, draw_lines
-from flobc.report.tables import INTERVALS, build_csv, build_table, get_interval
+from flobc.report.text_formatting import build_csv, build_table
 from flobc.report.writer import build_json, write_files
 from flobc.version import __version__
 

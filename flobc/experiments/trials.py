@@ -25,8 +25,8 @@ from flobc.errors import DataError, UsageError
 from flobc.experiments.definition import Experiment, Part, Point
 from flobc.experiments.metrics import Record, TrialResult
 from flobc.learning.data.download import SOURCES
-from flobc.learning.data.idx import find_image_set
-from flobc.report.tables import show_count
+from flobc.learning.data.mnist_files import find_image_set
+from flobc.report.text_formatting import show_count
 from flobc.simulation.scenario_loader import SimulationSpec, check_simulation
 from flobc.version import __version__
 

@@ -20,7 +20,7 @@ from starlette.staticfiles import StaticFiles
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from flobc.errors import FlobcError, TransientError, VerificationError
-from flobc.explorer.follower import encode_event
+from flobc.explorer.live_indexer import encode_event
 from flobc.explorer.pages import Pages, is_own_page
 from flobc.explorer.state import Explorer
 from flobc.explorer.svg_charts import HERE

@@ -8,7 +8,7 @@ import socket
 import threading
 from pathlib import Path
 
-from flobc.chain.annotations import find_annotations
+from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import is_run_directory
 from flobc.explorer.server import WebServer, describe_listener, open_listener

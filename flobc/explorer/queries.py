@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from flobc.explorer.index import Index, Row
+from flobc.explorer.sqlite_index import Index, Row
 
 PAGE = 50
 MAX_POINTS = 400

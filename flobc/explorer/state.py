@@ -12,15 +12,15 @@ from typing import Any, Literal
 
 from markupsafe import Markup
 
-from flobc.chain.annotations import NO_ANNOTATIONS, Annotations
-from flobc.chain.callbacks import list_curves
-from flobc.chain.notices import list_sentences
+from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations
+from flobc.chain.problem_notices import list_sentences
 from flobc.chain.readers import ChainReader
+from flobc.chain.round_observers import list_curves
 from flobc.errors import FlobcError, VerificationError
-from flobc.explorer.block_analysis import read_notices
-from flobc.explorer.follower import EventBroadcaster, FollowerStatus, Indexer, find_defect
-from flobc.explorer.index import Index
+from flobc.explorer.contributions_and_notices import read_notices
+from flobc.explorer.live_indexer import EventBroadcaster, FollowerStatus, Indexer, find_defect
 from flobc.explorer.queries import Queries
+from flobc.explorer.sqlite_index import Index
 from flobc.explorer.svg_charts import Point, Series, build_environment, draw_chart
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.protocol.blocks import Block

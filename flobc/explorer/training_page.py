@@ -18,8 +18,8 @@ from starlette.responses import HTMLResponse, Response, StreamingResponse
 
 from flobc.chain.model_export import export_model
 from flobc.errors import DataError
-from flobc.explorer.index import Row
 from flobc.explorer.pages import is_own_page, read_height
+from flobc.explorer.sqlite_index import Row
 from flobc.explorer.state import CURVES, Explorer
 from flobc.explorer.svg_charts import Point, Series, draw_chart
 from flobc.protocol.genesis import SCORE_ONE

@@ -73,13 +73,13 @@ class MetricAccumulator:
         return results
 
     def _score(self, name: str, metric: str | Scorer, scores: Array, labels: Array) -> float:
-        from flobc.learning.sklearn_adapter import build_answered  # noqa: PLC0415 - loads scikit-learn, which takes seconds
+        from flobc.learning.sklearn_scorers import build_precomputed_estimator  # noqa: PLC0415 - loads scikit-learn, which takes seconds
 
         scorer = find_scorer(metric) if isinstance(metric, str) else metric
         try:
             with warnings.catch_warnings():
                 warnings.simplefilter("ignore")  # an untrained model may never predict some class
-                return float(scorer(build_answered(self._answers, scores), scores, labels))
+                return float(scorer(build_precomputed_estimator(self._answers, scores), scores, labels))
         except (ValueError, TypeError, AttributeError) as error:
             raise UsageError(f"The metric {name} cannot be computed for this task: {error}") from error
 

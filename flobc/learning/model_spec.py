@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flobc.learning.task import ModelInfo, TensorInfo
-from flobc.numerics.vectors import Layout
+from flobc.numerics.flat_vectors import Layout
 from flobc.protocol.genesis import ModelSpec, TensorSpec
 
 

@@ -29,9 +29,9 @@ from flobc.numerics.aggregation_rules import (
     are_shares_possible,
 )
 from flobc.numerics.codecs.chunking import EncodedSource, decode_update
+from flobc.numerics.flat_vectors import BaseModel
 from flobc.numerics.replay_detection import take_sketch
 from flobc.numerics.server_optimizers import MOMENTS, Moments, OptimizerSpec, apply_optimizer
-from flobc.numerics.vectors import BaseModel
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import FACTOR_ONE, Block, Body, Decision, Header
 from flobc.protocol.genesis import Genesis

@@ -19,13 +19,13 @@ from typing import Protocol, TypeVar
 
 from flobc.errors import FlobcError, TransientError
 from flobc.node.seeds import Durations
-from flobc.ports.peers import LedgerPeer
+from flobc.ports.ledger_client import LedgerPeer
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import RecordLog
 from flobc.ports.topics import Entry
 from flobc.protocol.blocks import EMPTY_BODY, Block, Header
-from flobc.protocol.consensus.machine import Step, take_record
 from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state, decode_state
+from flobc.protocol.consensus.state_machine import Step, take_record
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Record, get_record_type
 from flobc.protocol.roles.light_client import Certificate, LightClient

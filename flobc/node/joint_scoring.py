@@ -23,7 +23,7 @@ from flobc.numerics.replay_detection import find_copies, find_replays
 from flobc.protocol.blocks import FACTOR_ONE, Backstop
 from flobc.protocol.joint_scoring import encode_loss, list_probed
 from flobc.protocol.messages import Losses, Mark
-from flobc.protocol.roles.duties import Assess
+from flobc.protocol.roles.duty_types import Assess
 from flobc.protocol.trust import WEIGHT_ONE
 
 BATCH_BYTES = 1 << 25

@@ -20,7 +20,7 @@ from flobc.learning.privacy.secret_seed import SecretSeed
 from flobc.learning.task import Examples, Task, TrainSettings, Vector
 from flobc.numerics.codecs.chunking import EncodedUpdate, chunk_bounds, count_chunk_bytes, decode_update, encode_update
 from flobc.numerics.codecs.quantization import get_codec
-from flobc.numerics.vectors import BaseModel
+from flobc.numerics.flat_vectors import BaseModel
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.individual_scoring import find_probe_shift
 from flobc.protocol.merkle import chunk_digest

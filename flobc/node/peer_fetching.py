@@ -19,7 +19,7 @@ Fetch = Callable[[bytes], Vector | None]
 logger = logging.getLogger(__name__)
 
 
-def fetch_patiently(
+def fetch_with_retries(
     fetch: Fetch, digest: bytes, stopping: threading.Event, is_wanted: Callable[[bytes], bool]
 ) -> Vector | None:
     """Fetch a model, with retries. Return None if the service stops or the model is no longer needed."""
@@ -34,7 +34,7 @@ def fetch_patiently(
     return None
 
 
-def get_sound(get: Callable[[bytes], V | None], name: bytes) -> V | None:
+def get_if_intact(get: Callable[[bytes], V | None], name: bytes) -> V | None:
     """Return a value from a store.
 
     Return None if it is missing or damaged, because other nodes may have a good copy.
@@ -76,13 +76,13 @@ class FetchedModels:
 
     def get(self, digest: bytes) -> Vector | None:
         """Return a model from the local store, or from the first node that has it."""
-        model = get_sound(self.local.get, digest)
+        model = get_if_intact(self.local.get, digest)
         if model is None and self._fetch is not None:
             self.on_fetch(False)
             if self._stopping is None:
                 model = self._fetch(digest)
             else:
-                model = fetch_patiently(self._fetch, digest, self._stopping, self._is_wanted)
+                model = fetch_with_retries(self._fetch, digest, self._stopping, self._is_wanted)
             if model is not None:
                 self.on_fetch(True)
                 self.local.put(digest, model)
@@ -103,7 +103,7 @@ def get_payload(local: PayloadStore, fetch: Callable[[bytes], Payload | None] | 
     This can take long and must not run on the event loop. **Raises** TransientError if the payload cannot be fetched
     now.
     """
-    payload = get_sound(local.get, update)
+    payload = get_if_intact(local.get, update)
     if payload is None and fetch is not None:
         payload = fetch(update)
         if payload is not None:

@@ -11,7 +11,7 @@ from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import UpdateHeader, compute_update_id
 from flobc.protocol.roles.validator import MAX_BASES
-from flobc.protocol.sync import UNBOUNDED_STALENESS, SyncParams, is_base_allowed
+from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS, SyncParams, is_base_allowed
 
 LINGERING_ROUNDS = 2
 """For how many more rounds a node keeps an update after a block decided about it. A worker may still be scoring it."""

@@ -18,7 +18,7 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.individual_scoring import compute_score
 from flobc.protocol.messages import BaseReport, Fault, Losses, RoundResult, Vote
 from flobc.protocol.roles import validator as rules
-from flobc.protocol.roles.duties import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
+from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 
 MAX_AHEAD = 4096
 """So many evaluations wait for their update. Trainers abandon some updates, so those never arrive."""

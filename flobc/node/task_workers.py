@@ -20,9 +20,9 @@ import cloudpickle  # type: ignore[import-untyped]
 
 from flobc.learning.batched_task import evaluate_many, judge_many, prefers_many, train_many
 from flobc.learning.task import Evaluation, Examples, Task, TrainResult, TrainSettings, Vector, measure
-from flobc.memory import keep_freed_memory
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
 from flobc.node.thread_limits import prepare_worker, renew_default_generators
+from flobc.process_memory import keep_freed_memory
 from flobc.process_pool import ProcessPool
 
 _NICENESS = 10

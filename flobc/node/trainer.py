@@ -39,8 +39,8 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.merkle import chunk_digest, merkle_root
 from flobc.protocol.messages import Join, UpdateHeader, encode_record, sign
 from flobc.protocol.roles import trainer as rules
-from flobc.protocol.roles.duties import Duty, Publish, Train
-from flobc.protocol.sync import is_base_allowed
+from flobc.protocol.roles.duty_types import Duty, Publish, Train
+from flobc.protocol.sync_schemes import is_base_allowed
 
 
 @dataclass(frozen=True)
@@ -187,7 +187,7 @@ class TrainerNode:
         self._last_seen = (state, self._role, self._current)
         self._publish_held()
         # Most records of the log, such as votes on others' updates, change the state but not this trainer's duties.
-        inputs = (*rules.get_grounds(self._role, state), self._current)
+        inputs = (*rules.get_duty_inputs(self._role, state), self._current)
         if inputs == self._last_inputs:
             return False
         self._last_inputs = inputs

@@ -46,7 +46,7 @@ from flobc.protocol.messages import (
     sign,
 )
 from flobc.protocol.roles import validator as rules
-from flobc.protocol.roles.duties import (
+from flobc.protocol.roles.duty_types import (
     Aggregate,
     Assess,
     BaseEvaluation,

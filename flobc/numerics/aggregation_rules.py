@@ -7,8 +7,8 @@ three kinds of rules:
 - ``weighted_mean``, ``median`` and ``trimmed_mean`` compute each coordinate separately (``weighted_mean.py``,
   ``order_statistics.py``).
 - ``norm_clip`` limits the length of the updates and takes the mean.
-- All other rules compare whole updates by their inner products (``distances.py``). They derive new weights from the
-  inner products, and then take the mean.
+- All other rules compare whole updates by their inner products (``distance_based_rules.py``). They derive new weights
+  from the inner products, and then take the mean.
 
 All validators must compute the same bytes. Therefore no rule depends on the order of the updates or the number of
 threads, and ties are broken by the updates' digests. If a round has too few updates for its rule, the clipped mean is
@@ -24,16 +24,16 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from flobc.errors import LocalProtocolError
-from flobc.numerics.distances import (
+from flobc.numerics.distance_based_rules import (
     Gram,
     clip_to_center,
     find_geometric_median,
     inner_products,
     squared_distances,
 )
-from flobc.numerics.kernels import Float32s
+from flobc.numerics.flat_vectors import DISCOUNT_ONE, WEIGHT_ONE, Layout, UpdateRows, Updates, check_weights, tabulate
+from flobc.numerics.numba_support import Float32s
 from flobc.numerics.order_statistics import median_of_rows, trimmed_mean_of_rows
-from flobc.numerics.vectors import DISCOUNT_ONE, WEIGHT_ONE, Layout, UpdateRows, Updates, check_weights, tabulate
 from flobc.numerics.weighted_mean import mean_of_rows
 
 CLIPPED_MEAN = "norm_clipped_weighted_mean"

@@ -14,14 +14,14 @@ import functools
 import numpy as np
 import numpy.typing as npt
 
-from flobc.numerics.kernels import Float32s, Float64s
+from flobc.numerics.numba_support import Float32s, Float64s
 
 SKETCH_SIZE = 16_384
 """A cosine on so many coordinates differs from the true one by about 0.01, and by far less if it is near 1."""
 _REPLAY_DISTANCE = 0.02
-_REPLAY_PARTS = 4
+_REPLAY_DIVISOR = 4
 _COPY_DISTANCE = 0.001
-_COPY_PARTS = 64
+_COPY_DIVISOR = 64
 _MAX_PRODUCTS = 1 << 32
 """With very many updates, copies are searched on fewer coordinates, so that it takes about so many multiplications."""
 _FEWEST_COORDINATES = 256
@@ -55,7 +55,7 @@ def find_replays(sketches: Float32s, last_step: Float32s, shares: Float64s) -> n
     distances = 1 - _normalise(sketches) @ _normalise(last_step[None])[0]
     others = 1 - lengths / (lengths.sum() or 1)
     usual = np.sort(distances)[len(distances) // 2]
-    is_unusual = (_REPLAY_PARTS * distances < usual * others**2) & (usual > _COPY_DISTANCE)
+    is_unusual = (_REPLAY_DIVISOR * distances < usual * others**2) & (usual > _COPY_DISTANCE)
     return np.asarray(is_unusual & (distances <= _REPLAY_DISTANCE), np.bool_)
 
 
@@ -71,7 +71,7 @@ def find_copies(sketches: Float32s) -> npt.NDArray[np.bool_]:
         to_any[rows] = np.where(np.arange(count) != rows[:, None], distances, 2).min(axis=1)
         to_earlier[rows] = np.where(np.arange(count) < rows[:, None], distances, 2).min(axis=1)
     usual = np.sort(to_any)[3 * count // 4]
-    is_unusual = (_COPY_PARTS * to_earlier < usual) & (usual > _COPY_DISTANCE)
+    is_unusual = (_COPY_DIVISOR * to_earlier < usual) & (usual > _COPY_DISTANCE)
     return np.asarray(is_unusual & (to_earlier <= _COPY_DISTANCE), np.bool_)
 
 

@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from flobc.numerics.kernels import Float32s, Float64s, Int64s, checked, kernel, row_at
-from flobc.numerics.vectors import LARGEST, SMALLEST, Addresses, Target, UpdateRows, find_units
+from flobc.numerics.flat_vectors import LARGEST, SMALLEST, Addresses, Target, UpdateRows, find_units
+from flobc.numerics.numba_support import Float32s, Float64s, Int64s, checked, kernel, row_at
 
 # Number of coordinates that are summed at a time. Their working memory (20 KiB) fits into the first-level cache.
 _TILE = 1024

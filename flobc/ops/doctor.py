@@ -33,15 +33,15 @@ from flobc.adapters.kafka import (
 )
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.stores import get_prefix
-from flobc.chain.annotations import find_annotations
 from flobc.chain.block_checks import read_certified_state
-from flobc.chain.notices import WINDOW, list_sentences, read_notices
+from flobc.chain.local_system_directory import is_system_directory, list_processes, load_plan
+from flobc.chain.offchain_metadata import find_annotations
+from flobc.chain.problem_notices import WINDOW, list_sentences, read_notices
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import is_run_directory, load_genesis
-from flobc.chain.system_directory import is_system_directory, list_processes, load_plan
 from flobc.errors import FlobcError, UsageError
 from flobc.node.retention import compute_updates_window_s
-from flobc.ports.peers import LedgerPeer
+from flobc.ports.ledger_client import LedgerPeer
 from flobc.ports.stores import Usage
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import Block, compute_header_digest
@@ -52,7 +52,7 @@ from flobc.protocol.messages import Seal, read_record, verify_message
 from flobc.protocol.roles.light_client import LightClient
 from flobc.runtime.disk_usage import SOON_DAYS, UsageRecord, find_records, measure_disk, measure_redis, show_record
 from flobc.runtime.event_loop import UPDATE_PARTITIONS
-from flobc.runtime.health import compute_quiet_span, read_health_issues
+from flobc.runtime.participation_monitor import compute_quiet_span, read_health_issues
 from flobc.runtime.settings import find_kafka, find_redis, find_tls
 from flobc.version import __version__
 

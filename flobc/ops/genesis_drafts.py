@@ -16,7 +16,7 @@ from pydantic import ConfigDict, TypeAdapter, ValidationError
 
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
 from flobc.adapters.filesystem.stores import FileModels
-from flobc.chain.genesis import build_genesis, state_budget
+from flobc.chain.genesis_builder import build_genesis, state_budget
 from flobc.chain.run_directory import (
     is_run_directory,
     load_genesis_file,

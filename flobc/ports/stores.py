@@ -13,7 +13,7 @@ from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import compute_state_digest
 from flobc.protocol.identity import Identity, PublicKey
 from flobc.protocol.messages import Approve, Seal, UpdateHeader
-from flobc.protocol.roles.checkpoint import Checkpoint
+from flobc.protocol.roles.log_checkpoint import Checkpoint
 
 
 class RecordLog(Protocol):

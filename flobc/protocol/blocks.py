@@ -163,11 +163,18 @@ class Header:
     ``loss`` and ``accuracy`` describe the parent block's model, in 1e-6 units. Each is the median of the values that
     validators reported.
 
+    - ``parent``: the digest of the previous header.
+    - ``closing_position``, ``log_digest``: where in the log the round closed, and the digest of the log up to there.
+    - ``num_decisions``, ``decisions_root``, ``evidence_root``: commitments to the block's body.
+    - ``state``, ``model``: the digests of the core state and of the model after this block.
+    - ``closing``: why the round closed.
     - ``backstop``: whether the block takes a shorter step than usual (JOINT-11).
     - ``passes_root``: the Merkle root of the passes of joint scoring.
     - ``rule``: the aggregation rule that ran, which is not the chain's rule if there were too few updates (AGG-26). It
       is empty if there were none.
     - ``optimizer``: the state of the server optimiser after this block (AGG-44).
+
+    ``flobc/adapters/grpc/clients.py`` and ``flobc/explorer/static/chain.js`` also know the layout of these fields.
     """
 
     chain: Digest

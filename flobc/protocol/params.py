@@ -1,6 +1,6 @@
 """The consensus params of a chain.
 
-``sync.py`` declares the params for rounds, and ``trust.py`` declares the params for trust.
+``sync_schemes.py`` declares the params for rounds, and ``trust.py`` declares the params for trust.
 
 To add a param, declare its field in one of these three modules and read it in the rule that needs it.
 """
@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 from flobc.protocol.encoding import U8, U16, U32, U64, Key
 from flobc.protocol.parameter_fields import CODECS, PPM, CodecName, declare
-from flobc.protocol.sync import SyncParams
+from flobc.protocol.sync_schemes import SyncParams
 from flobc.protocol.trust import TrustParams, WeightParams
 
 RULES = (

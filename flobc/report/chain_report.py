@@ -13,9 +13,9 @@ from typing import Any
 
 from flobc.adapters.filesystem.atomic_files import read_regular
 from flobc.chain import contribution
-from flobc.chain.annotations import Annotations, find_annotations
-from flobc.chain.notices import NoticeWatch, list_sentences
+from flobc.chain.offchain_metadata import Annotations, find_annotations
 from flobc.chain.privacy_budget import compute_spending
+from flobc.chain.problem_notices import NoticeWatch, list_sentences
 from flobc.chain.readers import ChainReader
 from flobc.chain.summary import (
     BACKSTOPS,
@@ -29,13 +29,14 @@ from flobc.chain.summary import (
 )
 from flobc.errors import DataError
 from flobc.protocol.blocks import Backstop
-from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import short_id
 from flobc.report.html import build_html
+from flobc.report.machine_info import describe_machine
 from flobc.report.plots import AxisLabels, Line, Panel, draw_bars, draw_lines
-from flobc.report.tables import build_table, describe_machine
+from flobc.report.text_formatting import build_table
 from flobc.report.writer import build_json, build_rows_csv, write_files
 
 SIMULATED = "results.json"

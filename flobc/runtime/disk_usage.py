@@ -168,7 +168,7 @@ class DiskUsageMonitor:
             )
 
 
-def open_data(directory: Path, loop: EventLoop) -> IO[str]:
+def lock_data_directory(directory: Path, loop: EventLoop) -> IO[str]:
     """Create a node's data directory, lock it until the returned file is closed, and watch its disk.
 
     **Raises** UsageError if another process has locked it.

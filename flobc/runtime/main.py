@@ -23,9 +23,9 @@ from pydantic.fields import FieldInfo
 
 from flobc.adapters.kafka import TASK_LOGGER
 from flobc.errors import PACKAGES, FlobcError, UsageError, describe_origin, find_own_code
-from flobc.memory import RELEASE_S, keep_freed_memory, release_freed_memory
 from flobc.ports.telemetry import get_current_trace, get_span_id, get_trace_id
-from flobc.report.tables import describe_machine
+from flobc.process_memory import RELEASE_S, keep_freed_memory, release_freed_memory
+from flobc.report.machine_info import describe_machine
 from flobc.runtime.credentials import ACCESS_FIELDS
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import FILE_OPTION, FILE_VARIABLE, ProgramSettings, load_settings

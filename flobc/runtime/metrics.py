@@ -9,12 +9,12 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 
 from flobc.chain.contribution import Account, ContributionTotals, estimate_block
-from flobc.chain.notices import KINDS, Kind, Notice, NoticeWatch
 from flobc.chain.privacy_budget import compute_spending
+from flobc.chain.problem_notices import KINDS, Kind, Notice, NoticeWatch
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import Backstop, Block, Decision, Reason
-from flobc.protocol.consensus.machine import Step
 from flobc.protocol.consensus.state import ChainState, get_active_trainers
+from flobc.protocol.consensus.state_machine import Step
 from flobc.protocol.genesis import SCORE_ONE, Genesis, get_chain_id, get_quorum
 from flobc.protocol.messages import (
     Assessment,

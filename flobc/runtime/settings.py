@@ -14,7 +14,7 @@ from pydantic_settings import BaseSettings, SettingsConfigDict
 from flobc.adapters.grpc import TlsSettings
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.redis.client import RedisSettings
-from flobc.chain.node_shards import ShardAssignment
+from flobc.chain.data_shards import ShardAssignment
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.runtime.credentials import File, GrpcAccess, KafkaAccess, RedisAccess, validate_access
@@ -92,7 +92,7 @@ class LearnerSettings(ServiceSettings):
         default=False, description="let Kafka keep settled updates, so that old models can be recomputed"
     )
 
-    def get_place(self) -> ShardAssignment:
+    def get_shard_assignment(self) -> ShardAssignment:
         """Return this node's shard of the data. **Raises** UsageError if there is no such shard."""
         if self.index >= self.shards:
             raise UsageError(
@@ -135,7 +135,7 @@ class TrainerSettings(LearnerSettings):
             )
         return range(first, min(first + self.trainers_per_process, self.shards))
 
-    def get_place(self) -> ShardAssignment:
+    def get_shard_assignment(self) -> ShardAssignment:
         """Return the first trainer's shard of the data. **Raises** UsageError if there is no such shard."""
         first = self.list_indices()[0] % self.shards
         return ShardAssignment(first, self.shards, self.partition, self.seed, self.data_sets)
@@ -162,9 +162,9 @@ class ValidatorSettings(ServerSettings, LearnerSettings):
         default="iid", description="how the validation data is split; see --validator-partition of flobc run"
     )
 
-    def get_place(self) -> ShardAssignment:
+    def get_shard_assignment(self) -> ShardAssignment:
         """Return this validator's shard of the data. **Raises** UsageError if there is no such shard."""
-        return dataclasses.replace(super().get_place(), validator_partition=self.validator_partition)
+        return dataclasses.replace(super().get_shard_assignment(), validator_partition=self.validator_partition)
 
 
 class LedgerSettings(ServerSettings, RedisAccess, ServiceSettings):

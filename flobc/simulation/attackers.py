@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from flobc.chain.genesis import Federation
+from flobc.chain.genesis_builder import Federation
 from flobc.config.run_settings import RunSettings
 from flobc.errors import NotFoundError
 from flobc.learning.attacks import Attack, AttackerKnowledge, choose_attackers, parse_attack
@@ -20,7 +20,7 @@ from flobc.node.trainer import derive_noise_secret
 from flobc.ports.stores import BlockStore
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import Identity
-from flobc.protocol.roles.duties import Train
+from flobc.protocol.roles.duty_types import Train
 from flobc.simulation.memory_budget import HELD_BYTES
 
 MAX_KNOWN = 50

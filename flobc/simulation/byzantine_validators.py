@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from typing import ClassVar
 
-from flobc.chain.genesis import Federation
+from flobc.chain.genesis_builder import Federation
 from flobc.config.run_settings import RunSettings
 from flobc.learning.attacks import AttackSpec, choose_attackers, parse_spec
 from flobc.node.chain_followers import Appender
@@ -40,7 +40,7 @@ from flobc.protocol.messages import (
     encode_record,
     sign,
 )
-from flobc.protocol.roles.duties import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
+from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.trust import WEIGHT_ONE
 
 

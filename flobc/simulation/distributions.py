@@ -9,7 +9,7 @@ from typing import Annotated, Any, Self
 
 from pydantic import BeforeValidator, Field, PlainValidator, TypeAdapter, ValidationInfo, model_validator
 
-from flobc.config.file_models import FileModel, parse_value, parsed
+from flobc.config.file_validation import FileModel, parse_value, parsed
 from flobc.config.value_types import ValueType, number, share, whole
 from flobc.node.seeds import derive_bits
 from flobc.protocol.parameter_fields import PPM

@@ -19,15 +19,14 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
-from flobc.chain.callbacks import Observer, TestReport
-from flobc.chain.genesis import Federation
-from flobc.chain.node_shards import Shards
+from flobc.chain.data_shards import Shards
+from flobc.chain.genesis_builder import Federation
+from flobc.chain.round_observers import Observer, TestReport
 from flobc.chain.run_directory import Stores
 from flobc.config.privacy_defaults import count_affordable
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, FlobcError
 from flobc.learning.task import Task, measure
-from flobc.memory import limit_kept_memory
 from flobc.node.aggregation import is_genuine
 from flobc.node.chain_followers import Environment, SharedLog
 from flobc.node.learning_engine import LearningEngine
@@ -42,13 +41,14 @@ from flobc.numerics.codecs.chunking import EncodedUpdate
 from flobc.numerics.thread_pool import available_cores, inline
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import LazyChunks, Payload
+from flobc.process_memory import limit_kept_memory
 from flobc.protocol.consensus.state import ChainState, build_initial_state, exceeds_norm_bound
 from flobc.protocol.messages import Join, UpdateHeader, compute_update_id
-from flobc.protocol.sync import is_base_allowed
+from flobc.protocol.sync_schemes import is_base_allowed
 from flobc.simulation.attackers import HonestUpdateOracle, build_attacks
 from flobc.simulation.early_stopping import EarlyStopping
 from flobc.simulation.memory_budget import HELD_BYTES, has_room, move_to_file, release, scores_ahead
-from flobc.simulation.results import ResultCollector, explain_stop
+from flobc.simulation.result_tables import ResultCollector, explain_stop
 from flobc.simulation.scenario import Scenario
 from flobc.simulation.stragglers import Speeds
 from flobc.simulation.trainers import Trainers, TrainingPool

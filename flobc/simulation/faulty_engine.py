@@ -12,7 +12,7 @@ import functools
 import hashlib
 from concurrent.futures import Future
 
-from flobc.chain.genesis import derive_identity, derive_operator
+from flobc.chain.genesis_builder import derive_identity, derive_operator
 from flobc.errors import FlobcError
 from flobc.node.chain_followers import Appender, Environment, LiveFollower
 from flobc.node.scorer import Scorer
@@ -22,7 +22,7 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Invitation, Join, UpdateHeader, compute_update_id, countersigning_bytes, sign
 from flobc.simulation.byzantine_validators import choose_accomplices
 from flobc.simulation.churn import list_cuts, plan_churn
-from flobc.simulation.clocks import NodeClock
+from flobc.simulation.clock_skew import NodeClock
 from flobc.simulation.distributions import choose_share, draw_share
 from flobc.simulation.engine import EngineDeps, SimulationEngine
 from flobc.simulation.network import Network, Node

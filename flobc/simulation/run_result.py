@@ -8,12 +8,12 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from flobc.chain.callbacks import TestReport
 from flobc.chain.contribution import describe_contribution, describe_range, read_statement
-from flobc.chain.genesis import Federation
-from flobc.chain.notices import WINDOW, Notice, NoticeWatch, describe_notice
+from flobc.chain.genesis_builder import Federation
+from flobc.chain.problem_notices import WINDOW, Notice, NoticeWatch, describe_notice
 from flobc.chain.readers import ChainReader, open_chain
-from flobc.chain.readers.stores import StoresReader
+from flobc.chain.readers.in_process import StoresReader
+from flobc.chain.round_observers import TestReport
 from flobc.chain.run_directory import Stores
 from flobc.chain.summary import (
     BlockSummary,
@@ -27,11 +27,11 @@ from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.errors import NotFoundError, UsageError
 from flobc.learning.task import ExportableTask, Vector
 from flobc.protocol.blocks import Block
-from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.trust import WEIGHT_ONE
-from flobc.report.tables import show_count
+from flobc.report.text_formatting import show_count
 
 Row = dict[str, Any]
 """One row of a table. ``pandas.DataFrame`` accepts a list of rows."""

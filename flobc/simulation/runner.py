@@ -16,9 +16,9 @@ import numpy as np
 from flobc.adapters.experiment_trackers import Tracker, open_tracker
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.stores import FilePayloads
-from flobc.chain.callbacks import Observer, RoundReport, TestReport
-from flobc.chain.genesis import Federation, build_federation, validate_same_model
-from flobc.chain.node_shards import build_shards
+from flobc.chain.data_shards import build_shards
+from flobc.chain.genesis_builder import Federation, build_federation, validate_same_model
+from flobc.chain.round_observers import Observer, RoundReport, TestReport
 from flobc.chain.run_directory import (
     SCENARIO,
     Stores,
@@ -48,7 +48,7 @@ from flobc.node.task_workers import TaskInProcesses
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import SEED_BYTES, Identity
-from flobc.report.tables import describe_machine
+from flobc.report.machine_info import describe_machine
 from flobc.simulation.engine import EngineDeps, SimulationEngine
 from flobc.simulation.memory_budget import count_workers, has_room, move_to_disk, move_to_file
 from flobc.simulation.run_result import Callback, RunResult, build_history_row

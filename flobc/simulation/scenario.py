@@ -11,7 +11,7 @@ from typing import Annotated
 
 from pydantic import Field
 
-from flobc.config.file_models import FileModel, build_model, parsed
+from flobc.config.file_validation import FileModel, build_model, parsed
 from flobc.config.parameters import FEDERATION, PARAMETERS, TRAINING, Given
 from flobc.config.value_types import ValueType, choice, duration, number, rate, share, text, whole
 from flobc.protocol.parameter_fields import PPM

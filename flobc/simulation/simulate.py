@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from flobc.chain.callbacks import Observer
-from flobc.chain.genesis import Federation, build_genesis, derive_identities
-from flobc.chain.node_shards import Shards, build_shards
-from flobc.chain.readers.stores import StoresReader
+from flobc.chain.data_shards import Shards, build_shards
+from flobc.chain.genesis_builder import Federation, build_genesis, derive_identities
+from flobc.chain.readers.in_process import StoresReader
+from flobc.chain.round_observers import Observer
 from flobc.chain.run_directory import settings_to_json
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.config.run_settings import build_train_settings
@@ -23,7 +23,7 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.parameter_fields import PPM
 from flobc.simulation.engine import EngineDeps
 from flobc.simulation.faulty_engine import FaultyEngine
-from flobc.simulation.results import Results, save_results
+from flobc.simulation.result_tables import Results, save_results
 from flobc.simulation.runner import open_processes, open_stores
 from flobc.simulation.scenario_loader import SimulationSpec, list_joiners
 

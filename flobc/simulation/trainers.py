@@ -20,7 +20,7 @@ from flobc.ports.stores import Payload
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Join, UpdateHeader
-from flobc.simulation.clocks import NodeClock
+from flobc.simulation.clock_skew import NodeClock
 from flobc.simulation.stragglers import Speeds
 
 R = TypeVar("R")

@@ -12,7 +12,7 @@ from flobc.node.validator import ValidatorNode
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.topics import Entry
 from flobc.protocol.messages import UpdateHeader
-from flobc.simulation.clocks import NodeClock
+from flobc.simulation.clock_skew import NodeClock
 
 
 class BatchScorer(LocalScorer):

@@ -19,8 +19,8 @@ from flobc.adapters.memory_stores import MemoryBlocks, MemoryStates
 from flobc.chain.archive import archive_chain, list_parts
 from flobc.chain.export import export_chain
 from flobc.chain.readers import ChainReader, base, open_chain
-from flobc.chain.readers.remote import LedgerReader, watch_ledgers
-from flobc.chain.readers.stores import StoresReader
+from flobc.chain.readers.in_process import StoresReader
+from flobc.chain.readers.remote_ledgers import LedgerReader, watch_ledgers
 from flobc.chain.rebuild_ledger import read_recorded
 from flobc.chain.run_directory import load_genesis, open_file_stores
 from flobc.chain.verification import verify_chain

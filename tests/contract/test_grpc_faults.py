@@ -15,7 +15,7 @@ import numpy as np
 import pytest
 
 from flobc.adapters.grpc import BlobClient, BlobServer, LedgerClient, LedgerServer, Timeouts
-from flobc.adapters.grpc.downloads import ModelDownload, PayloadDownload
+from flobc.adapters.grpc.resumable_downloads import ModelDownload, PayloadDownload
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryPayloads, MemoryStates
 from flobc.errors import DataError, FlobcError, TransientError, UsageError
 from flobc.protocol.blocks import Block

@@ -13,7 +13,7 @@ import pytest
 
 from flobc.adapters.grpc import LedgerClient, LedgerServer, Timeouts
 from flobc.errors import DataError, TransientError, UsageError
-from flobc.ports.peers import LedgerPeer
+from flobc.ports.ledger_client import LedgerPeer
 from flobc.protocol.blocks import Block
 from flobc.protocol.roles.light_client import LightClient
 from tests.support.dialogue import digest

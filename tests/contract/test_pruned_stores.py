@@ -8,9 +8,9 @@ from dataclasses import replace
 import pytest
 
 from flobc.adapters.redis.stores import LedgerStores
-from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import build_initial_state, compute_state_digest
-from flobc.protocol.roles.checkpoint import Checkpoint, CheckpointKeeper
+from flobc.protocol.consensus.state_machine import fold_log
+from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from tests.contract.test_block_store import build_chain
 from tests.support.dialogue import Chain
 

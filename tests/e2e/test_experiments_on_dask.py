@@ -13,8 +13,8 @@ from flobc.cli.main import main
 from flobc.errors import UsageError
 from flobc.experiments.callbacks import TrialObserver
 from flobc.experiments.definition import read_experiment
-from flobc.experiments.execution import run_in_worker
 from flobc.experiments.runner import RunOptions, run_experiment
+from flobc.experiments.trial_execution import run_in_worker
 from flobc.experiments.trials import Overrides, ResourceUsage, Trial, list_trials
 from tests.e2e.test_experiments import read_trials, write
 from tests.support.dying_task import EXIT_CODE

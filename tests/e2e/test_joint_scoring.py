@@ -13,7 +13,7 @@ import pytest
 import flobc
 from examples.numpy_task import task
 from flobc.adapters.filesystem.stores import FileBlocks
-from flobc.chain.genesis import derive_identity
+from flobc.chain.genesis_builder import derive_identity
 from flobc.errors import DataError, TransientError
 from flobc.node import joint_scoring
 from flobc.node.aggregation import UpdateEngine

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from flobc import run
-from flobc.chain.node_shards import build_shards
+from flobc.chain.data_shards import build_shards
 from flobc.cli.main import main
 from flobc.config.run_settings import RunSettings, get_preset
 from flobc.experiments.privacy_attacks.evaluation import LeakageEvaluation

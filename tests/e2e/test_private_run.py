@@ -9,11 +9,11 @@ import pytest
 
 from flobc import run
 from flobc.adapters.filesystem.stores import FilePayloads
-from flobc.chain.callbacks import Observer
-from flobc.chain.genesis import build_federation
-from flobc.chain.node_shards import build_shards
+from flobc.chain.data_shards import build_shards
+from flobc.chain.genesis_builder import build_federation
 from flobc.chain.privacy_budget import compute_spending, read_spending
 from flobc.chain.readers import open_chain
+from flobc.chain.round_observers import Observer
 from flobc.cli.main import main
 from flobc.errors import UsageError
 from flobc.simulation.engine import EngineDeps, SimulationEngine

@@ -13,11 +13,11 @@ import pytest
 
 from examples.numpy_task import task as numpy_task
 from flobc.adapters.filesystem.stores import FileModels, FileSeals
-from flobc.chain.callbacks import Observer
-from flobc.chain.genesis import Federation, derive_identity
+from flobc.chain.genesis_builder import Federation, derive_identity
 from flobc.chain.model_replay import verify_reconfiguration
 from flobc.chain.readers import open_chain
 from flobc.chain.reconfiguration import Changes, approve_plan, assemble_successor, build_plan
+from flobc.chain.round_observers import Observer
 from flobc.chain.run_directory import load_genesis_file, save_genesis_and_settings
 from flobc.chain.verification import verify_chain
 from flobc.cli.main import main

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from examples.numpy_task import SoftmaxRegression
-from flobc.chain.callbacks import RoundReport
+from flobc.chain.round_observers import RoundReport
 from flobc.errors import FlobcError
 from flobc.learning.task import TrainResult
 from flobc.protocol.blocks import Reason

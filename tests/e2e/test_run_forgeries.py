@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from flobc.numerics.codecs.chunking import decode_update
-from flobc.numerics.vectors import Layout
+from flobc.numerics.flat_vectors import Layout
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import FACTOR_ONE, Reason
 from flobc.protocol.identity import Identity

@@ -12,10 +12,10 @@ import pytest
 from examples.numpy_task import task
 from flobc import run
 from flobc.adapters.filesystem.stores import FilePayloads, get_payload_name
-from flobc.chain.callbacks import Observer
-from flobc.chain.genesis import build_federation
-from flobc.chain.node_shards import build_shards
+from flobc.chain.data_shards import build_shards
+from flobc.chain.genesis_builder import build_federation
 from flobc.chain.readers import open_chain
+from flobc.chain.round_observers import Observer
 from flobc.chain.verification import verify_chain
 from flobc.config.run_settings import RunSettings
 from flobc.protocol.blocks import Block, compute_header_digest

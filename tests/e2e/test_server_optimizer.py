@@ -9,7 +9,7 @@ import torch
 
 from flobc import run
 from flobc.adapters.filesystem.stores import get_model_name
-from flobc.adapters.grpc.clients import require_outline
+from flobc.adapters.grpc.clients import require_block_layout
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.export import export_chain
 from flobc.chain.model_export import export_model
@@ -18,7 +18,7 @@ from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.config.parameters import build_settings, read_values
 from flobc.errors import UsageError, VerificationError
-from flobc.experiments.privacy_attacks.observations import read_last_round
+from flobc.experiments.privacy_attacks.known_model_changes import read_last_round
 from flobc.learning.task import Evaluation, Examples, ModelInfo, Splits, TensorInfo, TrainResult, TrainSettings
 from flobc.node.aggregation import UpdateEngine, find_result_defect, get_inputs
 from flobc.node.learning_engine import LearningEngine
@@ -123,7 +123,7 @@ def test_a_late_validator_fetches_the_moments_like_a_model():
 
 
 def test_clients_accept_the_outline_of_a_block_with_moments():
-    require_outline(encode(run_regression(rounds=1, server_optimizer="adam").blocks[0]))
+    require_block_layout(encode(run_regression(rounds=1, server_optimizer="adam").blocks[0]))
 
 
 def test_an_old_model_is_not_recomputed_from_a_model_whose_moments_are_gone(tmp_path: Path):

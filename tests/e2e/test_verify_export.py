@@ -17,14 +17,14 @@ from nacl.bindings import crypto_sign_open
 from safetensors.numpy import load_file
 
 from flobc import run
+from flobc.adapters.filesystem.decryption_key_store import FileSecrets, StoredSecrets
 from flobc.adapters.filesystem.key_files import create_key_file
-from flobc.adapters.filesystem.reading_keys import FileSecrets, StoredSecrets
 from flobc.chain.audit_keys import encode_grant
-from flobc.chain.callbacks import Observer, RoundReport
 from flobc.chain.export import export_chain
 from flobc.chain.model_export import export_model
 from flobc.chain.model_replay import build_update_proof
 from flobc.chain.readers import ChainReader, open_chain
+from flobc.chain.round_observers import Observer, RoundReport
 from flobc.chain.verification import verify_chain
 from flobc.cli.main import main
 from flobc.errors import DataError, FlobcError, UsageError, VerificationError

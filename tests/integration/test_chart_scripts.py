@@ -11,7 +11,7 @@ import pytest
 
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.kafka.clients import open_client
-from flobc.chain.genesis import build_federation
+from flobc.chain.genesis_builder import build_federation
 from flobc.config.run_settings import RunSettings
 from flobc.learning.tasks import get_task
 from flobc.ports.topics import get_topic_names

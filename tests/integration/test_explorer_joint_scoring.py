@@ -10,9 +10,9 @@ import pytest
 from playwright.sync_api import Browser, Route, expect
 
 from flobc import RunResult, run
-from flobc.chain.annotations import find_annotations
+from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.readers import open_chain
-from flobc.explorer import block_analysis
+from flobc.explorer import contributions_and_notices
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
 from tests.support.browser import list_serious_findings, open_browser, open_page
@@ -64,7 +64,7 @@ def test_the_page_has_the_statement_of_the_range(result: RunResult, address: str
 
 
 def test_a_page_says_that_it_sums_only_the_newest_blocks(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(block_analysis, "MAX_ACCOUNTS", 16)
+    monkeypatch.setattr(contributions_and_notices, "MAX_ACCOUNTS", 16)
     assert "covers blocks 5 to 6. This page sums at most 2 blocks" in httpx.get(f"{address}/contribution").text
 
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from flobc.adapters.filesystem.key_files import load_key_file
-from flobc.chain.system_directory import load_plan
+from flobc.chain.local_system_directory import load_plan
 from flobc.cli.main import main
 from flobc.ops.load_test.measurement import MEASUREMENTS
 from flobc.ops.local.system import INVITATION

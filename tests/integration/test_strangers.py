@@ -14,10 +14,10 @@ import pytest
 
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.redis.client import RedisClient
-from flobc.chain.node_shards import build_shards
+from flobc.chain.data_shards import build_shards
+from flobc.chain.local_system_directory import open_secrets
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.run_directory import load_genesis, load_settings
-from flobc.chain.system_directory import open_secrets
 from flobc.cli.main import main
 from flobc.learning.privacy_attacks import flatten
 from flobc.learning.tasks import get_task

@@ -9,8 +9,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import compute_header_digest
-from flobc.protocol.consensus.machine import apply_record
 from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.consensus.state_machine import apply_record
 from flobc.protocol.messages import (
     Fault,
     Ready,

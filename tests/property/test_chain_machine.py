@@ -9,9 +9,9 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Reason, compute_header_digest, find_body_defect
-from flobc.protocol.consensus.machine import apply_record
 from flobc.protocol.consensus.scoring_phase import MAX_PASSES
 from flobc.protocol.consensus.state import build_identity_key, build_initial_state
+from flobc.protocol.consensus.state_machine import apply_record
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import LossHistory, encode_loss

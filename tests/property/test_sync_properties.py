@@ -4,7 +4,7 @@ from dataclasses import replace
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flobc.protocol.sync import (
+from flobc.protocol.sync_schemes import (
     SCHEMES,
     RoundView,
     SyncParams,

@@ -16,10 +16,10 @@ import pytest
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import FACTOR_ONE, Block, Header, compute_header_digest
-from flobc.protocol.consensus.admission import build_evidence
-from flobc.protocol.consensus.machine import apply_record
+from flobc.protocol.consensus.joins_and_equivocation import build_evidence
 from flobc.protocol.consensus.scoring_phase import get_solo, get_timer_step
 from flobc.protocol.consensus.state import ChainState, ClosedRound, build_initial_state
+from flobc.protocol.consensus.state_machine import apply_record
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import PROTOCOL_VERSION, SCORE_ONE, Genesis, ModelSpec, TensorSpec
 from flobc.protocol.identity import Identity
@@ -49,7 +49,7 @@ from flobc.protocol.messages import (
     sign,
 )
 from flobc.protocol.params import AdmissionParams, ChainParams, ScoringParams
-from flobc.protocol.sync import SyncParams
+from flobc.protocol.sync_schemes import SyncParams
 from flobc.protocol.trust import WEIGHT_ONE
 
 MODEL = ModelSpec((TensorSpec("w", (4,), "float32", "train"),), size=4, chunk_size=4)

@@ -6,10 +6,10 @@ import dataclasses
 from typing import Any
 
 from examples.numpy_task import task as numpy_task
-from flobc.chain.callbacks import Observer, RoundReport
-from flobc.chain.genesis import Federation, build_federation
-from flobc.chain.node_shards import build_shards
-from flobc.chain.readers.stores import StoresReader
+from flobc.chain.data_shards import build_shards
+from flobc.chain.genesis_builder import Federation, build_federation
+from flobc.chain.readers.in_process import StoresReader
+from flobc.chain.round_observers import Observer, RoundReport
 from flobc.chain.run_directory import Stores, build_memory_stores
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.config.run_settings import RunSettings

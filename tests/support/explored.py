@@ -16,19 +16,19 @@ from numpy.typing import NDArray
 
 from flobc.adapters.grpc import LedgerServer, Timeouts
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryStates
-from flobc.chain.readers.remote import watch_ledgers
+from flobc.chain.readers.remote_ledgers import watch_ledgers
 from flobc.errors import DataError
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
 from flobc.learning.model_digest import compute_model_digest
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.protocol.blocks import Block
-from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import ModelSpec, TensorSpec
 from flobc.protocol.messages import Fault
-from flobc.protocol.roles.checkpoint import Checkpoint, CheckpointKeeper
+from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from tests.support.dialogue import Chain, digest
 
 PATIENCE_S = 60.0

@@ -16,8 +16,8 @@ import pytest
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.stores import FileSeals
 from flobc.adapters.grpc import LedgerClient
+from flobc.chain.local_system_directory import SystemPlan
 from flobc.chain.run_directory import load_genesis, load_settings
-from flobc.chain.system_directory import SystemPlan
 from flobc.config.run_settings import RunSettings, get_preset
 from flobc.errors import RemoteProtocolError
 from flobc.ops.local import system as local_system

@@ -6,7 +6,7 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from flobc.chain.node_shards import build_shards
+from flobc.chain.data_shards import build_shards
 from flobc.config.run_settings import RunSettings
 from flobc.learning.objectives import OBJECTIVES, Objective, count_answers
 from flobc.learning.pytorch.batches import Batch, load_batch

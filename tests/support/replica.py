@@ -9,13 +9,21 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from flobc.errors import RemoteProtocolError
-from flobc.protocol.consensus.machine import apply_record
 from flobc.protocol.consensus.state import ChainState, ClosedRound, build_initial_state
+from flobc.protocol.consensus.state_machine import apply_record
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import BaseReport, Seal, Signed, UpdateHeader, encode_record, sign
 from flobc.protocol.roles import validator as rules
-from flobc.protocol.roles.duties import Aggregate, BaseEvaluation, Duty, EvaluateBase, Publish, RunTimer, ScoreUpdate
+from flobc.protocol.roles.duty_types import (
+    Aggregate,
+    BaseEvaluation,
+    Duty,
+    EvaluateBase,
+    Publish,
+    RunTimer,
+    ScoreUpdate,
+)
 from tests.support.dialogue import build_result, digest
 
 Score = Callable[[int, UpdateHeader], int]

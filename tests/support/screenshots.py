@@ -11,7 +11,7 @@ from pathlib import Path
 
 from playwright.sync_api import Page
 
-from flobc.chain.annotations import find_annotations
+from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.readers import open_chain
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer

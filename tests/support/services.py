@@ -13,7 +13,7 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from flobc.adapters.filesystem.reading_keys import FileReadingKeys, FileSecrets
+from flobc.adapters.filesystem.decryption_key_store import FileReadingKeys, FileSecrets
 from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.adapters.memory_stores import (
@@ -25,8 +25,8 @@ from flobc.adapters.memory_stores import (
     MemoryStates,
 )
 from flobc.adapters.redis.stores import LedgerStores
-from flobc.chain.genesis import build_federation
-from flobc.chain.node_shards import build_shards
+from flobc.chain.data_shards import build_shards
+from flobc.chain.genesis_builder import build_federation
 from flobc.config.run_settings import RunSettings, build_train_settings
 from flobc.learning.tasks import get_task
 from flobc.node.batched_training import BatchedTraining
@@ -42,15 +42,15 @@ from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Join
-from flobc.protocol.roles.checkpoint import Checkpoint
-from flobc.runtime.bootstrap import Snapshots, find_validator_start
+from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.runtime.event_loop import UPDATE_PARTITIONS, EventLoop, Topics
+from flobc.runtime.log_start_position import Snapshots, find_validator_start
 from flobc.runtime.metrics import StopHeight
 from flobc_ledger.pruning import Pruner
 from flobc_ledger.recorder import Recorder
 from flobc_ledger.service import LedgerService
 from flobc_trainer.service import TrainerHost, TrainerService
-from flobc_trainer.spool import TrainerStorage, recall_headers
+from flobc_trainer.update_spool import TrainerStorage, recall_headers
 from flobc_validator.service import ServiceParts, ValidatorService
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.memory_topics import MemoryBroker
@@ -245,7 +245,7 @@ class ServiceSimulation:
 
         def build(loop: EventLoop) -> Callable[[], None]:
             follower = LightFollower(self.genesis, ledger, loop.scheduler)
-            updates, keeps = self.open_topics().updates, [self.open_keep(index) for index in indices]
+            updates, keeps = self.open_topics().updates, [self.open_storage(index) for index in indices]
             if not recall_headers([keep.signed for keep in keeps], follower.state.chain, updates, loop):
                 return ledger.close  # stopped already
             models = FetchedModels(MemoryModels(3), ledger.get_model, loop.stopping)
@@ -273,7 +273,7 @@ class ServiceSimulation:
 
         self.trainers[indices[0]] = Service(build, self.tracer)
 
-    def open_keep(self, index: int) -> TrainerStorage:
+    def open_storage(self, index: int) -> TrainerStorage:
         """What a trainer keeps on disk."""
         place = self.directory / f"trainer-{index}"
         (place / "spool").mkdir(parents=True, exist_ok=True)

@@ -9,8 +9,8 @@ from pathlib import Path
 from kafka.record import MemoryRecordsBuilder
 
 from flobc.adapters.filesystem.stores import FilePayloads
+from flobc.chain.local_system_directory import SystemPlan, save_plan
 from flobc.chain.run_directory import load_genesis
-from flobc.chain.system_directory import SystemPlan, save_plan
 from flobc.node.payload_transfer import build_records
 from flobc.ports.topics import get_topic_names
 from tests.support.small_chain import read_records

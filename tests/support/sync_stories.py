@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import NamedTuple
 
-from flobc.protocol import sync
-from flobc.protocol.sync import RoundView, SyncParams, advance_step
+from flobc.protocol import sync_schemes
+from flobc.protocol.sync_schemes import RoundView, SyncParams, advance_step
 
 TRAINERS = tuple(bytes([i]) * 32 for i in range(5))
 
@@ -46,7 +46,7 @@ class Close(NamedTuple):
 
 def decide(params: SyncParams, view: RoundView) -> Open | Close:
     """What becomes of the round at this record."""
-    reason, duration_ms = sync.decide(params, view), sync.get_timer_ms(params, view)
+    reason, duration_ms = sync_schemes.decide(params, view), sync_schemes.get_timer_ms(params, view)
     if reason is not None:
         return Close(reason)
     return Open(None if duration_ms is None else Timer(view.step, duration_ms))

@@ -19,10 +19,10 @@ from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
 from flobc.adapters.redis.client import RedisClient, RedisSettings
+from flobc.chain.local_system_directory import SystemPlan, get_process, get_server, list_processes, load_plan
 from flobc.chain.readers import open_chain
-from flobc.chain.readers.remote import SystemReader
+from flobc.chain.readers.remote_ledgers import SystemReader
 from flobc.chain.run_directory import load_genesis
-from flobc.chain.system_directory import SystemPlan, get_process, get_server, list_processes, load_plan
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.cli.main import main
 from flobc.errors import TransientError, UsageError
@@ -30,8 +30,8 @@ from flobc.ops.local.kafka import find_runner
 from flobc.ops.local.system import start_system
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import compute_header_digest
-from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import ChainState, build_identity_key
+from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.consensus.voting import is_base_open
 from tests.support.freezing import frozen
 

@@ -9,7 +9,7 @@ import numpy as np
 
 from flobc.numerics.aggregation_rules import RuleResult, RuleSpec, apply_rule
 from flobc.numerics.codecs.chunking import encode_update
-from flobc.numerics.vectors import Layout
+from flobc.numerics.flat_vectors import Layout
 
 
 def measure_norms(updates: Sequence[np.ndarray] | np.ndarray, layout: Layout) -> list[int]:

@@ -12,7 +12,7 @@ import numpy as np
 import psutil
 import pytest
 
-from flobc.memory import keep_freed_memory, measure_free_bytes, release_freed_memory, sparing_collector
+from flobc.process_memory import keep_freed_memory, measure_free_bytes, reduced_garbage_collection, release_freed_memory
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="mallopt is glibc's")
@@ -51,7 +51,7 @@ def thawed() -> Iterator[None]:
 
 def test_cycles_are_looked_for_seldom_and_only_for_a_while(thawed: None) -> None:
     thresholds = gc.get_threshold()
-    with sparing_collector():
+    with reduced_garbage_collection():
         assert gc.get_threshold()[0] > 100 * thresholds[0]
         assert gc.get_freeze_count() > 0
     assert gc.get_threshold() == thresholds
@@ -60,7 +60,7 @@ def test_cycles_are_looked_for_seldom_and_only_for_a_while(thawed: None) -> None
 
 def test_what_a_process_froze_before_stays_frozen(thawed: None) -> None:
     gc.freeze()
-    with sparing_collector():
+    with reduced_garbage_collection():
         pass
     assert gc.get_freeze_count() > 0
 

@@ -53,7 +53,7 @@ from flobc.protocol.messages import (  # noqa: E402
     sign,
     signing_bytes,
 )
-from flobc.protocol.sync import SyncParams  # noqa: E402
+from flobc.protocol.sync_schemes import SyncParams  # noqa: E402
 from flobc.protocol.trust import TrustState  # noqa: E402
 from tests.support.dialogue import Chain, build_joint_params, build_params, digest, identity  # noqa: E402
 

@@ -24,8 +24,8 @@ import torch
 from safetensors.torch import load_file
 
 from flobc import run
+from flobc.chain.data_shards import build_shards
 from flobc.chain.model_export import export_model
-from flobc.chain.node_shards import build_shards
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.config.run_settings import RunSettings, get_preset

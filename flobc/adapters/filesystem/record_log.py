@@ -17,7 +17,7 @@ from typing import IO
 from flobc.adapters.filesystem.atomic_files import open_regular, read_regular, sync_directory, write_atomically
 from flobc.errors import DataError, RemoteProtocolError
 from flobc.ports.stores import require_record
-from flobc.protocol.consensus.machine import MAX_RECORD_BYTES
+from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
 from flobc.protocol.messages import UpdateHeader, decode_record, encode_record
 
 _HEADER_BYTES = 8

@@ -17,7 +17,7 @@ from flobc.errors import DataError, RemoteProtocolError
 from flobc.learning.task import Vector
 from flobc.ports.stores import LazyChunks, Payload, require_approving, require_sealing
 from flobc.protocol.blocks import Block, compute_header_digest
-from flobc.protocol.consensus.machine import MAX_RECORD_BYTES
+from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.messages import Approve, Seal, UpdateHeader, decode_record, encode_record
 

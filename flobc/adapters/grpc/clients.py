@@ -1,8 +1,8 @@
 """gRPC clients: ``LedgerClient`` reads from ledgers, and ``BlobClient`` reads models and payloads from validators.
 
 An empty list item takes a few bytes on the wire, but about a hundred in memory. A malicious server could therefore
-exhaust a reader's memory with a single block. ``require_outline`` checks the lengths of all lists before a block is
-decoded. A block that passes this check needs about six times its encoded size in memory.
+exhaust a reader's memory with a single block. ``require_block_layout`` checks the lengths of all lists before a block
+is decoded. A block that passes this check needs about six times its encoded size in memory.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from typing import Any
 import grpc
 
 from flobc.adapters.grpc.connections import Connections, Failures, Timeouts, TlsSettings
-from flobc.adapters.grpc.downloads import ModelDownload, PayloadDownload, decode_answer, read_pieces
 from flobc.adapters.grpc.generated import blobs_pb2, ledger_pb2
+from flobc.adapters.grpc.resumable_downloads import ModelDownload, PayloadDownload, decode_answer, read_pieces
 from flobc.adapters.grpc.streaming import DIGEST_BYTES, MAX_BLOCK_BYTES, MAX_HEIGHT
 from flobc.adapters.grpc.stubs import BlobsStub, LedgerStub
 from flobc.errors import DataError, UsageError
@@ -27,7 +27,7 @@ from flobc.protocol.consensus.state import compute_state_digest
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.merkle import verify_inclusion
-from flobc.protocol.roles.checkpoint import Checkpoint
+from flobc.protocol.roles.log_checkpoint import Checkpoint
 
 NUM_DECISIONS_AT = 112
 HEADER_BYTES = 249
@@ -67,7 +67,7 @@ class _Walk:
         return len(self._data) - self._at
 
 
-def require_outline(data: bytes) -> None:
+def require_block_layout(data: bytes) -> None:
     """Check the lengths of all lists in an encoded block, so that it is safe to decode. **Raises** DataError."""
     walk = _Walk(data)
     walk.skip(HEADER_BYTES)
@@ -165,7 +165,7 @@ class LedgerClient:
 
         def attempt(stub: LedgerStub) -> Block:
             data = read_pieces(stub.GetBlock(request, timeout=self._stream_s), MAX_BLOCK_BYTES)
-            require_outline(data)
+            require_block_layout(data)
             return _require_height(decode_answer(Block, data), height)
 
         return self._servers.ask(f"block {height}", attempt)
@@ -347,7 +347,7 @@ MAX_CHECKPOINT_BYTES = 1 << 24
 
 def _read_checkpoint(responses: Iterable[Any]) -> Checkpoint:
     data = read_pieces(responses, MAX_CHECKPOINT_BYTES)
-    require_outline(data)  # a checkpoint starts with its block
+    require_block_layout(data)  # a checkpoint starts with its block
     return decode_answer(Checkpoint, data)
 
 

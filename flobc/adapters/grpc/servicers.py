@@ -29,7 +29,7 @@ from flobc.protocol.blocks import Block, Header, find_update_proof
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import Genesis
-from flobc.protocol.roles.checkpoint import Checkpoint
+from flobc.protocol.roles.log_checkpoint import Checkpoint
 
 DEFAULT_PAGE = 100
 MAX_PAGE = 1_000

@@ -67,7 +67,7 @@ class RecordWriter:
         self._stretch = 1
         self._has_lost_large = False
         self._producer: KafkaProducer | None = None
-        self._watchman: threading.Thread | None = None
+        self._watchdog: threading.Thread | None = None
 
     def append(
         self, partition: int, key: bytes, value: bytes, headers: Sequence[tuple[str, bytes]] = ()
@@ -96,8 +96,8 @@ class RecordWriter:
             self._closed = True
             self._failure = self._failure or self._build_failure("the topic was closed before Kafka acknowledged it")
             self._changed.notify_all()
-        if self._watchman is not None:
-            self._watchman.join(max(1.0, until_s - time.monotonic()))
+        if self._watchdog is not None:
+            self._watchdog.join(max(1.0, until_s - time.monotonic()))
 
     @property
     def _what(self) -> str:
@@ -132,9 +132,9 @@ class RecordWriter:
                 allow_auto_create_topics=False,
                 metrics_enabled=False,
             )
-        if self._watchman is None:
-            self._watchman = threading.Thread(target=self._watch, name=f"{self._topic} writer", daemon=True)
-            self._watchman.start()
+        if self._watchdog is None:
+            self._watchdog = threading.Thread(target=self._watch, name=f"{self._topic} writer", daemon=True)
+            self._watchdog.start()
         return self._producer
 
     def _add(self, future: Future[None], size_bytes: int, until_s: float) -> None:

@@ -27,7 +27,7 @@ from flobc.protocol.blocks import EMPTY_BODY, Block, Body, Header, compute_heade
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import Digest, decode, encode
 from flobc.protocol.genesis import Genesis, get_chain_id
-from flobc.protocol.roles.checkpoint import Checkpoint
+from flobc.protocol.roles.log_checkpoint import Checkpoint
 
 KEPT_MODELS = 16
 """How many of the newest models stay in the store while it has room. Older ones can be recomputed from payloads."""

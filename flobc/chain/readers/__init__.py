@@ -12,11 +12,11 @@ from __future__ import annotations
 import zipfile
 from pathlib import Path
 
+from flobc.chain.local_system_directory import is_served, is_system_directory, load_plan
 from flobc.chain.readers.base import ChainReader, SeenBlock
 from flobc.chain.readers.directory import DirectoryReader
 from flobc.chain.readers.export import ExportReader
 from flobc.chain.run_directory import load_genesis
-from flobc.chain.system_directory import is_served, is_system_directory, load_plan
 from flobc.errors import DataError
 
 __all__ = ["ChainReader", "SeenBlock", "open_chain"]
@@ -56,8 +56,8 @@ def open_chain(path: Path, *, watching: bool = False) -> ChainReader:
 
 def _open_system(root: Path, *, watching: bool) -> ChainReader:
     # These load the clients of every server, which runs and exports do not need.
-    from flobc.chain.readers.offline import open_system  # noqa: PLC0415
-    from flobc.chain.readers.remote import watch_ledgers  # noqa: PLC0415
+    from flobc.chain.readers.remote_ledgers import watch_ledgers  # noqa: PLC0415
+    from flobc.chain.readers.stopped_system import open_system  # noqa: PLC0415
 
     if watching and is_served(root):
         return watch_ledgers(load_plan(root).ledgers, None, load_genesis(root))

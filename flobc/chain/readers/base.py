@@ -14,11 +14,11 @@ from flobc.errors import DataError
 from flobc.learning.task import Vector
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import EMPTY_BODY, Block
-from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state
+from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
-from flobc.protocol.roles.checkpoint import Checkpoint, resume
+from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
 
 POLL_S = 0.5
 """Time between two checks of stored files for new blocks."""

@@ -10,7 +10,7 @@ from pathlib import Path
 from flobc.adapters.filesystem.atomic_files import open_regular, read_regular
 from flobc.adapters.filesystem.record_log import LogReader
 from flobc.adapters.filesystem.stores import MAX_BLOCK_BYTES, FileModels, FilePayloads, get_block_path, read_block
-from flobc.chain.genesis import derive_identity
+from flobc.chain.genesis_builder import derive_identity
 from flobc.chain.readers.base import ChainReader
 from flobc.chain.run_directory import (
     is_run_directory,

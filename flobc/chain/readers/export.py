@@ -42,7 +42,7 @@ from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.encryption import SECRET_BYTES
 from flobc.protocol.genesis import Genesis
-from flobc.protocol.roles.checkpoint import Checkpoint
+from flobc.protocol.roles.log_checkpoint import Checkpoint
 
 FORMAT = "flobc-chain"
 VERSION = 1

@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from flobc.chain.annotations import NO_ANNOTATIONS, find_annotations, find_last_height
 from flobc.chain.archive import ArchiveReport, archive_chain, open_object_store
 from flobc.chain.contribution import TITLES, describe_range, describe_statement, list_cells, read_statement
 from flobc.chain.export import export_chain
 from flobc.chain.locations import parse_ledgers
+from flobc.chain.offchain_metadata import NO_ANNOTATIONS, find_annotations, find_last_height
 from flobc.chain.readers import open_chain
-from flobc.chain.readers.decryption import let_read
-from flobc.chain.readers.remote import RemoteReader
+from flobc.chain.readers.key_loading import load_decryption_keys
+from flobc.chain.readers.remote_ledgers import RemoteReader
 from flobc.chain.summary import describe_block
 from flobc.chain.verification import describe_span, require_chain_id
 from flobc.cli.chain_location import (
@@ -29,19 +29,8 @@ from flobc.cli.chain_location import (
     require_height,
     require_range,
 )
+from flobc.cli.click_extensions import Group, argument, flag, option
 from flobc.cli.commands.status import describe_run, read_block
-from flobc.cli.framework import Group, argument, flag, option
-from flobc.cli.options import (
-    ANY_PATH,
-    DIR,
-    FILE,
-    HEIGHT,
-    chain_id_option,
-    force_option,
-    genesis_option,
-    kafka_option,
-    range_options,
-)
 from flobc.cli.output import (
     BLOCK_TITLES,
     Console,
@@ -56,6 +45,17 @@ from flobc.cli.output import (
     show_steps,
 )
 from flobc.cli.run_directories import check_parent_folder
+from flobc.cli.shared_options import (
+    ANY_PATH,
+    DIR,
+    FILE,
+    HEIGHT,
+    chain_id_option,
+    force_option,
+    genesis_option,
+    kafka_option,
+    range_options,
+)
 from flobc.config.value_types import expand_path, text
 from flobc.errors import NotFoundError, UsageError
 from flobc.protocol.identity import short_id
@@ -259,7 +259,7 @@ def export(
     PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
     """
     check_parent_folder(out)
-    reader = let_read(location.open(), key_file, secrets)
+    reader = load_decryption_keys(location.open(), key_file, secrets)
     with show_steps("exporting", console) as progress:
         try:
             export_chain(

@@ -8,17 +8,17 @@ from pathlib import Path
 import click
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
-from flobc.cli.framework import Group, argument, option
-from flobc.cli.options import DIR, FILE, NAME, PATH, data_dir_option
+from flobc.cli.click_extensions import Group, argument, option
 from flobc.cli.output import Console, show_value
 from flobc.cli.run_options import label_option, partition_by_option
+from flobc.cli.shared_options import DIR, FILE, NAME, PATH, data_dir_option
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import expand_path, text, whole
 from flobc.errors import UsageError
 from flobc.learning.data.download import SOURCES, fetch_data_set
-from flobc.learning.data.idx import find_image_set
 from flobc.learning.data.loader import TABLES, DataOptions, load_own, split_table
+from flobc.learning.data.mnist_files import find_image_set
 from flobc.learning.data.partitioning import parse_scheme
 from flobc.learning.data.party_files import MANIFEST_NAME, read_examples, split_to_directory
 from flobc.learning.data.table_encoding import FORMAT, read_encoding

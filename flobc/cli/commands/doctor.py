@@ -9,9 +9,9 @@ from typing import Any
 import click
 
 from flobc.cli.chain_location import read_genesis
-from flobc.cli.framework import command, option
-from flobc.cli.options import genesis_option, kafka_option, ledger_option, redis_option, system_option
+from flobc.cli.click_extensions import command, option
 from flobc.cli.output import Console, show_text
+from flobc.cli.shared_options import genesis_option, kafka_option, ledger_option, redis_option, system_option
 from flobc.config.value_types import whole
 from flobc.errors import UsageError
 from flobc.ops.doctor import CheckResult, DoctorTarget, examine, find_target

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from flobc.cli.framework import argument, command, flag, option
-from flobc.cli.options import DIR, WORKERS
+from flobc.cli.click_extensions import argument, command, flag, option
 from flobc.cli.output import Console, require_packages
 from flobc.cli.progress import open_trial_progress
+from flobc.cli.shared_options import DIR, WORKERS
 from flobc.config.directories import get_data_home
 from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import text, whole

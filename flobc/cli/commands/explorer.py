@@ -6,11 +6,11 @@ import importlib.util
 import threading
 from pathlib import Path
 
-from flobc.chain.annotations import Annotations, find_annotations
+from flobc.chain.offchain_metadata import Annotations, find_annotations
 from flobc.cli.chain_location import ChainLocation, chain_argument, read_genesis
-from flobc.cli.framework import command, option
-from flobc.cli.options import PORT, genesis_option
+from flobc.cli.click_extensions import command, option
 from flobc.cli.output import Console, require_packages
+from flobc.cli.shared_options import PORT, genesis_option
 from flobc.config.value_types import text
 from flobc.errors import UsageError
 

@@ -9,8 +9,7 @@ import click
 
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.chain.run_directory import is_run_directory, load_genesis, validate_room
-from flobc.cli.framework import Group, argument, option
-from flobc.cli.options import DIR, FILE, KEY
+from flobc.cli.click_extensions import Group, argument, option
 from flobc.cli.output import Console
 from flobc.cli.run_options import (
     SERVICE_PARAMETERS,
@@ -22,6 +21,7 @@ from flobc.cli.run_options import (
     parameter_options,
     refuse_run_only,
 )
+from flobc.cli.shared_options import DIR, FILE, KEY
 from flobc.config.parameters import PARAMETERS, Given, build_settings
 from flobc.config.privacy_defaults import require_rounds
 from flobc.config.run_settings import RunSettings
@@ -41,7 +41,7 @@ from flobc.ops.genesis_drafts import (
 from flobc.ops.local.system import create_system
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import short_id
-from flobc.report.tables import show_count
+from flobc.report.text_formatting import show_count
 
 _MAX_KEY_BYTES = 4_096
 COMMON_OPTIONS = (

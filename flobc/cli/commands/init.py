@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from flobc.cli.framework import argument, command
+from flobc.cli.click_extensions import argument, command
 from flobc.cli.output import Console
 from flobc.config.value_types import path
 from flobc.errors import UsageError

@@ -6,7 +6,7 @@ import dataclasses
 
 import click
 
-from flobc.cli.framework import Group
+from flobc.cli.click_extensions import Group
 from flobc.cli.output import Console
 from flobc.config.parameters import PARAMETERS
 from flobc.config.run_settings import PRESETS, get_preset

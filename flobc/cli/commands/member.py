@@ -9,21 +9,22 @@ from pathlib import Path
 
 import click
 
+from flobc.adapters.filesystem.decryption_key_store import StoredSecrets
 from flobc.adapters.filesystem.key_files import create_key_file, create_private_file, is_private, load_key_file
-from flobc.adapters.filesystem.reading_keys import StoredSecrets
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.kafka import KafkaTopic
 from flobc.chain.audit_keys import encode_grant
 from flobc.chain.block_checks import read_certified_block, read_certified_state
 from flobc.chain.invitations import create_invitation, find_join, wait_for_admission
+from flobc.chain.local_system_directory import load_plan
+from flobc.chain.member_requests import send_request, send_requests
 from flobc.chain.readers import open_chain
-from flobc.chain.readers.remote import LedgerReader
+from flobc.chain.readers.remote_ledgers import LedgerReader
 from flobc.chain.run_directory import load_genesis
-from flobc.chain.submit_requests import send_request, send_requests
-from flobc.chain.system_directory import load_plan
 from flobc.cli.chain_location import read_genesis
-from flobc.cli.framework import Group, argument, bundle, flag, option, stack
-from flobc.cli.options import (
+from flobc.cli.click_extensions import Group, argument, bundle, flag, option, stack
+from flobc.cli.output import Console
+from flobc.cli.shared_options import (
     FILE,
     HEIGHT,
     PATH,
@@ -33,7 +34,6 @@ from flobc.cli.options import (
     system_option,
     timeout_option,
 )
-from flobc.cli.output import Console
 from flobc.config.value_types import ValueType, digest, whole
 from flobc.errors import UsageError
 from flobc.node.retention import compute_updates_window_s
@@ -44,7 +44,7 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity, short_id
 from flobc.protocol.messages import Forget, Grant, Join, Request, sign
-from flobc.report.tables import show_count
+from flobc.report.text_formatting import show_count
 from flobc.runtime.settings import find_kafka, find_tls, split_addresses
 
 _CLOSE_S = 5.0

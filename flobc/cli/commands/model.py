@@ -9,16 +9,16 @@ from pathlib import Path
 import click
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.chain.data_shards import find_source
 from flobc.chain.model_export import export_folder, export_model
-from flobc.chain.node_shards import find_source
-from flobc.chain.readers.decryption import let_read
+from flobc.chain.readers.key_loading import load_decryption_keys
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
 from flobc.chain.verification import require_chain_id
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options, require_height
-from flobc.cli.framework import Group, argument, option
-from flobc.cli.options import FILE, PATH, chain_id_option, force_option
+from flobc.cli.click_extensions import Group, argument, option
 from flobc.cli.output import Console
 from flobc.cli.run_directories import check_parent_folder
+from flobc.cli.shared_options import FILE, PATH, chain_id_option, force_option
 from flobc.config.directories import get_data_directory
 from flobc.config.value_types import whole
 from flobc.errors import UsageError
@@ -58,7 +58,7 @@ def export(
     check_parent_folder(out)
     if out.suffix and sign:
         raise UsageError(f"--sign writes a folder, but --out {out.name} names a file; leave out its extension.")
-    reader = let_read(location.open(), key_file, secrets)
+    reader = load_decryption_keys(location.open(), key_file, secrets)
     require_chain_id(reader.genesis, chain_id)
     if height:
         require_height(height, "--height", reader.height)

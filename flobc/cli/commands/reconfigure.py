@@ -18,10 +18,10 @@ from flobc.chain.reconfiguration import (
     save_message,
 )
 from flobc.cli.chain_location import ChainLocation, chain_argument, read_genesis
-from flobc.cli.framework import Group, argument, flag, option
-from flobc.cli.options import DIR, FILE, PATH, genesis_option
+from flobc.cli.click_extensions import Group, argument, flag, option
 from flobc.cli.output import Console
 from flobc.cli.run_options import CHAIN_PARAMETERS, parameter_options
+from flobc.cli.shared_options import DIR, FILE, PATH, genesis_option
 from flobc.config.parameters import Given, change_settings
 from flobc.config.run_settings import RunSettings
 from flobc.config.value_types import digest, path
@@ -30,7 +30,7 @@ from flobc.ops.local.reconfiguration import prepare_nodes
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import Genesis, Plan, get_chain_id, get_quorum
 from flobc.protocol.messages import Approve
-from flobc.report.tables import show_count
+from flobc.report.text_formatting import show_count
 
 
 @click.group(cls=Group)

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flobc import api
-from flobc.chain.notices import list_sentences
 from flobc.chain.privacy_budget import compute_spending, describe_spending
+from flobc.chain.problem_notices import list_sentences
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import (
     find_holder,
@@ -27,9 +27,8 @@ from flobc.chain.run_directory import (
 )
 from flobc.chain.summary import TrainerTotals
 from flobc.chain.verification import require_complete, verify_chain
+from flobc.cli.click_extensions import argument, command, flag, option
 from flobc.cli.commands.explorer import DEFAULT_PORT, EXPLORER_PACKAGES
-from flobc.cli.framework import argument, command, flag, option
-from flobc.cli.options import DIR, PORT
 from flobc.cli.output import Console, describe_test, print_table, replace_infinite, require_packages, show_steps
 from flobc.cli.progress import (
     TRAINER_TITLES,
@@ -41,13 +40,14 @@ from flobc.cli.progress import (
 )
 from flobc.cli.run_directories import check_run_directory, claim_run, list_runs, move_aside
 from flobc.cli.run_options import OwnData, add_own_data, check_settings, complete, own_data_options, parameter_options
+from flobc.cli.shared_options import DIR, PORT
 from flobc.config.parameters import PARAMETERS, Given, build_settings, change_settings, find_conflict
 from flobc.config.run_settings import RunSettings, end_schedule
 from flobc.config.value_types import text
 from flobc.errors import DataError, UsageError
-from flobc.memory import keep_freed_memory
+from flobc.process_memory import keep_freed_memory
 from flobc.protocol.blocks import Reason, compute_header_digest
-from flobc.report.tables import show_count
+from flobc.report.text_formatting import show_count
 from flobc.simulation.run_result import RunResult
 
 if TYPE_CHECKING:

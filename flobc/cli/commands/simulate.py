@@ -6,17 +6,17 @@ import time
 from pathlib import Path
 
 from flobc.chain.run_directory import is_run_directory, load_height, validate_room
-from flobc.cli.framework import argument, command, flag, option
-from flobc.cli.options import DIR, WORKERS
+from flobc.cli.click_extensions import argument, command, flag, option
 from flobc.cli.output import Console, print_table, show_share
 from flobc.cli.progress import answer_end, build_progress, describe_opening
 from flobc.cli.run_directories import check_folder, check_run_directory, move_aside
+from flobc.cli.shared_options import DIR, WORKERS
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import path
 from flobc.errors import UsageError
-from flobc.memory import keep_freed_memory, sparing_collector
-from flobc.simulation.results import JSON_NAME, SimulatedRound
+from flobc.process_memory import keep_freed_memory, reduced_garbage_collection
+from flobc.simulation.result_tables import JSON_NAME, SimulatedRound
 from flobc.simulation.scenario_loader import SimulationSpec, load_simulation
 from flobc.simulation.simulate import run_simulation
 
@@ -59,7 +59,7 @@ def simulate(
     progress, shown = build_progress(console, describe_opening(simulation.settings, kept, moved, "a simulation of "))
     keep_freed_memory()
     try:
-        with shown, sparing_collector():
+        with shown, reduced_garbage_collection():
             result = run_simulation(simulation, directory=root, out=out, observer=progress, workers=workers)
     except KeyboardInterrupt:
         console.say(describe_stop(simulation, root, out))

@@ -6,14 +6,14 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from flobc.chain.annotations import find_annotations, find_last_height
-from flobc.chain.notices import Notice, describe_notice, list_sentences, read_notices
+from flobc.chain.local_system_directory import is_system_directory, list_processes
+from flobc.chain.offchain_metadata import find_annotations, find_last_height
 from flobc.chain.privacy_budget import describe_spending, read_spending
+from flobc.chain.problem_notices import Notice, describe_notice, list_sentences, read_notices
 from flobc.chain.run_directory import find_holder, is_run_directory, load_settings
 from flobc.chain.summary import describe_block
-from flobc.chain.system_directory import is_system_directory, list_processes
 from flobc.cli.chain_location import ChainLocation, chain_argument
-from flobc.cli.framework import command
+from flobc.cli.click_extensions import command
 from flobc.cli.output import Console, describe_fields, describe_test
 from flobc.errors import DataError, VerificationError
 from flobc.protocol.consensus.erasure import count_forgetting
@@ -22,7 +22,7 @@ from flobc.protocol.genesis import Genesis, get_chain_id, get_quorum
 from flobc.protocol.identity import short_id
 from flobc.protocol.parameter_fields import PPM
 from flobc.runtime.disk_usage import UsageRecord, find_records, show_record
-from flobc.runtime.health import read_health_issues
+from flobc.runtime.participation_monitor import read_health_issues
 
 if TYPE_CHECKING:
     from flobc.chain.readers import ChainReader

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from flobc.chain.local_system_directory import is_system_directory, list_processes, load_plan
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings, validate_room
-from flobc.chain.system_directory import is_system_directory, list_processes, load_plan
+from flobc.cli.click_extensions import command, flag, option
 from flobc.cli.commands.explorer import is_web_installed
-from flobc.cli.framework import command, flag, option
-from flobc.cli.options import system_option
 from flobc.cli.output import Console
 from flobc.cli.run_options import (
     SERVICE_PARAMETERS,
@@ -20,12 +19,13 @@ from flobc.cli.run_options import (
     parameter_options,
     refuse_run_only,
 )
+from flobc.cli.shared_options import system_option
 from flobc.config.parameters import Given, build_settings, find_conflict
 from flobc.config.privacy_defaults import require_rounds
 from flobc.config.value_types import whole
 from flobc.errors import UsageError
 from flobc.ops.local.system import create_system, start_system, stop_system
-from flobc.report.tables import show_count
+from flobc.report.text_formatting import show_count
 
 COMMON_OPTIONS = (
     "--dir",

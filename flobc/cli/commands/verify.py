@@ -12,12 +12,12 @@ from flobc.chain.readers import ChainReader
 from flobc.chain.verification import VerifyReport, count_blocks, require_chain_id, require_complete
 from flobc.chain.verify_segments import verify_segments
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options
-from flobc.cli.framework import argument, command, flag, option
-from flobc.cli.options import ANY_PATH, chain_id_option
+from flobc.cli.click_extensions import argument, command, flag, option
 from flobc.cli.output import Console, Fields, show_steps
+from flobc.cli.shared_options import ANY_PATH, chain_id_option
 from flobc.config.value_types import expand_path
 from flobc.errors import VerificationError
-from flobc.memory import keep_freed_memory
+from flobc.process_memory import keep_freed_memory
 from flobc.protocol.genesis import Genesis
 
 

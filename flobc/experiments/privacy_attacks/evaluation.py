@@ -20,10 +20,10 @@ from typing import Any
 
 import numpy as np
 
-from flobc.chain.genesis import Federation
-from flobc.chain.node_shards import Shards
-from flobc.experiments.privacy_attacks.image_records import encode_pictures
-from flobc.experiments.privacy_attacks.observations import PublicRound, list_changes, read_last_round
+from flobc.chain.data_shards import Shards
+from flobc.chain.genesis_builder import Federation
+from flobc.experiments.privacy_attacks.image_serialization import encode_pictures
+from flobc.experiments.privacy_attacks.known_model_changes import PublicRound, list_changes, read_last_round
 from flobc.experiments.privacy_attacks.threat_models import POSITIONS, ObservedChain, PartyView
 from flobc.learning.privacy_attacks import (
     PRIVACY_ATTACKS,

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.chain.export import export_chain
-from flobc.chain.genesis import Federation
+from flobc.chain.genesis_builder import Federation
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.payload_transfer import Assembler, build_records
@@ -48,7 +48,7 @@ class PartyView:
     reader: PayloadReader
 
 
-def hold_export(chain: ObservedChain, *, readable: bool = False) -> PartyView:
+def view_from_export(chain: ObservedChain, *, readable: bool = False) -> PartyView:
     """Return what the owner of an export holds. If it is ``readable``, a validator has added the secrets."""
     path = chain.folder / f"{'readable' if readable else 'plain'}.zip"
     export_chain(chain.open(), path, readable=readable, force=True)
@@ -67,7 +67,7 @@ def list_updates(reader: ChainReader) -> list[bytes]:
     return [decision.update for block in blocks if block is not None for decision in block.body.decisions]
 
 
-def hold_topics(
+def view_from_topics(
     chain: ObservedChain, keys: Sequence[Identity] = (), secrets: Mapping[bytes, bytes] | None = None
 ) -> PartyView:
     """Return what Kafka stores: every record of the log and of the updates topic. ``keys`` and ``secrets`` are extra.
@@ -87,29 +87,29 @@ def hold_topics(
     return PartyView(tuple(reader.records()), payloads, PayloadReader(reader.genesis, keys, secrets))
 
 
-def hold_trainer(chain: ObservedChain) -> PartyView:
+def view_from_trainer(chain: ObservedChain) -> PartyView:
     """Return what the last trainer holds: the topics, and the secrets of its own updates."""
-    everything = hold_topics(chain, chain.federation.validators)
+    everything = view_from_topics(chain, chain.federation.validators)
     own = {}
     for update, payload in everything.payloads.items():
         is_own = payload.header.trainer == chain.federation.trainers[-1].public_key
         if is_own and chain.federation.genesis.params.payloads != "open":
             own[update] = everything.reader.find_secret(payload)  # the trainer has made this secret itself
-    return hold_topics(chain, secrets=own)
+    return view_from_topics(chain, secrets=own)
 
 
-def hold_validators(chain: ObservedChain) -> PartyView:
+def view_from_validators(chain: ObservedChain) -> PartyView:
     """Return what the most validators that may be dishonest hold together: the topics, and their keys."""
     validators = chain.federation.validators
-    return hold_topics(chain, validators[: max(1, get_fault_tolerance(len(validators)))])
+    return view_from_topics(chain, validators[: max(1, get_fault_tolerance(len(validators)))])
 
 
 POSITIONS: dict[str, Callable[[ObservedChain], PartyView]] = {
-    "outsider": hold_export,
-    "kafka_host": hold_topics,
-    "trainer": hold_trainer,
-    "validator": lambda chain: hold_topics(chain, chain.federation.validators[:1]),
-    "validators": hold_validators,
-    "auditor": lambda chain: hold_export(chain, readable=True),
+    "outsider": view_from_export,
+    "kafka_host": view_from_topics,
+    "trainer": view_from_trainer,
+    "validator": lambda chain: view_from_topics(chain, chain.federation.validators[:1]),
+    "validators": view_from_validators,
+    "auditor": lambda chain: view_from_export(chain, readable=True),
 }
 """All positions by name."""

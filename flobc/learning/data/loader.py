@@ -17,8 +17,9 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
-from flobc.learning.data.arrow import build_table, is_arrow, list_arrow_pictures, read_any_table, read_arrow
+from flobc.learning.data.csv_tables import Table, join_tables, write_table
 from flobc.learning.data.image_folder import PARTS, ImageFile, list_folder
+from flobc.learning.data.parquet_and_arrow import build_table, is_arrow, list_arrow_pictures, read_any_table, read_arrow
 from flobc.learning.data.partitioning import ShardScheme, assign_indices, find_classes, split_stratified
 from flobc.learning.data.party_files import (
     Manifest,
@@ -36,7 +37,6 @@ from flobc.learning.data.table_encoding import (
     recognise_columns,
     recognise_label,
 )
-from flobc.learning.data.tables import Table, join_tables, write_table
 from flobc.learning.task import Examples, Indices, Splits, concatenate
 
 ARRAYS = "flobc-arrays-1"

@@ -18,12 +18,12 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError, UsageError
+from flobc.learning.data.csv_tables import normalise_labels, read_csv
 from flobc.learning.data.partitioning import ShardScheme, split_examples
-from flobc.learning.data.tables import normalise_labels, read_csv
 from flobc.learning.task import Examples, Indices, list_arrays
 
 
-def find_gap(examples: Examples, rows: Indices | None = None) -> str | None:
+def find_nonfinite_value(examples: Examples, rows: Indices | None = None) -> str | None:
     """Return the place of the first value that is not finite, or None. Only the given ``rows`` are searched."""
     for name, values in (("features", examples.features), ("labels", examples.labels)):
         parts: Mapping[str, Any] = values if isinstance(values, Mapping) else {"": values}
@@ -116,7 +116,7 @@ def read_examples(path: Path | str, label: str = "label") -> Examples:
     examples = read_npz(path) if path.suffix == ".npz" else read_csv(path, label)
     if len(examples) == 0:
         raise DataError(f"{path} holds no examples; give at least one.")
-    gap = find_gap(examples)
+    gap = find_nonfinite_value(examples)
     if gap is not None:
         raise DataError(f"{path} holds a value that is not finite: {gap}; fill it in, or remove the example.")
     return examples

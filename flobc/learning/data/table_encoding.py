@@ -17,7 +17,7 @@ import numpy.typing as npt
 
 from flobc.did_you_mean import suggest
 from flobc.errors import DataError
-from flobc.learning.data.column_types import (
+from flobc.learning.data.column_encoding import (
     MISSING,
     NO_NUMBER,
     Column,
@@ -28,7 +28,7 @@ from flobc.learning.data.column_types import (
     parse_numbers,
     recognise,
 )
-from flobc.learning.data.tables import Table
+from flobc.learning.data.csv_tables import Table
 from flobc.learning.task import Examples
 
 _MAX_NUMBERED_CLASSES = 20

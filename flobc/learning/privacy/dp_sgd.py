@@ -27,7 +27,7 @@ import numpy.typing as npt
 
 from flobc.errors import UsageError
 from flobc.learning.task import Examples, Task, Vector
-from flobc.numerics.kernels import Float32s, Int64s, kernel
+from flobc.numerics.numba_support import Float32s, Int64s, kernel
 
 STEPS = 1 << 20
 """The largest norm of an example's gradient, in whole numbers. With more steps, rounding changes the gradient less."""

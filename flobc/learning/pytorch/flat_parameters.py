@@ -16,7 +16,7 @@ from flobc.learning.pytorch.determinism import GeneratorSlot, RandomStream, buil
 from flobc.learning.pytorch.model_factory import ModuleState, compute_digest, find_dtype, view_as_floats
 from flobc.learning.pytorch.model_probe import ModelTraits
 from flobc.learning.task import ModelInfo, TensorInfo, Vector
-from flobc.memory import release_freed_memory
+from flobc.process_memory import release_freed_memory
 
 
 class Converted(NamedTuple):

@@ -18,7 +18,7 @@ import numpy.typing as npt
 
 from flobc.did_you_mean import suggest
 from flobc.errors import DataError, UsageError
-from flobc.learning.data.idx import find_idx, read_digit_json, read_idx_pair, require_image_set
+from flobc.learning.data.mnist_files import find_idx, read_digit_json, read_idx_pair, require_image_set
 from flobc.learning.data.partitioning import split_stratified, split_three_ways
 from flobc.learning.models import (
     build_centred_softmax,

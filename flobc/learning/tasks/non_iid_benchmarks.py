@@ -19,7 +19,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError
-from flobc.learning.data.idx import read_idx_bytes, read_idx_pair, require_image_set
+from flobc.learning.data.mnist_files import read_idx_bytes, read_idx_pair, require_image_set
 from flobc.learning.data.partitioning import split_stratified
 from flobc.learning.models import build_lenet, build_mlp
 from flobc.learning.pytorch.task import TorchTask

@@ -13,8 +13,8 @@ import numpy.typing as npt
 import torch
 
 from flobc.errors import DataError
-from flobc.learning.data.arrow import read_any_table
 from flobc.learning.data.image_folder import is_picture
+from flobc.learning.data.parquet_and_arrow import read_any_table
 from flobc.learning.data.table_encoding import FORMAT, read_encoding
 from flobc.learning.task_uri import ENCODING
 from flobc.learning.tasks.own_data import build_module

@@ -19,9 +19,9 @@ from flobc.numerics.codecs.quantization import (
     get_codec,
     make_squares,
 )
-from flobc.numerics.kernels import Float32s, checked
+from flobc.numerics.flat_vectors import NO_MODEL, NO_SUM, NOTHING, BaseModel, Layout, Sum, UpdateSource
+from flobc.numerics.numba_support import Float32s, checked
 from flobc.numerics.thread_pool import for_each, split_range
-from flobc.numerics.vectors import NO_MODEL, NO_SUM, NOTHING, BaseModel, Layout, Sum, UpdateSource
 
 BATCH_COORDINATES = 1 << 21
 """Chunks with at most this many coordinates in total are encoded or decoded in one call."""

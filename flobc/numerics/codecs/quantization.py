@@ -16,8 +16,8 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import LocalProtocolError, PayloadFault, UsageError
-from flobc.numerics.kernels import Float32s, Int64s, array_at, get_address, kernel, view_part
-from flobc.numerics.vectors import MAX_NORM, NO_MODEL, NO_SUM, NORM_BITS, NOTHING, SMALLEST, Sum, find_fault
+from flobc.numerics.flat_vectors import MAX_NORM, NO_MODEL, NO_SUM, NORM_BITS, NOTHING, SMALLEST, Sum, find_fault
+from flobc.numerics.numba_support import Float32s, Int64s, array_at, get_address, kernel, view_part
 
 Squares: TypeAlias = npt.NDArray[np.uint64]
 """Sums of squared 15-bit mantissas, uint64[chunks, 256]. Column e is the sum over all blocks with the exponent e."""

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileModels
-from flobc.chain.genesis import compute_first_model
+from flobc.chain.genesis_builder import compute_first_model
 from flobc.chain.invitations import create_invitation, load_invitation
 from flobc.chain.run_directory import load_genesis, load_genesis_file
 from flobc.errors import RemoteProtocolError, TransientError, UsageError

@@ -12,7 +12,7 @@ from flobc.adapters.kafka import KafkaSettings, KafkaTopic, delete_topic, ensure
 from flobc.adapters.redis.client import RedisClient
 from flobc.adapters.redis.stores import get_prefix
 from flobc.chain.model_replay import verify_reconfiguration
-from flobc.chain.readers.remote import LedgerReader
+from flobc.chain.readers.remote_ledgers import LedgerReader
 from flobc.chain.run_directory import load_genesis_file
 from flobc.chain.verification import verify_chain
 from flobc.errors import DataError, TransientError, VerificationError

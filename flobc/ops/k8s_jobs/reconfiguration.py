@@ -16,7 +16,7 @@ from contextlib import closing
 from pathlib import Path
 
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
-from flobc.chain.readers.remote import LedgerReader, RemoteReader
+from flobc.chain.readers.remote_ledgers import LedgerReader, RemoteReader
 from flobc.chain.reconfiguration import assemble_successor
 from flobc.chain.verification import verify_chain
 from flobc.errors import DataError, TransientError, UsageError

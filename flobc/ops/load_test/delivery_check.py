@@ -20,7 +20,7 @@ from flobc.ports.topics import Topic
 from flobc.protocol.blocks import Block, Closing, compute_header_digest
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import UpdateChunk, UpdateHeader, compute_update_id, read_record, verify_header
-from flobc.protocol.sync import is_base_allowed
+from flobc.protocol.sync_schemes import is_base_allowed
 
 WHOLE_ROUNDS = 3
 """An update was published in time if at least this many rounds were left before it became too old."""

@@ -12,14 +12,14 @@ from pathlib import Path
 import psutil
 
 from flobc.adapters.grpc import is_serving
+from flobc.chain.local_system_directory import SystemPlan, get_process, list_processes, load_plan, save_plan
 from flobc.chain.run_directory import load_genesis, load_settings
-from flobc.chain.system_directory import SystemPlan, get_process, list_processes, load_plan, save_plan
 from flobc.errors import FlobcError, UsageError
 from flobc.ops.local.system import INVITATION, Say, ensure_key, save_names, start_node, stop_processes
 from flobc.ops.polling import wait_until
 from flobc.ports.scaler import SCALED_ROLES, ScaledRole, Scaler, Usage
 from flobc.protocol.genesis import get_quorum
-from flobc.report.tables import show_count
+from flobc.report.text_formatting import show_count
 
 
 class LocalScaler:

@@ -20,7 +20,7 @@ from typing import Any
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.kafka import KafkaTopic
-from flobc.chain.readers.remote import LedgerReader
+from flobc.chain.readers.remote_ledgers import LedgerReader
 from flobc.chain.verification import verify_chain
 from flobc.errors import DataError, TransientError, UsageError, VerificationError
 from flobc.ops.load_test.delivery_check import AnnouncedBlock, BlockArrivals, DecisionLog, DeliveryCheck, DeliveryStatus
@@ -33,7 +33,7 @@ from flobc.ports.scaler import Usage
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.genesis import Genesis
-from flobc.report.tables import show_count
+from flobc.report.text_formatting import show_count
 from flobc.runtime.settings import find_kafka, find_tls
 
 MEASUREMENTS = "measurements.jsonl"

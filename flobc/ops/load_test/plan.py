@@ -10,7 +10,7 @@ from typing import Annotated, Any, Self
 from pydantic import model_validator
 
 from flobc.adapters.filesystem.text_files import load_text
-from flobc.config.file_models import FileModel, build_model, parsed, read_model
+from flobc.config.file_validation import FileModel, build_model, parsed, read_model
 from flobc.config.parameters import PARAMETERS, Given
 from flobc.config.value_types import ValueType, number, text, whole
 from flobc.config.yaml_loader import SourceFile, parse_document

@@ -14,18 +14,10 @@ from pathlib import Path
 
 from flobc.ops.load_test.measurement import SOURCE, Measurement, compute_percentile
 from flobc.ops.load_test.plan import MIN_FIT, LoadPlan, LoadStep, Window
+from flobc.report.confidence_intervals import INTERVALS, NOT_NEGATIVE, Estimate, estimate_mean, get_interval
+from flobc.report.machine_info import describe_machine
 from flobc.report.plots import AxisLabels, Line, Panel, draw_lines
-from flobc.report.tables import (
-    INTERVALS,
-    NOT_NEGATIVE,
-    Estimate,
-    build_csv,
-    build_table,
-    describe_machine,
-    estimate_mean,
-    get_interval,
-    show_count,
-)
+from flobc.report.text_formatting import build_csv, build_table, show_count
 from flobc.report.writer import build_json, write_files
 
 

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.adapters.kubernetes import Cluster, KubernetesScaler, PodForward, PodMeter
+from flobc.chain.local_system_directory import is_system_directory, load_plan
 from flobc.chain.run_directory import load_genesis
-from flobc.chain.system_directory import is_system_directory, load_plan
 from flobc.config.run_settings import RunSettings
 from flobc.errors import FlobcError, UsageError
 from flobc.ops.load_test.local_scaler import LocalScaler, ProcessMeter
@@ -24,7 +24,7 @@ from flobc.ops.load_test.plan import LoadPlan, LoadStep
 from flobc.ops.local.system import Say, create_system, start_system, stop_servers, stop_system
 from flobc.ops.polling import wait_until
 from flobc.ports.scaler import SCALED_ROLES, ScaledRole, Scaler, UsageMeter
-from flobc.report.tables import show_count
+from flobc.report.text_formatting import show_count
 
 
 @dataclass(frozen=True)

@@ -20,8 +20,8 @@ from pathlib import Path, PurePath
 from typing import IO
 
 from flobc.adapters.filesystem.stores import FileSeals
+from flobc.chain.local_system_directory import list_processes
 from flobc.chain.run_directory import load_genesis
-from flobc.chain.system_directory import list_processes
 from flobc.errors import DataError, UsageError
 from flobc.protocol.genesis import get_chain_id
 

@@ -23,6 +23,7 @@ from pathlib import Path
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileSeals
+from flobc.chain.local_system_directory import get_process, load_plan
 from flobc.chain.readers import open_chain
 from flobc.chain.reconfiguration import (
     Changes,
@@ -33,14 +34,13 @@ from flobc.chain.reconfiguration import (
     save_message,
 )
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings, save_settings
-from flobc.chain.system_directory import get_process, load_plan
 from flobc.errors import UsageError
 from flobc.ops.local.system import Say, start_system, stop_processes, stop_system
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import Genesis, Plan, get_chain_id, get_quorum
 from flobc.protocol.identity import Identity, verify_signature
 from flobc.protocol.messages import Approve
-from flobc.report.tables import show_count
+from flobc.report.text_formatting import show_count
 
 SUCCESSOR = "successor"
 """Name of a file in a validator's folder ``seals``. It contains the id of the chain to which the seals were copied."""

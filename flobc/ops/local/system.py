@@ -26,11 +26,9 @@ from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.grpc import LedgerClient, is_serving
-from flobc.chain.genesis import build_federation, state_budget
-from flobc.chain.node_shards import build_shards
-from flobc.chain.readers.remote import ASKING
-from flobc.chain.run_directory import load_genesis, load_settings, save_genesis_and_settings
-from flobc.chain.system_directory import (
+from flobc.chain.data_shards import build_shards
+from flobc.chain.genesis_builder import build_federation, state_budget
+from flobc.chain.local_system_directory import (
     CHECKPOINT,
     NAMES,
     SystemPlan,
@@ -40,6 +38,8 @@ from flobc.chain.system_directory import (
     load_plan,
     save_plan,
 )
+from flobc.chain.readers.remote_ledgers import ASKING
+from flobc.chain.run_directory import load_genesis, load_settings, save_genesis_and_settings
 from flobc.config.run_settings import RunSettings, validate_settings
 from flobc.errors import FlobcError, UsageError
 from flobc.learning.task import ExplainedTask, PartitionedTask
@@ -51,7 +51,7 @@ from flobc.ops.local.traces import get_traces_file
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import validate_admission
 from flobc.protocol.identity import Identity
-from flobc.report.tables import show_count
+from flobc.report.text_formatting import show_count
 from flobc.runtime.settings import KEY_INDEX
 
 HOST = "127.0.0.1"

@@ -11,7 +11,7 @@ from typing import Any
 
 from pydantic import TypeAdapter
 
-from flobc.chain.system_directory import is_system_directory
+from flobc.chain.local_system_directory import is_system_directory
 from flobc.errors import DataError, UsageError
 
 SUFFIXES = (".jsonl.old", ".jsonl")

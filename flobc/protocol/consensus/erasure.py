@@ -14,7 +14,7 @@ from flobc.errors import RemoteProtocolError
 from flobc.protocol.consensus.key_rotation import require_encryption
 from flobc.protocol.consensus.state import ChainState, CoreState, ForgetEntry
 from flobc.protocol.messages import Forget, Forgotten
-from flobc.protocol.sync import get_oldest_base
+from flobc.protocol.sync_schemes import get_oldest_base
 
 
 def apply_forget(state: ChainState, record: Forget) -> ChainState:

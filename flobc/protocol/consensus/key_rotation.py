@@ -16,7 +16,7 @@ from flobc.errors import RemoteProtocolError
 from flobc.protocol.consensus.state import ChainState, CoreState, ReadingKeyEntry
 from flobc.protocol.identity import validate_public_key
 from flobc.protocol.messages import ReadingKey
-from flobc.protocol.sync import SyncParams, get_oldest_base
+from flobc.protocol.sync_schemes import SyncParams, get_oldest_base
 
 MAX_READING_KEYS = 8
 """How many keys of one validator the state can contain. An honest validator needs at most three."""

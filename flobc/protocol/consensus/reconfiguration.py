@@ -24,8 +24,8 @@ from dataclasses import dataclass
 
 from flobc.errors import FlobcError, UsageError, VerificationError
 from flobc.protocol.blocks import Header, compute_header_digest
-from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state, decode_state
+from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import compute_digest, encode
 from flobc.protocol.genesis import Genesis, Parent, Plan, get_chain_id, get_quorum, validate_genesis
 from flobc.protocol.messages import Approve, Ready, Seal, decode_record, verify_message

@@ -51,7 +51,7 @@ from flobc.protocol.individual_scoring import compute_tolerance
 from flobc.protocol.joint_scoring import GROSS_EVIDENCE
 from flobc.protocol.messages import Fault, Mark
 from flobc.protocol.parameter_fields import PPM, compute_lower_median
-from flobc.protocol.sync import compute_discount, decide, is_base_allowed
+from flobc.protocol.sync_schemes import compute_discount, decide, is_base_allowed
 from flobc.protocol.trust import Scored
 from flobc.protocol.trust_policies import RECOVERY_EVIDENCE, credit
 

@@ -52,11 +52,11 @@ SCORING_PASSES = 2
 """So many passes of a round can score its updates. This limits a validator's evaluations to about twice the updates."""
 MAX_PASSES = SCORING_PASSES + 3
 """After the passes that score, one checks the usual step, and one each the two shorter steps."""
-GRACE_PARTS = 10
+GRACE_DIVISOR = 10
 """After a quorum has assessed, a pass waits for the other validators for one of so many parts of a round timeout."""
-_SMALLEST_PROBE_PARTS = 16
+_SMALLEST_PROBE_DIVISOR = 16
 """An update is probed with at least one of so many parts of an equal weight. Less would drown in rounding errors."""
-_SHORT_STEP_PARTS = 4
+_SHORT_STEP_DIVISOR = 4
 
 
 def start_scoring(state: ChainState, body: Body, closing: Closing) -> ScoringRound:
@@ -94,7 +94,7 @@ def _plan_pass(body: Body, backstop: Backstop) -> ScoringPass:
     if backstop is not Backstop.NONE or len(body.passes) >= SCORING_PASSES:
         return ScoringPass(backstop, weights, (), {})
     count = sum(item.is_scored for item in body.decisions)
-    smallest = max(1, WEIGHT_ONE // (_SMALLEST_PROBE_PARTS * count))
+    smallest = max(1, WEIGHT_ONE // (_SMALLEST_PROBE_DIVISOR * count))
 
     def probe(reason: Reason, weight: int) -> int:
         if weight:
@@ -213,7 +213,7 @@ def _end_pass(state: ChainState, scoring: ScoringRound, history: LossHistory) ->
         return follow(body, done.backstop), True
     if done.backstop is not Backstop.SHORT_STEP:
         shortened = [
-            replace(item, clip=item.clip // _SHORT_STEP_PARTS) if item.is_aggregated else item
+            replace(item, clip=item.clip // _SHORT_STEP_DIVISOR) if item.is_aggregated else item
             for item in body.decisions
         ]
         return follow(set_decisions(body, shortened), Backstop.SHORT_STEP), False

@@ -48,7 +48,7 @@ from flobc.protocol.messages import (
 )
 from flobc.protocol.parameter_fields import compute_lower_median
 from flobc.protocol.params import ChainParams, PrivacyParams
-from flobc.protocol.sync import RoundView
+from flobc.protocol.sync_schemes import RoundView
 from flobc.protocol.trust import TrustState
 from flobc.protocol.trust_policies import admit_genesis, carry
 

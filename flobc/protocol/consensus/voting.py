@@ -27,7 +27,7 @@ from flobc.protocol.consensus.state import (
 from flobc.protocol.genesis import SCORE_ONE, Genesis
 from flobc.protocol.messages import BaseReport, Fault, UpdateHeader, Vote, VoteBatch, compute_update_id, verify_header
 from flobc.protocol.parameter_fields import count_keys_bytes
-from flobc.protocol.sync import is_base_allowed, is_k_allowed
+from flobc.protocol.sync_schemes import is_base_allowed, is_k_allowed
 
 MAX_COORDINATE_BYTES = 4
 """Largest number of bytes per coordinate in any codec. It limits the payloads that nodes accept (ROUND-2)."""

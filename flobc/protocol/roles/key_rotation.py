@@ -6,8 +6,8 @@ from flobc.protocol.consensus.erasure import find_due_request
 from flobc.protocol.consensus.key_rotation import MAX_READING_KEYS
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import Forgotten, ReadingKey
-from flobc.protocol.roles.duties import Duty, ForgetUpdates, Publish
-from flobc.protocol.sync import get_oldest_base
+from flobc.protocol.roles.duty_types import Duty, ForgetUpdates, Publish
+from flobc.protocol.sync_schemes import get_oldest_base
 
 KEY_BLOCKS = 16
 """For how many blocks a validator announces the same reading key, unless updates may be late by more blocks."""

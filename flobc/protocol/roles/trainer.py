@@ -8,8 +8,8 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.voting import is_base_open
 from flobc.protocol.messages import Join, UpdateHeader
 from flobc.protocol.params import ChainParams
-from flobc.protocol.roles.duties import Duty, Publish, Train
-from flobc.protocol.sync import is_k_allowed
+from flobc.protocol.roles.duty_types import Duty, Publish, Train
+from flobc.protocol.sync_schemes import is_k_allowed
 
 
 @dataclass(frozen=True)
@@ -34,7 +34,7 @@ def on_published(role: TrainerRole, header: UpdateHeader) -> TrainerRole:
     )
 
 
-def get_grounds(role: TrainerRole, state: ChainState) -> tuple[object, ...]:
+def get_duty_inputs(role: TrainerRole, state: ChainState) -> tuple[object, ...]:
     """Return the immutable objects that determine the duties.
 
     The duties can change only when one of these objects is replaced.

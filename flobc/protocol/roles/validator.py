@@ -18,9 +18,9 @@ from itertools import islice, zip_longest
 
 from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.blocks import compute_header_digest
-from flobc.protocol.consensus.admission import apply_evidence, build_evidence, is_equivocation
+from flobc.protocol.consensus.joins_and_equivocation import apply_evidence, build_evidence, is_equivocation
 from flobc.protocol.consensus.key_rotation import get_recipients
-from flobc.protocol.consensus.scoring_phase import GRACE_PARTS, get_solo, get_timer_step
+from flobc.protocol.consensus.scoring_phase import GRACE_DIVISOR, get_solo, get_timer_step
 from flobc.protocol.consensus.state import (
     ChainState,
     ClosedRound,
@@ -48,7 +48,7 @@ from flobc.protocol.messages import (
     read_record,
     verify_message,
 )
-from flobc.protocol.roles.duties import (
+from flobc.protocol.roles.duty_types import (
     Aggregate,
     Assess,
     BaseEvaluation,
@@ -59,7 +59,7 @@ from flobc.protocol.roles.duties import (
     ScoreUpdate,
 )
 from flobc.protocol.roles.key_rotation import get_reading_duties
-from flobc.protocol.sync import decide, get_target, get_timer_ms, is_base_allowed
+from flobc.protocol.sync_schemes import decide, get_target, get_timer_ms, is_base_allowed
 
 MAX_BASES = 8
 """How many recent models a validator keeps, each with its evaluation. It needs them to score late updates."""
@@ -443,5 +443,7 @@ def _get_timer_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
         if role.key in counted or role.key in state.core.muted:
             return []
         return [Publish(Timeout(state.chain, role.key, height, step))]
-    duration_ms = get_timer_ms(sync, state.round_view) if scoring is None else -(-sync.round_timeout_ms // GRACE_PARTS)
+    duration_ms = (
+        get_timer_ms(sync, state.round_view) if scoring is None else -(-sync.round_timeout_ms // GRACE_DIVISOR)
+    )
     return [] if duration_ms is None else [RunTimer(height, step, duration_ms)]

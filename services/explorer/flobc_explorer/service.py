@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 
-from flobc.chain.annotations import Annotations, load_names
-from flobc.chain.readers.remote import watch_ledgers
+from flobc.chain.offchain_metadata import Annotations, load_names
+from flobc.chain.readers.remote_ledgers import watch_ledgers
 from flobc.chain.run_directory import load_genesis_file
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer

@@ -19,8 +19,8 @@ from flobc.errors import DataError, TransientError, UsageError
 from flobc.ports.topics import Topic
 from flobc.protocol.blocks import Block
 from flobc.protocol.genesis import Genesis
-from flobc.protocol.roles.checkpoint import Checkpoint
-from flobc.runtime.bootstrap import Ask, Start, find_start
+from flobc.protocol.roles.log_checkpoint import Checkpoint
+from flobc.runtime.log_start_position import Ask, Start, find_start
 
 STEPS = 8
 """A ledger deletes an eighth of the kept blocks at a time."""

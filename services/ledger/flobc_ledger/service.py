@@ -28,7 +28,7 @@ from flobc.ports.telemetry import NO_SPAN, Span, within
 from flobc.ports.topics import Entry, Topic
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import encode
-from flobc.protocol.roles.checkpoint import Checkpoint, CheckpointKeeper
+from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from flobc.runtime.disk_usage import DiskUsageMonitor, measure_redis
 from flobc.runtime.event_loop import EventLoop, open_log
 from flobc.runtime.metrics import SHOWN_DIGITS, ChainMetrics, announce_chain

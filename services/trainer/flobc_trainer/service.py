@@ -37,15 +37,21 @@ from flobc.ports.topics import Topic
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import Join, UpdateHeader, compute_update_id, decode_record
-from flobc.protocol.roles.duties import Train
-from flobc.protocol.sync import is_base_allowed
-from flobc.runtime.disk_usage import open_data
+from flobc.protocol.roles.duty_types import Train
+from flobc.protocol.sync_schemes import is_base_allowed
+from flobc.runtime.disk_usage import lock_data_directory
 from flobc.runtime.event_loop import EventLoop, open_updates
-from flobc.runtime.health import FILE_NAME, HealthIssues, Participation, ShareReview, build_gap_finder
 from flobc.runtime.metrics import StopHeight, describe_chain, note_height
+from flobc.runtime.participation_monitor import (
+    FILE_NAME,
+    HealthIssues,
+    Participation,
+    ShareReview,
+    build_nonfinite_value_finder,
+)
 from flobc.runtime.settings import TrainerSettings, split_addresses
-from flobc_trainer.spool import TrainerStorage, count_earlier, open_keep, recall_headers
 from flobc_trainer.task_setup import KEPT_MODELS, build_engine, build_joint, build_learning, load_task
+from flobc_trainer.update_spool import TrainerStorage, count_earlier, open_storage, recall_headers
 
 THREAD_STOP_S = 1.0
 """How long a stopping trainer waits for its sender and its follower."""
@@ -73,7 +79,7 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop) -> None:
     joins = [find_join(genesis, identity, settings.invitation) for identity in identities]
     task, shards = load_task(genesis, settings, len(indices))
     with contextlib.ExitStack() as closing:
-        closing.enter_context(open_data(settings.data, loop))
+        closing.enter_context(lock_data_directory(settings.data, loop))
         ledger = LedgerClient(split_addresses(settings.ledgers), settings.build_tls())
         closing.callback(ledger.close)
         follower = LightFollower(genesis, ledger, loop.scheduler)
@@ -89,13 +95,15 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop) -> None:
             return
         closing.callback(updates.close, WRITER_STOP_S)
         who = zip(identities, indices, strict=True)
-        keeps = [open_keep(settings, follower.state.chain, identity, index) for identity, index in who]
+        keeps = [open_storage(settings, follower.state.chain, identity, index) for identity, index in who]
         if not recall_headers([keep.signed for keep in keeps], follower.state.chain, updates, loop):
             return
         engine = build_engine(task, genesis, models)
         host = TrainerHost(updates, follower, loop, build_joint(engine, shards, loop))
         host.stop_height = StopHeight(loop.metrics, settings.rounds)
-        host.watch(settings.data / FILE_NAME, build_gap_finder(task, settings.get_place(), indices[0]))
+        host.watch(
+            settings.data / FILE_NAME, build_nonfinite_value_finder(task, settings.get_shard_assignment(), indices[0])
+        )
         names = {identity.public_key: f"trainer {index}" for identity, index in zip(identities, indices, strict=True)}
         host.review = ShareReview(genesis, names, ledger.get_block, loop.scheduler, loop.metrics)
         host.get_block = ledger.get_block
@@ -127,18 +135,18 @@ class TrainerHost:
         self.sender = UpdateSender(updates, loop.scheduler, loop.fail)
         self.stop_height = StopHeight(loop.metrics)
         self.health_issues = HealthIssues(loop.metrics)
-        self.find_gap: Callable[[int], str | None] = lambda _: None
+        self.find_nonfinite_value: Callable[[int], str | None] = lambda _: None
         self.get_block: Callable[[int], Block | None] = lambda _: None
         self.review: ShareReview | None = None
         self._services: list[TrainerService] = []
 
-    def watch(self, path: Path, find_gap: Callable[[int], str | None]) -> None:
+    def watch(self, path: Path, find_nonfinite_value: Callable[[int], str | None]) -> None:
         """Set the file that reports idle trainers, and the function that searches their data for invalid values.
 
         Call this before ``add``.
         """
         self.health_issues = HealthIssues(self.loop.metrics, path)
-        self.find_gap = find_gap
+        self.find_nonfinite_value = find_nonfinite_value
 
     def on_fetch(self, came: bool) -> None:
         """Record that a model was requested (``came`` is False) or has arrived (True). Any thread may call this."""
@@ -250,7 +258,7 @@ class TrainerService:
             starting=self.trace_training,
         )
         self._participation = Participation(
-            member.index, self.key, host.health_issues, self._loop.scheduler, host.find_gap, host.get_block
+            member.index, self.key, host.health_issues, self._loop.scheduler, host.find_nonfinite_value, host.get_block
         )
         for payload in spooled:
             self._send(payload)

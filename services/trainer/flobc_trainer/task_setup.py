@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from math import inf
 
-from flobc.chain.genesis import read_training, validate_same_model
-from flobc.chain.node_shards import load_training_shards
+from flobc.chain.data_shards import load_training_shards
+from flobc.chain.genesis_builder import read_training, validate_same_model
 from flobc.config.privacy_defaults import count_affordable
 from flobc.errors import UsageError
 from flobc.learning.batched_task import prefers_many
@@ -43,7 +43,7 @@ def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> tuple[
     set_device(settings.device)
     task = get_task(genesis.task)
     # The data is loaded before the models are compared, because some tasks need examples to build their model.
-    shards = load_training_shards(task, settings.get_place(), count)
+    shards = load_training_shards(task, settings.get_shard_assignment(), count)
     validate_same_model(task, genesis)
     if genesis.params.privacy.noise:
         require_gradients(task)

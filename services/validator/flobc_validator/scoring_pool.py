@@ -15,30 +15,30 @@ from typing import TypeVar
 
 import psutil
 
+from flobc.adapters.filesystem.decryption_key_store import FileReadingKeys, FileSecrets
 from flobc.adapters.filesystem.key_files import load_key_file
-from flobc.adapters.filesystem.reading_keys import FileReadingKeys, FileSecrets
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads
 from flobc.adapters.grpc import BlobClient
 from flobc.adapters.prometheus import Metrics
-from flobc.chain.genesis import validate_same_model
-from flobc.chain.node_shards import find_validation_gap, load_validation_shard
+from flobc.chain.data_shards import find_nonfinite_validation_value, load_validation_shard
+from flobc.chain.genesis_builder import validate_same_model
 from flobc.errors import DataError, FlobcError, TransientError, UsageError, describe_origin
 from flobc.learning.pytorch.device import set_device
 from flobc.learning.tasks import get_task
-from flobc.memory import RELEASE_S, keep_freed_memory, release_freed_memory
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.payload_encryption import PayloadReader, ReadingStores
 from flobc.node.peer_fetching import FetchedModels, get_payload
 from flobc.node.scorer import LocalScorer
 from flobc.node.thread_limits import prepare_worker
 from flobc.ports.telemetry import get_current_trace, within
+from flobc.process_memory import RELEASE_S, keep_freed_memory, release_freed_memory
 from flobc.process_pool import ProcessPool, WorkerDied
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ClosedRound
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.individual_scoring import LOSS_LIMIT
 from flobc.protocol.messages import Losses, RoundResult, Vote
-from flobc.protocol.roles.duties import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
+from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.main import LoggedOutput, set_up_logging
 from flobc.runtime.settings import ValidatorSettings, split_addresses
@@ -85,8 +85,8 @@ class ScoringProcesses:
         self._closed = False
         self._settled: deque[frozenset[bytes]] = deque(maxlen=REMEMBERED_ROUNDS)
         self.max_jobs = settings.scorers + 1
-        self._is_blind: bool | None = False
-        self.on_blind: Callable[[str | None], None] = lambda _: None
+        self._lacks_keys: bool | None = False
+        self.on_missing_keys: Callable[[str | None], None] = lambda _: None
         """Function that is called with the cause when the validator's shard no longer gives a finite loss.
 
         It is called with None when the loss is finite again. It runs on a worker thread.
@@ -101,14 +101,14 @@ class ScoringProcesses:
         try:
             evaluation = self._call(_evaluate, duty)
         except _NoLoss as error:
-            self._is_blind = None  # makes the next evaluation call ``on_blind``
-            self.on_blind(f"it cannot score updates on its shard: {error}")
+            self._lacks_keys = None  # makes the next evaluation call ``on_missing_keys``
+            self.on_missing_keys(f"it cannot score updates on its shard: {error}")
             raise TransientError(f"The shard gives no loss: {error}", RETRY_S) from error
         is_blind = evaluation.report.loss >= LOSS_LIMIT
-        if is_blind != self._is_blind:
+        if is_blind != self._lacks_keys:
             cause = self._call(_explain) if is_blind else None
-            self._is_blind = is_blind  # set after the call, so that the next evaluation repeats a failed call
-            self.on_blind(cause)
+            self._lacks_keys = is_blind  # set after the call, so that the next evaluation repeats a failed call
+            self.on_missing_keys(cause)
         return evaluation
 
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
@@ -197,7 +197,7 @@ class _Worker:
 
     engine: LearningEngine
     scorer: LocalScorer
-    find_gap: Callable[[], str | None]
+    find_nonfinite_value: Callable[[], str | None]
 
 
 def open_reading_stores(settings: ValidatorSettings, genesis: Genesis) -> ReadingStores | None:
@@ -242,11 +242,13 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
             CACHE_BYTES,
             reader=build_reader(settings, genesis),
         )
-        shard = load_validation_shard(task, settings.get_place(), len(genesis.trainers))
+        shard = load_validation_shard(task, settings.get_shard_assignment(), len(genesis.trainers))
         validate_same_model(task, genesis)
         _Worker.engine = engine
         _Worker.scorer = LocalScorer(engine, shard, genesis)
-        _Worker.find_gap = lambda: find_validation_gap(task, settings.get_place(), len(genesis.trainers))
+        _Worker.find_nonfinite_value = lambda: find_nonfinite_validation_value(
+            task, settings.get_shard_assignment(), len(genesis.trainers)
+        )
         gc.freeze()  # the task's library is large and stays
     except FlobcError as error:
         raise UsageError(str(error)) from error
@@ -285,7 +287,7 @@ def _evaluate(duty: EvaluateBase) -> BaseEvaluation:
 def _explain() -> str:
     """Return why the newest model has no finite loss on the shard."""
     try:
-        gap = _Worker.find_gap()
+        gap = _Worker.find_nonfinite_value()
     except (FlobcError, OSError) as error:  # a retry would delay the evaluation, and with it all votes
         return f"its scores are all 0. The cause is unknown, because its data cannot be read ({error})."
     if gap is not None:

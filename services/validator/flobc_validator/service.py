@@ -8,7 +8,7 @@ Theory of operation:
 - *Out*: votes, readys, seals and other signed records to the log. Payloads and models over gRPC.
 - *Why it is safe*: what a validator has to do follows from the log alone. After a restart it first reads the log to its
   end, so it does not repeat messages that the log already contains. Its seal is on disk before it is sent, so it never
-  seals two blocks of one height (ROUND-15). A lost snapshot costs only time (``flobc/runtime/bootstrap.py``).
+  seals two blocks of one height (ROUND-15). A lost snapshot costs only time (``flobc/runtime/log_start_position.py``).
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from contextlib import closing
 from dataclasses import dataclass
 
 from flobc.adapters.filesystem.atomic_files import remove_unfinished
+from flobc.adapters.filesystem.decryption_key_store import FileReadingKeys, FileSecrets
 from flobc.adapters.filesystem.key_files import load_key_file
-from flobc.adapters.filesystem.reading_keys import FileReadingKeys, FileSecrets
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals
 from flobc.adapters.grpc import BlobClient, BlobServer
 from flobc.chain.run_directory import load_genesis_file
@@ -30,7 +30,7 @@ from flobc.node.aggregation import is_genuine
 from flobc.node.chain_followers import Environment, LiveFollower
 from flobc.node.payload_encryption import ReadingStores
 from flobc.node.payload_transfer import Receiver
-from flobc.node.peer_fetching import get_sound
+from flobc.node.peer_fetching import get_if_intact
 from flobc.node.retention import Prunable, Retention
 from flobc.node.scorer import Scorer
 from flobc.node.seeds import Durations
@@ -38,18 +38,18 @@ from flobc.node.topic_threads import Outbox, TopicReader
 from flobc.node.validator import ValidatorNode
 from flobc.ports.stores import PayloadStore, SealStore
 from flobc.ports.telemetry import mark
-from flobc.protocol.consensus.machine import take_record
 from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.consensus.state_machine import take_record
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Request, UpdateHeader, compute_update_id, encode_record
-from flobc.protocol.roles.checkpoint import Checkpoint, CheckpointKeeper
+from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from flobc.protocol.roles.validator import is_wanted
-from flobc.runtime.bootstrap import Snapshot, Snapshots, Start, find_validator_start
-from flobc.runtime.disk_usage import open_data
+from flobc.runtime.disk_usage import lock_data_directory
 from flobc.runtime.event_loop import EventLoop, Topics, open_topics
-from flobc.runtime.health import FILE_NAME, HealthIssues
+from flobc.runtime.log_start_position import Snapshot, Snapshots, Start, find_validator_start
 from flobc.runtime.metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, announce_chain
+from flobc.runtime.participation_monitor import FILE_NAME, HealthIssues
 from flobc.runtime.settings import ValidatorSettings, split_addresses
 from flobc.runtime.tracing import list_trace_ids
 from flobc_validator.scoring_pool import ScoringProcesses, open_reading_stores, watch_workers
@@ -67,14 +67,16 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
     genesis = load_genesis_file(settings.genesis)
     loop.metrics.set("flobc_ready", 0)
     identity = load_identity(settings, genesis)
-    lock = open_data(settings.data, loop)
+    lock = lock_data_directory(settings.data, loop)
     models, payloads, seals, reading = open_stores(settings, genesis)
     snapshots = Snapshots(settings.data / "snapshot", loop)
     snapshot = snapshots.load(get_chain_id(genesis))
     announce_chain(loop.metrics, genesis, 0 if snapshot is None else snapshot.checkpoint.height)
     scorer = ScoringProcesses(settings, genesis, loop.metrics)
     loop.on_stop.append(scorer.close)
-    scorer.on_blind = build_watch(loop, HealthIssues(loop.metrics, settings.data / FILE_NAME), settings.index)
+    scorer.on_missing_keys = build_access_monitor(
+        loop, HealthIssues(loop.metrics, settings.data / FILE_NAME), settings.index
+    )
     tls = settings.build_tls()
     server = BlobServer(genesis, payloads, models, tls, loop.metrics, loop.tracer, snapshots.get_checkpoint)
     server.set_serving(False)
@@ -149,12 +151,15 @@ def wait_for_start(
     return starts[0] if loop.wait_for("The log", attempt) else None
 
 
-def build_watch(loop: EventLoop, health_issues: HealthIssues, index: int) -> Callable[[str | None], None]:
-    """Return the function for ``ScoringProcesses.on_blind``. It passes the cause to ``health_issues``, on the loop."""
+def build_access_monitor(loop: EventLoop, health_issues: HealthIssues, index: int) -> Callable[[str | None], None]:
+    """Return the function for ``ScoringProcesses.on_missing_keys``.
+
+    It passes the cause to ``health_issues``, on the loop.
+    """
     name = f"validator {index}"
 
     def take(cause: str | None) -> None:
-        loop.scheduler.post(lambda: health_issues.clear(name) if cause is None else health_issues.tell(name, cause))
+        loop.scheduler.post(lambda: health_issues.clear(name) if cause is None else health_issues.report(name, cause))
 
     return take
 
@@ -296,7 +301,7 @@ class ValidatorService:
         if not self._is_caught_up:
             self._from.require_proof(self._follower.state)
             self._is_caught_up = self._progress.live = True
-            self._loop.scheduler.submit("look over", self._list_sound, 0, self._deliver_all)
+            self._loop.scheduler.submit("look over", self._list_intact, 0, self._deliver_all)
             self._updates.start(self._from.updates)
             self._on_caught_up()
             logger.info("caught up at height %d", self._follower.state.height)
@@ -327,7 +332,7 @@ class ValidatorService:
         else:
             logger.info("dropped a request that the chain would refuse: %s", step.broken)
 
-    def _list_sound(self) -> list[UpdateHeader]:
+    def _list_intact(self) -> list[UpdateHeader]:
         """Return the headers of stored payloads that may still be voted on or aggregated.
 
         Delete damaged payloads: a power failure may have damaged the newest ones. Also delete payloads of settled
@@ -339,7 +344,7 @@ class ValidatorService:
                 if not self._keeps_payloads:
                     self._payloads.drop([compute_update_id(header)])
                 continue
-            payload = get_sound(self._payloads.get, compute_update_id(header))
+            payload = get_if_intact(self._payloads.get, compute_update_id(header))
             if payload is not None and is_genuine(payload):
                 sound.append(header)
             else:

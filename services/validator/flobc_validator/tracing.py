@@ -23,7 +23,7 @@ from flobc.protocol.messages import (
     VoteBatch,
     decode_record,
 )
-from flobc.protocol.roles.duties import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
+from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.runtime.tracing import MAX_KNOWN, READY, SEAL, VOTES, KnownTraces
 
 

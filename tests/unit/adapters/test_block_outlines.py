@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from flobc.adapters.grpc import LedgerClient, Timeouts, clients
-from flobc.adapters.grpc.clients import require_outline
+from flobc.adapters.grpc.clients import require_block_layout
 from flobc.errors import DataError
 from flobc.protocol.blocks import EMPTY_BODY, Backstop, Block, Body, CountedVotes, ScoringPass
 from flobc.protocol.encoding import encode
@@ -55,7 +55,7 @@ def test_a_block_of_many_empty_items_is_refused_before_it_is_decoded(simulation:
     data = encode(LIES[lie](block))
     tracemalloc.start()
     with pytest.raises(DataError):
-        require_outline(data)
+        require_block_layout(data)
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     assert peak < 1 << 20
@@ -82,11 +82,11 @@ def test_honest_blocks_pass_whatever_they_hold_and_cut_ones_never() -> None:
     bare = replace(block, header=replace(block.header, loss=None, accuracy=None), certificate=())
     told = replace(block, body=replace(block.body, evidence=(Evidence(bytes(200), bytes(300)),)))
     for honest in (block, bare, told, replace(block, body=EMPTY_BODY), *list_simulation_blocks()):
-        require_outline(encode(honest))
+        require_block_layout(encode(honest))
     data = encode(told)
     for end in range(0, len(data) - 500, 97):
         with pytest.raises(DataError):
-            require_outline(data[:end])
+            require_block_layout(data[:end])
 
 
 def test_a_block_with_passes_and_evidence_passes_and_a_cut_one_never() -> None:
@@ -100,10 +100,10 @@ def test_a_block_with_passes_and_evidence_passes_and_a_cut_one_never() -> None:
     block = chain.commit()
     assert (len(block.body.passes), len(block.body.evidence)) == (3, 1)
     data = encode(block)
-    require_outline(data)
+    require_block_layout(data)
     for end in range(0, len(data) - 8, 13):
         with pytest.raises(DataError):
-            require_outline(data[:end])
+            require_block_layout(data[:end])
 
 
 def list_simulation_blocks() -> list[Block]:

@@ -14,7 +14,7 @@ import pytest
 
 from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryStates
-from flobc.chain import submit_requests
+from flobc.chain import member_requests
 from flobc.chain.block_checks import read_certified_state
 from flobc.chain.invitations import (
     Invited,
@@ -24,12 +24,12 @@ from flobc.chain.invitations import (
     load_invitation,
     wait_for_admission,
 )
-from flobc.chain.submit_requests import send_requests
+from flobc.chain.member_requests import send_requests
 from flobc.cli.main import main
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, TransientError, UsageError, VerificationError
-from flobc.protocol.consensus.machine import apply_record
 from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.consensus.state_machine import apply_record
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
@@ -181,14 +181,14 @@ class Waiting:
     def ask(self, join: Join, timeout_s: float = 60) -> int:
         self.join = join
         with pytest.MonkeyPatch.context() as patched:
-            patched.setattr(submit_requests, "time", SimpleNamespace(monotonic=lambda: self.now_s, sleep=self.wait))
+            patched.setattr(member_requests, "time", SimpleNamespace(monotonic=lambda: self.now_s, sleep=self.wait))
             return wait_for_admission(self.chain.genesis, self.ledger, self, join, timeout_s)  # type: ignore[arg-type]
 
 
 def test_a_request_is_made_again_until_a_certified_state_has_the_trainer(tmp_path: Path) -> None:
     simulation = Waiting(Chain(params=build_params(mode="invite")))
     height = simulation.ask(invite(tmp_path / "invitation", simulation.chain.genesis))
-    assert simulation.sent == [number * submit_requests.RESEND_S for number in range(12)]
+    assert simulation.sent == [number * member_requests.RESEND_S for number in range(12)]
     assert height == 12, "the round that was open when it was let in makes the first block that says so"
     assert NEWCOMER.public_key in read_certified_state(simulation.chain.genesis, simulation.ledger).core.trainers
     assert simulation.ask(simulation.join) == height
@@ -213,7 +213,7 @@ def test_invalid_an_invitation_that_can_help_nobody_is_told(tmp_path: Path) -> N
 
 
 def test_a_request_that_kafka_does_not_acknowledge_ends_in_one_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(submit_requests, "ACKNOWLEDGED_S", 0.01)
+    monkeypatch.setattr(member_requests, "ACKNOWLEDGED_S", 0.01)
     simulation = Waiting(Chain(params=build_params(mode="open")))
     join = build_join(simulation.chain.genesis, NEWCOMER, None)
     with pytest.raises(TransientError, match="Kafka did not acknowledge the request in time"):

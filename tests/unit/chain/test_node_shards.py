@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from flobc.chain.node_shards import build_shards, load_validation_shard
+from flobc.chain.data_shards import build_shards, load_validation_shard
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, UsageError
 from flobc.learning.task import DataSource, Evaluation, Examples, Splits, Vector
@@ -50,7 +50,7 @@ def test_validators_are_alike_by_default_and_can_hold_labels_or_whole_sites() ->
 def test_a_service_and_a_scenario_get_the_shard_of_a_run() -> None:
     wanted = deal(validator_partition="dirichlet:0.3").validators[2].digest()
     service = ValidatorSettings.model_construct(index=2, shards=4, validator_partition="dirichlet:0.3")
-    assert load_validation_shard(Sites(), service.get_place(), 4).digest() == wanted
+    assert load_validation_shard(Sites(), service.get_shard_assignment(), 4).digest() == wanted
     simulation = read_simulation("simulation.yaml", "data: {validator_partition: 'dirichlet:0.3'}")
     assert build_shards(simulation.settings, Sites()).validators[2].digest() == wanted
 

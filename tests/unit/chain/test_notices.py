@@ -13,16 +13,24 @@ from typing import Any
 import pytest
 
 from flobc import RunResult, run
-from flobc.chain.notices import WINDOW, Notice, NoticeWatch, decode_signs, encode_signs, list_sentences, read_signs
+from flobc.chain.problem_notices import (
+    WINDOW,
+    Notice,
+    NoticeWatch,
+    decode_symptoms,
+    encode_symptoms,
+    list_sentences,
+    read_symptoms,
+)
 from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.ops.doctor import check_notices, check_run
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Reason
-from flobc.protocol.consensus.machine import fold_log
+from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.messages import Fault, Mark, Treatment
-from flobc.runtime.health import ShareReview
 from flobc.runtime.metrics import ChainMetrics
+from flobc.runtime.participation_monitor import ShareReview
 from tests.support.simulations import simulate_text
 
 OPTIONS = {"task": "examples.numpy_task:task", "trainers": 6, "validators": 4, "workers": 1}
@@ -101,9 +109,9 @@ def test_equal_weights_are_named_if_a_trainer_has_most_examples(honest: RunResul
     weights = dataclasses.replace(genesis.params.weights, weight_by="equal")
     equal = dataclasses.replace(genesis, params=dataclasses.replace(genesis.params, weights=weights))
     headers = (dataclasses.replace(block.body.headers[0], num_examples=10**6), *block.body.headers[1:])
-    signs = read_signs(equal, dataclasses.replace(block, body=dataclasses.replace(block.body, headers=headers)))
+    signs = read_symptoms(equal, dataclasses.replace(block, body=dataclasses.replace(block.body, headers=headers)))
     assert signs.small == {headers[0].trainer: "equal"}
-    assert decode_signs(encode_signs(signs)) == signs
+    assert decode_symptoms(encode_symptoms(signs)) == signs
 
 
 def test_a_repeated_backstop_is_not_blamed_on_trainers(honest: RunResult) -> None:

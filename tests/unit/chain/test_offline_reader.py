@@ -10,19 +10,19 @@ import pytest
 
 from flobc.adapters.filesystem.stores import FileSeals
 from flobc.adapters.kafka import StoredTopic
+from flobc.chain.local_system_directory import CHECKPOINT
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis
-from flobc.chain.system_directory import CHECKPOINT
 from flobc.chain.verification import verify_chain
 from flobc.cli.main import main
 from flobc.errors import DataError
 from flobc.ops.local.system import keep_checkpoint
 from flobc.ports.topics import get_topic_names
-from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import build_initial_state, decode_state
+from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.messages import Seal, decode_record
-from flobc.protocol.roles.checkpoint import Checkpoint, CheckpointKeeper
+from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from tests.support.explored import ExploredChain
 from tests.support.small_chain import ROUNDS, build_chain, copy_chain, flip_byte, get_validators, read_records
 from tests.support.stopped_system import PLAN, build_stopped_system, write_partition

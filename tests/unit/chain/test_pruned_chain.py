@@ -17,9 +17,9 @@ from flobc.chain.rebuild_ledger import rebuild
 from flobc.chain.verification import verify_chain
 from flobc.errors import VerificationError
 from flobc.protocol.blocks import Block
-from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import build_initial_state
-from flobc.protocol.roles.checkpoint import CheckpointKeeper
+from flobc.protocol.consensus.state_machine import fold_log
+from flobc.protocol.roles.log_checkpoint import CheckpointKeeper
 from flobc.report.chain_report import read_summary
 from tests.unit.chain.test_rebuild import build_chain
 

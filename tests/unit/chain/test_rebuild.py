@@ -13,8 +13,8 @@ from flobc.adapters.memory_stores import MemoryBlocks, MemoryCheckpoints, Memory
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.export import export_chain
 from flobc.chain.readers import ChainReader, open_chain
-from flobc.chain.readers.kafka_records import read_topic
-from flobc.chain.readers.remote import KafkaLogReader, LedgerReader
+from flobc.chain.readers.kafka_log_and_payloads import read_topic
+from flobc.chain.readers.remote_ledgers import KafkaLogReader, LedgerReader
 from flobc.chain.rebuild_ledger import RebuildReport, open_rebuild_source, rebuild
 from flobc.chain.run_directory import load_genesis
 from flobc.errors import DataError, FlobcError, TransientError, UsageError, VerificationError

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from flobc.chain.readers.kafka_records import TopicPayloads
+from flobc.chain.readers.kafka_log_and_payloads import TopicPayloads
 from flobc.errors import TransientError
 from flobc.node.payload_transfer import build_records
 from flobc.ports.stores import Payload

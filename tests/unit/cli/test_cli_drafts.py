@@ -8,7 +8,7 @@ import pytest
 
 from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FileModels
-from flobc.chain.genesis import read_training
+from flobc.chain.genesis_builder import read_training
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
 from flobc.learning.tasks import get_task

@@ -10,7 +10,7 @@ from flobc.cli.commands.status import describe_state
 from flobc.cli.main import main
 from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import encode
-from flobc.protocol.sync import UNBOUNDED_STALENESS
+from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS
 from tests.support.dialogue import build_genesis, build_params
 from tests.support.empty_reader import EmptyReader
 from tests.support.secretive_chain import SecretiveChain

@@ -11,7 +11,7 @@ from pathlib import Path
 import click
 import pytest
 
-from flobc.cli.framework import Command
+from flobc.cli.click_extensions import Command
 from flobc.cli.main import main
 from flobc.cli.program import program
 from flobc.config.parameters import PARAMETERS

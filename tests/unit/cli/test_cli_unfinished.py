@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.chain.genesis import build_federation
+from flobc.chain.genesis_builder import build_federation
 from flobc.chain.run_directory import save_genesis_and_settings
 from flobc.cli.commands.run import find_unfinished
 from flobc.cli.output import Console

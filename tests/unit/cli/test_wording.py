@@ -7,7 +7,7 @@ import pytest
 from flobc.cli.commands.ops.scaling import show_running
 from flobc.cli.progress import describe_opening
 from flobc.config.run_settings import RunSettings
-from flobc.report.tables import show_count
+from flobc.report.text_formatting import show_count
 
 
 @pytest.mark.parametrize(("count", "words"), [(0, "0 blocks"), (1, "1 block"), (2, "2 blocks")])

@@ -5,7 +5,7 @@ import dataclasses
 import numpy as np
 import pytest
 
-from flobc.config.file_models import read_model
+from flobc.config.file_validation import read_model
 from flobc.config.parameters import (
     FEDERATION,
     PARAMETERS,

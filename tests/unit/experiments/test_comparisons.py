@@ -9,7 +9,7 @@ import pytest
 
 from examples.numpy_task import task
 from flobc import run
-from flobc.chain.node_shards import build_shards
+from flobc.chain.data_shards import build_shards
 from flobc.config.run_settings import RunSettings
 from flobc.errors import UsageError
 from flobc.experiments.definition import read_experiment

@@ -9,7 +9,12 @@ import pytest
 
 from examples.numpy_task import task as numpy_task
 from flobc import run
-from flobc.experiments.privacy_attacks.observations import KnownChange, PublicRound, list_changes, read_last_round
+from flobc.experiments.privacy_attacks.known_model_changes import (
+    KnownChange,
+    PublicRound,
+    list_changes,
+    read_last_round,
+)
 from flobc.experiments.privacy_attacks.threat_models import POSITIONS, ObservedChain
 from flobc.learning.task import Vector
 

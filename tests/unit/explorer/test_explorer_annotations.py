@@ -14,9 +14,9 @@ import pytest
 
 from flobc import run
 from flobc.adapters.filesystem.key_files import create_key_file
-from flobc.chain.annotations import Annotations, find_annotations, load_names
+from flobc.chain.local_system_directory import NAMES
+from flobc.chain.offchain_metadata import Annotations, find_annotations, load_names
 from flobc.chain.readers import open_chain
-from flobc.chain.system_directory import NAMES
 from flobc.errors import DataError
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer

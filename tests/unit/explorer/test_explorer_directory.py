@@ -13,9 +13,9 @@ import pytest
 
 from flobc.adapters.filesystem.stores import get_block_path
 from flobc.chain.readers import open_chain
-from flobc.explorer import follower
-from flobc.explorer.index import Index
+from flobc.explorer import live_indexer
 from flobc.explorer.server import WebServer
+from flobc.explorer.sqlite_index import Index
 from flobc.explorer.state import Explorer
 from flobc.protocol.encoding import encode
 from tests.support.explored import PATIENCE_S, ExploredChain
@@ -82,7 +82,7 @@ def test_a_task_without_accuracy_shows_its_own_metric(tmp_path: Path) -> None:
 
 
 def test_whatever_ends_the_following_is_told_and_tried_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(follower, "RETRY_S", 0.01)
+    monkeypatch.setattr(live_indexer, "RETRY_S", 0.01)
     add = Index.add
 
     def fail(*_: object) -> None:

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from flobc.explorer.index import Index, IndexedBlock
 from flobc.explorer.queries import MAX_POINTS, PAGE, Queries
+from flobc.explorer.sqlite_index import Index, IndexedBlock
 from flobc.protocol.blocks import Block
 from tests.support.made_chain import MadeChain
 

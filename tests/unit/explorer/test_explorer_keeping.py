@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from flobc.errors import UsageError
-from flobc.explorer import follower
-from flobc.explorer import index as keeping
-from flobc.explorer.index import LOCK, NAME, PREFIX, Index, IndexFile
+from flobc.explorer import live_indexer
+from flobc.explorer import sqlite_index as keeping
+from flobc.explorer.sqlite_index import LOCK, NAME, PREFIX, Index, IndexFile
 from flobc.protocol.blocks import compute_header_digest
 from tests.support.explored import ExploredChain, Viewer
 from tests.support.made_chain import MadeChain
@@ -177,7 +177,7 @@ def test_a_running_explorer_keeps_its_directory(tmp_path: Path, monkeypatch: pyt
 def test_what_the_ledger_deleted_leaves_the_index(
     simulation: ExploredChain, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(follower, "FORGET_EVERY", 1)
+    monkeypatch.setattr(live_indexer, "FORGET_EVERY", 1)
     with looking(simulation, tmp_path) as viewer:
         first = simulation.prune()
         simulation.grow()

@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from flobc.adapters.grpc import LedgerServer
-from flobc.chain.readers.remote import watch_ledgers
+from flobc.chain.readers.remote_ledgers import watch_ledgers
 from flobc.errors import UsageError
 from flobc.explorer import server as serving
 from flobc.explorer.server import WebServer, open_listener

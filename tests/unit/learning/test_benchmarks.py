@@ -7,9 +7,9 @@ import pytest
 import torch
 from torch import nn
 
-from flobc.chain.node_shards import build_shards
+from flobc.chain.data_shards import build_shards
 from flobc.config.run_settings import RunSettings
-from flobc.learning.data.idx import find_image_set
+from flobc.learning.data.mnist_files import find_image_set
 from flobc.learning.models import build_lenet
 from flobc.learning.task import DataSource, Splits
 from flobc.learning.tasks import get_task

@@ -16,10 +16,10 @@ import pytest
 
 from flobc.errors import DataError, UsageError
 from flobc.learning.data import download
-from flobc.learning.data.idx import find_image_set, read_digit_json, read_idx, read_idx_pair
+from flobc.learning.data.csv_tables import read_csv
+from flobc.learning.data.mnist_files import find_image_set, read_digit_json, read_idx, read_idx_pair
 from flobc.learning.data.partitioning import parse_scheme
 from flobc.learning.data.party_files import MANIFEST_NAME, read_examples, split_to_directory
-from flobc.learning.data.tables import read_csv
 from flobc.learning.task import DataSource, Examples
 from flobc.learning.tasks import get_task
 
@@ -75,14 +75,14 @@ def test_json_sets_restore_the_pixels(tmp_path):
 
 
 def test_the_data_directory_comes_before_the_systems_data_sets(tmp_path, monkeypatch):
-    monkeypatch.setattr("flobc.learning.data.idx.SYSTEM_DATA_SETS", tmp_path / "system")
+    monkeypatch.setattr("flobc.learning.data.mnist_files.SYSTEM_DATA_SETS", tmp_path / "system")
     for place in ("system", "own"):
         (tmp_path / place / "fashion-mnist").mkdir(parents=True)
         assert find_image_set("fashion-mnist", tmp_path / "own") == tmp_path / place / "fashion-mnist"
 
 
 def test_missing_data_says_how_to_fetch_it(tmp_path, monkeypatch):
-    monkeypatch.setattr("flobc.learning.data.idx.SYSTEM_DATA_SETS", tmp_path / "system")
+    monkeypatch.setattr("flobc.learning.data.mnist_files.SYSTEM_DATA_SETS", tmp_path / "system")
     with pytest.raises(DataError, match="set FLOBC_DATA_DIR and run: flobc data fetch mnist"):
         get_task("mnist").load(DataSource())
     with pytest.raises(DataError, match="run: flobc data fetch fashion-mnist"):

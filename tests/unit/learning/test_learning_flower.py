@@ -18,7 +18,7 @@ from flwr.server import strategy as classic_strategies
 from flwr.serverapp.strategy import FedAvg
 
 from flobc import run
-from flobc.chain.node_shards import ShardAssignment, build_shards, load_training_shards, load_validation_shard
+from flobc.chain.data_shards import ShardAssignment, build_shards, load_training_shards, load_validation_shard
 from flobc.cli.main import main
 from flobc.config.parameters import build_settings, read_values
 from flobc.config.run_settings import RunSettings
@@ -26,8 +26,8 @@ from flobc.errors import UsageError
 from flobc.learning.task import DataSource, Task
 from flobc.learning.tasks import get_task
 from flobc.node.aggregation import build_optimizer
+from flobc.numerics.flat_vectors import Layout
 from flobc.numerics.server_optimizers import Moments, apply_optimizer
-from flobc.numerics.vectors import Layout
 
 APPS = Path(__file__).resolve().parents[2] / "support" / "flower_apps"
 MESSAGES, CLASSIC, CENTRAL, NOISY = (f"flower:{APPS / name}" for name in ("messages", "classic", "central", "noisy"))

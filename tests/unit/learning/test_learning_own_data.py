@@ -10,15 +10,15 @@ from PIL import Image
 from pyarrow import parquet
 from sklearn import datasets
 
-from flobc.chain.node_shards import build_shards
+from flobc.chain.data_shards import build_shards
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, UsageError
-from flobc.learning.data.arrow import read_any_table
-from flobc.learning.data.column_types import parse_dates, parse_hours, parse_numbers, recognise
+from flobc.learning.data.column_encoding import parse_dates, parse_hours, parse_numbers, recognise
+from flobc.learning.data.csv_tables import Table, read_table
 from flobc.learning.data.loader import DataOptions, count_groups, load_own, split_table
+from flobc.learning.data.parquet_and_arrow import read_any_table
 from flobc.learning.data.partitioning import parse_scheme
 from flobc.learning.data.party_files import MANIFEST_NAME
-from flobc.learning.data.tables import Table, read_table
 from flobc.learning.pytorch.determinism import single_threaded
 from flobc.learning.task import DataSource
 from flobc.learning.tasks import get_task

@@ -9,7 +9,7 @@ import pytest
 
 from examples.numpy_task import SoftmaxRegression
 from flobc.adapters.memory_stores import MemoryModels
-from flobc.chain.genesis import build_federation
+from flobc.chain.genesis_builder import build_federation
 from flobc.config.run_settings import RunSettings
 from flobc.learning.batched_task import BatchedTask
 from flobc.learning.task import DataSource, Evaluation, Examples, TrainResult, TrainSettings, Vector

@@ -11,7 +11,7 @@ from flobc.node.scorer import Scorer
 from flobc.node.seeds import Durations
 from flobc.node.validator import ValidatorNode
 from flobc.protocol.messages import BaseReport, Vote, VoteBatch, decode_record
-from flobc.protocol.roles.duties import BaseEvaluation, EvaluateBase, ScoreUpdate
+from flobc.protocol.roles.duty_types import BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.roles.validator import build_score_vote
 from flobc_validator.service import compute_vote_delay_ms
 from tests.support.dialogue import Chain, build_params

@@ -12,8 +12,8 @@ from flobc.errors import FlobcError, RemoteProtocolError, TransientError, UsageE
 from flobc.node.chain_followers import RESEND_MS, LiveFollower, SharedLog
 from flobc.node.topic_threads import Outbox
 from flobc.ports.topics import Entry, Topic
-from flobc.protocol.consensus.machine import apply_record
 from flobc.protocol.consensus.state import ChainState, build_initial_state, compute_state_digest
+from flobc.protocol.consensus.state_machine import apply_record
 from flobc.protocol.encoding import encode
 from flobc.protocol.messages import Ready, VoteBatch, decode_record
 from tests.support.dialogue import Chain, build_params, digest, fingerprint

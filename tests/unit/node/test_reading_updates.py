@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.filesystem import reading_keys
+from flobc.adapters.filesystem import decryption_key_store
+from flobc.adapters.filesystem.decryption_key_store import FileReadingKeys, FileSecrets, StoredSecrets
 from flobc.adapters.filesystem.key_files import load_key_file
-from flobc.adapters.filesystem.reading_keys import FileReadingKeys, FileSecrets, StoredSecrets
 from flobc.errors import DataError, NotFoundError, PayloadFault
 from flobc.node.payload_encryption import PayloadReader, ReadingStores, build_context, encrypt_chunks
 from flobc.ports.stores import Payload
@@ -120,7 +120,7 @@ def test_a_key_that_is_deleted_while_others_are_read(tmp_path: Path, monkeypatch
         keys.drop(2)
         return load_key_file(path)
 
-    monkeypatch.setattr(reading_keys, "load_key_file", load)
+    monkeypatch.setattr(decryption_key_store, "load_key_file", load)
     assert [key.public_key for key in keys.load()] == [second]
     next(tmp_path.iterdir()).write_text("damaged")
     with pytest.raises(DataError, match="is not a key file"):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flobc.node.retention import compute_updates_window_s
-from flobc.protocol.sync import UNBOUNDED_STALENESS, SyncParams
+from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS, SyncParams
 
 
 @pytest.mark.parametrize(

@@ -4,8 +4,8 @@ import pytest
 
 from flobc import run
 from flobc.adapters.memory_stores import MemoryModels
-from flobc.chain.genesis import build_federation
-from flobc.chain.node_shards import build_shards
+from flobc.chain.data_shards import build_shards
+from flobc.chain.genesis_builder import build_federation
 from flobc.config.run_settings import RunSettings
 from flobc.learning.tasks import get_task
 from flobc.node import scorer as scoring

@@ -2,8 +2,8 @@
 
 from flobc.adapters.memory_stores import MemoryLog
 from flobc.node.chain_followers import SharedLog
-from flobc.protocol.consensus.machine import apply_record, take_record
 from flobc.protocol.consensus.state import ChainState, build_initial_state
+from flobc.protocol.consensus.state_machine import apply_record, take_record
 from tests.support.dialogue import Chain, build_params
 
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from flobc.chain.genesis import build_federation
+from flobc.chain.genesis_builder import build_federation
 from flobc.config.run_settings import RunSettings
 from flobc.errors import UsageError
 from flobc.learning.task import DataSource, Examples, TrainResult, TrainSettings, Vector

@@ -7,7 +7,7 @@ from flobc.errors import LocalProtocolError, PayloadFault, UsageError
 from flobc.numerics.codecs import chunking
 from flobc.numerics.codecs.chunking import decode_update, encode_update
 from flobc.numerics.codecs.quantization import get_codec, make_squares
-from flobc.numerics.vectors import NO_MODEL, Layout, Sum
+from flobc.numerics.flat_vectors import NO_MODEL, Layout, Sum
 
 
 def int16_chunk(mantissas, exponents):

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 CONSTANT = 1234.5678
 PROGRAM = f"""
 import numba
-from flobc.numerics.kernels import kernel
+from flobc.numerics.numba_support import kernel
 
 @kernel
 def shift(value):

@@ -3,7 +3,7 @@ import pytest
 
 from flobc.errors import LocalProtocolError
 from flobc.learning.model_digest import compute_model_digest
-from flobc.numerics.vectors import Layout, build_candidate, check_model, find_fault
+from flobc.numerics.flat_vectors import Layout, build_candidate, check_model, find_fault
 from flobc.protocol.merkle import merkle_root
 
 TINY = 2.0**-126

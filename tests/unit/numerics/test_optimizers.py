@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.errors import LocalProtocolError
+from flobc.numerics.flat_vectors import Layout
 from flobc.numerics.server_optimizers import MOMENTS, Moments, OptimizerSpec, apply_optimizer
 from flobc.numerics.thread_pool import inline, spread
-from flobc.numerics.vectors import Layout
 from flobc.protocol.params import OPTIMIZERS
 
 STATEFUL = OPTIMIZERS[1:]

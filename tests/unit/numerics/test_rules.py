@@ -5,7 +5,7 @@ from flobc.errors import LocalProtocolError
 from flobc.numerics import order_statistics, thread_pool
 from flobc.numerics.aggregation_rules import CLIPPED_MEAN, RULE_NAMES, RuleSpec, apply_rule, minimum_updates
 from flobc.numerics.codecs.chunking import EncodedSource, decode_update, encode_update
-from flobc.numerics.vectors import Layout, tabulate
+from flobc.numerics.flat_vectors import Layout, tabulate
 from tests.support.updates import aggregate as apply
 from tests.support.updates import get_selected
 

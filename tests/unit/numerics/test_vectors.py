@@ -11,7 +11,7 @@ import pytest
 from flobc.errors import PayloadFault
 from flobc.numerics.aggregation_rules import RuleSpec, Shares, apply_rule
 from flobc.numerics.codecs.chunking import decode_update, encode_update
-from flobc.numerics.vectors import Layout
+from flobc.numerics.flat_vectors import Layout
 
 FOLDER = Path(__file__).parents[2] / "vectors"
 CODECS = json.loads((FOLDER / "codecs.json").read_text(encoding="utf-8"))

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.chain.system_directory import SystemPlan, save_plan
+from flobc.chain.local_system_directory import SystemPlan, save_plan
 from flobc.errors import DataError, UsageError
 from flobc.ops.local.backup import back_up, restore
 from tests.support.small_chain import build_chain

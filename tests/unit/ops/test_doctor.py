@@ -13,7 +13,7 @@ import pytest
 
 from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.kafka import Replication
-from flobc.chain.system_directory import SystemPlan, save_plan
+from flobc.chain.local_system_directory import SystemPlan, save_plan
 from flobc.cli.main import main
 from flobc.errors import TransientError
 from flobc.ops.doctor import (

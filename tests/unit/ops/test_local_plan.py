@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.chain.system_directory import MARKER, SystemPlan, load_plan
+from flobc.chain.local_system_directory import MARKER, SystemPlan, load_plan
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError
 from flobc.ops.local.system import _build_environment

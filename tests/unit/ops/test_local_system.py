@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.detached_processes import DetachedProcess, require_free_port
-from flobc.chain.system_directory import SystemPlan, get_process, save_plan
+from flobc.chain.local_system_directory import SystemPlan, get_process, save_plan
 from flobc.cli.main import main
 from flobc.errors import UsageError
 from flobc.ops.local.system import ensure_server

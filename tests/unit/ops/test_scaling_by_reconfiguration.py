@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.kubernetes import HelmRelease
-from flobc.chain.system_directory import SystemPlan, save_plan
+from flobc.chain.local_system_directory import SystemPlan, save_plan
 from flobc.cli.main import main
 from flobc.config.run_settings import RunSettings
 from flobc.errors import UsageError

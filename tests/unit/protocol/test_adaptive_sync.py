@@ -8,7 +8,7 @@ import pytest
 
 from flobc.protocol.blocks import EMPTY_BODY, Closing
 from flobc.protocol.consensus.state import find_arrivals
-from flobc.protocol.sync import (
+from flobc.protocol.sync_schemes import (
     RoundView,
     SyncParams,
     advance_step,

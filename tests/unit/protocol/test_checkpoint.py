@@ -6,10 +6,10 @@ from dataclasses import replace
 import pytest
 
 from flobc.errors import RemoteProtocolError, VerificationError
-from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import ChainState, build_initial_state
+from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import decode, encode
-from flobc.protocol.roles.checkpoint import Checkpoint, CheckpointKeeper, resume
+from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper, resume
 from tests.support.dialogue import Chain, build_params, fingerprint, identity
 
 

@@ -10,15 +10,15 @@ from flobc.chain.run_directory import require_usable
 from flobc.errors import DataError, UsageError
 from flobc.numerics.aggregation_rules import RULE_NAMES
 from flobc.numerics.codecs.quantization import CODEC_NAMES
-from flobc.protocol.consensus.machine import MAX_RECORD_BYTES
 from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import ModelSpec, get_chain_id, get_fault_tolerance, get_quorum, validate_genesis
 from flobc.protocol.messages import BaseReport, VoteBatch, compute_update_id
 from flobc.protocol.parameter_fields import CODECS
 from flobc.protocol.params import MAX_VOTES_PER_BATCH, RULES
 from flobc.protocol.roles.validator import build_score_vote
-from flobc.protocol.sync import SyncParams
+from flobc.protocol.sync_schemes import SyncParams
 from tests.support.dialogue import OPERATOR, Chain, build_genesis, build_params, identities
 
 GENESIS = build_genesis()

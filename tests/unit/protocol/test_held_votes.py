@@ -5,8 +5,8 @@ import pytest
 from flobc.protocol.blocks import Closing
 from flobc.protocol.messages import BaseReport, VoteBatch, compute_update_id, decode_record
 from flobc.protocol.roles import validator as rules
-from flobc.protocol.roles.duties import BaseEvaluation, Duty
-from flobc.protocol.sync import SCHEMES
+from flobc.protocol.roles.duty_types import BaseEvaluation, Duty
+from flobc.protocol.sync_schemes import SCHEMES
 from tests.support import replica as support
 from tests.support.dialogue import Chain, build_params
 from tests.support.replica import Replica, run

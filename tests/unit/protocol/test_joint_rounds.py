@@ -8,15 +8,15 @@ import pytest
 
 from flobc.errors import UsageError
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Decision, Reason, find_body_defect
-from flobc.protocol.consensus.machine import MAX_RECORD_BYTES, fold_log
 from flobc.protocol.consensus.scoring_phase import MAX_PASSES, get_solo
 from flobc.protocol.consensus.state import build_initial_state, get_active_trainers
+from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES, fold_log
 from flobc.protocol.joint_scoring import LossHistory, encode_loss
 from flobc.protocol.messages import Assessment, Fault, Losses, Mark, Seal, Timeout, encode_record, sign
 from flobc.protocol.params import MAX_JOINT_TRAINERS, OptimizerParams
 from flobc.protocol.roles import validator as rules
-from flobc.protocol.roles.checkpoint import CheckpointKeeper, resume
-from flobc.protocol.roles.duties import Assess, Publish, RunTimer
+from flobc.protocol.roles.duty_types import Assess, Publish, RunTimer
+from flobc.protocol.roles.log_checkpoint import CheckpointKeeper, resume
 from flobc.protocol.trust import INITIAL_TRUST, WEIGHT_ONE
 from flobc.protocol.trust_policies import DISTRUSTED_BELOW
 from tests.support.dialogue import Chain, build_joint_params, build_params, digest, fingerprint, identity

@@ -2,8 +2,8 @@
 
 import pytest
 
-from flobc.protocol.consensus.machine import MAX_RECORD_BYTES, apply_record, compute_log_digest
 from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES, apply_record, compute_log_digest
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.messages import encode_record
 from tests.support.dialogue import Chain, build_params, fingerprint, identity

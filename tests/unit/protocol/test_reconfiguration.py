@@ -6,7 +6,6 @@ import pytest
 
 from flobc.errors import UsageError, VerificationError
 from flobc.protocol.blocks import compute_header_digest
-from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.reconfiguration import (
     allows,
     build_successor,
@@ -17,11 +16,12 @@ from flobc.protocol.consensus.reconfiguration import (
     validate_successor,
 )
 from flobc.protocol.consensus.state import build_initial_state, decode_state
+from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import compute_digest, decode, encode
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.messages import Seal, sign
-from flobc.protocol.roles.checkpoint import CheckpointKeeper, resume
 from flobc.protocol.roles.light_client import LightClient
+from flobc.protocol.roles.log_checkpoint import CheckpointKeeper, resume
 from flobc.protocol.trust import INITIAL_TRUST, TRUST_ONE, Reference, TrustEntry, TrustState
 from tests.support.dialogue import Chain, build_header, build_params, digest, identities, identity
 from tests.support.reconfiguration import (

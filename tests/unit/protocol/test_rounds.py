@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flobc.protocol.blocks import Closing, compute_header_digest
-from flobc.protocol.consensus.machine import MAX_RECORD_BYTES
+from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.individual_scoring import LOSS_LIMIT, compute_score
 from flobc.protocol.messages import (

@@ -4,7 +4,7 @@ import pytest
 
 from flobc.errors import UsageError
 from flobc.protocol.parameter_fields import validate_parameters
-from flobc.protocol.sync import (
+from flobc.protocol.sync_schemes import (
     UNBOUNDED_STALENESS,
     RoundView,
     SyncParams,

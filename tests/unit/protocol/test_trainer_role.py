@@ -8,7 +8,7 @@ import pytest
 
 from flobc.protocol.consensus.state import ChainState, build_initial_state
 from flobc.protocol.roles import trainer as rules
-from flobc.protocol.roles.duties import Train
+from flobc.protocol.roles.duty_types import Train
 from tests.support.dialogue import build_genesis, build_params, identity
 from tests.support.payloads import build_payload
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from flobc.protocol.consensus.machine import TRANSITIONS, Phase, take_record
 from flobc.protocol.consensus.state import ChainState, build_initial_state
+from flobc.protocol.consensus.state_machine import TRANSITIONS, Phase, take_record
 from flobc.protocol.messages import Seal, decode_record, sign
 from tests.support.dialogue import Chain, build_params, digest
 

@@ -9,7 +9,7 @@ import pytest
 from flobc.protocol.consensus.state import carry_updates
 from flobc.protocol.params import PrivacyParams
 from flobc.protocol.roles import trainer as rules
-from flobc.protocol.roles.duties import Train
+from flobc.protocol.roles.duty_types import Train
 from tests.support.dialogue import Chain, build_params
 
 

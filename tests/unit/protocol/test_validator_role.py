@@ -19,7 +19,7 @@ from flobc.protocol.messages import (
     encode_record,
 )
 from flobc.protocol.roles import validator as rules
-from flobc.protocol.roles.duties import Publish, ScoreUpdate
+from flobc.protocol.roles.duty_types import Publish, ScoreUpdate
 from tests.support.dialogue import Chain, build_params, build_result, digest, identity
 from tests.support.reconfiguration import succeed
 from tests.support.replica import Replica, compute_model, get_duties, run

@@ -5,7 +5,7 @@ import random
 import pytest
 from scipy import stats
 
-from flobc.report.tables import CONFIDENCE, NOT_NEGATIVE, PERCENT, estimate_mean, get_interval
+from flobc.report.confidence_intervals import CONFIDENCE, NOT_NEGATIVE, PERCENT, estimate_mean, get_interval
 
 
 @pytest.mark.parametrize("count", [2, 3, 5, 30])

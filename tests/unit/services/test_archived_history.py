@@ -9,10 +9,10 @@ import pytest
 from flobc.adapters.filesystem.object_store import FolderStore
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.archive import archive_chain, list_parts
-from flobc.chain.readers.remote import LedgerReader, RemoteReader
+from flobc.chain.readers.remote_ledgers import LedgerReader, RemoteReader
 from flobc.chain.verify_segments import Segment, verify_segments
 from flobc.errors import TransientError
-from flobc.protocol.roles.checkpoint import Checkpoint
+from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc_ledger.pruning import get_readers_checkpoint
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.memory_topics import MemoryTopic

@@ -6,14 +6,14 @@ from collections.abc import Sequence
 
 import pytest
 
-from flobc.adapters.filesystem.reading_keys import StoredSecrets
-from flobc.chain.readers.remote import KafkaLogReader
+from flobc.adapters.filesystem.decryption_key_store import StoredSecrets
+from flobc.chain.readers.remote_ledgers import KafkaLogReader
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.errors import NotFoundError
 from flobc.node.payload_encryption import PayloadReader
 from flobc.ports.stores import Payload
-from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import ChainState, build_initial_state
+from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Forget, encode_record, sign
 from tests.support.services import ServiceSimulation, wait_until

@@ -16,8 +16,8 @@ import pytest
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.memory_stores import MemoryModels, MemoryStates
 from flobc.adapters.prometheus import Metrics
-from flobc.chain.genesis import build_federation
-from flobc.chain.node_shards import ShardAssignment, find_training_gap, load_training_shards
+from flobc.chain.data_shards import ShardAssignment, find_nonfinite_training_value, load_training_shards
+from flobc.chain.genesis_builder import build_federation
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, TransientError
 from flobc.learning.tasks import get_task
@@ -25,9 +25,9 @@ from flobc.ops.doctor import CheckResult, check_health_issues, compare_members
 from flobc.ports.telemetry import SILENCE
 from flobc.protocol.blocks import Block
 from flobc.protocol.identity import short_id
-from flobc.protocol.roles.duties import EvaluateBase
+from flobc.protocol.roles.duty_types import EvaluateBase
 from flobc.runtime.event_loop import Topics
-from flobc.runtime.health import FILE_NAME, HealthIssues, Participation, compute_quiet_span
+from flobc.runtime.participation_monitor import FILE_NAME, HealthIssues, Participation, compute_quiet_span
 from flobc.runtime.settings import ValidatorSettings
 from flobc_validator.scoring_pool import ScoringProcesses, _explain, _Worker
 from tests.support.dialogue import Chain, build_params
@@ -78,7 +78,7 @@ def test_a_cause_is_told_once_and_until_the_trainer_takes_part_again(
     participation.on_trained()
     participation.on_published(chain.state.height)
     participation.on_block(chain.state)
-    assert not health_issues.is_told("trainer 0")
+    assert not health_issues.is_reported("trainer 0")
     assert list(check_health_issues(tmp_path)) == []
 
 
@@ -93,7 +93,7 @@ def test_a_spent_privacy_budget_is_told_for_good(
         participation.on_spent_budget()
         participation.on_block(chain.state)  # which still has its last updates
     assert caplog.text.count("its privacy budget is spent") == 1
-    assert health_issues.is_told("trainer 0")
+    assert health_issues.is_reported("trainer 0")
     (finding,) = check_health_issues(tmp_path)
     assert "FLOBC_DP_EPSILON" in finding.message
 
@@ -126,12 +126,12 @@ def test_a_trainer_of_which_nothing_is_accepted_says_what_it_knows(
         participation.on_block(chain.state)
         scheduler.advance(1)
     assert caplog.text.count(cause) == 1
-    assert health_issues.is_told(f"trainer {ABSENT}") is not published.startswith("and"), (
+    assert health_issues.is_reported(f"trainer {ABSENT}") is not published.startswith("and"), (
         "one that is refused takes part"
     )
     present, health_issues, _ = watch(chain, 0)
     present.on_block(chain.state)
-    assert not health_issues.is_told("trainer 0")
+    assert not health_issues.is_reported("trainer 0")
 
 
 @pytest.mark.parametrize(
@@ -194,7 +194,7 @@ def test_a_gap_is_found_where_it_is_in_the_whole_data() -> None:
     task = get_task(TASK)
     place = ShardAssignment(0, 3, "iid", 0, None)
     shards = load_training_shards(task, place, 3)
-    gaps = [find_training_gap(task, place, index) for index in range(3)]
+    gaps = [find_nonfinite_training_value(task, place, index) for index in range(3)]
     assert [gap is not None for gap in gaps] == [not np.isfinite(shard.features).all() for shard in shards]
     row, column = TRAINING_PLACE
     assert [gap for gap in gaps if gap] == [
@@ -238,7 +238,7 @@ def score_alone(
     settings = ValidatorSettings(genesis=directory, data=directory, kafka="nowhere:1", key=directory, index=0, shards=1)
     told: list[str | None] = []
     processes = ScoringProcesses(settings, federation.genesis, metrics)
-    processes.on_blind = told.append
+    processes.on_missing_keys = told.append
     try:
         yield processes, EvaluateBase(0, federation.genesis.initial_model), told
     finally:
@@ -273,8 +273,8 @@ def test_a_validator_whose_shard_does_not_fit_the_model_says_so(tmp_path: Path) 
 
 
 def test_data_that_cannot_be_read_again_keeps_no_evaluation_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    def find_gap() -> str | None:
+    def find_nonfinite_value() -> str | None:
         raise DataError("There is no file table.csv; check the path.")
 
-    monkeypatch.setattr(_Worker, "find_gap", find_gap, raising=False)
+    monkeypatch.setattr(_Worker, "find_nonfinite_value", find_nonfinite_value, raising=False)
     assert "because its data cannot be read (There is no file table.csv" in str(_explain())

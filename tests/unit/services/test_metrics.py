@@ -9,8 +9,8 @@ import pytest
 
 from flobc.adapters.prometheus import Metrics
 from flobc.ports.telemetry import SILENCE
-from flobc.protocol.consensus.machine import take_record
 from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.consensus.state_machine import take_record
 from flobc.protocol.messages import Ready, encode_record, sign
 from flobc.runtime.metrics import (
     MAX_TRAINERS,

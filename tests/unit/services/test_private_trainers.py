@@ -11,7 +11,7 @@ import pytest
 from examples.numpy_task import task
 from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.adapters.memory_stores import MemoryModels
-from flobc.chain.genesis import build_federation, read_training, state_budget
+from flobc.chain.genesis_builder import build_federation, read_training, state_budget
 from flobc.chain.privacy_budget import read_spending
 from flobc.config.run_settings import RunSettings
 from flobc.errors import UsageError
@@ -30,8 +30,8 @@ from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import ChainParams, PrivacyParams
 from flobc.runtime.settings import TrainerSettings
-from flobc_trainer.spool import count_earlier
 from flobc_trainer.task_setup import build_learning, load_task
+from flobc_trainer.update_spool import count_earlier
 from tests.support.dialogue import Chain, build_genesis, build_params
 from tests.support.empty_reader import EmptyReader
 from tests.support.reconfiguration import succeed

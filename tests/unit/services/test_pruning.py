@@ -12,11 +12,11 @@ from flobc.adapters.memory_stores import MemoryBlocks, MemoryCheckpoints, Memory
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, TransientError
-from flobc.protocol.consensus.machine import fold_log
 from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import encode
-from flobc.protocol.roles.checkpoint import Checkpoint, resume
-from flobc.runtime import bootstrap
+from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
+from flobc.runtime import log_start_position
 from flobc_ledger import pruning
 from tests.support.dialogue import build_joint_params
 from tests.support.services import TASK, ServiceSimulation, wait_until
@@ -28,7 +28,7 @@ ROUNDS = 3 * KEPT
 @pytest.fixture
 def simulation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServiceSimulation]:
     monkeypatch.setattr(pruning, "MIN_AGE_S", 0.0)
-    monkeypatch.setattr(bootstrap, "INTERVAL_MS", 0)
+    monkeypatch.setattr(log_start_position, "INTERVAL_MS", 0)
     params = build_joint_params("bsp", round_timeout_ms=4_000)
     made = ServiceSimulation(
         RunSettings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4, seed=3), tmp_path
@@ -191,4 +191,4 @@ def test_a_log_that_lost_its_newest_records_is_told(simulation: ServiceSimulatio
     log = simulation.broker.open("log")
     beyond = replace(checkpoint, offset=log.ends()[0] + 10_000)
     with pytest.raises(DataError, match="Kafka has lost its newest records"):
-        bootstrap.find_start(simulation.genesis, log, beyond, simulation.ask)
+        log_start_position.find_start(simulation.genesis, log, beyond, simulation.ask)

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from flobc.adapters.filesystem.reading_keys import StoredSecrets
+from flobc.adapters.filesystem.decryption_key_store import StoredSecrets
 from flobc.errors import NotFoundError
 from flobc.node import trainer
 from flobc.node.payload_encryption import PayloadReader, ReadingStores, encrypt_chunks

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from flobc.adapters.filesystem.decryption_key_store import FileReadingKeys, FileSecrets
 from flobc.adapters.filesystem.key_files import create_key_file
-from flobc.adapters.filesystem.reading_keys import FileReadingKeys, FileSecrets
 from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.node.payload_encryption import ReadingStores
 from flobc.protocol.genesis import Genesis, get_chain_id
@@ -80,7 +80,7 @@ def test_secrets_are_flushed_before_each_seal(tmp_path: Path, monkeypatch: pytes
     assert reading is not None
     assert reading.secrets is not None
     steps: list[str] = []
-    monkeypatch.setattr("flobc.adapters.filesystem.reading_keys.os.fsync", lambda _: steps.append("flush"))
+    monkeypatch.setattr("flobc.adapters.filesystem.decryption_key_store.os.fsync", lambda _: steps.append("flush"))
     monkeypatch.setattr("flobc.adapters.filesystem.stores.write_atomically", lambda *_: steps.append("seal"))
     chain, validator = get_chain_id(GENESIS), GENESIS.validators[0]
     seals.save(Seal(chain, validator, 1, bytes(32), NO_SIGNATURE))

@@ -113,10 +113,10 @@ def test_a_wrong_variable_is_one_sentence(name: str, value: str, monkeypatch: py
 def test_a_share_that_is_not_there_is_one_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FLOBC_INDEX", "4")
     with pytest.raises(UsageError) as caught:
-        load_settings(LearnerSettings).get_place()
+        load_settings(LearnerSettings).get_shard_assignment()
     require_one_sentence(str(caught.value), "INDEX")
     monkeypatch.setenv("FLOBC_INDEX", "3")
-    place = load_settings(LearnerSettings).get_place()
+    place = load_settings(LearnerSettings).get_shard_assignment()
     assert (place.index, place.shards, place.partition, place.seed) == (3, 4, "iid", 0)
 
 
@@ -126,7 +126,7 @@ def test_a_process_of_several_trainers_has_the_next_shards(monkeypatch: pytest.M
     monkeypatch.setenv("FLOBC_KEY", "keys/trainer-{index}")
     settings = load_settings(TrainerSettings)
     assert list(settings.list_indices()) == [3, 4]
-    assert settings.get_place().index == 3
+    assert settings.get_shard_assignment().index == 3
     assert [settings.get_key_path(index) for index in (3, 4)] == [Path("keys/trainer-3"), Path("keys/trainer-4")]
     monkeypatch.setenv("FLOBC_KEY", "node.key")
     with pytest.raises(UsageError) as caught:
@@ -367,7 +367,7 @@ def test_trainers_beyond_the_last_shard_may_have_the_first_ones_again(monkeypatc
     monkeypatch.setenv("FLOBC_REUSE_SHARDS", "true")
     settings = load_settings(TrainerSettings)
     assert list(settings.list_indices()) == [12, 13]
-    assert settings.get_place().index == 2
+    assert settings.get_shard_assignment().index == 2
 
 
 def test_a_log_file_keeps_its_newest_half(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,7 +17,7 @@ from flobc.node.chain_followers import LightFollower
 from flobc.protocol.messages import UpdateHeader, decode_record
 from flobc.runtime.event_loop import UPDATE_PARTITIONS, Topics
 from flobc_trainer.service import TrainerHost
-from flobc_trainer.spool import recall_headers
+from flobc_trainer.update_spool import recall_headers
 from tests.support.dialogue import build_joint_params
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.services import TASK, Service, ServiceSimulation, SilentUpdates, wait_until
@@ -155,7 +155,7 @@ def test_trainers_that_are_told_to_end_before_kafka_comes_end(
         ledger = MemoryLedgerPeer(simulation.genesis, simulation.blocks, simulation.states, simulation.models)
         follower = LightFollower(simulation.genesis, ledger, loop.scheduler)
         TrainerHost(simulation.open_topics().updates, follower, loop)
-        keeps = [simulation.open_keep(index).signed for index in TRAINERS]
+        keeps = [simulation.open_storage(index).signed for index in TRAINERS]
         ended.append(not recall_headers(keeps, follower.state.chain, simulation.open_topics().updates, loop))
         return ledger.close
 

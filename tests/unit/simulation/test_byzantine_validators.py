@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flobc.adapters.filesystem.stores import FileBlocks
-from flobc.chain.genesis import derive_identity
+from flobc.chain.genesis_builder import derive_identity
 from flobc.protocol.genesis import get_quorum
 from flobc.simulation.byzantine_validators import VALIDATOR_ATTACKS
 from tests.support.simulations import simulate_text

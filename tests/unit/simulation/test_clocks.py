@@ -3,7 +3,7 @@
 from concurrent.futures import ThreadPoolExecutor
 
 from flobc.node.schedulers import VirtualScheduler
-from flobc.simulation.clocks import NodeClock
+from flobc.simulation.clock_skew import NodeClock
 
 
 def run_all(clock: VirtualScheduler) -> None:

@@ -8,7 +8,7 @@ import torch
 from torch import nn
 
 from flobc import run
-from flobc.chain.genesis import build_genesis, validate_same_model
+from flobc.chain.genesis_builder import build_genesis, validate_same_model
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, UsageError
 from flobc.learning.pytorch.task import TorchTask

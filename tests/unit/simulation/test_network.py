@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from flobc.config.file_models import Model
+from flobc.config.file_validation import Model
 from flobc.simulation.distributions import Constant, Uniform
 from flobc.simulation.network import Network, Node, Span
 from flobc.simulation.scenario import LinkScenario, NetworkScenario, ServerLinkScenario

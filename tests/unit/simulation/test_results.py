@@ -11,7 +11,7 @@ from flobc.chain.export import export_chain
 from flobc.chain.readers import open_chain
 from flobc.errors import FlobcError
 from flobc.node.aggregation import is_genuine
-from flobc.simulation.results import save_results
+from flobc.simulation.result_tables import save_results
 from tests.support.simulations import TINY, simulate_text
 from tests.support.small_chain import build_task
 

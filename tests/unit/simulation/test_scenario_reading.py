@@ -7,7 +7,7 @@ import pytest
 
 from flobc.config.run_settings import PRESETS, RunSettings, get_preset
 from flobc.errors import DataError
-from flobc.protocol.sync import UNBOUNDED_STALENESS
+from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS
 from flobc.simulation.distributions import Constant, Lognormal, NodeSelection
 from flobc.simulation.scenario_loader import load_simulation, read_simulation
 

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from examples.numpy_task import SoftmaxRegression, task
-from flobc.chain.genesis import build_federation
+from flobc.chain.genesis_builder import build_federation
 from flobc.chain.run_directory import build_memory_stores
 from flobc.learning.task import DataSource, Examples, TrainResult, TrainSettings, Vector
 from flobc.node.learning_engine import LearningEngine

@@ -2,10 +2,10 @@
 
 import click
 
+from flobc.cli.click_extensions import Group
 from flobc.cli.commands.ops.recovery import backup, rebuild_ledger, restore
 from flobc.cli.commands.ops.scaling import load_test, scale
 from flobc.cli.commands.ops.trace import trace
-from flobc.cli.framework import Group
 
 
 @click.group(cls=Group, commands=[scale, load_test, trace, backup, restore, rebuild_ledger])

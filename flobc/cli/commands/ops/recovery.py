@@ -13,19 +13,19 @@ from flobc.adapters.redis.stores import build_stores, get_prefix
 from flobc.chain.archive import open_object_store
 from flobc.chain.locations import parse_ledgers
 from flobc.chain.readers import ChainReader
-from flobc.chain.readers.remote import LedgerReader, open_kafka_log
+from flobc.chain.readers.remote_ledgers import LedgerReader, open_kafka_log
 from flobc.chain.rebuild_ledger import open_rebuild_source, rebuild
 from flobc.cli.chain_location import read_genesis
-from flobc.cli.framework import argument, command, flag, option
-from flobc.cli.options import ADDRESSES, ANY_PATH, genesis_option, kafka_option, redis_option, system_option
+from flobc.cli.click_extensions import argument, command, flag, option
 from flobc.cli.output import Console, show_steps
+from flobc.cli.shared_options import ADDRESSES, ANY_PATH, genesis_option, kafka_option, redis_option, system_option
 from flobc.config.value_types import expand_path, text
 from flobc.errors import UsageError
 from flobc.ops.local.backup import back_up
 from flobc.ops.local.backup import restore as restore_system
 from flobc.ports.object_store import ObjectStore
 from flobc.protocol.genesis import get_chain_id
-from flobc.report.tables import show_count
+from flobc.report.text_formatting import show_count
 from flobc.runtime.settings import find_kafka, find_redis, find_tls, split_addresses
 
 _OWNER_ONLY = 0o600

@@ -10,11 +10,11 @@ from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from flobc.chain.system_directory import get_server
-from flobc.cli.framework import argument, bundle, command, flag, option
-from flobc.cli.options import DIR, NAME, PATH, kafka_option, ledger_option, system_option, timeout_option
+from flobc.chain.local_system_directory import get_server
+from flobc.cli.click_extensions import argument, bundle, command, flag, option
 from flobc.cli.output import Console, require_packages
 from flobc.cli.run_options import check_settings, complete
+from flobc.cli.shared_options import DIR, NAME, PATH, kafka_option, ledger_option, system_option, timeout_option
 from flobc.config.parameters import build_settings
 from flobc.config.value_types import path, text, whole
 from flobc.errors import UsageError
@@ -22,7 +22,7 @@ from flobc.ops.load_test import local_scaler
 from flobc.ops.polling import wait_until
 from flobc.ports.scaler import ScaledRole, Scaler
 from flobc.protocol.genesis import get_chain_id
-from flobc.report.tables import show_count
+from flobc.report.text_formatting import show_count
 
 if TYPE_CHECKING:
     from flobc.ops.load_test.plan import LoadPlan

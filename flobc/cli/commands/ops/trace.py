@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from flobc.cli.framework import argument, command
-from flobc.cli.options import system_option
+from flobc.cli.click_extensions import argument, command
 from flobc.cli.output import Console, print_table
+from flobc.cli.shared_options import system_option
 from flobc.config.value_types import text
 from flobc.ops.local.traces import WrittenSpan, arrange, find_update, read_spans, select_update
 

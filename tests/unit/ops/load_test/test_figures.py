@@ -9,7 +9,7 @@ import pytest
 from flobc.ops.load_test.measurement import Measurement, compute_percentile
 from flobc.ops.load_test.plan import LoadPlan, LoadStep
 from flobc.ops.load_test.report import Fit, compute_figures
-from flobc.report.tables import estimate_mean
+from flobc.report.confidence_intervals import estimate_mean
 
 FIXED_S, PER_TRAINER_S = 2.0, 0.25
 STEPS = tuple(LoadStep(trainers=trainers, validators=10 - trainers) for trainers in (9, 7, 5, 3, 1))

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from flobc.chain.genesis import build_federation
+from flobc.chain.genesis_builder import build_federation
+from flobc.chain.local_system_directory import SystemPlan, load_plan, save_plan
 from flobc.chain.run_directory import load_genesis, save_genesis_and_settings
-from flobc.chain.system_directory import SystemPlan, load_plan, save_plan
 from flobc.cli.main import main
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, UsageError

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.chain.system_directory import SystemPlan, get_process, save_plan
+from flobc.chain.local_system_directory import SystemPlan, get_process, save_plan
 from flobc.ops.load_test.local_scaler import MACHINE, ProcessMeter
 from flobc.ops.load_test.measurement import compute_cores, compute_machine_share, compute_others_share
 from flobc.ports.scaler import Usage

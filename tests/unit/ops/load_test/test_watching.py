@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from flobc.chain.readers.remote import LedgerReader
+from flobc.chain.readers.remote_ledgers import LedgerReader
 from flobc.errors import TransientError, VerificationError
 from flobc.ops.load_test.delivery_check import BlockArrivals
 from flobc.protocol.blocks import Block, compute_header_digest

@@ -1,0 +1,169 @@
+"""Create a chain's genesis. In a sandbox, also derive all keys from one seed."""
+
+from __future__ import annotations
+
+import dataclasses
+import hashlib
+import json
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from flobc.chain.data_shards import find_source
+from flobc.config.run_settings import RunSettings, build_train_settings, encode_train_settings
+from flobc.errors import UsageError
+from flobc.learning.model_digest import compute_model_digest
+from flobc.learning.model_spec import build_layout, build_model_spec
+from flobc.learning.privacy.dp_sgd import require_gradients
+from flobc.learning.task import DataDependentTask, Task, TrainSettings, Vector
+from flobc.learning.task_uri import ENCODING
+from flobc.node.seeds import derive_seed
+from flobc.numerics.flat_vectors import check_model
+from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, ModelSpec, TensorSpec
+from flobc.protocol.identity import Identity
+
+
+@dataclass(frozen=True)
+class Federation:
+    """The data from which a run in one process creates its nodes."""
+
+    task: Task
+    training: TrainSettings
+    genesis: Genesis
+    initial_model: Vector
+    trainers: tuple[Identity, ...]
+    validators: tuple[Identity, ...]
+
+
+def derive_identity(seed: int, role: str, index: int) -> Identity:
+    """Return the key pair of a node in a sandbox.
+
+    Anyone who knows the seed can derive this key pair. Never use it for a real party.
+    """
+    return Identity.from_seed(hashlib.sha256(f"flobc/1/sandbox/{seed}/{role}/{index}".encode()).digest())
+
+
+def derive_identities(settings: RunSettings) -> tuple[tuple[Identity, ...], tuple[Identity, ...]]:
+    """Return the trainers' and the validators' keys of a sandbox, derived from its seed."""
+    trainers = tuple(derive_identity(settings.seed, "trainer", index) for index in range(settings.trainers))
+    validators = tuple(derive_identity(settings.seed, "validator", index) for index in range(settings.validators))
+    return trainers, validators
+
+
+def build_federation(
+    settings: RunSettings, task: Task, keys: tuple[tuple[Identity, ...], tuple[Identity, ...]] | None = None
+) -> Federation:
+    """Return the data from which a run in one process creates its nodes.
+
+    ``keys`` are the trainers' and the validators' keys. By default, they are derived from the seed.
+
+    **Raises** UsageError if no chain can run with these parameters.
+    """
+    trainers, validators = keys or derive_identities(settings)
+    genesis, initial = build_genesis(
+        settings, task, [key.public_key for key in trainers], [key.public_key for key in validators]
+    )
+    training = build_train_settings(task.default_settings, settings.training)
+    return Federation(task, training, genesis, initial, trainers, validators)
+
+
+def build_genesis(
+    settings: RunSettings, task: Task, trainers: Iterable[bytes], validators: Iterable[bytes]
+) -> tuple[Genesis, Vector]:
+    """Return the genesis for these public keys, and the first model.
+
+    **Shapes**: (D,). **Raises** UsageError if the training settings are invalid.
+    """
+    training = build_train_settings(task.default_settings, settings.training)
+    if isinstance(task, DataDependentTask):
+        task.describe_with(find_source(settings.data_directory, settings.seed))
+    if settings.params.privacy.noise:
+        require_gradients(task)
+    spec = build_model_spec(task.model_info(), settings.chunk_size)
+    initial = compute_first_model(task, spec, settings.seed)
+    genesis = Genesis(
+        version=PROTOCOL_VERSION,
+        name=task.name,
+        task=settings.task,
+        training=encode_train_settings(training),
+        salt=hashlib.sha256(f"flobc/1/run/{settings.seed}".encode()).digest(),
+        model=spec,
+        initial_model=compute_model_digest(initial, settings.chunk_size),
+        validators=tuple(sorted(validators)),
+        trainers=tuple(sorted(trainers)),
+        params=settings.params,
+    )
+    return genesis, initial
+
+
+_BUDGET = "dp_epsilon"
+"""The name of the trainers' privacy budget among the training settings in a genesis."""
+
+
+def state_budget(genesis: Genesis, epsilon: float) -> Genesis:
+    """Return the genesis with a privacy budget for all trainers that choose none themselves (PRIV-17)."""
+    if not epsilon:
+        return genesis
+    training = {**json.loads(genesis.training), _BUDGET: epsilon}
+    return dataclasses.replace(genesis, training=json.dumps(training, sort_keys=True, separators=(",", ":")))
+
+
+def read_training(genesis: Genesis, task: Task) -> tuple[TrainSettings, float]:
+    """Return how the trainers of a chain train, and their privacy budget, which is 0 if the genesis states none."""
+    training = json.loads(genesis.training)
+    budget = float(training.pop(_BUDGET, 0.0))
+    return build_train_settings(task.default_settings, training), budget
+
+
+def compute_first_model(task: Task, spec: ModelSpec, seed: int) -> Vector:
+    """Return the first model of a chain with this seed. **Shapes**: (D,)."""
+    return check_model(task.initial_vector(derive_seed(seed, "model")), build_layout(spec))
+
+
+def validate_same_model(task: Task, genesis: Genesis) -> None:
+    """Check that a task's model is the same as the chain's, including frozen tensors (CHAIN-19).
+
+    **Raises** UsageError that names the first different tensor.
+    """
+    ours = build_model_spec(task.model_info(), genesis.model.chunk_size).tensors
+    theirs = genesis.model.tensors
+    if ours == theirs:
+        return
+    for mine, other in zip(ours, theirs, strict=False):
+        if mine.name != other.name:
+            break
+        if mine.name == ENCODING and mine != other:
+            raise UsageError(
+                f"The data of {task.name} is encoded differently here than on the chain: it has changed, or belongs to "
+                "another party. Use the data with which the chain was created, or share a schema (docs/data.md)."
+            )
+        if dataclasses.replace(mine, digest=other.digest) == other:
+            if mine.digest == other.digest:
+                continue
+            raise UsageError(
+                f"The frozen tensor {mine.name} of {task.name} has other values here than on the chain; use the "
+                "weights with which the chain was created."
+            )
+        if (
+            "frozen" in (mine.kind, other.kind)
+            and dataclasses.replace(mine, kind=other.kind, digest=other.digest) == other
+        ):
+            party = "this party" if mine.kind == "frozen" else "the maker of the genesis"
+            raise UsageError(
+                f"The tensor {mine.name} of {task.name} is of kind {mine.kind} here, but {other.kind} on the chain. "
+                f"The kind comes from a trial training step, which needs examples. Check that {party} had "
+                "examples. If so, the two models differ."
+            )
+        raise UsageError(
+            f"The tensor {mine.name} of {task.name} is {_describe(mine)} here, but {_describe(other)} on the chain; "
+            "use the model with which the chain was created."
+        )
+    raise UsageError(f"The model of {task.name} has other tensors than the model on the chain; use the chain's model.")
+
+
+def _describe(tensor: TensorSpec) -> str:
+    return f"{tensor.dtype} of shape {tensor.shape}, kind {tensor.kind}"
+
+
+def derive_operator(seed: int) -> Identity:
+    """Return the operator's key in a sandbox."""
+    return derive_identity(seed, "operator", 0)

@@ -1,0 +1,121 @@
+"""Read the directory of a system: its processes, their addresses, and which of them are running."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from flobc.adapters.detached_processes import DetachedProcess
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.adapters.filesystem.decryption_key_store import StoredSecrets
+from flobc.adapters.filesystem.key_files import load_key_file
+from flobc.errors import DataError
+from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.identity import Identity
+
+MARKER = "system.json"
+CHECKPOINT = "checkpoint"
+"""Where the chain can be read from while the system is stopped, if its oldest blocks were deleted."""
+NAMES = "names.json"
+"""File with the trainers' names by public key, for web pages and reports."""
+ROLES = ("ledger", "validator", "trainer", "explorer")
+"""Kinds of services in the order in which they start. They stop in the reverse order."""
+
+
+@dataclass(frozen=True)
+class SystemPlan:
+    """The services of a system and their addresses. The addresses stay the same after a restart.
+
+    ``rounds``: the height at which training ends; 0 means never.
+    """
+
+    kafka: str
+    redis: str
+    ledgers: tuple[str, ...]
+    validators: tuple[str, ...]
+    trainers: int
+    trainers_per_process: int = 1
+    explorer: str = ""
+    traces: bool = False
+    keeps_updates: bool = True
+    keep_blocks: int = 0
+    rounds: int = 0
+
+    def list_nodes(self) -> list[tuple[str, int]]:
+        """Return role and index of every process, in the order of starting."""
+        processes = -(-self.trainers // self.trainers_per_process)
+        counts = {"ledger": len(self.ledgers), "validator": len(self.validators), "trainer": processes}
+        counts["explorer"] = int(bool(self.explorer))
+        return [(role, index) for role in ROLES for index in range(counts[role])]
+
+
+def is_system_directory(root: Path) -> bool:
+    """Return whether a system was started in this directory."""
+    return (root / MARKER).is_file()
+
+
+def save_plan(root: Path, plan: SystemPlan) -> None:
+    """Write a system's plan to the system's directory."""
+    write_atomically(root / MARKER, [json.dumps(dataclasses.asdict(plan), indent=2).encode()])
+
+
+def load_plan(root: Path) -> SystemPlan:
+    """Return a system's plan. **Raises** DataError if no system was started in ``root`` or the file is damaged."""
+    from pydantic import TypeAdapter, ValidationError  # noqa: PLC0415 - takes 0.1 s, and few commands read a plan
+
+    try:
+        plan = TypeAdapter(SystemPlan).validate_json((root / MARKER).read_bytes())
+        if plan.trainers_per_process < 1:
+            raise ValueError(f"trainers_per_process is {plan.trainers_per_process}")
+        return plan
+    except FileNotFoundError as error:
+        raise DataError(f"No system was started in {root}; start one with: flobc up --dir {root}") from error
+    except ValidationError as error:
+        first = error.errors()[0]
+        problem = f"{'.'.join(map(str, first['loc']))}: {first['msg']}".removeprefix(": ")
+        raise DataError(f"The file {root / MARKER} is damaged ({problem}); restore it from a copy.") from error
+    except (OSError, ValueError) as error:
+        raise DataError(f"The file {root / MARKER} is damaged ({error}); restore it from a copy.") from error
+
+
+def get_process(root: Path, role: str, index: int) -> DetachedProcess:
+    """Return the process of a service. It need not be running."""
+    name = f"{role}-{index}"
+    directory = root / "nodes" / name
+    return DetachedProcess(name, directory / "pid", directory / "log")
+
+
+def load_reader(root: Path) -> list[Identity]:
+    """Return a validator's signing key, which reads the encrypted updates from before its first reading key.
+
+    Return nothing if there is none that this user may read, because only ``verify --full`` needs it.
+    """
+    for path in sorted((root / "nodes").glob("validator-*/key")):
+        with suppress(DataError):
+            return [load_key_file(path)]
+    return []
+
+
+def open_secrets(root: Path, genesis: Genesis) -> StoredSecrets:
+    """Return the secrets of updates that the system's validators have stored."""
+    return StoredSecrets(sorted((root / "nodes").glob("validator-*/secrets")), get_chain_id(genesis))
+
+
+def get_server(root: Path, name: str) -> DetachedProcess:
+    """Return the process of ``kafka`` or ``redis``. It need not be running."""
+    return DetachedProcess(name.capitalize(), root / name / "pid", root / name / f"{name}.log")
+
+
+def is_served(root: Path) -> bool:
+    """Return whether a ledger of the system is running."""
+    return any(get_process(root, role, index).pid for role, index in load_plan(root).list_nodes() if role == "ledger")
+
+
+def list_processes(root: Path) -> dict[str, int | None]:
+    """Return the process id of each service. The id is None if the service is not running."""
+    plan = load_plan(root)
+    processes = {name: get_server(root, name).pid for name in ("kafka", "redis")}
+    return processes | {f"{role}-{index}": get_process(root, role, index).pid for role, index in plan.list_nodes()}

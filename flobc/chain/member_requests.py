@@ -1,0 +1,60 @@
+"""Send requests of a chain's members to its validators."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+
+from flobc.chain.block_checks import read_certified_state
+from flobc.errors import TransientError
+from flobc.ports.ledger_client import LedgerPeer
+from flobc.ports.topics import Topic
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.messages import Request, encode_record
+
+ACKNOWLEDGED_S = 60.0
+POLL_S = 0.5
+RESEND_S = 1.0
+"""Time after which requests are sent again. A validator forwards only one at a time and drops the others."""
+
+
+def send_request(updates: Topic, request: Request) -> None:
+    """Send a request on the updates topic, where validators read it. **Raises** TransientError."""
+    try:
+        updates.append(request.sender, encode_record(request)).result(ACKNOWLEDGED_S)
+    except TimeoutError as error:
+        raise TransientError("Kafka did not acknowledge the request in time; try again.", RESEND_S) from error
+
+
+def send_requests(
+    genesis: Genesis,
+    ledger: LedgerPeer,
+    updates: Topic,
+    requests: Sequence[Request],
+    is_accepted: Callable[[ChainState, Request], bool],
+    timeout_s: float,
+) -> ChainState:
+    """Send requests on the updates topic until a certified state contains all of them, and return this state.
+
+    **Raises** TransientError if Kafka or the ledger does not answer, or if the time runs out.
+    """
+    until_s = time.monotonic() + timeout_s
+    sent_s = -RESEND_S
+    while True:
+        state = read_certified_state(genesis, ledger)
+        left = [request for request in requests if not is_accepted(state, request)]
+        if not left:
+            return state
+        now_s = time.monotonic()
+        if now_s > until_s:
+            raise TransientError(
+                f"The chain did not accept {len(left)} of {len(requests)} requests within {timeout_s:.0f} s (newest "
+                f"block: {state.height}). Check that it still makes blocks, and run the same command again.",
+                RESEND_S,
+            )
+        if now_s - sent_s >= RESEND_S:
+            for request in left:
+                send_request(updates, request)
+            sent_s = now_s
+        time.sleep(POLL_S)

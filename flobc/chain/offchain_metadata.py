@@ -1,0 +1,70 @@
+"""What an operator knows about a chain although no block contains it: names, attackers, and where training ends."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from flobc.adapters.filesystem.atomic_files import read_regular
+from flobc.chain.genesis_builder import derive_identity
+from flobc.chain.local_system_directory import NAMES, is_system_directory, load_plan
+from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
+from flobc.errors import DataError
+from flobc.learning.attacks import choose_attackers, parse_attack
+
+_MAX_BYTES = 1 << 24
+_MAX_NAME = 60
+
+
+@dataclass(frozen=True)
+class Annotations:
+    """Names and attacks of trainers by public key, and the height at which training ends; None if it is unknown."""
+
+    names: Mapping[bytes, str] = field(default_factory=dict)
+    attacks: Mapping[bytes, str] = field(default_factory=dict)
+    rounds: int | None = None
+
+
+NO_ANNOTATIONS = Annotations()
+
+
+def find_last_height(path: Path) -> int | None:
+    """Return the height at which the training of a run or a system ends, or None if it has no end or is unknown."""
+    if not is_run_directory(path):
+        return None
+    if is_system_directory(path):
+        return load_plan(path).rounds or None
+    return load_settings(path, load_genesis(path).params).rounds
+
+
+def find_annotations(path: Path) -> Annotations:
+    """Return what is known about the chain in a directory. An export has no annotations. **Raises** DataError."""
+    if not path.is_dir() or not is_run_directory(path):
+        return Annotations()
+    if is_system_directory(path):
+        return Annotations(load_names(path / NAMES), rounds=find_last_height(path))
+    settings = load_settings(path, load_genesis(path).params)
+    keys = [derive_identity(settings.seed, "trainer", index).public_key for index in range(settings.trainers)]
+    attacks = choose_attackers(map(parse_attack, settings.attacks), settings.trainers, "trainer")
+    return Annotations(
+        {key: f"trainer {index}" for index, key in enumerate(keys)},
+        {keys[index]: attack.name for index, attack in attacks.items()},
+        settings.rounds,
+    )
+
+
+def load_names(path: Path) -> dict[bytes, str]:
+    """Return names by public key from a JSON file such as ``{"KEY": "trainer 0"}``; nothing if there is no file.
+
+    **Raises** DataError if the file has another form.
+    """
+    data = read_regular(path, _MAX_BYTES)
+    try:
+        content = json.loads(data or b"{}")
+        return {bytes.fromhex(key): str(name)[:_MAX_NAME] for key, name in content.items()}
+    except (ValueError, AttributeError) as error:
+        raise DataError(
+            f'The names in {path} cannot be read ({error}); write them as {{"PUBLIC KEY": "NAME"}}.'
+        ) from error

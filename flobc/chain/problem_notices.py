@@ -1,0 +1,305 @@
+"""Find what keeps happening in a chain's recent blocks and needs a person's attention, and say it in plain words.
+
+**Theory of operation.** ``read_symptoms`` reduces a block to a few findings. ``find_notices`` looks at the findings of
+the last ``WINDOW`` blocks, and gives a notice for each one that occurs in at least half of them. So a single bad round
+causes no notice, and a notice ends by itself. Logs, metrics, commands, the Python result and the explorer all use this
+module, so they say the same. Notices have no effect on the chain.
+
+**Source**: docs/notices.md has the thresholds and the measurements behind them.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import statistics
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Literal, get_args
+
+from flobc.chain.block_checks import require_certified
+from flobc.protocol.blocks import EMPTY_BODY, FACTOR_ONE, Backstop, Block, Body, Decision, Reason
+from flobc.protocol.genesis import SCORE_ONE, Genesis
+from flobc.protocol.identity import short_id
+from flobc.protocol.joint_scoring import measure_deviations
+from flobc.protocol.messages import Fault, Mark, Treatment
+from flobc.protocol.trust import find_claim_limit
+
+Kind = Literal["left_out", "small_share", "backstop", "validators_differ"]
+KINDS: tuple[Kind, ...] = get_args(Kind)
+
+WINDOW = 10
+"""Number of newest blocks from which notices are computed."""
+FEWEST_BLOCKS = 3
+"""A finding becomes a notice only if so many blocks have it."""
+MAX_SHOWN = 5
+_SMALL_SHARE = 1 / 3
+"""A share is small if it is below this part of the share that the trainer's examples would give."""
+_MIN_DEVIATION = SCORE_ONE // 5
+"""A validator differs only if its scores are this far from the median. Their unit is about the chain's first loss."""
+_MIN_WITH_REJECTED = SCORE_ONE // 2
+"""The same if rejected updates count too. Honest validators agree less on how much harm an update does."""
+_DEVIATION_FACTOR = 1.5
+"""The distance must also be this many times the size of the scores, because large scores have large sampling errors."""
+
+_LEFT_OUT = {
+    "harm": "they raise the validators' loss. Check its labels, preprocessing and learning rate. If these are right, "
+    "its data may be of a kind that too few validators have; give validators some of it",
+    "replay": "they repeat the chain's last step. Check that it really trains on its own data",
+    "fault": "their payloads are faulty. Check that it runs the chain's release and task, and that its training does "
+    "not diverge",
+    "duplicate": "they are identical to other updates. Check that it trains on its own data",
+    "too_long": "they are much longer than the others. Check its learning rate and the scale of its data",
+    "rule": "the aggregation rule drops updates that differ from the majority. If its data only differs, choose "
+    "another --aggregator for a successor chain",
+}
+_SMALL = {
+    "replay": "they repeat the chain's last step, which lowers its trust. Check that it really trains on its own data",
+    "clipped": "they are much longer than the others and are shortened. Check its learning rate and the scale of its "
+    "data",
+    "stale": "they arrive late and are discounted. Give it a faster machine or fewer training steps",
+    "reweighted": "the aggregation rule lowers the weight of updates that differ from the majority. If its data only "
+    "differs, choose another --aggregator for a successor chain",
+    "equal": "this chain gives all trainers the same weight. To change that, choose --weight-by examples for a "
+    "successor chain",
+    "claim": "the chain limits how much the largest claims of examples count. To change that, raise --claims-share for "
+    "a successor chain",
+    "trust": "its trust is low or it is on probation. If this lasts, check its labels, preprocessing and learning rate",
+}
+_LONE_VALIDATOR = {
+    "protects": "This chain has --lone-validator protects: one validator can keep an update that the others find "
+    "harmful, which serves a minority but lets a liar slow the chain. The other choice is outvoted.",
+    "outvoted": "This chain has --lone-validator outvoted: the other validators decide, which stops a liar but can "
+    "leave out trainers whose data only one validator has. The other choice is protects.",
+}
+
+
+@dataclass(frozen=True)
+class BlockSymptoms:
+    """The findings of one block.
+
+    ``left_out`` and ``small``: the causes for trainers without a share, or with a small one. ``served``: the trainers
+    with a usual share. ``differing``: the validators whose scores are far from the median. ``is_scored``: whether
+    validators assessed the block's model.
+    """
+
+    height: int
+    is_scored: bool
+    has_backstop: bool
+    left_out: Mapping[bytes, str]
+    small: Mapping[bytes, str]
+    served: tuple[bytes, ...]
+    differing: tuple[bytes, ...]
+
+
+@dataclass(frozen=True)
+class Notice:
+    """Something that keeps happening. ``parties`` are the trainer or the validators that it is about.
+
+    ``cause`` is one word for programs. ``sentences`` is the text for people, with ``{}`` for the parties' names.
+    """
+
+    kind: Kind
+    cause: str
+    parties: tuple[bytes, ...]
+    sentences: str
+
+    def describe(self, names: Mapping[bytes, str]) -> str:
+        """Return the text for people. A party without an entry in ``names`` is named by its key."""
+        role = "validator" if self.kind == "validators_differ" else "trainer"
+        return self.sentences.format(", ".join(names.get(key, f"{role} {short_id(key)}") for key in self.parties))
+
+
+def read_symptoms(genesis: Genesis, block: Block) -> BlockSymptoms:
+    """Return the findings of a certified block."""
+    body = block.body
+    shares = {item.trainer: item.share for item in body.decisions if item.share}
+    left_out = {
+        item.trainer: cause
+        for item in body.decisions
+        if item.trainer not in shares and (cause := _explain_exclusion(item)) is not None
+    }
+    small = _find_small_shares(genesis, block) if shares else {}
+    served = tuple(key for key in shares if key not in small)
+    has_backstop = block.header.backstop > Backstop.PLAIN_STEP  # a plain step is what FedAvg would take
+    return BlockSymptoms(block.height, bool(body.passes), has_backstop, left_out, small, served, _find_differing(block))
+
+
+def encode_symptoms(signs: BlockSymptoms) -> str:
+    """Return the findings as JSON text, for a cache."""
+    causes = [
+        {key.hex(): cause for key, cause in causes_by_key.items()} for causes_by_key in (signs.left_out, signs.small)
+    ]
+    keys = [[key.hex() for key in causes_by_key] for causes_by_key in (signs.served, signs.differing)]
+    return json.dumps([signs.height, signs.is_scored, signs.has_backstop, causes, keys])
+
+
+def decode_symptoms(text: str) -> BlockSymptoms:
+    """Return the findings that ``encode_symptoms`` wrote."""
+    height, is_scored, has_backstop, causes, keys = json.loads(text)
+    left_out, small = ({bytes.fromhex(key): cause for key, cause in causes_by_key.items()} for causes_by_key in causes)
+    served, differing = (tuple(map(bytes.fromhex, causes_by_key)) for causes_by_key in keys)
+    return BlockSymptoms(height, is_scored, has_backstop, left_out, small, served, differing)
+
+
+def _explain_exclusion(item: Decision) -> str | None:
+    """Return why an update has no share, or None if the cause is not with its trainer."""
+    if item.reason in (Reason.LOW_SCORE, Reason.LOW_TRUST):
+        return "replay" if item.mark is Mark.REPLAY else "harm"
+    if item.reason is Reason.FAULT:
+        return "too_long" if item.fault is Fault.NORM_BOUND else "fault"
+    if item.reason is Reason.DUPLICATE:
+        return "duplicate"
+    return {Treatment.TOO_LONG: "too_long", Treatment.LEFT_OUT: "rule"}.get(item.treatment)
+
+
+def _find_small_shares(genesis: Genesis, block: Block) -> dict[bytes, str]:
+    """Return the cause for each trainer that has far less of the aggregate than of the used updates' examples."""
+    pairs = zip(block.body.decisions, block.body.headers, strict=True)
+    used = [(item, max(1, header.num_examples)) for item, header in pairs if item.share]
+    claims = [claim for _, claim in used]
+    params = genesis.params.weights
+    limit = find_claim_limit(claims, params.claims_share_ppm) if params.weight_by == "examples" else 1
+    counted = [min(claim, limit) for claim in claims]
+    examples = sum(claims)
+    masses = sum(counted)
+    shares = sum(item.share for item, _ in used)
+    weights = sum(item.weight for item, _ in used)
+    longest = max(1, *(item.clip for item, _ in used))
+    notices = {}
+    for (item, claim), mass in zip(used, counted, strict=True):
+        if item.share * examples >= _SMALL_SHARE * claim * shares:
+            continue
+        factors = {
+            "clipped": item.clip / longest,
+            "stale": item.discount / FACTOR_ONE,
+            "reweighted": item.share * FACTOR_ONE**2 / max(1, item.weight * item.discount * item.clip),
+            "claim" if params.weight_by == "examples" else "equal": mass * examples / (masses * claim),
+            "replay" if item.mark is Mark.REPLAY else "trust": item.weight * masses / max(1, weights * mass),
+        }
+        notices[item.trainer] = min(factors, key=factors.__getitem__)
+    return notices
+
+
+def _find_differing(block: Block) -> tuple[bytes, ...]:
+    """Return the validators whose scores in this block are far from the validators' median scores."""
+    body = block.body
+    scored = [index for index, item in enumerate(body.decisions) if item.is_scored] if body.passes else []
+    accepted = [index for index in scored if not body.decisions[index].is_rejected]
+    differing = _find_distant(body, accepted, _MIN_DEVIATION) | _find_distant(body, scored, _MIN_WITH_REJECTED)
+    return tuple(sorted(differing))
+
+
+def _find_distant(body: Body, indices: Sequence[int], minimum: int) -> set[bytes]:
+    scores: dict[bytes, dict[int, int]] = {}
+    for index in indices:
+        for vote in body.votes[index].votes:
+            scores.setdefault(vote.validator, {})[index] = vote.score
+    complete = {key: own for key, own in scores.items() if len(own) == len(indices)}
+    if not complete:
+        return set()
+    medians = [statistics.median(own[index] for own in complete.values()) for index in indices]
+    limit = max(minimum, _DEVIATION_FACTOR * math.hypot(*medians) / math.sqrt(len(indices)))
+    deviations = measure_deviations(list(complete.values()), indices)
+    return {key for key, deviation in zip(complete, deviations, strict=True) if deviation > limit}
+
+
+def find_notices(genesis: Genesis, recent: Sequence[BlockSymptoms]) -> list[Notice]:
+    """Return the notices for the findings of the last blocks. Those about the whole chain come first."""
+    scored = [signs for signs in recent if signs.is_scored]
+    notices = []
+    stopped = sum(signs.has_backstop for signs in scored)
+    if _is_repeated(stopped, len(scored)):
+        sentences = (
+            f"The backstop shortened or cancelled the step in {stopped} of the last {len(scored)} rounds, because "
+            "validators found the new model clearly worse than the best so far. Lower --learning-rate or "
+            "--server-learning-rate. If that does not help, look for attackers and for validators that differ."
+        )
+        notices.append(Notice("backstop", "regression", (), sentences))
+    counts = Counter(key for signs in scored for key in signs.differing)
+    differing = tuple(key for key in genesis.validators if _is_repeated(counts[key], len(scored)))
+    if differing:
+        choice = genesis.params.scoring.lone_validator
+        sentences = (
+            f"Validators differ: in at least half of the last {len(scored)} rounds, the scores of {{}} were far from "
+            f"the median. The votes cannot tell different data from a lie. {_LONE_VALIDATOR[choice]}"
+        )
+        notices.append(Notice("validators_differ", choice, differing, sentences))
+    return notices + _find_trainer_notices(recent)
+
+
+def _find_trainer_notices(recent: Sequence[BlockSymptoms]) -> list[Notice]:
+    rounds = Counter(key for signs in recent for key in (*signs.left_out, *signs.small, *signs.served))
+    notices = []
+    for key in sorted({key for signs in recent for key in (*signs.left_out, *signs.small)}):
+        out = Counter(signs.left_out[key] for signs in recent if key in signs.left_out)
+        small = Counter(signs.small[key] for signs in recent if key in signs.small)
+        if not _is_repeated(out.total() + small.total(), rounds[key]):
+            continue
+        kind: Kind = "left_out" if out.total() >= small.total() else "small_share"
+        if kind == "left_out":
+            ((cause, _),) = out.most_common(1)
+            what = f"were left out in {out.total()}"
+            why = _LEFT_OUT[cause]
+        else:
+            ((cause, _),) = small.most_common(1)
+            what = f"had less than a third of the share that its examples would give in {out.total() + small.total()}"
+            why = _SMALL[cause]
+        sentences = f"The updates of {{}} {what} of its last {rounds[key]} rounds, because {why}."
+        notices.append(Notice(kind, cause, (key,), sentences))
+    return notices
+
+
+def _is_repeated(count: int, blocks: int) -> bool:
+    return count >= FEWEST_BLOCKS and 2 * count >= blocks
+
+
+class NoticeWatch:
+    """Keeps the findings of the last ``WINDOW`` blocks that it was given. ``height`` is that of the newest one."""
+
+    def __init__(self, genesis: Genesis, blocks: Iterable[Block] = ()) -> None:
+        self._genesis = genesis
+        self._recent: deque[BlockSymptoms] = deque(maxlen=WINDOW)
+        self.height = 0
+        for block in blocks:
+            self.add(block)
+
+    def add(self, block: Block) -> None:
+        """Add the next certified block."""
+        self._recent.append(read_symptoms(self._genesis, block))
+        self.height = block.height
+
+    def catch_up(self, get_block: Callable[[int], Block | None], height: int) -> None:
+        """Read, verify and add the blocks that are missing in the window that ends at ``height``.
+
+        Pruned blocks are skipped. **Raises** VerificationError, and the errors of ``get_block``.
+        """
+        for wanted in range(max(self.height, height - WINDOW) + 1, height + 1):
+            block = get_block(wanted)
+            if block is not None and (block.body != EMPTY_BODY or not block.header.num_decisions):
+                self.add(require_certified(self._genesis, block, wanted))
+
+    def list_notices(self) -> list[Notice]:
+        """Return the notices that hold now."""
+        return find_notices(self._genesis, [signs for signs in self._recent if signs.height > self.height - WINDOW])
+
+
+def read_notices(genesis: Genesis, get_block: Callable[[int], Block | None], height: int) -> list[Notice]:
+    """Return the notices that hold after the block at ``height``. **Raises** like ``NoticeWatch.catch_up``."""
+    watch = NoticeWatch(genesis)
+    watch.catch_up(get_block, height)
+    return watch.list_notices()
+
+
+def list_sentences(notices: Sequence[Notice], names: Mapping[bytes, str]) -> list[str]:
+    """Return the texts of the first ``MAX_SHOWN`` notices, and a sentence that counts the rest."""
+    rest = len(notices) - MAX_SHOWN
+    more = [f"Trainers with further notices of this kind: {rest}."] if rest > 0 else []
+    return [notice.describe(names) for notice in notices[:MAX_SHOWN]] + more
+
+
+def describe_notice(notice: Notice, names: Mapping[bytes, str]) -> dict[str, object]:
+    """Return a notice as JSON data."""
+    keys = [key.hex() for key in notice.parties]
+    return {"kind": notice.kind, "cause": notice.cause, "keys": keys, "message": notice.describe(names)}

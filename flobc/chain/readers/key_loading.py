@@ -1,0 +1,38 @@
+"""Give a reader the keys and secrets with which it decrypts a chain's updates."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from flobc.adapters.filesystem.decryption_key_store import StoredSecrets
+from flobc.adapters.filesystem.key_files import load_key_file
+from flobc.chain.audit_keys import load_grant
+from flobc.chain.readers.base import ChainReader
+from flobc.errors import UsageError
+from flobc.protocol.genesis import get_chain_id
+
+
+def load_decryption_keys(reader: ChainReader, key_file: Path | None, secrets: Path | None) -> ChainReader:
+    """Let the chain's updates be read with the files that the user gave as ``--key`` and ``--secrets``, if any.
+
+    ``--secrets`` can be a directory of a validator. It can also be a file for an auditor, and ``--key`` is then the
+    auditor's key.
+
+    **Raises** DataError if a file is missing or damaged, and UsageError if it does not belong to this chain or key.
+    """
+    key = None if key_file is None else load_key_file(key_file)
+    chain = get_chain_id(reader.genesis)
+    if secrets is not None and not secrets.is_dir():
+        if key is None:
+            raise UsageError(f"The file {secrets} can be used only with the auditor's key; give it with --key.")
+        reader.keys = ()
+        reader.secrets = load_grant(secrets, chain, key)
+        return reader
+    if key is not None and key.public_key not in reader.genesis.validators:
+        raise UsageError(
+            f"The key in {key_file} is not one of this chain's validators, and only they can read the updates."
+        )
+    reader.keys = reader.keys if key is None else (key,)
+    if secrets is not None:
+        reader.secrets = StoredSecrets([secrets], chain)
+    return reader

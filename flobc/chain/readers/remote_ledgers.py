@@ -1,0 +1,427 @@
+"""Read a chain from its services: blocks and models from ledgers, the log and payloads from Kafka."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+from flobc.adapters.filesystem.stores import FileModels, FilePayloads
+from flobc.adapters.grpc import LedgerClient, Timeouts, TlsSettings
+from flobc.adapters.kafka import KafkaSettings, KafkaTopic
+from flobc.chain.local_system_directory import load_plan, load_reader, open_secrets
+from flobc.chain.readers.base import ChainReader, SeenBlock
+from flobc.chain.readers.kafka_log_and_payloads import TopicPayloads, read_topic
+from flobc.chain.run_directory import load_genesis, require_usable
+from flobc.errors import DataError, RemoteProtocolError, TransientError, UsageError, VerificationError
+from flobc.learning.task import Vector
+from flobc.ports.ledger_client import LedgerPeer
+from flobc.ports.stores import Payload
+from flobc.ports.topics import get_topic_names
+from flobc.protocol.blocks import Block
+from flobc.protocol.consensus.state import CoreState, decode_state
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
+
+BLOCKS_AHEAD = 8
+"""How many blocks are requested in parallel when blocks are read in order. This hides the network's latency."""
+FETCHERS = 4
+FOLLOW_BATCH = 64
+"""``follow`` fetches existing blocks with ``FETCHERS`` threads, in batches of ``FOLLOW_BATCH`` blocks."""
+FOLLOWING = Timeouts(retry_s=2.0)
+"""Report an unreachable ledger after 2 s, so that viewers soon see that no new blocks arrive. The caller retries."""
+ASKING = Timeouts(call_s=5.0, stream_s=60.0, retry_s=0.5)
+"""These timeouts are short, because a web page waits for the answers."""
+
+
+class LedgerReader(ChainReader):
+    """Reads a chain's blocks, states and models from its ledgers. They have neither the log nor payloads.
+
+    Args:
+        addresses: the ledgers as HOST:PORT.
+        tls: the files for mutual TLS, or None for plain connections.
+        genesis: the trusted genesis. By default a ledger's is used; then compare the chain id with one that you trust.
+        ledger: the client to use, which this reader closes. By default, a new client connects to ``addresses``.
+        pages: a second client for ``read_block``; see ``watch_ledgers``. With it, the snapshot is of height 0.
+
+    Raises:
+        TransientError: if no ledger answers.
+        DataError: if the ledgers' genesis is invalid.
+        UsageError: if a TLS file cannot be read.
+    """
+
+    is_excerpt = True
+
+    def __init__(
+        self,
+        addresses: Sequence[str],
+        tls: TlsSettings | None = None,
+        genesis: Genesis | None = None,
+        ledger: LedgerPeer | None = None,
+        *,
+        pages: LedgerPeer | None = None,
+    ) -> None:
+        name = ",".join(addresses)
+        self._addresses = tuple(addresses)
+        self._tls = tls
+        self._ledger = ledger or LedgerClient(addresses, tls)
+        self._pages = pages or self._ledger
+        try:
+            genesis = genesis or (self._ledger.get_genesis() if isinstance(self._ledger, LedgerClient) else None)
+            super().__init__(name, require_usable(genesis, name), 0)
+            if pages is None:
+                self.height = self.read_height()
+                self.checkpoint = self._ledger.get_checkpoint()
+        except BaseException:
+            self._close_clients()
+            raise
+        self._threads = ThreadPoolExecutor(BLOCKS_AHEAD, "flobc-blocks")
+        self._ahead: dict[int, Future[Block | None]] = {}
+        self._last = 0
+
+    def records(self) -> Iterator[bytes]:
+        """Yield nothing, because ledgers do not store the log."""
+        return iter(())
+
+    def payload(self, update: bytes) -> Payload | None:
+        """Return None, because ledgers do not store payloads."""
+        return None
+
+    def tests(self) -> dict[int, dict[str, float]]:
+        """Return no test results, because ledgers have no test set."""
+        return {}
+
+    def block(self, height: int) -> Block | None:
+        """Return the recorded block at this height, or None.
+
+        **Raises** TransientError, also if the ledgers deleted the block after this reader was opened, and DataError.
+        """
+        block = self._read_ahead(height)
+        if block is None and self.first <= height <= self.height:
+            checkpoint = self._ledger.get_checkpoint()
+            if checkpoint is not None and checkpoint.height > height:
+                raise TransientError(
+                    f"The ledgers at {self.name} have just deleted block {height}; run the same command again.", 0.0
+                )
+        return block
+
+    def _read_ahead(self, height: int) -> Block | None:
+        is_next = height == self._last + 1
+        self._last = height
+        if not is_next:
+            return self._ledger.get_block(height)
+        for ahead in range(height, min(height + BLOCKS_AHEAD, self.height + 1)):
+            if ahead not in self._ahead:
+                self._ahead[ahead] = self._threads.submit(self._ledger.get_block, ahead)
+        asked = self._ahead.pop(height, None)
+        return self._ledger.get_block(height) if asked is None else asked.result()
+
+    def model(self, digest: bytes) -> Vector | None:
+        """Return a model from the ledgers, or None. **Shapes**: (D,)."""
+        return self._ledger.get_model(digest)
+
+    def state(self, digest: bytes) -> bytes | None:
+        """Return a core state from the ledger, or None."""
+        return self._ledger.get_state(digest)
+
+    def _open_again(self) -> ChainReader:
+        return LedgerReader(self._addresses, self._tls)
+
+    # The methods below ask the ledgers directly, which is cheaper than a new reader for each call.
+
+    def read_height(self) -> int:
+        """See ``ChainReader``."""
+        head = self._ledger.get_head()
+        return 0 if head is None else head.height
+
+    def read_first(self) -> int:
+        """See ``ChainReader``."""
+        checkpoint = self._ledger.get_checkpoint()
+        if checkpoint is None:
+            return 1
+        try:
+            resume(self.genesis, checkpoint)
+        except VerificationError:
+            self._ledger.distrust()
+            raise
+        return checkpoint.height
+
+    def read_block(self, height: int) -> Block | None:
+        """See ``ChainReader``."""
+        return self._pages.get_block(height)
+
+    def read_headers(self, height: int, limit: int) -> list[Block]:
+        """See ``ChainReader``."""
+        return self._ledger.list_blocks(height, limit)
+
+    def read_tests(self) -> dict[int, dict[str, float]]:
+        """See ``ChainReader``."""
+        return self.tests()
+
+    def follow(self, height: int, *, bodies: bool = True, states: bool = False) -> Iterator[SeenBlock]:
+        """See ``ChainReader``. Existing blocks are fetched in parallel, because each request mostly waits."""
+        if not bodies:
+            yield from map(SeenBlock, self._ledger.follow(height))
+            return
+        fetch = partial(self._fetch, states=states)
+        top = self.read_height()
+        with ThreadPoolExecutor(FETCHERS, "flobc-follow") as executor:
+            for start in range(height, top + 1, FOLLOW_BATCH):
+                yield from executor.map(fetch, range(start, min(start + FOLLOW_BATCH, top + 1)))
+        for head in self._ledger.follow(max(height, top + 1)):
+            yield fetch(head.height)
+
+    def _fetch(self, height: int, *, states: bool) -> SeenBlock:
+        """Return a block, with an empty body if the body is not available. **Raises** TransientError, DataError."""
+        missing = "the ledger has lost it"
+        try:
+            block = self._ledger.get_block(height)
+        except DataError as error:
+            block = None
+            missing = str(error)
+        if block is not None:
+            return SeenBlock(block, self._read_core(block) if states else None)
+        heads = self._ledger.list_blocks(height, 1)
+        if not heads:
+            raise DataError(f"The ledger at {self.name} has lost block {height}; use another ledger.")
+        return SeenBlock(heads[0], missing=missing)
+
+    def _read_core(self, block: Block) -> CoreState | None:
+        """Return a block's core state, or None if it is missing or damaged. Web pages can do without the state."""
+        try:
+            data = self._ledger.get_state(block.header.state)
+            return None if data is None else decode_state(data, block.header.state)
+        except (DataError, RemoteProtocolError):
+            return None
+
+    def close(self) -> None:
+        """Close all connections. This ends a running ``follow``."""
+        super().close()
+        self._threads.shutdown(wait=False, cancel_futures=True)
+        self._close_clients()
+
+    def _close_clients(self) -> None:
+        self._ledger.close()
+        if self._pages is not self._ledger:
+            self._pages.close()
+
+
+def watch_ledgers(
+    addresses: Sequence[str],
+    tls: TlsSettings | None = None,
+    genesis: Genesis | None = None,
+    timeouts: Timeouts = FOLLOWING,
+) -> LedgerReader:
+    """Return a reader for a viewer that runs for long, and that reports an outage instead of waiting for its end.
+
+    If ``genesis`` is given, no ledger has to answer yet. The reader's own snapshot is therefore of height 0: use
+    ``follow``, ``reopen`` and the methods ``read_...``. Arguments and errors are those of ``LedgerReader``.
+    """
+    ledger = LedgerClient(addresses, tls, timeouts)
+    return LedgerReader(addresses, tls, genesis, ledger, pages=LedgerClient(addresses, tls, ASKING))
+
+
+class KafkaLogReader(ChainReader):
+    """Reads only a chain's log and models. Callers compute blocks and states from the log.
+
+    ``read`` returns the log's records, from ``checkpoint`` on if the log lacks its beginning. ``fetch`` returns the
+    model with the given digest, or None. ``close`` closes the connection to the log.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        genesis: Genesis,
+        read: Callable[[], Iterator[bytes]],
+        fetch: Callable[[bytes], Vector | None],
+        close: Callable[[], None] = lambda: None,
+        checkpoint: Checkpoint | None = None,
+    ) -> None:
+        super().__init__(name, genesis, 0, checkpoint)
+        self._read = read
+        self._fetch = fetch
+        self._close = close
+
+    def records(self) -> Iterator[bytes]:
+        """Yield the log's records."""
+        return self._read()
+
+    def model(self, digest: bytes) -> Vector | None:
+        """Return a model from ``fetch``, or None. **Shapes**: (D,)."""
+        return self._fetch(digest)
+
+    def block(self, height: int) -> Block | None:
+        """Return None, because blocks are not stored here, but follow from the log."""
+        return None
+
+    def payload(self, update: bytes) -> Payload | None:
+        """Return None, because payloads are in another topic."""
+        return None
+
+    def state(self, digest: bytes) -> bytes | None:
+        """Return None, because states are not stored here, but follow from the log."""
+        return None
+
+    def tests(self) -> dict[int, dict[str, float]]:
+        """Return no test results, because a system has no test set."""
+        return {}
+
+    def _open_again(self) -> ChainReader:
+        raise UsageError(f"The log at {self.name} has no blocks to follow; give the addresses of ledgers.")
+
+    def close(self) -> None:
+        """Close the connection to the log."""
+        super().close()
+        self._close()
+
+
+def open_kafka_log(
+    settings: KafkaSettings,
+    genesis: Genesis,
+    fetch: Callable[[bytes], Vector | None],
+    ask: Callable[[], Checkpoint | None] = lambda: None,
+) -> KafkaLogReader:
+    """Open the chain's log in Kafka up to its current end.
+
+    If the log's beginning was deleted, ``ask`` returns a checkpoint of a ledger or validator.
+
+    **Raises** TransientError if Kafka does not answer, does not have this log, or has just deleted the records after
+    the checkpoint. **Raises** DataError if the log's beginning was deleted and there is no checkpoint from which to
+    read the rest.
+    """
+    topic = KafkaTopic(settings, get_topic_names(genesis)[0])
+    try:
+        start = topic.starts().get(0, 0)
+        end = topic.ends().get(0, 0)
+        checkpoint = ask() if start else None
+        if checkpoint is not None and checkpoint.offset < start:
+            raise TransientError(
+                f"Records of the log at {settings.address} were deleted while it was read; run the same command again.",
+                0.0,
+            )
+        if start and checkpoint is None:
+            raise DataError(
+                f"The log at {settings.address} lacks its records before offset {start}, and there is no checkpoint "
+                "from which to read the rest; use an archive or a ledger as the source."
+            )
+    except BaseException:
+        topic.close(0)
+        raise
+    first = 0 if checkpoint is None else checkpoint.offset
+    return KafkaLogReader(
+        settings.address, genesis, lambda: read_topic(topic, first, end), fetch, lambda: topic.close(0), checkpoint
+    )
+
+
+class RemoteReader(LedgerReader):
+    """Reads a chain's blocks from its ledgers, and the chain's log from Kafka.
+
+    ``models`` lists folders in which validators store models. These folders have the newest models before any ledger
+    does. Payloads are read from Kafka, as long as it keeps them. This class reads the newest height first and the end
+    of the log afterwards. So the log covers all blocks.
+
+    **Raises** TransientError if no ledger answers, DataError if the ledgers' genesis is invalid, and UsageError if a
+    TLS file cannot be read.
+    """
+
+    def __init__(
+        self,
+        addresses: Sequence[str],
+        tls: TlsSettings | None,
+        kafka: KafkaSettings,
+        models: Iterable[Path],
+        genesis: Genesis | None = None,
+    ) -> None:
+        super().__init__(addresses, tls, genesis)
+        self._topic_payloads = TopicPayloads(lambda: KafkaTopic(kafka, get_topic_names(self.genesis)[1], forgets=True))
+        self._kafka = kafka
+        self._log_id: bytes | None = None
+        self._model_folders = tuple(models)
+        self._models = [FileModels(path) for path in self._model_folders]
+
+    def _open_again(self) -> ChainReader:
+        return RemoteReader(self._addresses, self._tls, self._kafka, self._model_folders)
+
+    def _open_log(self) -> KafkaTopic:
+        return KafkaTopic(self._kafka, get_topic_names(self.genesis)[0])
+
+    def get_log_id(self) -> bytes:
+        """Return the id of the log's topic. **Raises** TransientError."""
+        if self._log_id is None:
+            topic = self._open_log()
+            self._log_id = topic.topic_id
+            topic.close(0)
+        return self._log_id
+
+    def get_log_start(self) -> int:
+        """Return the offset of the oldest record in Kafka. **Raises** TransientError."""
+        topic = self._open_log()
+        try:
+            return topic.starts().get(0, 0)
+        finally:
+            topic.close(0)
+
+    def records(self) -> Iterator[bytes]:
+        """Yield the log's records up to its current end. **Raises** TransientError, DataError."""
+        return self.records_from(0 if self.checkpoint is None else self.checkpoint.offset)
+
+    def records_from(self, offset: int) -> Iterator[bytes]:
+        """Yield the records from this offset up to the log's current end.
+
+        **Raises** TransientError, also if ledgers delete these records at the same time, and DataError.
+        """
+        topic = self._open_log()
+        try:
+            yield from read_topic(topic, offset, topic.ends().get(0, 0))
+        except DataError as error:
+            if topic.starts().get(0, 0) <= offset:
+                raise
+            raise TransientError(
+                f"The ledgers at {self.name} have just deleted the oldest records; run the same command again.",
+                0.0,
+            ) from error
+        finally:
+            topic.close(0)
+
+    def payload(self, update: bytes) -> Payload | None:
+        """Return an update's payload from Kafka, or None. **Raises** TransientError, DataError."""
+        return self._topic_payloads.get(update)
+
+    def model(self, digest: bytes) -> Vector | None:
+        """Return a model from the ledgers or the folders, or None. **Shapes**: (D,)."""
+        model = super().model(digest)
+        if model is not None:
+            return model
+        return next((model for store in self._models if (model := store.get(digest)) is not None), None)
+
+    def close(self) -> None:
+        """Close all connections."""
+        super().close()
+        self._topic_payloads.close()
+
+
+class SystemReader(RemoteReader):
+    """Reads the chain of a system that ``flobc up`` started.
+
+    **Raises** DataError if no system was started in this directory, TransientError if no ledger answers.
+    """
+
+    def __init__(self, root: Path) -> None:
+        plan = load_plan(root)
+        nodes = root / "nodes"
+        kafka = KafkaSettings(plan.kafka, "reader")
+        super().__init__(plan.ledgers, None, kafka, sorted(nodes.glob("validator-*/models")), load_genesis(root))
+        self.name = str(root)
+        self._root = root
+        self._payloads = [FilePayloads(path) for path in sorted(nodes.glob("validator-*/payloads"))]
+        self.keys = load_reader(root)
+        self.secrets = open_secrets(root, self.genesis)
+
+    def _open_again(self) -> ChainReader:
+        return SystemReader(self._root)
+
+    def payload(self, update: bytes) -> Payload | None:
+        """Return an update's payload from a validator's directory or from Kafka, or None."""
+        payload = next((payload for store in self._payloads if (payload := store.get(update)) is not None), None)
+        return super().payload(update) if payload is None else payload

@@ -1,0 +1,162 @@
+"""Read the chain of a stopped system from the files in the system's directory.
+
+**Theory of operation.** The log determines the whole chain, and Kafka's files contain the log. So the blocks are
+computed from the log again, as ledgers do; the files of Redis are not needed. Payloads and models come from the
+validators' folders, and older payloads from Kafka's files. No server is started and no file changed (docs/adr/0023).
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from flobc.adapters.filesystem.atomic_files import read_regular
+from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals
+from flobc.adapters.kafka import StoredTopic
+from flobc.chain.local_system_directory import CHECKPOINT, is_served, load_reader, open_secrets
+from flobc.chain.readers.base import ChainReader, build_start_state
+from flobc.chain.readers.kafka_log_and_payloads import TopicPayloads, read_topic
+from flobc.chain.readers.remote_ledgers import SystemReader
+from flobc.chain.run_directory import load_genesis, require_usable
+from flobc.errors import DataError, RemoteProtocolError
+from flobc.learning.task import Vector
+from flobc.ports.stores import Payload
+from flobc.ports.topics import get_topic_names
+from flobc.protocol.blocks import Block
+from flobc.protocol.consensus.state import compute_state_digest
+from flobc.protocol.consensus.state_machine import fold_log
+from flobc.protocol.encoding import decode, encode
+from flobc.protocol.genesis import get_chain_id
+from flobc.protocol.roles.log_checkpoint import Checkpoint
+
+_MAX_CHECKPOINT_BYTES = 1 << 28
+
+
+class OfflineReader(ChainReader):
+    """Reads the chain of a system that ``flobc up`` started and that is not running now.
+
+    **Raises** DataError if the directory has no chain, or if Kafka's files are damaged or incomplete.
+    """
+
+    def __init__(self, root: Path) -> None:
+        genesis = require_usable(load_genesis(root), str(root))
+        self._root = root
+        log = _open_topic(root, get_topic_names(genesis)[0])
+        self._start = log.starts()[0]
+        self._end = log.ends()[0]
+        self._log_id = log.topic_id
+        checkpoint, self._blocks, self._state = _read_chain(root, self._log_id, self._start, self._end)
+        super().__init__(str(root), genesis, max(self._blocks, default=0), checkpoint)
+        self._require_sealed()
+        nodes = root / "nodes"
+        self._models = [FileModels(path) for path in (root / "initial", *sorted(nodes.glob("validator-*/models")))]
+        self._payloads = [FilePayloads(path) for path in sorted(nodes.glob("validator-*/payloads"))]
+        self.keys = load_reader(root)
+        self.secrets = open_secrets(root, self.genesis)
+        self._topic_payloads = TopicPayloads(lambda: _open_topic(root, get_topic_names(self.genesis)[1]))
+
+    def _open_log(self) -> StoredTopic:
+        return _open_topic(self._root, get_topic_names(self.genesis)[0])
+
+    def _require_sealed(self) -> None:
+        """Check that the log has every block that a validator of this system saw. **Raises** DataError."""
+        chain = get_chain_id(self.genesis)
+        sealed = 0
+        for path in (self._root / "nodes").glob("validator-*/seals/*.seal"):
+            seal = FileSeals(path.parent, lambda: None).load(bytes.fromhex(path.stem))
+            if seal is not None and seal.chain == chain:
+                sealed = max(sealed, seal.height)
+        if self.height < sealed - 1:  # a validator seals a block only after the block before was certified
+            raise DataError(
+                f"Kafka's files in {self.name} end at block {self.height}, but a validator has already sealed block "
+                f"{sealed}: the newest records are lost. Restore the directory from a backup."
+            )
+
+    def get_log_id(self) -> bytes:
+        """Return the id of the log's topic."""
+        return self._log_id
+
+    def get_log_start(self) -> int:
+        """Return the offset of the oldest record."""
+        return self._start
+
+    def records(self) -> Iterator[bytes]:
+        """Yield the log's records. **Raises** DataError if a record is damaged."""
+        return self.records_from(0 if self.checkpoint is None else self.checkpoint.offset)
+
+    def records_from(self, offset: int) -> Iterator[bytes]:
+        """Yield the log's records from this offset on. **Raises** DataError if a record is damaged."""
+        return read_topic(self._open_log(), offset, self._end)
+
+    def block(self, height: int) -> Block | None:
+        """Return the block at this height, or None."""
+        data = self._blocks.get(height)
+        return None if data is None else decode(Block, data)
+
+    def state(self, digest: bytes) -> bytes | None:
+        """Return the core state of the newest block, or None if this is not its digest."""
+        return self._state if compute_state_digest(self._state) == digest else None
+
+    def payload(self, update: bytes) -> Payload | None:
+        """Return an update's payload from a validator's folder or from Kafka's files, or None."""
+        payload = next((payload for store in self._payloads if (payload := store.get(update)) is not None), None)
+        return self._topic_payloads.get(update) if payload is None else payload
+
+    def model(self, digest: bytes) -> Vector | None:
+        """Return a model from a validator's folder, or None. **Shapes**: (D,)."""
+        return next((model for store in self._models if (model := store.get(digest)) is not None), None)
+
+    def tests(self) -> dict[int, dict[str, float]]:
+        """Return no test results, because a system has no test set."""
+        return {}
+
+    def _open_again(self) -> ChainReader:
+        return open_system(self._root)
+
+
+def open_system(root: Path) -> ChainReader:
+    """Open a system's chain: at its services if it is running, else in its files. **Raises** like their readers."""
+    return SystemReader(root) if is_served(root) else OfflineReader(root)
+
+
+def _open_topic(root: Path, name: str) -> StoredTopic:
+    return StoredTopic(root / "kafka" / "data", name)
+
+
+@functools.lru_cache(maxsize=1)
+def _read_chain(root: Path, log_id: bytes, start: int, end: int) -> tuple[Checkpoint | None, dict[int, bytes], bytes]:
+    """Return the checkpoint where the log begins, if it lacks older records, and the encoded blocks by height.
+
+    The last item is the encoded core state of the newest block. The explorer opens the chain again for every page, so
+    the result is kept until the log changes.
+    """
+    genesis = require_usable(load_genesis(root), str(root))
+    checkpoint = _load_checkpoint(root, log_id, start) if start else None
+    log = _open_topic(root, get_topic_names(genesis)[0])
+    records = read_topic(log, 0 if checkpoint is None else checkpoint.offset, end)
+    state = build_start_state(genesis, checkpoint)
+    closed = state.core
+    newest = state.core
+    blocks = {}
+    for step in fold_log(state, records):
+        if step.committed is not None:
+            blocks[step.committed.height] = encode(step.committed)
+            newest = closed
+        if step.closed is not None:
+            closed = step.after.core
+    return checkpoint, blocks, encode(newest)
+
+
+def _load_checkpoint(root: Path, log_id: bytes, start: int) -> Checkpoint:
+    """Return the checkpoint that ``flobc down`` stored. **Raises** DataError if there is none for this log."""
+    data = read_regular(root / CHECKPOINT, _MAX_CHECKPOINT_BYTES)
+    with suppress(RemoteProtocolError):
+        checkpoint = None if data is None else decode(Checkpoint, data)
+        if checkpoint is not None and checkpoint.offset >= start and checkpoint.log_id == log_id:
+            return checkpoint
+    raise DataError(
+        f"The blocks of the stopped system in {root} cannot be read, because old records of its log were deleted and "
+        f"it was not stopped with flobc down; start it with: flobc up --dir {root}"
+    )

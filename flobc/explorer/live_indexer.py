@@ -1,0 +1,297 @@
+"""Follow the chain on one thread for all viewers. Each block is examined once and added to the index."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import sqlite3
+import threading
+import time
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+
+from flobc.chain.block_checks import require_body
+from flobc.chain.readers import ChainReader, SeenBlock
+from flobc.errors import FlobcError, VerificationError
+from flobc.explorer.sqlite_index import Index, IndexedBlock
+from flobc.protocol.blocks import (
+    Block,
+    compute_decisions_root,
+    compute_evidence_root,
+    compute_header_digest,
+    compute_passes_root,
+)
+from flobc.protocol.consensus.state import CoreState
+from flobc.protocol.roles.light_client import LightClient
+
+
+def find_defect(
+    client: LightClient, block: Block, parent: bytes, height: int, *, with_signatures: bool = True
+) -> str | None:
+    """Return what is wrong with a block, or None (CHAIN-6..CHAIN-8).
+
+    ``parent`` is the digest of the header at ``height`` - 1. ``with_signatures`` also checks the votes and the
+    signatures of updates in the body. ``client`` always stays at the genesis, so that it can also check the blocks
+    after a defective block.
+    """
+    header = block.header
+    body = block.body
+    try:
+        client.require_link(header, block.certificate, parent, height)
+        if with_signatures:
+            require_body(block)
+    except VerificationError as error:
+        # leave out the height, because the page shows it
+        return str(error).removeprefix(f"height {error.height} breaks ")
+    roots = (
+        compute_decisions_root(body.decisions),
+        compute_evidence_root(body.evidence),
+        compute_passes_root(body.passes),
+    )
+    if roots != (header.decisions_root, header.evidence_root, header.passes_root):
+        return "CHAIN-7: its body does not match the digests in its header"
+    return None
+
+
+RETRY_S = 1.0
+BATCH = 64
+"""Number of blocks that are added in one transaction during catch-up.
+
+One transaction per block would be much slower.
+"""
+
+FORGET_EVERY = 256
+"""After so many blocks, the index deletes the blocks that the source has deleted."""
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class FollowerStatus:
+    """The explorer's progress.
+
+    ``height``: newest indexed block. ``target``: the source's height at the explorer's last request. ``trouble``: why
+    no blocks arrive, or None.
+    """
+
+    height: int
+    target: int | None
+    trouble: str | None
+
+    @property
+    def word(self) -> str:
+        """One of ``live``, ``catching up`` and ``reconnecting``."""
+        if self.trouble is not None:
+            return "reconnecting"
+        return "live" if self.target is not None and self.height >= self.target else "catching up"
+
+
+class Indexer:
+    """Adds the blocks that a reader follows to the index. ``on_change`` is called on its thread after each step."""
+
+    def __init__(self, reader: ChainReader, index: Index) -> None:
+        self.on_change: Callable[[FollowerStatus], None] = lambda _: None
+        self._reader = reader
+        self._index = index
+        self._client = LightClient(reader.genesis)
+        self._parent: bytes | None = None
+        self._target: int | None = None
+        self._trouble: str | None = None
+        self._waiting: list[IndexedBlock] = []
+        self.core: CoreState | None = None
+        """The newest valid core state that the source has given."""
+        self._is_own_past = index.height == 0
+        self._stopping = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="flobc-explorer", daemon=True)
+
+    @property
+    def condition(self) -> FollowerStatus:
+        """The current progress."""
+        return FollowerStatus(self._index.height, self._target, self._trouble)
+
+    def start(self) -> None:
+        """Continue after the last indexed block."""
+        self._thread.start()
+
+    def stop(self, timeout_s: float) -> None:
+        """Stop the thread. Close the source first, because the thread may be waiting for the next block."""
+        self._stopping.set()
+        if self._thread.is_alive():
+            self._thread.join(timeout_s)
+
+    def _run(self) -> None:
+        while not self._stopping.is_set():
+            try:
+                self._follow()
+            except FlobcError as error:
+                self._fail(str(error))
+            except sqlite3.Error as error:
+                self._fail(f"Cannot write the explorer's index ({error}); check the free disk space.")
+            except Exception as error:  # keep the thread alive: it reports the error
+                self._fail(f"The explorer cannot process the next block ({error!r}); please report this bug.", error)
+            self._stopping.wait(RETRY_S)
+
+    def _fail(self, trouble: str, defect: Exception | None = None) -> None:
+        if not self._stopping.is_set():
+            if trouble != self._trouble:
+                logger.warning("cannot follow the chain: %s", trouble, exc_info=defect)
+            self._trouble = trouble
+            self.on_change(self.condition)
+
+    def _follow(self) -> None:
+        """Follow the chain until an error occurs.
+
+        **Raises** FlobcError. Blocks received before the error are indexed.
+        """
+        target = self._reader.read_height()
+        if not self._is_own_past:
+            self._require_own_past()
+        self._target = target  # from now on, pages may say that the index is up to date
+        if self._index.height >= self._target:
+            self._trouble = None
+        self.on_change(self.condition)
+        first = max(self._index.height + 1, self._reader.read_first())
+        if first > self._index.height + 1:
+            self._index.clear()  # the source has deleted the next block, and the index has no gaps
+        self._waiting = []
+        # if the parent is unknown, the certificate alone proves the first block
+        self._parent = self._read_head() if first == self._index.height + 1 else None
+        try:
+            for height, seen in enumerate(self._reader.follow(first, states=True), first):
+                if self._stopping.is_set():
+                    return
+                self._take(height, seen)
+        finally:
+            self._enter()
+
+    def _require_own_past(self) -> None:
+        """Clear the stored index if the source's chain does not contain the newest indexed block.
+
+        **Raises** FlobcError.
+        """
+        height = self._index.height
+        certified = [] if height < self._reader.read_first() else self._reader.read_headers(height, 1)
+        if not certified or compute_header_digest(certified[0].header) != self._read_head():
+            logger.warning("the source has no block %d, or another one; rebuilding the index", height)
+            self._index.clear()
+        self._is_own_past = True
+
+    def _read_head(self) -> bytes:
+        """Return the digest of the newest indexed header, or of the genesis if there is none."""
+        row = self._index.select_one("SELECT digest FROM blocks WHERE height = ?", self._index.height)
+        return self._client.head_digest if row is None else bytes(row["digest"])
+
+    def _take(self, height: int, seen: SeenBlock) -> None:
+        target = self._target or 0
+        is_new = height > target
+        if seen.missing is not None:
+            defect: str | None = f"its body is not available: {seen.missing}"
+        else:
+            parent = self._parent or seen.block.header.parent
+            defect = find_defect(self._client, seen.block, parent, height, with_signatures=False)
+        self._parent = compute_header_digest(seen.block.header)
+        core = seen.core if defect is None else None  # do not use the state in an invalid block
+        self.core = core or self.core
+        self._waiting.append(IndexedBlock(height, seen.block, core, defect, time.time() if is_new else None))
+        if defect is not None:
+            logger.warning("block %d is invalid: %s", height, defect, extra={"height": height})
+        if height >= target or len(self._waiting) >= BATCH:
+            self._enter()
+        if height % FORGET_EVERY == 0:
+            self._index.forget_before(self._reader.read_first())
+        if height == target:
+            # blocks made during catch-up have no known arrival time
+            self._target = max(height, self._reader.read_height())
+
+    def _enter(self) -> None:
+        """Add the waiting blocks to the index and notify listeners."""
+        if self._waiting and not self._stopping.is_set():
+            self._index.add(self._waiting)
+            self._waiting = []
+            self._trouble = None
+            self.on_change(self.condition)
+
+
+MIN_GAP_S = 0.5
+"""Shortest time between two events. Without it, a fast chain would update pages faster than viewers can read."""
+BEAT_S = 15.0
+"""Time between two keep-alive comments. Without them, proxies would close idle connections."""
+RETRY_MS = 2_000
+
+
+def encode_event(data: object) -> bytes:
+    """Return a server-sent event with JSON data."""
+    return f"data: {json.dumps(data)}\n\n".encode()
+
+
+class EventBroadcaster:
+    """Sends the newest event to all streams. A slow client skips older events. The hub runs on one event loop.
+
+    ``on_viewers`` is called with the new number of viewers whenever this number changes.
+    """
+
+    def __init__(self, render: Callable[[], object], on_viewers: Callable[[int], None] = lambda _: None) -> None:
+        self._render = render
+        self._on_viewers = on_viewers
+        self._changed = asyncio.Event()
+        self._streams: set[asyncio.Event] = set()
+        self._newest = b""
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._closed = False
+
+    @property
+    def streams(self) -> int:
+        """The number of viewers."""
+        return len(self._streams)
+
+    async def run(self) -> None:
+        """Render an event after each change, until cancelled."""
+        self._loop = asyncio.get_running_loop()
+        while True:
+            await self._changed.wait()
+            self._changed.clear()
+            if self._streams:
+                self._publish()
+            await asyncio.sleep(MIN_GAP_S)
+
+    def notify(self) -> None:
+        """Announce a change; safe to call from any thread."""
+        if self._loop is not None and not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(self._changed.set)
+
+    def close(self) -> None:
+        """End all streams; safe to call from any thread."""
+        self._closed = True
+        if self._loop is not None and not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(self._wake)
+
+    async def stream(self) -> AsyncIterator[bytes]:
+        """Yield the current state and then each change, until the hub closes or the viewer disconnects."""
+        woken = asyncio.Event()
+        self._streams.add(woken)
+        self._on_viewers(len(self._streams))
+        try:
+            yield f"retry: {RETRY_MS}\n\n".encode()
+            yield encode_event(self._render())
+            while not self._closed:
+                try:
+                    async with asyncio.timeout(BEAT_S):
+                        await woken.wait()
+                except TimeoutError:
+                    yield b": still here\n\n"
+                    continue
+                woken.clear()
+                if not self._closed:
+                    yield self._newest
+        finally:
+            self._streams.discard(woken)
+            self._on_viewers(len(self._streams))
+
+    def _publish(self) -> None:
+        self._newest = encode_event(self._render())
+        self._wake()
+
+    def _wake(self) -> None:
+        for woken in self._streams:
+            woken.set()

@@ -1,0 +1,433 @@
+"""The explorer's index: a few numbers per block in SQLite, so that pages need not read the chain.
+
+Theory of operation: one thread adds examined blocks to the index, and pages read the index from other threads. Each
+batch of blocks is one transaction, so after a crash the index contains only whole blocks. Everything in the index can
+be read from the chain again. Therefore an index is deleted and rebuilt if it is damaged, belongs to another chain or
+release, or contains an invalid block.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import logging
+import os
+import shutil
+import sqlite3
+import tempfile
+import threading
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import IO, Any
+
+from flobc.chain.contribution import estimate_block
+from flobc.chain.problem_notices import encode_symptoms, read_symptoms
+from flobc.chain.summary import describe_mark, explain_outcome
+from flobc.errors import UsageError
+from flobc.protocol.blocks import Block, Decision, Reason, compute_header_digest
+from flobc.protocol.consensus.state import CoreState
+from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.parameter_fields import compute_lower_median
+from flobc.protocol.trust_policies import compute_trust_shares
+from flobc.version import __version__
+
+NAME = "index.sqlite"
+LOCK = "lock"
+PREFIX = "flobc-explorer-"
+YOUNG_S = 60
+"""Age below which a temporary directory is never deleted, because its explorer may not have locked it yet."""
+FORMAT = 2
+"""Increase this with every change of the tables or of their content."""
+_MARK = "CREATE TABLE mark (format INTEGER, release TEXT, chain BLOB)"
+
+logger = logging.getLogger(__name__)
+
+
+class IndexFile:
+    """The file of one index. An unusable file is deleted, because the index can be rebuilt.
+
+    **Raises** UsageError if the directory cannot be used, or if another explorer uses the directory.
+    """
+
+    def __init__(self, directory: Path | None, chain: bytes) -> None:
+        self._temporary: tempfile.TemporaryDirectory[str] | None = None
+        self._lock: IO[str] | None = None
+        if directory is None:
+            remove_abandoned()
+            self._temporary = tempfile.TemporaryDirectory(prefix=PREFIX)
+            directory = Path(self._temporary.name)
+        self._lock = _lock(directory)
+        self.path = directory / NAME
+        self.mark = (FORMAT, __version__, chain)
+
+    def open_or_clear(self) -> bool:
+        """Return whether there is a usable index. Delete an unusable one, and log the reason."""
+        if not self.path.exists():
+            return False
+        trouble = find_index_problem(self.path, self.mark)
+        if trouble is None:
+            return True
+        logger.warning("rebuilding the index in %s: %s", self.path, trouble)
+        for suffix in ("", "-wal", "-shm", "-journal"):
+            self.path.with_name(NAME + suffix).unlink(missing_ok=True)
+        return False
+
+    def write_mark(self, connection: sqlite3.Connection) -> None:
+        """Write the format, release and chain of the index. Call this in the transaction that creates the tables."""
+        connection.execute(_MARK)
+        connection.execute("INSERT INTO mark VALUES (?, ?, ?)", self.mark)
+
+    def close(self) -> None:
+        """Release the directory, or delete the temporary one."""
+        if self._temporary is not None:
+            self._temporary.cleanup()
+        if self._lock is not None:
+            self._lock.close()
+
+
+def remove_abandoned() -> None:
+    """Delete temporary directories of explorers that were killed."""
+    for directory in Path(tempfile.gettempdir()).glob(f"{PREFIX}*"):
+        with contextlib.suppress(OSError):  # it is being deleted, or belongs to another user
+            status = directory.lstat()
+            lock = directory / LOCK
+            if status.st_uid == os.getuid() and time.time() - lock.lstat().st_mtime > YOUNG_S and not _is_locked(lock):
+                shutil.rmtree(directory, ignore_errors=True)
+
+
+def _is_locked(path: Path) -> bool:
+    """Return whether an explorer holds the lock. **Raises** OSError if the file cannot be opened."""
+    with path.open("a") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+    return False
+
+
+def _lock(directory: Path) -> IO[str]:
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        file = (directory / LOCK).open("a")
+    except OSError as error:
+        raise UsageError(
+            f"Cannot store the explorer's index in {directory} ({error.strerror}); correct FLOBC_DATA."
+        ) from error
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        file.close()
+        raise UsageError(
+            f"Another explorer uses the index in {directory}; give this one its own FLOBC_DATA."
+        ) from error
+    return file
+
+
+def find_index_problem(path: Path, mark: tuple[int, str, bytes]) -> str | None:
+    """Return the reason why an index cannot be used, or None.
+
+    An index with an invalid block cannot be used, because the ledger may have replaced this block by a valid one.
+    """
+    try:
+        with contextlib.closing(sqlite3.connect(path)) as connection:
+            stored_mark = connection.execute("SELECT format, release, chain FROM mark").fetchone()
+            if stored_mark != mark:
+                return "it belongs to another chain or release"
+            if connection.execute("PRAGMA quick_check(1)").fetchone() != ("ok",):
+                return "it is damaged"
+            number, span, defects = connection.execute(
+                "SELECT COUNT(*), MAX(height) - MIN(height) + 1, COUNT(defect) FROM blocks"
+            ).fetchone()
+    except sqlite3.Error as error:
+        return f"it cannot be read ({error})"
+    if number != (span or 0):
+        return "it lacks blocks"
+    return "it has an invalid block" if defects else None
+
+
+_SCHEMA = """
+CREATE TABLE blocks (
+  height INTEGER PRIMARY KEY, digest BLOB, parent BLOB, model BLOB, state BLOB, closing TEXT, loss INTEGER,
+  accuracy INTEGER, accepted INTEGER, rejected INTEGER, unused INTEGER, seals INTEGER, evidence INTEGER,
+  size_bytes INTEGER, vote_ms INTEGER, seen_s REAL, defect TEXT, backstop TEXT);
+CREATE INDEX blocks_by_digest ON blocks (digest);
+CREATE INDEX blocks_by_parent ON blocks (parent);
+CREATE INDEX blocks_by_model ON blocks (model);
+CREATE INDEX blocks_by_state ON blocks (state);
+CREATE INDEX blocks_defect ON blocks (height) WHERE defect IS NOT NULL;
+CREATE TABLE updates (
+  height INTEGER, place INTEGER, id BLOB, trainer BLOB, base INTEGER, k INTEGER, outcome TEXT, score INTEGER,
+  staleness INTEGER, weight INTEGER, size_bytes INTEGER, examples INTEGER, explanation TEXT, mark TEXT,
+  PRIMARY KEY (height, place)) WITHOUT ROWID;
+CREATE INDEX updates_by_id ON updates (id);
+CREATE INDEX updates_by_trainer ON updates (trainer, height);
+CREATE TABLE trust (trainer BLOB, height INTEGER, share REAL, probation INTEGER, PRIMARY KEY (trainer, height))
+  WITHOUT ROWID;
+CREATE INDEX trust_by_height ON trust (height);
+CREATE TABLE work (
+  validator BLOB, height INTEGER, votes INTEGER, distance INTEGER, elapsed_ms INTEGER, sealed INTEGER,
+  PRIMARY KEY (validator, height)) WITHOUT ROWID;
+CREATE TABLE outcomes (
+  trainer BLOB, outcome TEXT, number INTEGER, score REAL, PRIMARY KEY (trainer, outcome)) WITHOUT ROWID;
+CREATE TABLE works (
+  validator BLOB PRIMARY KEY, blocks INTEGER, votes INTEGER, sealed INTEGER, voted INTEGER, distance REAL,
+  elapsed_ms REAL) WITHOUT ROWID;
+CREATE TABLE signs (height INTEGER PRIMARY KEY, found TEXT);
+CREATE TABLE accounts (
+  height INTEGER, place INTEGER, trainer BLOB, estimates BLOB, used INTEGER, replays INTEGER, copies INTEGER,
+  PRIMARY KEY (height, place)) WITHOUT ROWID;
+"""
+"""The tables ``outcomes`` and ``works`` contain sums over all blocks, so that pages need not compute them.
+
+The tables ``signs`` (for notices) and ``accounts`` (for contributions) have rows only for valid blocks.
+"""
+_TABLES = ("blocks", "updates", "trust", "work", "outcomes", "works", "signs", "accounts")
+CACHE_KIB = 8 * 1024
+"""Size of the memory cache of each connection to the database."""
+
+MAX_INTEGER = 2**63 - 1
+
+Row = sqlite3.Row
+
+
+@dataclass(frozen=True)
+class IndexedBlock:
+    """One block to index at ``height``, whatever height its header claims.
+
+    ``defect``: what is wrong with it, or None. ``seen_s``: when the block arrived, or None if it was made before the
+    explorer followed the chain.
+    """
+
+    height: int
+    block: Block
+    core: CoreState | None
+    defect: str | None
+    seen_s: float | None
+
+
+class Index:
+    """Rows of all blocks up to ``height``; one thread writes, many read.
+
+    The file is stored in ``directory``, or in a temporary one. ``version`` changes with every change of the rows, so
+    that a cached page can tell whether it is out of date. ``beginnings`` counts how often the index was cleared.
+
+    **Raises** UsageError if the directory cannot be used.
+    """
+
+    def __init__(self, genesis: Genesis, directory: Path | None = None) -> None:
+        self._genesis = genesis
+        self._params = genesis.params
+        self._validators = genesis.validators
+        self._file = IndexFile(directory, get_chain_id(genesis))
+        self._path = self._file.path
+        is_kept = self._file.open_or_clear()
+        self._local = threading.local()
+        self._connections: list[sqlite3.Connection] = []
+        self._lock = threading.Lock()
+        self._writer = self._connect()
+        self._writer.execute("PRAGMA journal_mode=WAL")
+        self.height = 0
+        self.version = 0
+        self.beginnings = 0
+        if not is_kept:
+            self._writer.executescript(f"BEGIN; {_SCHEMA}")
+            with self._writer:
+                self._file.write_mark(self._writer)
+            return
+        self.height = self._writer.execute("SELECT MAX(height) FROM blocks").fetchone()[0] or 0
+        # Delete the arrival times from the last run. Otherwise the time without an explorer would distort the rate.
+        with self._writer:
+            self._writer.execute("UPDATE blocks SET seen_s = NULL WHERE seen_s IS NOT NULL")
+
+    def add(self, entries: Sequence[IndexedBlock]) -> None:
+        """Add the next blocks in one transaction."""
+        with self._writer:
+            for entry in entries:
+                self._add_block(entry)
+                self._add_updates(entry)
+                self._add_trust(entry)
+                self._add_work(entry)
+                self._add_findings(entry)
+        self.height = max(self.height, *(entry.height for entry in entries))
+        self.version += 1
+
+    def forget_before(self, height: int) -> None:
+        """Delete the rows of all blocks below this height. The sums over all blocks stay as they are."""
+        with self._writer:
+            for table in ("blocks", "updates", "trust", "work", "signs", "accounts"):
+                self._writer.execute(f"DELETE FROM {table} WHERE height < ?", (height,))
+        self.version += 1
+
+    def clear(self) -> None:
+        """Delete all blocks. This is necessary if the source has another chain than the index."""
+        with self._writer:
+            for table in _TABLES:
+                self._writer.execute(f"DELETE FROM {table}")
+        self.height = 0
+        self.beginnings += 1
+        self.version += 1
+
+    def select(self, sql: str, *values: Any) -> list[Row]:
+        """Return the rows of a query; safe to call from any thread."""
+        connection = getattr(self._local, "connection", None)
+        if connection is None:
+            connection = self._local.connection = self._connect()
+        rows: list[Row] = connection.execute(sql, values).fetchall()
+        return rows
+
+    def select_one(self, sql: str, *values: Any) -> Row | None:
+        """Return a query's first row, or None."""
+        rows = self.select(sql, *values)
+        return rows[0] if rows else None
+
+    def close(self) -> None:
+        """Close the file, and delete it if it is temporary."""
+        with self._lock:
+            for connection in self._connections:
+                connection.close()
+        self._file.close()
+
+    def _connect(self) -> sqlite3.Connection:
+        connection = sqlite3.connect(self._path, check_same_thread=False, timeout=30)
+        connection.row_factory = sqlite3.Row
+        connection.execute(f"PRAGMA cache_size=-{CACHE_KIB}")
+        connection.execute("PRAGMA synchronous=NORMAL")
+        with self._lock:
+            self._connections.append(connection)
+        return connection
+
+    def _add_block(self, entry: IndexedBlock) -> None:
+        block = entry.block
+        header = entry.block.header
+        elapsed = [vote.elapsed_ms for votes in block.body.votes for vote in votes.votes]
+        values = (
+            entry.height,
+            compute_header_digest(header),
+            header.parent,
+            header.model,
+            header.state,
+            header.closing.name.lower(),
+            header.loss,
+            header.accuracy,
+            len(block.accepted),
+            len(block.rejected),
+            len(block.body.decisions) - len(block.accepted) - len(block.rejected),
+            len(block.certificate),
+            len(block.body.evidence),
+            _fit(sum(update.size_bytes for update in block.body.headers)),
+            compute_lower_median(elapsed) if elapsed else None,
+            entry.seen_s,
+            entry.defect,
+            header.backstop.name.lower(),
+        )
+        self._insert("blocks", [values])
+
+    def _add_updates(self, entry: IndexedBlock) -> None:
+        height = entry.height
+        body = entry.block.body
+        sizes = [(_fit(header.size_bytes), _fit(header.num_examples)) for header in body.headers]
+        if len(sizes) != len(body.decisions):
+            sizes = [(0, 0)] * len(body.decisions)
+        self._insert(
+            "updates",
+            [
+                (
+                    height,
+                    index,
+                    item.update,
+                    item.trainer,
+                    _fit(item.base_height),
+                    item.k,
+                    describe_outcome(item),
+                    item.score,
+                    item.staleness,
+                    item.share,
+                    *size,
+                    explain_outcome(item),
+                    describe_mark(item),
+                )
+                for index, (item, size) in enumerate(zip(body.decisions, sizes, strict=True))
+            ],
+        )
+        self._writer.executemany(
+            "INSERT INTO outcomes VALUES (?, ?, 1, ?) ON CONFLICT DO UPDATE SET"
+            " number = number + 1, score = score + excluded.score",
+            [(item.trainer, describe_outcome(item), item.score) for item in body.decisions],
+        )
+
+    def _add_trust(self, entry: IndexedBlock) -> None:
+        core = entry.core
+        if core is None:
+            return
+        shares = compute_trust_shares(self._params.trust, core.trust)
+        self._insert(
+            "trust",
+            [
+                (trainer, entry.height, share, core.trust.entries[trainer].probation)
+                for trainer, share in shares.items()
+            ],
+        )
+
+    def _add_work(self, entry: IndexedBlock) -> None:
+        block = entry.block
+        sealed = {seal.validator for seal in block.certificate}
+        votes: dict[bytes, list[tuple[int, int]]] = {key: [] for key in self._validators}
+        for decision, counted in zip(block.body.decisions, block.body.votes, strict=False):
+            for vote in counted.votes:
+                votes.setdefault(vote.validator, []).append((abs(vote.score - decision.score), vote.elapsed_ms))
+        rows = [
+            (
+                key,
+                entry.height,
+                len(trainer_votes),
+                sum(distance for distance, _ in trainer_votes) // len(trainer_votes) if trainer_votes else None,
+                compute_lower_median([elapsed for _, elapsed in trainer_votes]) if trainer_votes else None,
+                key in sealed,
+            )
+            for key, trainer_votes in votes.items()
+        ]
+        self._insert("work", rows)
+        self._writer.executemany(
+            "INSERT INTO works VALUES (?, 1, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE SET blocks = blocks + 1,"
+            " votes = votes + excluded.votes, sealed = sealed + excluded.sealed, voted = voted + excluded.voted,"
+            " distance = distance + excluded.distance, elapsed_ms = elapsed_ms + excluded.elapsed_ms",
+            [
+                (key, number, seal, distance is not None, distance or 0, elapsed or 0)
+                for key, _, number, distance, elapsed, seal in rows
+            ],
+        )
+
+    def _add_findings(self, entry: IndexedBlock) -> None:
+        body = entry.block.body
+        if entry.defect is not None or not len(body.decisions) == len(body.headers) == len(body.votes):
+            return
+        self._insert("signs", [(entry.height, encode_symptoms(read_symptoms(self._genesis, entry.block)))])
+        if self._params.scoring.mode == "joint":
+            rows = [
+                (entry.height, index, trainer, item.values.tobytes(), item.used, item.replays, item.copies)
+                for index, (trainer, item) in enumerate(estimate_block(self._genesis, entry.block))
+            ]
+            self._insert("accounts", rows)
+
+    def _insert(self, table: str, rows: list[tuple[Any, ...]]) -> None:
+        if rows:
+            places = ",".join("?" * len(rows[0]))
+            self._writer.executemany(f"INSERT INTO {table} VALUES ({places})", rows)
+
+
+def _fit(value: int) -> int:
+    """Return ``value``, limited to SQLite's signed 64-bit integers.
+
+    A trainer can write larger numbers into an update.
+    """
+    return min(value, MAX_INTEGER)
+
+
+def describe_outcome(decision: Decision) -> str:
+    """Return a decision's reason, or the kind of its fault, or that the rule or the backstop left the update out."""
+    if decision.is_left_out:
+        return "left out"
+    name = decision.fault.name if decision.reason is Reason.FAULT else decision.reason.name
+    return name.lower().replace("_", " ")

@@ -1,0 +1,374 @@
+"""Models and updates as flat vectors of float32 numbers (AGG-1 to AGG-8).
+
+A model stays in float32, as training produced it, so no range of values has to be chosen in advance. Before several
+updates are combined, their numbers are converted to integers in a common unit. The unit follows from the numbers
+themselves (:func:`find_units`). Sums are therefore exact, and all nodes get the same bytes.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, TypeAlias
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import LocalProtocolError, PayloadFault
+from flobc.numerics.numba_support import Float32s, Float64s, Int32s, Int64s, checked, kernel, read_only
+from flobc.numerics.thread_pool import for_each, for_each_range, split_range
+
+LARGEST = 2.0**127
+"""Limit for magnitudes. The numbers of an update must be below it, and the numbers of a model must not exceed it."""
+SMALLEST = 2.0**-126
+"""The smallest normal float32 number. Smaller magnitudes count as 0, because processors treat them differently."""
+NORM_BITS = 24
+"""Norms are integers in units of 2^-24 (AGG-8)."""
+MAX_NORM = 2**64 - 1
+
+
+@dataclass(frozen=True)
+class Layout:
+    """The kinds of coordinates in a vector (AGG-1).
+
+    ``[0, trained)`` are trained parameters, ``[trained, signed)`` running statistics, and ``[signed, size)`` running
+    variances, which are never negative.
+
+    **Raises** LocalProtocolError if these borders are out of order or there is no trained parameter.
+    """
+
+    trained: int
+    signed: int
+    size: int
+
+    def __post_init__(self) -> None:
+        if not 0 < self.trained <= self.signed <= self.size:
+            raise LocalProtocolError("AGG-1", "0 < trained <= signed <= size", repr(self))
+
+    @classmethod
+    def uniform(cls, size: int) -> Layout:
+        """Return a layout of ``size`` trained parameters."""
+        return cls(size, size, size)
+
+    def find_border(self, start: int, stop: int) -> int:
+        """Return the index in ``[start, stop)`` where the trained parameters end and the running statistics begin."""
+        return min(max(start, self.trained), stop)
+
+    def count_means(self, start: int) -> int:
+        """Return how many running means there are from index ``start`` on. The others are variances."""
+        return max(0, self.signed - start)
+
+
+def check_model(values: npt.NDArray[np.floating[Any]], layout: Layout) -> Float32s:
+    """Check ``values`` (float[D]) and return them as the first model of a chain (AGG-1).
+
+    **Raises** LocalProtocolError if a value is not finite or too large, or if a variance is negative.
+    """
+    if values.shape != (layout.size,):
+        raise LocalProtocolError("AGG-1", f"a model of {layout.size} values", f"shape {values.shape}")
+    with np.errstate(over="ignore"):
+        model = values.astype(np.float32)
+    outside = ~(np.abs(model) < LARGEST)
+    outside[layout.signed :] |= model[layout.signed :] < 0
+    if outside.any():
+        first = int(np.argmax(outside))
+        raise LocalProtocolError(
+            "AGG-1", "finite values, and variances of at least 0", f"{model[first]:g} at coordinate {first}"
+        )
+    model[np.abs(model) < SMALLEST] = 0
+    return model
+
+
+class Sum(NamedTuple):
+    """Where the numbers of an update go: ``out`` = ``model`` + ``scale`` * number (float32[D] each).
+
+    If ``model`` is empty, ``out`` receives the numbers themselves. If ``out`` is empty, the numbers are not needed.
+    """
+
+    out: Float32s
+    model: Float32s
+    scale: np.float32
+
+    def cut(self, start: int, stop: int) -> Sum:
+        """Return the part with the coordinates ``[start, stop)``."""
+        return Sum(self.out[start:stop], self.model[start:stop], self.scale)
+
+    def add(self, numbers: Float32s) -> None:
+        """Add the numbers of trained parameters (float32[D])."""
+        if len(self.model):
+            _add_scaled(self.model, numbers, self.scale, self.out)
+        elif len(self.out):
+            self.out[:] = numbers
+
+    def add_statistics(self, numbers: Float32s, means: int) -> None:
+        """Add running statistics (float32[D]): first the running means, whose number is ``means``, then the variances.
+
+        They are not scaled but added in full (AGG-4). A running mean with only a part of its change would fit neither
+        the old weights nor the new weights.
+        """
+        self._replace(scale=np.float32(1)).add(numbers)
+        if len(self.model):
+            np.maximum(self.out[means:], 0, out=self.out[means:])
+
+
+NOTHING = np.empty(0, np.float32)
+NO_MODEL = read_only(NOTHING)
+NO_SUM = Sum(NOTHING, NO_MODEL, np.float32(1))
+
+
+@dataclass(frozen=True)
+class BaseModel:
+    """The model (float32[D]) to which an update is added, after its division by 2^``shift`` (AGG-4).
+
+    The update is also multiplied by ``factor``. The result is written to ``out`` (float32[D]), or else to a new array.
+    """
+
+    model: Float32s
+    shift: int
+    out: Float32s | None = None
+    factor: float = 1.0
+
+    def build_sum(self, size: int) -> Sum:
+        """Return the sum of model and update. **Raises** LocalProtocolError unless ``out`` is float32[``size``]."""
+        out = np.empty(size, np.float32) if self.out is None else self.out
+        checked(out, np.float32, size, "out")
+        return Sum(out, read_only(self.model), np.float32(self.factor * 2.0**-self.shift))
+
+
+def build_candidate(
+    model: Float32s, update: Float32s, layout: Layout, shift: int = 0, out: Float32s | None = None
+) -> Float32s:
+    """Return ``model`` + 2^-``shift`` * ``update``, the model that validators evaluate to score an update (AGG-4).
+
+    Only trained parameters are scaled. The result is written to ``out`` if given.
+    """
+    model = checked(model, np.float32, layout.size, "model")
+    update = checked(update, np.float32, layout.size, "update")
+    candidate = BaseModel(model, shift, out).build_sum(layout.size)
+
+    def add(start: int, stop: int) -> None:
+        border = layout.find_border(start, stop)
+        candidate.cut(start, border).add(update[start:border])
+        candidate.cut(border, stop).add_statistics(update[border:stop], layout.count_means(border))
+
+    for_each_range(layout.size, add)
+    return candidate.out
+
+
+def find_fault(values: Float32s) -> PayloadFault | None:
+    """Return why ``values`` are not allowed in an update, or None if they are (AGG-2)."""
+    if not _has_fault(values):
+        return None
+    finite = np.isfinite(values)
+    if not finite.all():
+        index = int(np.argmin(finite))
+        return PayloadFault("non_finite", f"value {index} is {values[index]}, expected a number")
+    size = np.abs(values)
+    index = int(np.argmax((size >= LARGEST) | ((size < SMALLEST) & (size > 0))))
+    return PayloadFault(
+        "out_of_range",
+        f"value {index} is {values[index]:g}, expected 0 or a magnitude from {SMALLEST:g} to {LARGEST:g}",
+    )
+
+
+@kernel
+def find_units(peaks: Float32s, scales: Float32s, units: Float64s) -> None:
+    """Find the unit of each coordinate (AGG-5).
+
+    The unit of a coordinate is 2^(e - 30). Here e is the least integer for which all numbers of this coordinate are
+    below 2^e.
+
+    ``peaks`` holds the largest magnitude of each coordinate and is overwritten. ``scales`` receives the inverse of the
+    units.
+    """
+    bits = peaks.view(np.int32)
+    inverse = scales.view(np.int32)
+    for j in range(len(peaks)):
+        # Powers of two are built from the bits of their exponent. With an exponent below 32, the unit would not be a
+        # normal number.
+        exponent = max(bits[j] >> 23, np.int32(32))
+        inverse[j] = np.int32(np.int32(283 - exponent) << 23)
+        bits[j] = np.int32(np.int32(exponent - 29) << 23)
+    for j in range(len(peaks)):
+        units[j] = np.float64(peaks[j])
+
+
+@kernel
+def _add_scaled(model: Float32s, update: Float32s, scale: np.float32, out: Float32s) -> None:
+    for i in range(len(model)):
+        out[i] = model[i] + update[i] * scale
+
+
+@kernel
+def _has_fault(values: Float32s) -> int:
+    faults = np.int32(0)
+    largest = np.float32(LARGEST)
+    minimum = np.float32(SMALLEST)
+    for i in range(len(values)):
+        size = abs(values[i])
+        # Comparisons with NaN are False, so NaN counts as a fault.
+        fits = (size < largest) & ((size >= minimum) | (size == np.float32(0)))
+        faults |= np.int32(0) if fits else np.int32(1)
+    return int(faults)
+
+
+WEIGHT_ONE = 1 << 20
+DISCOUNT_ONE = 1 << 16
+CLIPPING = 4
+
+
+class UpdateSource(ABC):
+    """The updates of a round: n vectors of float32[D]. Rules read them part by part, so they need not be in memory.
+
+    ``parts`` are the ranges ``[start, stop)`` of coordinates that can be read. Together they cover ``[0, D)``.
+    """
+
+    parts: Sequence[tuple[int, int]]
+
+    @abstractmethod
+    def __len__(self) -> int:
+        """The number of updates."""
+
+    @abstractmethod
+    def read(self, index: int, positions: Sequence[int]) -> Sequence[Float32s]:
+        """Return ``parts[index]`` of the updates at these ``positions``, as contiguous arrays. Thread-safe."""
+
+
+class ArraySource(UpdateSource):
+    """Updates that are float32[D] arrays. They may be memory-mapped.
+
+    **Raises** LocalProtocolError if an array has another type or size.
+    """
+
+    def __init__(self, arrays: Sequence[Float32s] | Float32s, size: int) -> None:
+        self._arrays = [checked(array, np.float32, size, f"update {index}") for index, array in enumerate(arrays)]
+        self.parts = split_range(size)
+
+    def __len__(self) -> int:
+        return len(self._arrays)
+
+    def read(self, index: int, positions: Sequence[int]) -> Sequence[Float32s]:
+        """See ``UpdateSource``."""
+        start, stop = self.parts[index]
+        return [self._arrays[position][start:stop] for position in positions]
+
+
+Updates: TypeAlias = Sequence[Float32s] | Float32s | UpdateSource
+"""A list of float32[D] arrays, one float32[n, D] matrix, or a source that is read part by part."""
+
+
+def _clip_statistics(values: Float32s) -> Float32s:
+    """Clip running statistics (float32[n, S]) to 4 times their lower median magnitude (AGG-16).
+
+    Otherwise a single variance of 10^30 could silence a neuron permanently. Scores would not reveal it, because it does
+    not increase the loss of an untrained model. The median is not weighted, because one false claim of examples can
+    give a trainer most of the weight.
+    """
+    median = np.sort(np.abs(values), axis=0)[(len(values) - 1) // 2]
+    limit = median * np.float32(CLIPPING)
+    clipped: Float32s = np.clip(values, -limit, limit)
+    return np.ascontiguousarray(clipped)
+
+
+class Target(NamedTuple):
+    """Where a kernel writes its result: coordinates ``[start, stop)`` of ``out``."""
+
+    model: Float32s
+    out: Float32s
+    start: int
+    stop: int
+
+
+class Addresses(NamedTuple):
+    """Where kernels find one part of the updates, one address per row.
+
+    The addresses are shifted, so that kernels use the same index for a coordinate in every part. ``statistics`` are the
+    addresses of the clipped running statistics (AGG-16).
+    """
+
+    trained: Int64s
+    statistics: Int64s
+
+
+@dataclass(frozen=True)
+class UpdateRows:
+    """The updates that take part in a rule, one per row. Rows without a discount come first.
+
+    The order does not affect the result of any rule. It lets the kernels skip one multiplication per coordinate in all
+    rows without a discount.
+    """
+
+    source: UpdateSource = field(repr=False)
+    layout: Layout
+    positions: tuple[int, ...]
+    """The position of each row in the source."""
+    weights: Int32s
+    discounts: Int32s
+    undiscounted: int
+    """The number of rows without a discount, whose discount factor is 65536. They are the first rows."""
+
+    @property
+    def mass(self) -> int:
+        """Sum of the weights, in units of 2^-20."""
+        return int(self.weights.sum(dtype=np.int64))
+
+    def for_each_part(self, work: Callable[[int, int, Addresses], None]) -> None:
+        """Call ``work(start, stop, addresses)`` for each part of the vectors, on several threads."""
+
+        def read(index: int) -> None:
+            start, stop = self.source.parts[index]
+            arrays = self.source.read(index, self.positions)
+            trained = np.array([array.ctypes.data for array in arrays], dtype=np.int64) - 4 * start
+            statistics = trained
+            border = self.layout.find_border(start, stop)
+            if arrays and border < stop:
+                clipped = _clip_statistics(np.stack([array[border - start :] for array in arrays]))
+                statistics = clipped.ctypes.data + np.arange(len(clipped)) * clipped.strides[0] - 4 * border
+            work(start, stop, Addresses(trained, statistics))  # while the arrays exist
+
+        for_each(range(len(self.source.parts)), read)
+
+
+def check_weights(weights: Sequence[int], discounts: Sequence[int], count: int) -> None:
+    """Check that weights and discounts are valid for ``count`` updates.
+
+    **Raises** LocalProtocolError if a length, a range or the sum of the weights is wrong (AGG-5, AGG-6).
+    """
+    if len(weights) != count or len(discounts) != count:
+        raise LocalProtocolError(
+            "AGG-5",
+            f"one weight and one discount for each of {count} updates",
+            f"{len(weights)} weights and {len(discounts)} discounts",
+        )
+    if any(weight < 0 for weight in weights) or sum(weights) > WEIGHT_ONE:
+        raise LocalProtocolError(
+            "AGG-5",
+            f"weights from 0 that sum to at most {WEIGHT_ONE}",
+            f"smallest {min(weights)}, sum {sum(weights)}",
+        )
+    if any(not 0 <= discount <= DISCOUNT_ONE for discount in discounts):
+        raise LocalProtocolError(
+            "AGG-6",
+            f"discounts in [0, {DISCOUNT_ONE}]",
+            f"smallest {min(discounts)}, largest {max(discounts)}",
+        )
+
+
+def tabulate(updates: Updates, weights: Sequence[int], discounts: Sequence[int], layout: Layout) -> UpdateRows:
+    """Return the rows of all ``updates`` with a positive weight (AGG-7).
+
+    **Raises** LocalProtocolError if an array, a weight or a discount is invalid.
+    """
+    source = updates if isinstance(updates, UpdateSource) else ArraySource(updates, layout.size)
+    check_weights(weights, discounts, len(source))
+    taking_part = [position for position in range(len(source)) if weights[position] > 0]
+    positions = sorted(taking_part, key=lambda position: discounts[position] != DISCOUNT_ONE)
+    return UpdateRows(
+        source=source,
+        layout=layout,
+        positions=tuple(positions),
+        weights=np.array([weights[position] for position in positions], dtype=np.int32),
+        discounts=np.array([discounts[position] for position in positions], dtype=np.int32),
+        undiscounted=sum(discounts[position] == DISCOUNT_ONE for position in positions),
+    )

@@ -1,0 +1,272 @@
+"""The state machine of the log: ``apply_record(state, bytes) -> state`` (CHAIN-10, CHAIN-11).
+
+**Theory of operation.** Each record of the log, in order, makes a new state from the previous one. A state is immutable
+and has three parts: the newest certified block, the core state (trainers, trust, votes of the open round), and the
+closed round that waits for its certificate. No clock, disk or randomness is involved, so every node that applies the
+same records reaches the same state. An invalid record raises an error and changes nothing. A valid record advances the
+position by one.
+
+A round has up to four phases:
+
+- *Open*: validators' votes and reports are collected. After each record the sync policy decides whether the round is
+  over.
+- *Scoring*, if the chain scores updates jointly: the round's updates are fixed, and validators assess them together.
+- *Closed*: the decisions are fixed, and so is the block except for the result of aggregating: the model, the state of
+  the server optimiser and each update's share. Validators aggregate and publish their results. When a quorum agrees on
+  one result, the header is *locked*.
+- *Locked*: validators seal the header. A quorum of seals certifies the block, and the next round is open.
+
+Votes for the next round count as soon as the current round closes. The seal that certifies a block may therefore close
+the next round at once.
+
+:data:`TRANSITIONS` lists what each kind of record does. The diagram in ``docs/how-it-works.md`` is drawn from it.
+"""
+
+from __future__ import annotations
+
+import enum
+import hashlib
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from flobc.errors import RemoteProtocolError
+from flobc.protocol.blocks import Block, compute_header_digest
+from flobc.protocol.consensus.access_grants import apply_grant
+from flobc.protocol.consensus.erasure import apply_forget, apply_forgotten
+from flobc.protocol.consensus.joins_and_equivocation import apply_evidence, apply_join
+from flobc.protocol.consensus.key_rotation import apply_reading_key
+from flobc.protocol.consensus.round_closing import close_if_due
+from flobc.protocol.consensus.scoring_phase import apply_assessment, apply_scoring_timeout
+from flobc.protocol.consensus.state import ChainState, ClosedRound
+from flobc.protocol.consensus.voting import apply_vote_batch
+from flobc.protocol.messages import (
+    Assessment,
+    Evidence,
+    Forget,
+    Forgotten,
+    Grant,
+    Join,
+    LogRecord,
+    ReadingKey,
+    Ready,
+    Seal,
+    Signed,
+    Timeout,
+    UpdateChunk,
+    UpdateHeader,
+    VoteBatch,
+    decode_record,
+    verify_message,
+)
+from flobc.protocol.sync_schemes import advance_step
+
+
+def _get_closed(state: ChainState, height: int) -> ClosedRound:
+    if state.closed is None or state.closed.height != height:
+        waiting = "no closed round" if state.closed is None else f"height {state.closed.height}"
+        raise RemoteProtocolError("ROUND-13", f"the height that waits for seals ({waiting})", f"height {height}")
+    return state.closed
+
+
+def apply_ready(state: ChainState, ready: Ready) -> ChainState:
+    """Count the result that a validator computed.
+
+    A quorum of equal results locks the header (ROUND-13, ROUND-14).
+
+    **Raises** RemoteProtocolError if one of these holds:
+
+    - The height is not the height of the closed round.
+    - The header does not follow from the log and this result.
+    - The header is already locked.
+    - The validator has already sent the same result.
+    """
+    closed = _get_closed(state, ready.height)
+    proposal = closed.build_proposal(ready.result)
+    if compute_header_digest(proposal.header) != ready.header:
+        raise RemoteProtocolError(
+            "ROUND-13", "the header that the log and this result determine", ready.header.hex()[:12]
+        )
+    if closed.locked is not None:
+        raise RemoteProtocolError("ROUND-14", "a header not yet locked", "a locked one")
+    if closed.readys.get(ready.validator) == proposal:
+        raise RemoteProtocolError("ROUND-13", "a new result", "the same ready again")
+    readys = {**closed.readys, ready.validator: proposal}
+    agreeing = sum(item.header == proposal.header for item in readys.values())
+    locked = proposal if agreeing >= state.quorum else None
+    return replace(state, closed=replace(closed, readys=readys, locked=locked))
+
+
+def apply_seal(state: ChainState, seal: Seal) -> ChainState:
+    """Count a seal on the locked header. A quorum of seals certifies the block (ROUND-15, ROUND-16).
+
+    **Raises** RemoteProtocolError if the seal has another height, if it signs another header than the locked one, or if
+    the validator has already sealed this block.
+    """
+    closed = _get_closed(state, seal.height)
+    if closed.locked is None:
+        raise RemoteProtocolError("ROUND-15", "a seal after a quorum of readys", "a header not yet locked")
+    header = closed.locked.header
+    if seal.header != compute_header_digest(header):
+        raise RemoteProtocolError("ROUND-15", "the locked header", seal.header.hex()[:12])
+    if seal.validator in closed.seals:
+        raise RemoteProtocolError("ROUND-15", "one seal per validator and height", "a second one")
+    seals = {**closed.seals, seal.validator: seal}
+    if len(seals) < state.quorum:
+        return replace(state, closed=replace(closed, seals=seals))
+    certificate = tuple(item for _, item in sorted(seals.items()))
+    return replace(state, head=Block(header, certificate, closed.locked.body), closed=None)
+
+
+MAX_RECORD_BYTES = 256 * 1024
+"""Longest log record (WIRE-11). A full batch of votes with all its headers takes about half of it."""
+
+
+def compute_log_digest(previous: bytes, record: bytes) -> bytes:
+    """Return the running digest over all valid records (CHAIN-11)."""
+    return hashlib.sha256(previous + hashlib.sha256(record).digest()).digest()
+
+
+def apply_record(state: ChainState, data: bytes) -> ChainState:
+    """Return the state that results from applying one record of the log to ``state``.
+
+    **Raises** RemoteProtocolError, which names the broken rule, if the record is invalid or changes nothing (CHAIN-11).
+    """
+    if len(data) > MAX_RECORD_BYTES:
+        raise RemoteProtocolError("WIRE-11", f"at most {MAX_RECORD_BYTES} bytes", f"{len(data)} bytes")
+    record = decode_record(data)
+    if isinstance(record, UpdateHeader | UpdateChunk):
+        raise RemoteProtocolError("WIRE-12", "a record of the log", f"{type(record).__name__} of the updates topic")
+    _validate_sender(state, record)
+    moved = TRANSITIONS[type(record)].apply(state, record)
+    core = replace(
+        moved.core,
+        position=state.core.position + 1,
+        log_digest=compute_log_digest(state.core.log_digest, data),
+    )
+    if isinstance(record, Signed) and record.sender in core.absent:  # JOINT-5
+        core = replace(core, absent=tuple(key for key in core.absent if key != record.sender))
+    return close_if_due(replace(moved, core=core))
+
+
+@dataclass(frozen=True)
+class Step:
+    """One record of the log, with the states before and after it.
+
+    ``broken`` is the error if the record was rejected.
+    """
+
+    record: bytes
+    before: ChainState
+    after: ChainState
+    broken: RemoteProtocolError | None = None
+
+    @property
+    def committed(self) -> Block | None:
+        """The block that this record certified, or None."""
+        return self.after.head if self.after.height > self.before.height else None
+
+    @property
+    def closed(self) -> ClosedRound | None:
+        """The round that this record closed, or None.
+
+        The seal that certifies a block also closes the next round if all votes of the next round have already arrived.
+        """
+        closed = self.after.closed
+        before = self.before.closed
+        return None if closed is None or (before is not None and before.height == closed.height) else closed
+
+
+def take_record(state: ChainState, data: bytes) -> Step:
+    """Apply one record and return the step. A rejected record leaves the state unchanged and does not raise."""
+    try:
+        return Step(data, state, apply_record(state, data))
+    except RemoteProtocolError as error:
+        return Step(data, state, state, error.with_traceback(None))
+
+
+def fold_log(state: ChainState, records: Iterable[bytes]) -> Iterator[Step]:
+    """Apply the records of a log one after the other and yield each step."""
+    for record in records:
+        step = take_record(state, record)
+        state = step.after
+        yield step
+
+
+def _validate_sender(state: ChainState, record: LogRecord) -> None:
+    """Check chain, membership and signature of a signed record (WIRE-9, ROUND-1)."""
+    if not isinstance(record, Signed):
+        return
+    if record.chain != state.chain:
+        raise RemoteProtocolError("WIRE-9", f"chain {state.chain.hex()[:12]}", record.chain.hex()[:12])
+    if not isinstance(record, Join | Forget) and record.sender not in state.genesis.validators:
+        raise RemoteProtocolError("ROUND-1", "a validator of the genesis", record.sender.hex()[:12])
+    if not verify_message(record):
+        raise RemoteProtocolError("WIRE-9", f"a signature of {record.sender.hex()[:12]}", "an invalid one")
+
+
+def apply_timeout(state: ChainState, timeout: Timeout) -> ChainState:
+    """Count a validator's expired timer (ROUND-17).
+
+    When the timers of a quorum have expired, the open round advances by one step. So no single validator can end a
+    round early.
+
+    **Raises** RemoteProtocolError unless this is the validator's first timeout for the current step of the open round.
+    """
+    if state.scoring is not None:
+        return apply_scoring_timeout(state, state.scoring, timeout)
+    core = state.core
+    if state.closed is not None or timeout.height != core.height + 1 or timeout.step != core.step:
+        open_round = "none open" if state.closed is not None else f"height {core.height + 1}, step {core.step}"
+        raise RemoteProtocolError(
+            "ROUND-17", f"the open round ({open_round})", f"height {timeout.height}, step {timeout.step}"
+        )
+    if timeout.validator in core.timeouts or timeout.validator in core.muted:
+        raise RemoteProtocolError("ROUND-17", "one timeout per validator and step", "a second one")
+    voters = tuple(sorted((*core.timeouts, timeout.validator)))
+    if len(voters) >= state.quorum:
+        view = advance_step(state.round_view)
+        core = replace(
+            core,
+            step=view.step,
+            decided_at_step=view.decided_at_step,
+            finished_at_step=view.finished_at_step,
+            timeouts=(),
+        )
+        return replace(state, core=core)
+    return replace(state, core=replace(core, timeouts=voters))
+
+
+class Phase(enum.Enum):
+    """The phase of the round that makes the next block."""
+
+    OPEN = "open"
+    SCORING = "scoring"
+    CLOSED = "closed"
+    LOCKED = "locked"
+
+
+@dataclass(frozen=True)
+class Transition:
+    """What one kind of record does: the function that applies it, and the phase changes that it can cause."""
+
+    apply: Callable[[ChainState, Any], ChainState]
+    moves: tuple[tuple[Phase, Phase], ...] = ()
+
+
+_FROM_OPEN = ((Phase.OPEN, Phase.SCORING), (Phase.OPEN, Phase.CLOSED))
+
+TRANSITIONS: Mapping[type[Any], Transition] = {
+    VoteBatch: Transition(apply_vote_batch, _FROM_OPEN),
+    Timeout: Transition(apply_timeout, (*_FROM_OPEN, (Phase.SCORING, Phase.CLOSED))),
+    Assessment: Transition(apply_assessment, ((Phase.SCORING, Phase.CLOSED),)),
+    Ready: Transition(apply_ready, ((Phase.CLOSED, Phase.LOCKED),)),
+    Seal: Transition(apply_seal, tuple((Phase.LOCKED, to) for to in (Phase.OPEN, Phase.SCORING, Phase.CLOSED))),
+    Join: Transition(apply_join),
+    Evidence: Transition(apply_evidence, ((Phase.SCORING, Phase.CLOSED),)),
+    ReadingKey: Transition(apply_reading_key),
+    Forget: Transition(apply_forget),
+    Forgotten: Transition(apply_forgotten),
+    Grant: Transition(apply_grant),
+}
+"""What each kind of record in the log does. A record can also leave the phase unchanged."""

@@ -1,0 +1,78 @@
+"""Means over seeds or repetitions, with their confidence intervals."""
+
+from __future__ import annotations
+
+import math
+import statistics
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+CONFIDENCE = 0.95
+
+Range = tuple[float, float]
+UNBOUNDED: Range = (-math.inf, math.inf)
+NOT_NEGATIVE: Range = (0.0, math.inf)
+PERCENT: Range = (0.0, 100.0)
+
+
+@dataclass(frozen=True)
+class Estimate:
+    """A mean with the ends of its 95 % confidence interval. ``low`` and ``high`` are None for a single value."""
+
+    mean: float
+    low: float | None
+    high: float | None
+
+    def __str__(self) -> str:
+        if self.low is None or self.high is None:
+            return f"{self.mean:.3g}"
+        above = self.high - self.mean
+        below = self.mean - self.low
+        if math.isclose(above, below, rel_tol=1e-6, abs_tol=1e-12):
+            return f"{self.mean:.3g} ± {above:.2g}"
+        return f"{self.mean:.3g} ({self.low:.3g} to {self.high:.3g})"
+
+
+def get_interval(estimate: Estimate) -> Range | None:
+    """Return the ends of the interval, or None if there is none."""
+    return None if estimate.low is None or estimate.high is None else (estimate.low, estimate.high)
+
+
+INTERVALS = (
+    "Intervals are 95 % confidence intervals of the mean (Student's t): `5 ± 1`, or `97 (95 to 98)` if they are not "
+    "symmetric. They contain only possible values: intervals of shares are computed on the logit scale, and intervals "
+    "of other numbers end at 0."
+)
+"""Explains the notation of estimates, for the text of a report."""
+
+
+def estimate_mean(values: Sequence[float], possible: Range = UNBOUNDED) -> Estimate:
+    """Estimate the mean of independent values from the range ``possible``.
+
+    The interval stays within this range. If the range has two ends, the interval is computed on the logit scale, so it
+    is shorter towards the nearer end. If the range has one end, the interval is cut off there.
+
+    **Source**: Korn and Graubard 1998, as ``svyciprop(method="logit")`` of the R package survey.
+    """
+    mean = statistics.fmean(values)
+    (minimum, maximum) = possible
+    if len(values) < 2:
+        return Estimate(mean, None, None)
+    from scipy import stats  # noqa: PLC0415 - the images of ledger and explorer use this module, but have no scipy
+
+    quantile = float(stats.t.ppf((1 + CONFIDENCE) / 2, df=len(values) - 1))
+    half = quantile * statistics.stdev(values) / math.sqrt(len(values))
+    if not half or math.isinf(maximum - minimum):
+        return Estimate(mean, max(minimum, mean - half), min(maximum, mean + half))
+    share = (mean - minimum) / (maximum - minimum)
+    if not 0 < share < 1:  # only by rounding, because the values differ
+        return Estimate(mean, max(minimum, mean - half), min(maximum, mean + half))
+    logit = math.log(share / (1 - share))
+    width = half / (maximum - minimum) / (share * (1 - share))
+    low, high = (minimum + (maximum - minimum) * _invert_logit(logit + sign * width) for sign in (-1, 1))
+    return Estimate(mean, low, high)
+
+
+def _invert_logit(value: float) -> float:
+    """Return the share with this logit. Both forms avoid numbers that are too large for a float."""
+    return 1 / (1 + math.exp(-value)) if value >= 0 else 1 - 1 / (1 + math.exp(value))

@@ -1,0 +1,54 @@
+"""Describe the machine and the versions of packages with which a result was computed."""
+
+from __future__ import annotations
+
+import os
+import platform
+from importlib import metadata
+from pathlib import Path
+
+from flobc.adapters.filesystem.atomic_files import read_regular
+from flobc.version import __version__
+
+_MAX_BYTES = 1 << 20
+_MISSING = "not installed"
+_PACKAGES = ("numpy", "numba", "torch")
+_PACKAGES_OF_TASKS = ("scikit-learn", "transformers", "jax", "tensorflow", "flwr")
+_CPU_INFO = Path("/proc/cpuinfo")
+"""On Linux, this file contains the name of the processor's model. Python and psutil cannot report it."""
+
+
+def describe_machine() -> str:
+    """Return a description of this machine: processor, number of cores, system, and versions of what computes."""
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 0
+    installed = {name: find_version(name) for name in _PACKAGES + _PACKAGES_OF_TASKS}
+    versions = ", ".join(
+        f"{name} {installed[name]}" for name in installed if name in _PACKAGES or installed[name] != _MISSING
+    )
+    return (
+        f"{find_processor()}, {cores} cores, {platform.system()} {platform.machine()}, "
+        f"Python {platform.python_version()}, {versions}, FLoBC {__version__}"
+    )
+
+
+def find_processor() -> str:
+    """Return the processor's name. On Linux it includes family and model, because results can differ between them."""
+    text = (read_regular(_CPU_INFO, _MAX_BYTES) or b"").decode(errors="replace") if _CPU_INFO.exists() else ""
+    fields: dict[str, str] = {}
+    for line in text.splitlines():
+        name, _, value = line.partition(":")
+        fields.setdefault(name.strip(), value.strip())
+    if "model name" not in fields:
+        return platform.processor() or platform.machine()
+    family = (
+        f" (family {fields['cpu family']}, model {fields['model']})" if {"cpu family", "model"} <= set(fields) else ""
+    )
+    return fields["model name"] + family
+
+
+def find_version(package: str) -> str:
+    """Return an installed package's version, or "not installed"."""
+    try:
+        return metadata.version(package)
+    except metadata.PackageNotFoundError:
+        return _MISSING

@@ -1,0 +1,28 @@
+"""Format tables as Markdown or CSV, and numbers with their nouns."""
+
+from __future__ import annotations
+
+import csv
+import io
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+
+def build_table(titles: Sequence[str], rows: Iterable[Sequence[str]]) -> list[str]:
+    """Return the lines of a Markdown table."""
+    lines = (titles, ["---"] * len(titles), *rows)
+    return [f"| {' | '.join(cell.replace('|', chr(92) + '|') for cell in cells)} |" for cells in lines]
+
+
+def build_csv(titles: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> str:
+    """Return the text of a CSV file. Missing values become empty cells."""
+    text = io.StringIO()
+    writer = csv.DictWriter(text, titles, lineterminator="\n", restval="")
+    writer.writeheader()
+    writer.writerows(rows)
+    return text.getvalue()
+
+
+def show_count(count: int, thing: str) -> str:
+    """Return a number with its noun, such as ``1 trainer`` or ``2 trainers``."""
+    return f"{count} {thing}" if count == 1 else f"{count} {thing}s"

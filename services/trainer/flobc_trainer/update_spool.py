@@ -1,0 +1,80 @@
+"""A trainer's stores on disk: updates that the chain may still use, and the last header that it signed."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from flobc.adapters.filesystem.record_log import FileLastHeader
+from flobc.adapters.filesystem.stores import FilePayloads
+from flobc.node.topic_threads import find_last_headers
+from flobc.ports.stores import Payload
+from flobc.ports.topics import Topic
+from flobc.protocol.consensus.state import carry_updates
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.identity import Identity
+from flobc.protocol.messages import compute_update_id
+from flobc.runtime.event_loop import EventLoop
+from flobc.runtime.settings import TrainerSettings
+
+_SIGNED = "signed"
+"""Name of the folder with the last header that each trainer signed on each chain."""
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class TrainerStorage:
+    """The stores of one trainer."""
+
+    spool: FilePayloads
+    signed: FileLastHeader
+
+    def store(self, payload: Payload) -> bool:
+        """Store an update before it is sent. Return False if the disk does not take it."""
+        try:
+            self.signed.save(payload.header)
+            self.spool.put(compute_update_id(payload.header), payload)
+        except OSError as error:
+            base = payload.header.base_height
+            logger.error("Cannot store an update from base %d (%s), so it is not sent; free disk space.", base, error)
+            return False
+        return True
+
+
+def open_storage(settings: TrainerSettings, chain: bytes, identity: Identity, index: int) -> TrainerStorage:
+    """Return a trainer's stores. Each trainer of a process has its own spool."""
+    name = "spool" if settings.trainers_per_process == 1 else f"spool-{index}"
+    (settings.data / name).mkdir(parents=True, exist_ok=True)
+    signed = FileLastHeader(settings.data / _SIGNED, chain, identity.public_key)
+    return TrainerStorage(FilePayloads(settings.data / name), signed)
+
+
+def count_earlier(data: Path, genesis: Genesis, trainer: bytes) -> int:
+    """Return how many updates a trainer published on the parent chain, in updates with this chain's noise (PRIV-16).
+
+    The trainer remembers them, because the parent's last state lacks updates that came too late for it.
+    """
+    parent = genesis.parent
+    last = None if parent is None else FileLastHeader(data / _SIGNED, parent.header.chain, trainer).load()
+    if parent is None or last is None:
+        return 0
+    return carry_updates(last.updates, parent.params.privacy, genesis.params.privacy)
+
+
+def recall_headers(signed: Sequence[FileLastHeader], chain: bytes, updates: Topic, loop: EventLoop) -> bool:
+    """Restore the last signed headers from the updates topic, for trainers whose store is empty.
+
+    A new trainer reads its partition too, because it cannot know that it never signed anything. Return False if the
+    loop stops.
+    """
+    lost = {each.trainer: each for each in signed if each.load() is None}
+
+    def read_back() -> None:
+        for trainer, header in find_last_headers(updates, chain, lost, loop.stopping).items():
+            logger.info("recovered the last signed update, from base %d", header.base_height)
+            lost[trainer].save(header)
+
+    return not lost or loop.wait_for("Kafka", read_back)
