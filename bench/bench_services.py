@@ -73,7 +73,7 @@ def build_options(coding: str, options: argparse.Namespace) -> list[str]:
         "--sync": options.sync,
         "--aggregator": options.aggregator,
         "--codec": codec,
-        "--round-timeout": f"{options.period}s",
+        "--round-timeout": f"{options.round_timeout}s",
     }
     if options.trainers_per_process > 1:
         flags["--trainers-per-process"] = options.trainers_per_process

@@ -13,7 +13,7 @@ import resource
 import statistics
 import time
 
-from bench.virtual_trainers import BATCH_SIZE, EPOCHS, ROUNDS, SHARDING, TASK, TRAINERS
+from bench.virtual_trainers import BATCH_SIZE, EPOCHS, PARTITION, ROUNDS, TASK, TRAINERS
 from flobc.chain.round_observers import Observer, RoundReport
 from flobc.process_memory import keep_freed_memory, reduced_garbage_collection
 from flobc.simulation.scenario_loader import read_simulation
@@ -36,7 +36,7 @@ def measure(trainers: int, rounds: int, workers: int, validators: int = VALIDATO
     """Simulate once. Return its time, memory and accuracy."""
     text = (
         f"run: {{task: '{TASK}', trainers: {trainers}, validators: {validators}, rounds: {rounds}, sync: bsp}}\n"
-        f"training: {{batch_size: {BATCH_SIZE}, epochs: {EPOCHS}}}\ndata: {{partition: '{SHARDING}'}}"
+        f"training: {{batch_size: {BATCH_SIZE}, epochs: {EPOCHS}}}\ndata: {{partition: '{PARTITION}'}}"
     )
     start_s = time.monotonic()
     start_cpu_s = time.process_time()

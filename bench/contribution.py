@@ -33,7 +33,7 @@ from flobc.report.machine_info import describe_machine
 from flobc.simulation.run_result import RunResult
 from flobc.simulation.runner import choose_settings
 
-SHARDINGS = ("dirichlet:0.5", "quantity:0.3", "label:2")
+PARTITIONS = ("dirichlet:0.5", "quantity:0.3", "label:2")
 GAMES = ("mean", "partial")
 
 
@@ -131,7 +131,7 @@ def print_free_riders(options: argparse.Namespace) -> None:
 
 def print_correlations(options: argparse.Namespace) -> None:
     """Print the rank correlations for six trainers, for each way to divide the data."""
-    for partition in SHARDINGS:
+    for partition in PARTITIONS:
         rows = [
             measure_correlations(build_settings(options, trainers=6, partition=partition, seed=seed))
             for seed in options.seeds

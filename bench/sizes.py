@@ -132,7 +132,9 @@ def draw(sizes: list[Size], path: Path) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--most", type=int, default=10**9, metavar="N", help="leave out models with more parameters")
+    parser.add_argument(
+        "--max-parameters", type=int, default=10**9, metavar="N", help="leave out models with more parameters"
+    )
     parser.add_argument("--out", type=Path, metavar="PATH", help="write PATH.json and pictures beside it")
     options = parser.parse_args()
     try:
@@ -142,7 +144,7 @@ def main() -> None:
     sizes = []
     print(f"{'parameters':>12} {'trainers':>8} {'side':>7} {'round':>9} {'memory':>10}")
     for parameters, trainers in dict.fromkeys((*SIZES, *TRAINERS)):
-        for side in SIDES if parameters <= options.maximum else ():
+        for side in SIDES if parameters <= options.max_parameters else ():
             size = measure(side, parameters, trainers)
             sizes.append(size)
             seconds = "-" if size.round_s is None else f"{size.round_s:.2f} s"

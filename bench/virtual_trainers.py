@@ -14,7 +14,7 @@ from typing import Any
 
 PACKAGES = "FLOBC_BENCH_PACKAGES"
 TASK = "synthetic:examples=20000,features=64,classes=10"
-SHARDING = "dirichlet:0.5"
+PARTITION = "dirichlet:0.5"
 BATCH_SIZE = 8
 EPOCHS = 5
 TRAINERS = 1_000
@@ -39,7 +39,7 @@ def open_simulation(trainers: int) -> tuple[Any, Any, list[Any]]:
     torch.set_num_threads(1)
     task = get_task(TASK)
     train = task.load(DataSource()).train
-    return task, train, assign_indices(train.labels, trainers, parse_scheme(SHARDING), seed=1)
+    return task, train, assign_indices(train.labels, trainers, parse_scheme(PARTITION), seed=1)
 
 
 def get_initial(trainers: int) -> Any:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import closing
+from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -28,6 +29,8 @@ from flobc.simulation.simulate import SimulationResult, run_simulation
 
 if TYPE_CHECKING:
     from flobc.adapters.grpc import TlsSettings
+
+_TASK = "a task's name, or an object with all members of flobc.Task"
 
 
 def run(
@@ -71,6 +74,11 @@ def run(
         >>> result.verify().complete
         True
     """
+    _require_type("settings", settings, RunSettings, 'RunSettings; to name a task, write run(task="digits")')
+    _require_type("task", task, (str, Task), _TASK)
+    _require_type("observer", observer, Observer, "an Observer")
+    if not callable(callbacks) and not (isinstance(callbacks, Sequence) and all(map(callable, callbacks))):
+        raise UsageError(f"callbacks must be a function or a list of functions, not {callbacks!r}.")
     is_named = task is None or isinstance(task, str)
     settings, task = choose_settings(settings, task, parameters)
     return run_federation(
@@ -81,7 +89,7 @@ def run(
 def simulate(
     scenario: Path | str | Mapping[str, Any],
     *,
-    task: Task | None = None,
+    task: Task | str | None = None,
     seed: int | None = None,
     rounds: int | None = None,
     directory: Path | str | None = None,
@@ -93,7 +101,7 @@ def simulate(
     Args:
         scenario: The path of a scenario file, or a dictionary with the same keys (docs/simulation.md). Times and shares
         have their unit, as in ``"200ms"`` and ``"30%"``.
-        task: An object that replaces the task that the scenario names.
+        task: A name or an object, as for ``run``. It replaces the task that the scenario names.
         seed: Replaces the scenario's seed. The same scenario and seed give the same chain.
         rounds: Replaces the scenario's number of rounds.
         directory: A new directory for the chain and the results. Default: the chain is only in memory.
@@ -116,8 +124,12 @@ def simulate(
         >>> [row["accepted"] for row in result.history]  # nobody waits for the two stragglers
         [6, 6, 6]
     """
+    _require_type("task", task, (str, Task), _TASK)
     given = dict(read_values({"seed": seed, "rounds": rounds, "workers": workers}))
-    workers = given.pop("workers")
+    workers = given.pop("workers", 0)
+    if isinstance(task, str):
+        given["task"] = task
+        task = None
     if isinstance(scenario, Mapping):
         # JSON is YAML, so a dictionary gets the same checks and messages as a file.
         text = json.dumps(dict(scenario), indent=1, default=spell)
@@ -167,6 +179,8 @@ def verify(
     """
     if not locations:
         raise UsageError("Say which chain to verify: a directory, an exported chain, an archive or ledgers.")
+    for location in locations:
+        _require_type("A location", location, (str, PathLike), "a path or an address; give several as verify(*paths)")
     expected = None if chain_id is None else digest().read("chain_id", spell(chain_id))
     texts = [str(location) for location in locations]
     reader, segments = open_segments(texts, _find_tls, _to_path(key), _to_path(secrets))
@@ -175,6 +189,11 @@ def verify(
         report = verify_segments(segments, full=full)
     require_complete(report, has_log=not any(map(parse_ledgers, texts)))
     return report
+
+
+def _require_type(name: str, value: object, kind: type | tuple[type, ...], expected: str) -> None:
+    if value is not None and not isinstance(value, kind):
+        raise UsageError(f"{name} cannot be of the type {type(value).__name__}. It must be {expected}.")
 
 
 def _to_path(given: Path | str | None) -> Path | None:

@@ -8,7 +8,7 @@ seeds: 3
 notes:
   - Trust is uniform, as in the published study, and the round timeout is 40 s.
   - >
-    In the prototype, a bsp round always lasted a whole round timeout. Here it closes as soon as the updates of all trainers are
+    In the prototype, a bsp round always lasted a fixed period. Here it closes as soon as the updates of all trainers are
     decided, and after one round timeout at the latest. So bsp loses no time if all trainers are equally fast.
   - Times are virtual. Training takes 10 s on average and varies by up to a fifth. Links have a latency of 20 ms.
 simulation:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from flobc.chain.archive import is_archive, list_parts, open_object_store
 from flobc.chain.readers import ChainReader, open_chain
-from flobc.chain.readers.key_loading import load_decryption_keys
+from flobc.chain.readers.decryption_keys import load_decryption_keys
 from flobc.chain.verify_segments import Segment
 from flobc.config.value_types import expand_path
 from flobc.errors import UsageError

@@ -71,7 +71,9 @@ class _JoinedSegments:
         self._progress = progress
         self._newest: ChainReader | None = None
         self._reach = 0
-        self._first = self._blocks = self._rejected = 0
+        self._first = 0
+        self._blocks = 0
+        self._rejected = 0
         self._top: VerifyReport | None = None
         self._vectors: dict[bytes, Vector] = {}
         self._recomputed: set[int] = set()

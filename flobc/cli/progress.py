@@ -119,7 +119,8 @@ class TrialProgress(TrialObserver):
     def __init__(self, console: Console, bars: Progress | None = None) -> None:
         self._console = console
         self._bars = bars
-        self._done = self._missing = 0
+        self._done = 0
+        self._missing = 0
 
     def on_start(self, trials: int, missing: int) -> None:
         """Print the number of trials."""

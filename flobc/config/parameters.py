@@ -271,7 +271,8 @@ def change_settings(settings: RunSettings, given: Given) -> RunSettings:
     All other values stay the same, except for those that belong to a server optimiser or a way of scoring that is
     replaced.
     """
-    settings, given = _start_optimizer(settings, given), _start_scoring(settings, given)
+    settings = _start_optimizer(settings, given)
+    given = _start_scoring(settings, given)
     lengths = {"epochs", "steps"}
     if lengths & set(given):  # they exclude each other, so a new value for one removes the other
         training = {name: value for name, value in settings.training.items() if name not in lengths}

@@ -73,7 +73,7 @@ class MetricAccumulator:
         return results
 
     def _score(self, name: str, metric: str | Scorer, scores: Array, labels: Array) -> float:
-        from flobc.learning.sklearn_scorers import build_precomputed_estimator  # noqa: PLC0415 - loads scikit-learn, which takes seconds
+        from flobc.learning.precomputed_estimators import build_precomputed_estimator  # noqa: PLC0415 - loads scikit-learn, which takes seconds
 
         scorer = find_scorer(metric) if isinstance(metric, str) else metric
         try:

@@ -150,8 +150,6 @@ def _hand_on(answer: Future[None], future: Future[None]) -> None:
 
 
 READ_S = 1.0
-QUIET_READS = 10
-"""If this many reads in a row return nothing, the reader assumes that a partition's missing records were deleted."""
 
 
 def find_last_headers(
@@ -173,10 +171,13 @@ def find_last_headers(
         count = sum(ends[number] - starts[number] for number in left)
         logger.info("searching %d records of the updates topic for the last signed update", count)
     headers: dict[bytes, UpdateHeader] = {}
-    quiet = 0
-    while left and quiet < QUIET_READS and not stopping.is_set():
+    while left and not stopping.is_set():
         entries = updates.read(READ_S)
-        quiet = 0 if entries else quiet + 1
+        if not entries:  # either the link is slow, or the records were deleted meanwhile
+            deleted = {number for number, start in updates.starts().items() if number in left and start >= ends[number]}
+            if deleted:
+                logger.warning("the newest records in partitions %s of the updates topic were deleted", sorted(deleted))
+            left -= deleted
         for entry in entries:
             if entry.offset + 1 >= ends.get(entry.partition, 0):
                 left.discard(entry.partition)
@@ -187,6 +188,4 @@ def find_last_headers(
             is_higher = last is None or (header.base_height, header.k) > (last.base_height, last.k)
             if is_higher and verify_message(header):
                 headers[header.trainer] = header
-    if left and not stopping.is_set():
-        logger.warning("the newest records in partitions %s of the updates topic were deleted", sorted(left))
     return headers

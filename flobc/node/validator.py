@@ -57,7 +57,7 @@ from flobc.protocol.roles.duty_types import (
     RunTimer,
     ScoreUpdate,
 )
-from flobc.protocol.roles.key_rotation import find_oldest_number
+from flobc.protocol.roles.reading_key_duties import find_oldest_number
 
 T = TypeVar("T")
 

@@ -111,7 +111,10 @@ def _multiply_few(
             for j in range(0, i + 2, 2):
                 c = values[j]
                 d = values[j + 1]
-                ac = ad = bc = bd = 0.0  # separate variables, because compilers do not keep array items in registers
+                ac = 0.0  # separate variables, because compilers do not keep array items in registers
+                ad = 0.0
+                bc = 0.0
+                bd = 0.0
                 for k in range(count):
                     ac += a[k] * c[k]
                     ad += a[k] * d[k]

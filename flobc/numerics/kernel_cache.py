@@ -2,7 +2,8 @@
 
 numba runs whatever machine code it finds, so a damaged file can give wrong numbers without an error. It also keeps a
 kernel's code after a kernel that it calls has changed in another module. So the folder has a list of checksums, and its
-name depends on the source code of this whole package.
+name depends on the source code of this whole package. A file gets its checksum when the next process starts or ends.
+Damage before that moment is not noticed.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ def _check_files(folder: Path) -> None:
         recorded = json.loads((folder / _CHECKSUMS).read_bytes())
     except (FileNotFoundError, ValueError):
         recorded = None
-    if recorded is None or _has_changed(recorded, actual):
+    if not isinstance(recorded, dict) or _has_changed(recorded, actual):
         for name in actual:
             (folder / name).unlink(missing_ok=True)
         actual = {}

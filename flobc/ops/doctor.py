@@ -46,7 +46,7 @@ from flobc.ports.stores import Usage
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.state import ChainState
-from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis
+from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, get_chain_id, get_quorum
 from flobc.protocol.identity import short_id
 from flobc.protocol.messages import Seal, read_record, verify_message
 from flobc.protocol.roles.light_client import LightClient
@@ -186,7 +186,9 @@ def check_kafka(
     except FlobcError as error:  # the other brokers may serve the chain
         yield CheckResult("warning", "Kafka's brokers", f"one of them does not answer: {error}")
     if genesis is None:
-        yield CheckResult("warning", "Kafka's topics", "not checked, because the genesis is missing; give --genesis.")
+        yield CheckResult(
+            "warning", "topics and progress", "not checked, because the genesis is missing; give --genesis."
+        )
         return
     log, updates = get_topic_names(genesis)
     window_s = compute_updates_window_s(genesis.params.sync)
@@ -254,24 +256,20 @@ def check_progress(
     """Return whether the chain grows, by the limit of the alert ChainStalled.
 
     ``records`` are the newest ones of the log, each with the broker's time in seconds. Blocks have no time, so the age
-    of the head is that of the last seal.
+    of the head is that of the seal that completed its certificate.
     """
     if not records:
         return CheckResult("warning", "progress", "the log is empty, so no validator has begun to work yet.")
-    messages = ((time_s, read_record(value)) for time_s, value in records)
-    seals = [
-        (seal.height, time_s)
-        for time_s, seal in messages
-        if isinstance(seal, Seal) and seal.validator in genesis.validators and verify_message(seal)
-    ]
-    height = max((height for height, _ in seals), default=0)
+    certified = _list_certified(genesis, records)
+    height = max(certified, default=0)
     if rounds and height >= rounds:
         return CheckResult("ok", "progress", f"training is finished at block {height}")
-    # The first seal of that height, because a validator repeats its seal while the others are silent.
-    since_s = min((time_s for sealed, time_s in seals if sealed == height), default=records[0][0])
+    since_s = certified.get(height, records[0][0])
     age_s = max(0.0, now_s - since_s)
     limit_s = 60 + 5 * genesis.params.sync.round_timeout_ms / 1000
-    age = f"block {height} was sealed {age_s:.0f} s ago" if seals else f"no block was sealed for at least {age_s:.0f} s"
+    age = (
+        f"block {height} was sealed {age_s:.0f} s ago" if height else f"no block was sealed for at least {age_s:.0f} s"
+    )
     if age_s <= limit_s:
         return CheckResult("ok", "progress", age)
     return CheckResult(
@@ -280,6 +278,25 @@ def check_progress(
         f"{age}, so the chain stands still; see docs/runbooks/ChainStalled.md. If training is finished, name its last "
         "height with --rounds.",
     )
+
+
+def _list_certified(genesis: Genesis, records: Sequence[tuple[float, bytes]]) -> dict[int, float]:
+    """Return the heights that a quorum has sealed within these records, each with the time when the quorum was there.
+
+    Single seals prove nothing: a faulty validator can sign any height, and anybody can repeat a seal.
+    """
+    chain = get_chain_id(genesis)
+    signers: dict[tuple[int, bytes], set[bytes]] = {}
+    certified: dict[int, float] = {}
+    for time_s, value in records:
+        seal = read_record(value)
+        if isinstance(seal, Seal) and seal.chain == chain and seal.validator in genesis.validators:
+            keys = signers.setdefault((seal.height, seal.header), set())
+            if verify_message(seal):
+                keys.add(seal.validator)
+            if len(keys) >= get_quorum(len(genesis.validators)):
+                certified.setdefault(seal.height, time_s)
+    return certified
 
 
 def check_redis(address: str, genesis: Genesis | None, root: Path | None = None) -> Iterator[CheckResult]:
@@ -510,6 +527,10 @@ def examine(subject: DoctorTarget) -> Iterator[CheckResult]:
             yield from check_run(subject.root)
     if subject.kafka is not None:
         yield from check_kafka(subject.kafka, subject.genesis, subject.root, subject.rounds)
+    elif subject.ledgers:
+        yield CheckResult(
+            "warning", "progress", "not checked, because blocks have no time; give --kafka and --genesis."
+        )
     if subject.redis is not None:
         yield from check_redis(subject.redis, subject.genesis, subject.root)
     if subject.validators:

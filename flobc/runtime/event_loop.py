@@ -42,6 +42,7 @@ class EventLoop:
     - ``step``: called after every event; starts what the node has to do next.
     - ``on_stop``: functions that are called when the loop has ended. They must release blocked workers, because the
       service then waits for all workers to finish.
+    - ``failure``: the first error that was passed to ``fail``.
     - ``metrics``, ``tracer``: record what the service does.
     """
 
@@ -54,7 +55,7 @@ class EventLoop:
         self.tracer: Tracer = NO_TRACES
         self.scheduler.on_job = self._on_job
         self.on_stop: list[Callable[[], None]] = []
-        self._failure: FlobcError | None = None
+        self.failure: FlobcError | None = None
 
     def run(self) -> None:
         """Handle events. **Raises** the FlobcError that was passed to ``fail``, and any exception in a job."""
@@ -71,8 +72,8 @@ class EventLoop:
 
     def raise_failure(self) -> None:
         """Raise the error that was passed to ``fail``, if any."""
-        if self._failure is not None:
-            raise self._failure
+        if self.failure is not None:
+            raise self.failure
 
     def _on_job(self, kind: str, duration_s: float) -> None:
         if kind in _TIMED_JOBS:
@@ -89,7 +90,7 @@ class EventLoop:
 
     def fail(self, error: FlobcError) -> None:
         """Stop the loop, and make ``run`` raise ``error``."""
-        self._failure = self._failure or error
+        self.failure = self.failure or error
         self.stop()
 
     def repeat(self, work: Callable[[], None], pause_ms: int = WATCH_MS) -> None:

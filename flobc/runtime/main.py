@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
 from functools import partial
 from pathlib import Path
-from typing import TextIO, TypeVar
+from typing import Any, TextIO, TypeVar
 
 from pydantic.fields import FieldInfo
 
@@ -89,17 +89,20 @@ def run_service(
         pause_ms = round(1000 * RELEASE_S)
         loop.scheduler.call_later(pause_ms, lambda: loop.repeat(release_freed_memory, pause_ms))
         for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, lambda *_: _end(program, loop))
-        threading.excepthook = partial(_end_after_thread, program, loop)
+            signal.signal(number, lambda *_: loop.stop())
+        threading.excepthook = partial(_end_after_thread, loop)
         logger.info("%s starts on %s", program, describe_machine())
         loop.metrics.set("flobc_build_info", 1, version=__version__, role=program.removeprefix("flobc-"))
         if settings.metrics:
             logger.info("serving metrics on %s", loop.metrics.serve(settings.metrics))
+        has_ended = threading.Event()
+        threading.Thread(target=_limit_drain, args=(program, loop, has_ended), name="flobc-drain", daemon=True).start()
         try:
             with logging_output():
                 run(settings, loop)
             loop.raise_failure()  # of a thread that died while the service waited for its servers
         finally:
+            has_ended.set()
             loop.metrics.close()
     except UsageError as error:
         print(f"{program}: {error}", file=sys.stderr, flush=True)
@@ -116,32 +119,25 @@ def run_service(
     return 0
 
 
-def _end_after_thread(program: str, loop: EventLoop, death: threading.ExceptHookArgs) -> None:
+def _end_after_thread(loop: EventLoop, death: threading.ExceptHookArgs) -> None:
     """End the service, because a thread died. Without it, the service would look healthy and do nothing."""
     name = "unknown" if death.thread is None else death.thread.name
     logger.error("the thread %s died", name, exc_info=death.exc_value)
     if not loop.stopping.is_set():
         cause = f"{death.exc_type.__name__}: {death.exc_value}"
-        _end(program, loop, FlobcError(f"The thread {name} died ({cause}), so this service ends; start it again."))
+        loop.fail(FlobcError(f"The thread {name} died ({cause}), so this service ends; start it again."))
 
 
-def _end(program: str, loop: EventLoop, failure: FlobcError | None = None) -> None:
-    """Stop the loop, and end the process if that takes too long."""
-    if loop.stopping.is_set():
+def _limit_drain(program: str, loop: EventLoop, has_ended: threading.Event) -> None:
+    """End the process if the service takes too long to stop, whatever stopped it. One stuck job would keep it alive."""
+    loop.stopping.wait()
+    if has_ended.wait(DRAIN_S):
         return
-    if failure is None:
-        loop.stop()
-    else:
-        loop.fail(failure)
-
-    def give_up() -> None:
-        logger.warning("%s did not stop within %.0f s and is now ended", program, DRAIN_S)
-        logging.shutdown()
-        os._exit(0 if failure is None else EXIT_STOPPED)
-
-    timer = threading.Timer(DRAIN_S, give_up)
-    timer.daemon = True
-    timer.start()
+    logger.warning("%s did not stop within %.0f s and is now ended", program, DRAIN_S)
+    if loop.failure is not None:
+        logger.error("%s", loop.failure)
+    logging.shutdown()
+    os._exit(0 if loop.failure is None else EXIT_STOPPED)
 
 
 MAX_LOG_BYTES = 16 * 1024 * 1024
@@ -180,29 +176,47 @@ def cut_log(file: int) -> None:
     os.write(file, kept)
 
 
-class LoggedOutput(io.TextIOBase):
-    """A stream that turns each line into a record of the log.
+class LoggedOutput(io.TextIOWrapper):
+    """A stream in place of ``real`` that turns each line into a record of the log, at this level.
 
     Libraries and tasks print warnings and progress bars. Written to stderr as they are, these would be lines that a
     collector of JSON logs cannot read.
     """
 
-    encoding = "utf-8"
+    def __init__(self, real: TextIO, level: int = logging.INFO) -> None:
+        super().__init__(_LoggedBytes(real, level), "utf-8", "backslashreplace", newline="", write_through=True)  # type: ignore[type-var]
 
-    def __init__(self, real: TextIO) -> None:
+
+_logging_output = threading.local()
+
+
+class _LoggedBytes(io.RawIOBase):
+    def __init__(self, real: TextIO, level: int) -> None:
         self._real = real
+        self._level = level
         self._lock = threading.Lock()
         self._unfinished = ""
 
-    def write(self, text: str) -> int:
-        """Log the lines that ``text`` completes. Of a line that a progress bar redraws, only the last form counts."""
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any) -> int:
+        """Log the lines that ``data`` completes. Of a line that a progress bar redraws, only the last form counts."""
+        text = bytes(data).decode(errors="replace")
+        # A task may add a handler that writes the log to this very stream. Each record would then cause another.
+        if getattr(_logging_output, "is_active", False):
+            return len(data)
         with self._lock:
             *lines, rest = (self._unfinished + text).split("\n")
             self._unfinished = _get_last_form(rest)[-MAX_LINE_CHARACTERS:] + "\r" * rest.endswith("\r")
-        for line in map(_get_last_form, lines):
-            if line.strip():
-                logging.getLogger("flobc.output").info("%s", line[-MAX_LINE_CHARACTERS:])
-        return len(text)
+        _logging_output.is_active = True
+        try:
+            for line in map(_get_last_form, lines):
+                if line.strip():
+                    logging.getLogger("flobc.output").log(self._level, "%s", line[-MAX_LINE_CHARACTERS:])
+        finally:
+            _logging_output.is_active = False
+        return len(data)
 
     def fileno(self) -> int:
         """Return the real stream's descriptor, for libraries that pass it to other programs."""
@@ -216,8 +230,14 @@ def _get_last_form(line: str) -> str:
 @contextmanager
 def logging_output() -> Iterator[None]:
     """Context manager: what Python code prints goes to the log. Call ``set_up_logging`` first."""
-    with redirect_stdout(LoggedOutput(sys.stdout)), redirect_stderr(LoggedOutput(sys.stderr)):
-        yield
+    output = LoggedOutput(sys.stdout)
+    errors = LoggedOutput(sys.stderr, logging.WARNING)
+    with redirect_stdout(output), redirect_stderr(errors):
+        try:
+            yield
+        finally:
+            for stream in (output, errors):
+                stream.write("\n")  # completes a last line
 
 
 def set_up_logging(level: str) -> None:

@@ -282,7 +282,8 @@ class ShareReview:
         self._scheduler = scheduler
         self._meter = meter
         self._causes: dict[bytes, tuple[str, str]] = {}
-        self._height = self._reviewed = 0
+        self._height = 0
+        self._reviewed = 0
         self._is_due = True
 
     def on_block(self, height: int) -> None:

@@ -73,9 +73,9 @@ def find_metrics(system: WholeSystem, name: str) -> str:
     """Where a service serves its metrics, by its log."""
     log = system.get_process(name).log
     system.wait_until(f"metrics of {name}", lambda: SERVED.search(log.read_text()) is not None)
-    actual = SERVED.search(log.read_text())
-    assert actual is not None
-    return actual[1]
+    match = SERVED.search(log.read_text())
+    assert match is not None
+    return match[1]
 
 
 def publish_garbage(updates: Topic, genesis: Genesis, who: Identity, base: int, fillings: Sequence[bytes]) -> None:

@@ -191,11 +191,11 @@ def test_a_refused_service_ends_with_one_sentence(
         assert password not in run.stderr
 
 
-def look(system: SecureSystem, *command: str, tls: bool = True) -> int:
+def look(system: SecureSystem, command: str, *options: str, tls: bool = True) -> int:
     """Carry out a command on the ledger's address, as whoever has the trainer's certificate, or nobody."""
     files = system.tls["trainer-0"]
     given = ["--tls-ca", files.ca, "--tls-certificate", files.certificate, "--tls-key", files.key] if tls else []
-    return main([command[0], system.addresses["ledger-0"], *command[1:], *map(str, given), "--json", "--quiet"])
+    return main([*command.split(), system.addresses["ledger-0"], *options, *map(str, given), "--json", "--quiet"])
 
 
 def require_looks(system: SecureSystem, chain: str, capsys: pytest.CaptureFixture[str]) -> None:
@@ -204,16 +204,16 @@ def require_looks(system: SecureSystem, chain: str, capsys: pytest.CaptureFixtur
     status = json.loads(capsys.readouterr().out)
     assert (status["chain_id"], status["path"]) == (chain, system.addresses["ledger-0"])
     assert status["height"] >= BLOCKS
-    assert look(system, "blocks", "--height", "1") == 0
+    assert look(system, "chain blocks", "--height", "1") == 0
     assert json.loads(capsys.readouterr().out)["height"] == 1
-    assert look(system, "watch", "--until", "1") == 0
+    assert look(system, "chain watch", "--until", "1") == 0
     assert json.loads(capsys.readouterr().out.splitlines()[-1])["height"] >= 1
-    assert look(system, "verify", "--chain", chain) == 0
+    assert look(system, "verify", "--chain-id", chain) == 0
     report = json.loads(capsys.readouterr().out)
     assert report["verified"]
     assert report["blocks_checked"] >= BLOCKS
     assert not report["complete"], "a ledger has no log, and verify must not claim it"
-    assert look(system, "verify", "--chain", "00" * 32) == EXIT_VERIFICATION
+    assert look(system, "verify", "--chain-id", "00" * 32) == EXIT_VERIFICATION
     assert look(system, "verify", "--full") == EXIT_VERIFICATION
     assert look(system, "status", tls=False) == EXIT_STOPPED
     assert "the server closed the connection" in capsys.readouterr().err

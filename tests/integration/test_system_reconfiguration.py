@@ -23,7 +23,7 @@ def approve_all(root: Path, plan: Path, place: Path) -> list[str]:
     options = []
     for index in range(VALIDATORS - 1):
         node, out = root / "nodes" / f"validator-{index}", place / f"approval-{index}"
-        where = ["--genesis", str(root / "genesis"), "--data", str(node), "--key", str(node / "key")]
+        where = ["--genesis", str(root / "genesis"), "--node-dir", str(node), "--key", str(node / "key")]
         assert main(["reconfigure", "approve", str(plan), *where, "--out", str(out), "--yes", "--quiet"]) == 0
         options += ["--approval", str(out)]
     return options
@@ -41,7 +41,7 @@ def test_a_replaced_validator_and_the_same_model(tmp_path: Path, capsys: pytest.
         change = ["--add-validator", added, "--remove-validator", gone]
         assert main(["reconfigure", "propose", str(root), "--out", str(plan), *change, "--quiet"]) == 0
         node = root / "nodes" / "validator-0"
-        where = ["--genesis", str(root / "genesis"), "--data", str(node), "--key", str(node / "key")]
+        where = ["--genesis", str(root / "genesis"), "--node-dir", str(node), "--key", str(node / "key")]
         assert (
             main(["reconfigure", "approve", str(plan), *where, "--out", str(tmp_path / "early"), "--yes", "--quiet"])
             == 2

@@ -116,16 +116,16 @@ class KubeApi:
 
     def patch_scale(self, path: str, body: Any) -> tuple[int, Any]:
         """Status and body of a PATCH of ``/scale``."""
-        actual = re.fullmatch(rf"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/([^/]+)/scale", path)
-        if actual is None or actual[1] not in self.sets:
+        match = re.fullmatch(rf"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/([^/]+)/scale", path)
+        if match is None or match[1] not in self.sets:
             return 404, {"kind": "Status", "code": 404}
         if "/scale" in self.refusals:
             return self.refusals["/scale"], {"kind": "Status"}
-        each = self.sets[actual[1]]
+        each = self.sets[match[1]]
         each["spec"]["replicas"] = body["spec"]["replicas"]
         each["metadata"]["generation"] += 1
-        self.patches.append((actual[1], body["spec"]["replicas"]))
-        return 200, {"metadata": {"name": actual[1]}, "spec": body["spec"]}
+        self.patches.append((match[1], body["spec"]["replicas"]))
+        return 200, {"metadata": {"name": match[1]}, "spec": body["spec"]}
 
 
 @contextmanager

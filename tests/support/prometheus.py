@@ -28,10 +28,10 @@ SCRAPE_INTERVAL = "1s"
 
 def find_program(name: str) -> str:
     """The path of ``prometheus`` or ``promtool``; where there is none the test is skipped."""
-    actual = shutil.which(name)
-    if actual is None:
+    program = shutil.which(name)
+    if program is None:
         pytest.skip(f"There is no {name} here: install it (Debian, Ubuntu: sudo apt install prometheus) and try again.")
-    return actual
+    return program
 
 
 def run_promtool(*arguments: str) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flobc.protocol.messages import Forget, Forgotten, Grant, ReadingKey, UpdateHeader, sign
-from flobc.protocol.roles.key_rotation import find_due_number
+from flobc.protocol.roles.reading_key_duties import find_due_number
 from tests.support.dialogue import Chain, build_params, identity
 
 

@@ -5,11 +5,13 @@ import inspect
 import re
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 import flobc
+from flobc.errors import UsageError
 
 ROOT = Path(__file__).resolve().parents[2]
 NAMES = [name for name in flobc.__all__ if name != "__version__"]
@@ -49,3 +51,18 @@ def test_a_task_without_torch_and_verification_do_not_load_it() -> None:
 
 def test_invalid_name() -> None:
     assert not hasattr(flobc, "train")
+
+
+@pytest.mark.parametrize(
+    ("call", "said"),
+    [
+        (lambda: flobc.run("digits"), "to name a task"),  # type: ignore[arg-type]
+        (lambda: flobc.run(task=5), "task cannot be of the type int"),  # type: ignore[arg-type]
+        (lambda: flobc.run(callbacks=None), "callbacks must be a function"),  # type: ignore[arg-type]
+        (lambda: flobc.simulate({}, task="digitz"), "digitz"),
+        (lambda: flobc.verify(["a", "b"]), "give several as"),  # type: ignore[arg-type]
+    ],
+)
+def test_an_argument_of_the_wrong_kind_gets_a_sentence(call: Callable[[], object], said: str) -> None:
+    with pytest.raises(UsageError, match=said):
+        call()

@@ -12,7 +12,7 @@
 {{- fail (printf "archive.endpoint and archive.existingSecret are for S3, but archive.to is the volume claim %s; omit them, or set archive.to to s3://BUCKET/PREFIX." $archive.to) -}}
 {{- end -}}
 {{- $every := include "flobc.scheduleMinutes" $archive.schedule | int -}}
-{{- $kept := div (mul (int .Values.ledgers.keepBlocks) (include "flobc.periodSeconds" . | int)) 60 | int -}}
+{{- $kept := div (mul (int .Values.ledgers.keepBlocks) (include "flobc.roundTimeoutSeconds" . | int)) 60 | int -}}
 {{- if and $kept (gt (mul 2 $every | int) $kept) -}}
 {{- fail (printf "archive.schedule %q runs every %d minutes, but ledgers keep %d blocks, which are %d minutes at most; archive at least twice in this time, or increase ledgers.keepBlocks." $archive.schedule $every (int .Values.ledgers.keepBlocks) $kept) -}}
 {{- end -}}
@@ -34,7 +34,7 @@
 {{- end -}}
 
 {{/* The chain's round timeout, in seconds. A round usually ends sooner, but hardly later. */}}
-{{- define "flobc.periodSeconds" -}}
+{{- define "flobc.roundTimeoutSeconds" -}}
 {{- $given := "1min" -}}
 {{- range $place, $option := .Values.chain.options -}}
 {{- if hasPrefix "--round-timeout=" $option -}}{{- $given = trimPrefix "--round-timeout=" $option -}}{{- end -}}

@@ -1,5 +1,7 @@
 {{- if include "flobc.succeeds" . -}}
 {{- $name := printf "%s-reconfiguration" (include "flobc.name" .) -}}
+{{- /* Shorter, because the name of a Job may have only 63 characters. */ -}}
+{{- $jobs := printf "%s-reconfig" (include "flobc.name" .) -}}
 {{- $ids := dict "root" . "role" "reconfiguration" -}}
 {{- $live := include "flobc.live" . | fromYaml -}}
 {{- $before := dict "root" . "generation" (int $live.generation) -}}
@@ -69,20 +71,20 @@ subjects:
 {{- $ledger := dict "root" . "role" "ledger" }}
 {{- $access := include "flobc.reconfigurationSettings" $ledger | fromYamlArray }}
 {{- $secrets := dict "volumes" (include "flobc.accessVolumes" $ledger | fromYamlArray) "mounts" (include "flobc.accessMounts" $ledger | fromYamlArray) }}
-{{- $job := dict "root" . "role" "reconfiguration" "job" "begin-reconfiguration" "name" (printf "%s-begin" $name) "weight" "-3" }}
+{{- $job := dict "root" . "role" "reconfiguration" "job" "begin-reconfiguration" "name" (printf "%s-begin" $jobs) "weight" "-3" }}
 {{ include "flobc.reconfigurationJob" (merge (dict "env" (concat $named $begin $access $common)) $secrets $job) }}
 {{- range $index, $approval := $approvals }}
 {{- $approve := list (dict "name" "APPROVAL" "value" $approval) (dict "name" "INDEX" "value" (toString $index)) }}
 {{- $volumes := list (dict "name" "plan" "configMap" (dict "name" $plan)) (dict "name" "chain" "configMap" (dict "name" (include "flobc.chainOf" $before))) }}
 {{- $volumes = append $volumes (dict "name" "data" "persistentVolumeClaim" (dict "claimName" (printf "data-%s-%d" $validator $index))) }}
 {{- $mounts := list (dict "name" "plan" "mountPath" "/plan" "readOnly" true) (dict "name" "chain" "mountPath" "/chain" "readOnly" true) (dict "name" "data" "mountPath" "/data") }}
-{{- $job := dict "root" $ "role" "reconfiguration" "job" "approve-reconfiguration" "name" (printf "%s-approve-%d" $name $index) "weight" "-2" }}
+{{- $job := dict "root" $ "role" "reconfiguration" "job" "approve-reconfiguration" "name" (printf "%s-approve-%d" $jobs $index) "weight" "-2" }}
 {{ include "flobc.reconfigurationJob" (merge (dict "env" (concat $approve $common) "volumes" $volumes "mounts" $mounts) $job) }}
 {{- end }}
 {{- $complete := list (dict "name" "APPROVALS" "value" (join "," $approvals)) }}
 {{- $complete = append $complete (dict "name" "INVITATION" "value" (include "flobc.invitationOf" $after)) }}
 {{- $complete = append $complete (dict "name" "MAX_JOINS" "value" (.Values.genesis.invitation.maxJoins | int64 | toString)) }}
 {{- $complete = append $complete (dict "name" "UNTIL_HEIGHT" "value" (.Values.genesis.invitation.untilHeight | int64 | toString)) }}
-{{- $job := dict "root" . "role" "reconfiguration" "job" "complete-reconfiguration" "name" (printf "%s-complete" $name) "weight" "-1" }}
+{{- $job := dict "root" . "role" "reconfiguration" "job" "complete-reconfiguration" "name" (printf "%s-complete" $jobs) "weight" "-1" }}
 {{ include "flobc.reconfigurationJob" (merge (dict "env" (concat $named $complete $access $common)) $secrets $job) }}
 {{- end }}

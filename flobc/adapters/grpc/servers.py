@@ -66,7 +66,8 @@ class ServiceServer:
         asyncio.run_coroutine_threadsafe(self._shut_down(grace_s), self._loop).result()
         # a store call that hangs must not keep the process from ending
         self._thread.join(grace_s + STORE_WAIT_S)
-        self._thread = self._loop = None
+        self._thread = None
+        self._loop = None
 
     def set_serving(self, serving: bool) -> None:
         """Set whether health checks report this service and the whole server as serving. Initially they do."""

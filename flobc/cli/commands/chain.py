@@ -17,7 +17,7 @@ from flobc.chain.export import export_chain
 from flobc.chain.locations import parse_ledgers
 from flobc.chain.offchain_metadata import NO_ANNOTATIONS, find_annotations, find_last_height
 from flobc.chain.readers import open_chain
-from flobc.chain.readers.key_loading import load_decryption_keys
+from flobc.chain.readers.decryption_keys import load_decryption_keys
 from flobc.chain.readers.remote_ledgers import RemoteReader
 from flobc.chain.summary import describe_block
 from flobc.chain.verification import describe_span, require_chain_id

@@ -26,7 +26,7 @@ EXIT_PROBLEM = 1
 @redis_option()
 @ledger_option()
 @genesis_option()
-@option("--rounds", whole(1), "height at which training ends; from there on, a chain may stand still")
+@option("--rounds", whole(1), "number of rounds that the chain trains; after them, it may stand still")
 def doctor(
     root: Path | None,
     kafka: str | None,

@@ -72,7 +72,9 @@ def genesis() -> None:
 @option("--dir", DIR, "write genesis, first model and every node's key here", "root")
 @option("--draft", FILE, "write a draft to which each party adds its public keys")
 @option("--operator", KEY, "public key of the operator, who signs invitations")
-@option("--rounds", PARAMETERS["rounds"].kind, "number of rounds for which --dp-epsilon must last")
+@option(
+    "--rounds", PARAMETERS["rounds"].kind, "number of rounds that the chain trains; --dp-epsilon must last for them"
+)
 @parameter_options(SERVICE_PARAMETERS)
 @own_data_options
 def new(

@@ -11,7 +11,7 @@ import click
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.chain.data_shards import find_source
 from flobc.chain.model_export import export_folder, export_model
-from flobc.chain.readers.key_loading import load_decryption_keys
+from flobc.chain.readers.decryption_keys import load_decryption_keys
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
 from flobc.chain.verification import require_chain_id
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options, require_height

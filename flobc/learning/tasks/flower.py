@@ -88,7 +88,8 @@ class FlowerTask:
 
     def __init__(self, app: FlowerApp, partitions: int = 0) -> None:
         self._app = app
-        self._fixed = self._partitions = partitions
+        self._fixed = partitions
+        self._partitions = partitions
         self.name = app.name
 
     @cached_property

@@ -183,7 +183,8 @@ def _end_pass(state: ChainState, scoring: ScoringRound, history: LossHistory) ->
         return ScoringRound(scoring.height, scoring.closing, body, _plan_pass(body, backstop), evidence)
 
     if scoring.unfiltered is not None and has_backfired(body.passes[-2], done, state.faulty):
-        body, done = replace(scoring.unfiltered, passes=body.passes), body.passes[-2]
+        done = body.passes[-2]
+        body = replace(scoring.unfiltered, passes=body.passes)
         # This includes harmful updates that waited for this pass. They must not fare worse than the restored ones.
         used = [index for index, item in enumerate(body.decisions) if item.is_aggregated]
         evidence = evidence | {index: max(evidence[index], MILD_EVIDENCE) for index in used}

@@ -85,7 +85,9 @@ class CheckpointKeeper:
     def take(self, step: Step, offset: int) -> None:
         """Process a step of the log. ``offset`` is the offset after its record."""
         if step.committed is not None:
-            self.newest, self.last = self.last, self._build(step.committed)
+            built = self._build(step.committed)
+            self.newest = self.last
+            self.last = built
         if step.closed is not None:
             self._closed = step.after, offset
 

@@ -58,7 +58,7 @@ from flobc.protocol.roles.duty_types import (
     RunTimer,
     ScoreUpdate,
 )
-from flobc.protocol.roles.key_rotation import get_reading_duties
+from flobc.protocol.roles.reading_key_duties import get_reading_duties
 from flobc.protocol.sync_schemes import decide, get_target, get_timer_ms, is_base_allowed
 
 MAX_BASES = 8

@@ -85,8 +85,8 @@ class ScoringProcesses:
         self._closed = False
         self._settled: deque[frozenset[bytes]] = deque(maxlen=REMEMBERED_ROUNDS)
         self.max_jobs = settings.scorers + 1
-        self._lacks_keys: bool | None = False
-        self.on_missing_keys: Callable[[str | None], None] = lambda _: None
+        self._has_nonfinite_loss: bool | None = False
+        self.on_nonfinite_loss: Callable[[str | None], None] = lambda _: None
         """Function that is called with the cause when the validator's shard no longer gives a finite loss.
 
         It is called with None when the loss is finite again. It runs on a worker thread.
@@ -101,14 +101,16 @@ class ScoringProcesses:
         try:
             evaluation = self._call(_evaluate, duty)
         except _NoLoss as error:
-            self._lacks_keys = None  # makes the next evaluation call ``on_missing_keys``
-            self.on_missing_keys(f"it cannot score updates on its shard: {error}")
+            self._has_nonfinite_loss = None  # makes the next evaluation call ``on_nonfinite_loss``
+            self.on_nonfinite_loss(f"it cannot score updates on its shard: {error}")
             raise TransientError(f"The shard gives no loss: {error}", RETRY_S) from error
-        is_blind = evaluation.report.loss >= LOSS_LIMIT
-        if is_blind != self._lacks_keys:
-            cause = self._call(_explain) if is_blind else None
-            self._lacks_keys = is_blind  # set after the call, so that the next evaluation repeats a failed call
-            self.on_missing_keys(cause)
+        is_nonfinite = evaluation.report.loss >= LOSS_LIMIT
+        if is_nonfinite != self._has_nonfinite_loss:
+            cause = self._call(_explain) if is_nonfinite else None
+            self._has_nonfinite_loss = (
+                is_nonfinite  # set after the call, so that the next evaluation repeats a failed call
+            )
+            self.on_nonfinite_loss(cause)
         return evaluation
 
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
@@ -225,7 +227,7 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
     threading.Thread(target=_release_memory_regularly, name="flobc-memory", daemon=True).start()
     set_up_logging(settings.log_level)
     sys.stdout = LoggedOutput(sys.stdout)
-    sys.stderr = LoggedOutput(sys.stderr)
+    sys.stderr = LoggedOutput(sys.stderr, logging.WARNING)
     keep_freed_memory()
     try:
         set_device(settings.device)

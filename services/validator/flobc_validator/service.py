@@ -74,7 +74,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
     announce_chain(loop.metrics, genesis, 0 if snapshot is None else snapshot.checkpoint.height)
     scorer = ScoringProcesses(settings, genesis, loop.metrics)
     loop.on_stop.append(scorer.close)
-    scorer.on_missing_keys = build_access_monitor(
+    scorer.on_nonfinite_loss = build_loss_monitor(
         loop, HealthIssues(loop.metrics, settings.data / FILE_NAME), settings.index
     )
     tls = settings.build_tls()
@@ -151,8 +151,8 @@ def wait_for_start(
     return starts[0] if loop.wait_for("The log", attempt) else None
 
 
-def build_access_monitor(loop: EventLoop, health_issues: HealthIssues, index: int) -> Callable[[str | None], None]:
-    """Return the function for ``ScoringProcesses.on_missing_keys``.
+def build_loss_monitor(loop: EventLoop, health_issues: HealthIssues, index: int) -> Callable[[str | None], None]:
+    """Return the function for ``ScoringProcesses.on_nonfinite_loss``.
 
     It passes the cause to ``health_issues``, on the loop.
     """
@@ -300,7 +300,8 @@ class ValidatorService:
             return
         if not self._is_caught_up:
             self._from.require_proof(self._follower.state)
-            self._is_caught_up = self._progress.live = True
+            self._is_caught_up = True
+            self._progress.live = True
             self._loop.scheduler.submit("look over", self._list_intact, 0, self._deliver_all)
             self._updates.start(self._from.updates)
             self._on_caught_up()

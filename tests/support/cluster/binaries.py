@@ -44,10 +44,10 @@ def get_cache() -> Path:
 
 def read_version() -> str:
     """The version of Kubernetes that tools/go.mod asks for."""
-    actual = re.search(r"^(?:require)?\s+k8s\.io/kubernetes v(\S+)", (TOOLS / "go.mod").read_text(), re.MULTILINE)
-    if actual is None:
+    match = re.search(r"^(?:require)?\s+k8s\.io/kubernetes v(\S+)", (TOOLS / "go.mod").read_text(), re.MULTILINE)
+    if match is None:
         raise ValueError(f"{TOOLS / 'go.mod'} requires no k8s.io/kubernetes; name its version there.")
-    return actual[1]
+    return match[1]
 
 
 def find_binaries() -> Binaries:

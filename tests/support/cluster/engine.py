@@ -105,9 +105,9 @@ def _find_client() -> str | None:
 def _can_build(client: str) -> bool:
     """Whether BuildKit is in the client, as before 23, or beside it."""
     said = subprocess.run([client, "--version"], capture_output=True, text=True, check=False).stdout
-    actual = re.search(r"version (\d+)\.", said)
+    match = re.search(r"version (\d+)\.", said)
     beside = subprocess.run([client, "buildx", "version"], capture_output=True, check=False).returncode == 0
-    return beside or (actual is not None and int(actual[1]) < 23)
+    return beside or (match is not None and int(match[1]) < 23)
 
 
 def _answers(client: str, environment: dict[str, str]) -> bool:

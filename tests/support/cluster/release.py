@@ -138,10 +138,10 @@ class Release:
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
             try:
                 assert process.stdout is not None
-                actual = _FORWARD.search(process.stdout.readline())
-                if actual is None:
+                match = _FORWARD.search(process.stdout.readline())
+                if match is None:
                     raise RuntimeError(f"no ledger of {self.release} can be asked")
-                yield f"127.0.0.1:{actual[1]}"
+                yield f"127.0.0.1:{match[1]}"
             finally:
                 process.kill()
 

@@ -151,9 +151,9 @@ def test_every_alert_is_a_threshold_of_some_panel() -> None:
     rules = {rule["alert"]: rule["expr"] for rule in load_rules() if "alert" in rule}
     assert limits.keys() == rules.keys()
     for alert, expression in rules.items():
-        actual = THRESHOLD.search(expression)
-        if actual and float(actual[1]) > 0 and alert != "TrustConcentrated":
-            assert limits[alert] == {float(actual[1])}, alert
+        match = THRESHOLD.search(expression)
+        if match and float(match[1]) > 0 and alert != "TrustConcentrated":
+            assert limits[alert] == {float(match[1])}, alert
 
 
 def test_whatever_is_counted_is_shown_or_watched() -> None:

@@ -73,7 +73,7 @@ def test_any_name_that_helm_takes_gives_objects_that_kubernetes_takes(example: s
     for item in items:
         name = item["metadata"]["name"]
         assert re.fullmatch("[a-z]([-a-z0-9]*[a-z0-9])?", name), name
-        assert len(name) <= {"Service": 63, "StatefulSet": 52}.get(item["kind"], 253), name
+        assert len(name) <= {"Service": 63, "Job": 63, "CronJob": 52, "StatefulSet": 52}.get(item["kind"], 253), name
         assert item["metadata"]["labels"]["app.kubernetes.io/instance"] == release
         if item["apiVersion"] != MONITORING:
             validator.validate(item, VERSIONS[-1], strict=True)

@@ -48,7 +48,7 @@ def test_without_another_number_there_is_no_reconfiguration() -> None:
 def test_the_jobs_run_one_after_the_other_after_their_rights_are_there() -> None:
     items = render_example("reconfiguration")
     names = ["begin", *(f"approve-{index}" for index in range(4)), "complete"]
-    jobs = [find(items, "Job", f"r1-flobc-reconfiguration-{name}") for name in names]
+    jobs = [find(items, "Job", f"r1-flobc-reconfig-{name}") for name in names]
     weights = [int(job["metadata"]["annotations"]["helm.sh/hook-weight"]) for job in jobs]
     assert weights == [-3, -2, -2, -2, -2, -1]
     for kind in ("ServiceAccount", "Role", "RoleBinding"):
@@ -62,7 +62,7 @@ def test_the_jobs_run_one_after_the_other_after_their_rights_are_there() -> None
 def test_each_old_validator_approves_on_its_own_volume_and_nobody_else_s() -> None:
     items = render_upgrade(7)
     for index in range(4):
-        pod = get_pod(items, f"r1-flobc-reconfiguration-approve-{index}")
+        pod = get_pod(items, f"r1-flobc-reconfig-approve-{index}")
         claims = [volume["persistentVolumeClaim"] for volume in pod["volumes"] if "persistentVolumeClaim" in volume]
         assert claims == [{"claimName": f"data-r1-flobc-validator-{index}"}]
         told = get_environment(pod)
@@ -86,7 +86,7 @@ def test_the_account_reads_what_it_needs_and_changes_nothing_that_is_there() -> 
 def test_keys_that_somebody_brings_stay_where_they_are() -> None:
     validators = {"replicas": 7, "existingKeysSecret": "committee"}
     items = render({"validators": validators, "reconfiguration": {"autoApprove": True, "live": LIVE}})
-    told = get_environment(get_pod(items, "r1-flobc-reconfiguration-begin"))
+    told = get_environment(get_pod(items, "r1-flobc-reconfig-begin"))
     assert (told["KEYS"], told["NEXT_KEYS"]) == ("committee", "committee")
     assert "committee" in list_mounted(items)
 
@@ -111,3 +111,10 @@ def test_a_job_that_refuses_is_not_tried_again() -> None:
         assert rule["onExitCodes"]["containerName"] == pod["containers"][0]["name"]
         assert (rule["onExitCodes"]["operator"], rule["onExitCodes"]["values"]) == ("In", [2])
         assert pod["restartPolicy"] == "Never", "Kubernetes takes such a policy with no other"
+
+
+def test_the_names_of_the_jobs_fit_with_the_longest_prefix() -> None:
+    """If only the first Job's name fitted, it would stop the validators, and nothing would start them again."""
+    names = list_names(render_upgrade(7, fullnameOverride="a" * 40), "Job")
+    assert any("approve" in name for name in names)
+    assert max(map(len, names)) <= 63

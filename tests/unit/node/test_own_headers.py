@@ -10,7 +10,7 @@ import pytest
 from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.errors import DataError, TransientError
 from flobc.node.payload_transfer import build_records
-from flobc.node.topic_threads import QUIET_READS, find_last_headers
+from flobc.node.topic_threads import find_last_headers
 from flobc.ports.topics import Entry
 from flobc.protocol.messages import UpdateHeader, encode_record, sign
 from tests.support.dialogue import identity
@@ -61,8 +61,11 @@ def test_a_topic_that_is_away_is_no_empty_topic() -> None:
         find_last_headers(topic, CHAIN, KEYS, threading.Event())
 
 
+QUIET_READS = 100
+
+
 class DeletedRecords:
-    """A topic whose only record's time has run out; reads give nothing."""
+    """A topic whose only record does not arrive, and is deleted after many reads."""
 
     partitions = 1
 
@@ -76,7 +79,7 @@ class DeletedRecords:
         return {0: 5}
 
     def starts(self) -> dict[int, int]:
-        return {0: 4}
+        return {0: 4 if self.reads < QUIET_READS else 5}
 
     def seek(self, positions: object) -> None:
         pass
@@ -106,7 +109,7 @@ def test_the_updates_of_other_partitions_are_not_downloaded(monkeypatch: pytest.
     assert {entry.partition for entry in read} == {topic.find_partition(KEYS[0])}
 
 
-def test_deleted_records_are_not_waited_for_for_ever() -> None:
+def test_records_are_waited_for_until_they_are_deleted() -> None:
     topic, stopping = DeletedRecords(), threading.Event()
     assert find_last_headers(topic, CHAIN, KEYS, stopping) == {}  # type: ignore[arg-type]
     assert topic.reads == QUIET_READS

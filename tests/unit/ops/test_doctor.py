@@ -214,3 +214,15 @@ def test_a_chain_that_stands_still_is_a_problem_unless_it_is_finished(
     last_seal = next(value for value in reversed(chain.log) if isinstance(read_record(value), Seal))
     records = [*((1_000.0, value) for value in chain.log), (now_s, last_seal), (now_s, b"anything else")]
     assert check_progress(chain.genesis, records, now_s, rounds).level == level
+
+
+def test_seals_without_a_quorum_or_of_another_chain_are_no_progress() -> None:
+    chain = Chain()
+    chain.play_round()
+    old = [(1_000.0, value) for value in chain.log]
+    chain.play_round()
+    one_seal = next(value for value in reversed(chain.log) if isinstance(read_record(value), Seal))
+    now_s = 1e6
+    for newer in ([one_seal] * 4, OTHER.log):
+        records = [*old, *((now_s, value) for value in newer)]
+        assert check_progress(chain.genesis, records, now_s, rounds=2).level == "problem"

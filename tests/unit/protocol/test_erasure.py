@@ -7,7 +7,7 @@ import pytest
 from flobc.protocol.consensus.erasure import find_due_request, is_forgotten
 from flobc.protocol.messages import Forget, Forgotten
 from flobc.protocol.roles.duty_types import ForgetUpdates, Publish
-from flobc.protocol.roles.key_rotation import get_reading_duties
+from flobc.protocol.roles.reading_key_duties import get_reading_duties
 from tests.support.dialogue import Chain, identity
 from tests.support.secretive_chain import SecretiveChain
 

@@ -9,7 +9,7 @@ import pytest
 from flobc.protocol.consensus.key_rotation import MAX_READING_KEYS, get_recipients
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.messages import ReadingKey, decode_record, encode_record
-from flobc.protocol.roles.key_rotation import KEY_BLOCKS, find_due_number, find_oldest_number
+from flobc.protocol.roles.reading_key_duties import KEY_BLOCKS, find_due_number, find_oldest_number
 from tests.support.dialogue import Chain, identity
 from tests.support.secretive_chain import SecretiveChain
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from flobc.config.run_settings import RunSettings
-from flobc.protocol.roles import key_rotation
+from flobc.protocol.roles import reading_key_duties
 from tests.support.dialogue import build_joint_params
 from tests.support.services import TASK, ServiceSimulation
 
@@ -16,7 +16,7 @@ from tests.support.services import TASK, ServiceSimulation
 @pytest.fixture
 def simulation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServiceSimulation]:
     """Return a chain whose validators change their reading keys as often as they can."""
-    monkeypatch.setattr(key_rotation, "KEY_BLOCKS", 1)
+    monkeypatch.setattr(reading_key_duties, "KEY_BLOCKS", 1)
     params = build_joint_params("bsp", round_timeout_ms=4_000, payloads="encrypted")
     made = ServiceSimulation(RunSettings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4), tmp_path)
     yield made

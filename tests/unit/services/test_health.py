@@ -238,7 +238,7 @@ def score_alone(
     settings = ValidatorSettings(genesis=directory, data=directory, kafka="nowhere:1", key=directory, index=0, shards=1)
     told: list[str | None] = []
     processes = ScoringProcesses(settings, federation.genesis, metrics)
-    processes.on_missing_keys = told.append
+    processes.on_nonfinite_loss = told.append
     try:
         yield processes, EvaluateBase(0, federation.genesis.initial_model), told
     finally:

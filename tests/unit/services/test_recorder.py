@@ -161,7 +161,7 @@ def record_all(simulation: Simulation, seconds: int = 60) -> None:
         _, read = build_service(simulation, loop)
         read()
         loop.scheduler.advance(seconds * 1000)
-        assert loop._failure is None
+        assert loop.failure is None
 
 
 def test_blocks_stand_in_their_order_after_their_state_and_model() -> None:

@@ -248,6 +248,25 @@ sys.exit(run_service("flobc-node", "Is a node.", LedgerSettings, run, arguments=
     assert any("Traceback" in json.loads(line).get("error", "") for line in lines)
 
 
+def test_a_stuck_job_does_not_keep_a_failed_service_alive() -> None:
+    program = """
+import threading
+from flobc.errors import FlobcError
+from flobc.runtime import main
+from flobc.runtime.settings import LedgerSettings
+
+def run(settings, loop):
+    loop.repeat(lambda: (loop.fail(FlobcError("It cannot go on.")), threading.Event().wait()))
+    loop.run()
+
+main.DRAIN_S = 0.1
+main.run_service("flobc-node", "A node.", LedgerSettings, run, arguments=())
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == EXIT_STOPPED
+    assert "It cannot go on." in done.stderr
+
+
 def test_what_libraries_print_becomes_lines_of_the_log() -> None:
     program = r"""
 import logging, sys, warnings
@@ -264,13 +283,19 @@ def run(settings, loop):
     own.addHandler(logging.StreamHandler())
     own.propagate = False
     own.warning("its own handler")
+    sys.stdout.reconfigure(line_buffering=True)
+    sys.stdout.buffer.write(b"as bytes\n")
+    logging.getLogger().addHandler(logging.StreamHandler())
+    logging.warning("to every handler")
+    print("without an end", end="")
 
 sys.exit(run_service("flobc-node", "Is a node.", LedgerSettings, run, arguments=[]))
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
     messages = [json.loads(line)["message"] for line in done.stderr.splitlines()]
     assert done.stdout == ""
-    assert {"loading weights", "100%|##", "its own handler"} <= set(messages)
+    assert {"loading weights", "100%|##", "its own handler", "as bytes", "without an end"} <= set(messages)
+    assert messages.count("to every handler") <= 2, "a record and its echo"
     assert any("this is old" in message for message in messages)
 
 
