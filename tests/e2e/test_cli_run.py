@@ -207,7 +207,7 @@ def test_runs_without_a_directory_are_numbered_and_the_newest_is_looked_at(call:
 
 
 def test_a_reader_that_leaves_early_is_no_error(straight: dict[str, Any]) -> None:
-    command = f"{' '.join(PROGRAM)} blocks {straight['directory']} --json | true"
+    command = f"{' '.join(PROGRAM)} chain blocks {straight['directory']} --json | true"
     done = subprocess.run(["bash", "-c", command], capture_output=True, text=True, check=False)
     assert done.stderr == ""
 

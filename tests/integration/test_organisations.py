@@ -157,7 +157,7 @@ def test_a_wiped_store_is_rebuilt_to_the_identical_head_from_every_source(
         assert main(["chain", "export", str(system.root), "--out", str(export), "--readable", "--quiet"]) == 0
         genesis = ("--genesis", str(system.root / "genesis"))
         sources = (
-            ("--kafka", system.plan.kafka, "--validators", ",".join(system.plan.validators), *genesis),
+            ("--kafka", system.plan.kafka, "--validator-addresses", ",".join(system.plan.validators), *genesis),
             ("--from", ",".join(system.plan.ledgers), *genesis),
             ("--from", str(export)),
             ("--from", str(system.root)),

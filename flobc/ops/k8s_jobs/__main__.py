@@ -26,9 +26,9 @@ JOBS = {
     "begin-reconfiguration": "reconfiguration:begin_reconfiguration",
     "approve-reconfiguration": "reconfiguration:approve_reconfiguration",
     "complete-reconfiguration": "reconfiguration:complete_reconfiguration",
-    "set-scale": "namespace:set_scale",
-    "try-servers": "checks:try_servers",
-    "verify-chain": "checks:verify_served_chain",
+    "set-scale": "api_client:set_scale",
+    "try-servers": "helm_tests:try_servers",
+    "verify-chain": "helm_tests:verify_served_chain",
 }
 """Only the Job's own module is imported, because a ledger's image has fewer packages than a validator's."""
 

@@ -37,7 +37,7 @@ def test_only_the_record_that_is_too_large_fails_for_good(
     """``blamed`` are the records on which the library reports the broker's refusal; the rest it never mentions."""
     producer = HeldProducer()
     monkeypatch.setattr(writer, "open_client", lambda *_, **__: producer)
-    monkeypatch.setattr(writer, "_close_at_once", lambda *_: None)
+    monkeypatch.setattr(writer, "close_producer_at_once", lambda *_: None)
     records = RecordWriter(KafkaSettings("127.0.0.1:1"), "topic")
     futures = [records.append(0, b"key", value) for value in (b"small", bytes(5_000), b"small", b"small")]
     for number in blamed:

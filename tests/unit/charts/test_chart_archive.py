@@ -31,7 +31,7 @@ def test_it_has_no_access_to_redis() -> None:
 def test_each_generation_has_its_own_archive() -> None:
     live = {"reconfiguration": {"live": {"generation": 2, "validators": 4}}}
     container = get_pod(render({**ARCHIVE, **live}), "r1-flobc-archive")["containers"][0]
-    assert "--to=/archive/r1-flobc-chain-2" in container["args"]
+    assert "--out=/archive/r1-flobc-chain-2" in container["args"]
 
 
 ARCHIVE: Item = {"archive": {"enabled": True, "to": "claim"}}

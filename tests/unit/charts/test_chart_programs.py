@@ -1,12 +1,14 @@
 """The chart knows what the programs in its images accept, and gives them devices that they can use."""
 
 from pathlib import Path
+from pkgutil import resolve_name
 
 import pytest
 
 from flobc.cli.main import main
 from flobc.config.parameters import PARAMETERS
 from flobc.config.run_settings import build_default
+from flobc.ops.k8s_jobs.__main__ import JOBS
 from tests.support.chart import get_environment, get_pod, refuse, render
 from tools.chart_programs import SET_BY_THE_CHART, list_flags
 
@@ -108,3 +110,8 @@ def test_what_kubernetes_takes_is_taken() -> None:
     }
     peers = [{"podSelector": {}}, {"namespaceSelector": exists}, {"ipBlock": {"cidr": "10.0.0.0/8", "except": []}}]
     assert render({"trainers": role, "networkPolicy": {"peers": peers}})
+
+
+@pytest.mark.parametrize("name", JOBS)
+def test_every_job_names_a_function(name: str) -> None:
+    assert callable(resolve_name(f"flobc.ops.k8s_jobs.{JOBS[name]}"))
