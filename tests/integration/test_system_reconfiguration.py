@@ -9,6 +9,7 @@ import pytest
 
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.chain.run_directory import load_genesis
+from flobc.cli.commands.verify import verify_parent
 from flobc.cli.main import main
 from flobc.protocol.consensus.state import build_initial_state
 from tests.support.system import PATIENCE_S, VALIDATORS, WholeSystem, whole_system
@@ -27,6 +28,27 @@ def approve_all(root: Path, plan: Path, place: Path) -> list[str]:
         assert main(["reconfigure", "approve", str(plan), *where, "--out", str(out), "--yes", "--quiet"]) == 0
         options += ["--approval", str(out)]
     return options
+
+
+def test_a_chain_whose_kafka_is_lost_continues_from_a_ledger(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    root = tmp_path / "chain"
+    plan = str(tmp_path / "plan")
+    out = str(tmp_path / "next")
+    with whole_system(root) as system:
+        system.wait_for_blocks(MOVING_BLOCKS)
+        with system.paused(*system.list_names("trainer")):
+            (height, _), *_ = system.wait_for_agreement()
+            for name in (*system.list_names("validator"), "kafka"):
+                system.kill(name)
+        ledger = system.plan.ledgers[0]
+        assert main(["model", "export", ledger, "--out", str(tmp_path / "model.safetensors"), "--quiet"]) == 0
+        assert main(["reconfigure", "propose", ledger, "--out", plan, "--quiet"]) == 0
+        approvals = approve_all(root, Path(plan), tmp_path)
+        assert main(["reconfigure", "assemble", ledger, "--plan", plan, *approvals, "--out", out, "--json"]) == 0
+        assert json.loads(capsys.readouterr().out.splitlines()[-1])["start"] == height
+        assert verify_parent(ledger, load_genesis(Path(out))), "the ledger has the block that the successor continues"
 
 
 def test_a_replaced_validator_and_the_same_model(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
