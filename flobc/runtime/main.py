@@ -184,13 +184,15 @@ class LoggedOutput(io.TextIOWrapper):
     """
 
     def __init__(self, real: TextIO, level: int = logging.INFO) -> None:
-        super().__init__(_LoggedBytes(real, level), "utf-8", "backslashreplace", newline="", write_through=True)  # type: ignore[type-var]
+        super().__init__(_LoggedBytes(real, level), "utf-8", "backslashreplace", newline="", write_through=True)
 
 
 _logging_output = threading.local()
 
 
 class _LoggedBytes(io.RawIOBase):
+    name = "<log>"
+
     def __init__(self, real: TextIO, level: int) -> None:
         self._real = real
         self._level = level

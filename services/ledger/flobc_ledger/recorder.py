@@ -84,10 +84,10 @@ class Recorder:
         self._on_recorded = on_recorded
         self.on_behind: Callable[[], None] = lambda: None
         self.make_room: Callable[[], bool] = lambda: False
-        self._sound: set[bytes] = set()
+        self._verified: set[bytes] = set()
         self._kept_models = KEPT_MODELS
         self._grow_ms = 0
-        self._told: set[str] = set()
+        self._logged: set[str] = set()
         self._is_busy = False
         self._is_waiting = False
         loop.metrics.add("flobc_job_failures_total", 0, work="record")  # an alert watches its increase
@@ -154,7 +154,7 @@ class Recorder:
         elif not outcome.complete:
             self._try_again()
         else:
-            self._told.clear()
+            self._logged.clear()
             if self._kept_models < KEPT_MODELS and self._loop.scheduler.now_ms >= self._grow_ms:
                 self._kept_models = 2 * self._kept_models
                 self._grow_ms = self._loop.scheduler.now_ms + GROW_MS
@@ -177,7 +177,7 @@ class Recorder:
                 return Written(behind=True)
             if not batch and recorded:
                 return Written(complete=True)
-            self._sound.intersection_update(self._list_kept(models))
+            self._verified.intersection_update(self._list_kept(models))
             self._put_model(self._genesis.initial_model)
             for item in batch:
                 block = item.block
@@ -194,7 +194,7 @@ class Recorder:
                 self._stores.models.keep_only(self._list_kept(models))
                 self._put_model(newest)  # a slower ledger may have deleted it
         except FlobcError as error:
-            self._tell(logging.WARNING, f"not recorded yet: {error}")
+            self._log_once(logging.WARNING, f"not recorded yet: {error}")
             if isinstance(error, StoreFullError):
                 self._make_room(models)
             self._loop.metrics.add("flobc_job_failures_total", work="record")
@@ -213,10 +213,10 @@ class Recorder:
             for digest in moments:
                 self._put_model_if_held(digest)
 
-    def _tell(self, level: int, message: str) -> None:
+    def _log_once(self, level: int, message: str) -> None:
         """Log a cause once, because writes are retried twice a second."""
-        if message not in self._told:
-            self._told.add(message)
+        if message not in self._logged:
+            self._logged.add(message)
             logger.log(level, message)
 
     def _make_room(self, models: Sequence[_Vectors]) -> None:
@@ -230,7 +230,7 @@ class Recorder:
                 "The store is full, although it keeps only one model. Blocks and trainers wait until Redis gets more "
                 "memory."
             )
-            self._tell(logging.ERROR, full)
+            self._log_once(logging.ERROR, full)
             return
         self._kept_models //= 2
         logger.warning("The store is full; from now on it keeps only the newest %d models.", self._kept_models)
@@ -248,12 +248,12 @@ class Recorder:
         if model is None:
             return False
         self._stores.models.put(digest, model)
-        self._sound.add(digest)
+        self._verified.add(digest)
         return True
 
     def _has_model(self, digest: bytes) -> bool:
         """Return whether the store has a model. A model that another ledger wrote is read once, to detect damage."""
-        if digest in self._sound:
+        if digest in self._verified:
             return self._stores.models.has(digest)
         try:
             is_stored = self._stores.models.get(digest) is not None
@@ -261,7 +261,7 @@ class Recorder:
             logger.warning("%s", error)
             return False
         if is_stored:
-            self._sound.add(digest)
+            self._verified.add(digest)
         return is_stored
 
 

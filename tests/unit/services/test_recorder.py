@@ -340,7 +340,7 @@ def test_two_ledgers_on_one_store(turns: list[bool], calls: frozenset[int]) -> N
             recorder.add(block, _find_state(block))
         for loop in (first, second, first):
             loop.scheduler.advance(100 * RETRY_MS)
-        assert first._failure is second._failure is None
+        assert first.failure is second.failure is None
     simulation.require_complete()
     assert simulation.recorded == other == [1, 2, 3]
 
