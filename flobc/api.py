@@ -51,11 +51,11 @@ def run(
         task: A name as for ``get_task``, or an object with the members of ``Task``. Default: the preset's task.
         directory: Where the run is stored. A run that was stopped there is resumed. Default: only in memory.
         callbacks: Functions that get the new row of ``result.history`` after each round. If one returns True, the run
-        ends.
+            ends.
         observer: An object that is also told what happens within a round.
         **parameters: The options of ``flobc run`` with underscores, such as ``trainers=10`` or
-        ``partition="dirichlet:0.5"`` (docs/parameters.md). A share is ``0.6`` or ``"60%"``, and a time is ``20``
-        (seconds) or ``"20s"``.
+            ``partition="dirichlet:0.5"`` (docs/parameters.md). A share is ``0.6`` or ``"60%"``, and a time is ``20``
+            (seconds) or ``"20s"``.
 
     Returns:
         The history, the decision on each update, and the trained model.
@@ -100,7 +100,7 @@ def simulate(
 
     Args:
         scenario: The path of a scenario file, or a dictionary with the same keys (docs/simulation.md). Times and shares
-        have their unit, as in ``"200ms"`` and ``"30%"``.
+            have their unit, as in ``"200ms"`` and ``"30%"``.
         task: A name or an object, as for ``run``. It replaces the task that the scenario names.
         seed: Replaces the scenario's seed. The same scenario and seed give the same chain.
         rounds: Replaces the scenario's number of rounds.
@@ -153,8 +153,8 @@ def verify(
 
     Args:
         *locations: The directory of a run or system, an exported chain, an archive, or ledgers as
-        ``"HOST:PORT,HOST:PORT"``. Several parts of one chain are verified as one. Ledgers have no log, so there only
-        certificates and bodies are checked.
+            ``"HOST:PORT,HOST:PORT"``. Several parts of one chain are verified as one. Ledgers have no log, so there
+            only certificates and bodies are checked.
         full: Also recompute every model from its updates.
         chain_id: The expected chain id, as 32 bytes or 64 hex digits. Without it, you trust the genesis that you found.
         key: The key file of a validator or auditor, to read encrypted updates.

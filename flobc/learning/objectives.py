@@ -59,12 +59,12 @@ class Objective:
         loss: Gets the model's output and the labels, and returns the mean loss of the batch.
         correct: Gets the same, and returns one boolean per answer.
         evaluate_stack: Scores M models at once, which is faster. It gets their outputs, (M, C, B), and the labels,
-        (B,). It returns the losses and the shares of correct answers, (M,) each.
+            (B,). It returns the losses and the shares of correct answers, (M,) each.
         feeds_labels: Whether the model also gets the labels, as the keyword argument ``labels``.
         answers: What the model predicts. Metrics other than the accuracy need this: ``classes`` (one score for each
-        class), ``flags`` (one score for each yes-or-no label) or ``numbers``.
+            class), ``flags`` (one score for each yes-or-no label) or ``numbers``.
         select: Gets the output and the labels, and returns the scores and labels that metrics compare. Metrics need it
-        if the model returns several outputs, or if the labels hold several targets.
+            if the model returns several outputs, or if the labels hold several targets.
 
     Examples:
         >>> import torch

@@ -39,9 +39,9 @@ class TensorInfo:
         shape: Its shape. A complex tensor has an additional last dimension of 2, for real and imaginary part.
         dtype: Its type in the model's library, such as ``float32``.
         kind: ``train`` tensors are learnt. ``buffer`` and ``variance`` tensors are running statistics; they are
-        aggregated too, and variances are never negative. ``frozen`` tensors never change and are not sent.
+            aggregated too, and variances are never negative. ``frozen`` tensors never change and are not sent.
         digest: Only for ``frozen`` tensors: the result of ``compute_tensor_digest``, which makes sure that all parties
-        use the same values.
+            use the same values.
     """
 
     name: str
@@ -447,7 +447,7 @@ class Task(Protocol):
             examples: The trainer's shard.
             settings: How long to train, and with which optimizer.
             seed: The source of all random numbers. Only the trainer can compute it, so others cannot subtract noise
-            that the task adds. ``get_public_seed(seed)`` is the same in every run with the same seed.
+                that the task adds. ``get_public_seed(seed)`` is the same in every run with the same seed.
         """
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:

@@ -17,8 +17,8 @@ def collect_examples(dataset: Any, label: str = "label") -> Examples:
 
     Args:
         dataset: A torch ``Dataset``, a Hugging Face dataset, a WebDataset or any iterable. Each item is a pair of input
-        and label, or a dictionary. Names that begin with two underscores are left out, such as WebDataset's
-        ``__key__``. If one other name is left, it is the only input.
+            and label, or a dictionary. Names that begin with two underscores are left out, such as WebDataset's
+            ``__key__``. If one other name is left, it is the only input.
         label: The name of the label in a dictionary.
 
     Raises:

@@ -65,16 +65,16 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
     Args:
         name: A short name, for people and for the genesis.
         build_model: Takes no argument, and returns a new module. The module gets a batch of features, of shape (B,
-        ...).
+            ...).
         load_splits: Takes a ``DataSource``, and returns ``Splits``.
         default_settings: How trainers train, unless a run says otherwise.
         loss: ``cross_entropy`` (outputs of shape (B, C)), ``binary_cross_entropy``, ``mse``, ``model`` (the module
-        computes its own loss), or an ``Objective``.
+            computes its own loss), or an ``Objective``.
         input_shape: The shape to give each example, so that rows of a CSV file fit an image model.
         metrics: What to show for the test set: names of scikit-learn's scorers such as ``f1_macro``, ``perplexity``, or
-        a dictionary of scorers.
+            a dictionary of scorers.
         train_model: Replaces the training loop. It gets the module, the batches and the ``TrainSettings``, and changes
-        the module's weights.
+            the module's weights.
 
     Raises:
         UsageError: ``loss`` is an unknown name.

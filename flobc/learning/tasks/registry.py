@@ -61,9 +61,9 @@ def get_task(text: str) -> Task:
 
     Args:
         text: ``digits``, ``mnist:mlp`` and ``synthetic:examples=500,classes=3`` are shipped tasks with options.
-        ``data:patients.csv?label=outcome`` learns from a person's own data. ``flower:PATH`` is the Flower app in a
-        folder. ``package.module:object`` is imported; the module may be in the working directory. ``folder/mine.py`` is
-        the file's only task, and ``folder/mine.py:object`` any.
+            ``data:patients.csv?label=outcome`` learns from a person's own data. ``flower:PATH`` is the Flower app in a
+            folder. ``package.module:object`` is imported; the module may be in the working directory.
+            ``folder/mine.py`` is the file's only task, and ``folder/mine.py:object`` any.
 
     Raises:
         UsageError: There is no such task. The message suggests the most similar name.
