@@ -158,9 +158,9 @@ def test_a_wiped_store_is_rebuilt_to_the_identical_head_from_every_source(
         genesis = ("--genesis", str(system.root / "genesis"))
         sources = (
             ("--kafka", system.plan.kafka, "--validator-addresses", ",".join(system.plan.validators), *genesis),
-            ("--from", ",".join(system.plan.ledgers), *genesis),
-            ("--from", str(export)),
-            ("--from", str(system.root)),
+            (",".join(system.plan.ledgers), *genesis),
+            (str(export),),
+            (str(system.root),),
         )
         for source in sources:
             answer = ask("ops", "rebuild-ledger", *source, "--redis", redis_address, "--wipe")
