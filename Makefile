@@ -41,7 +41,7 @@ kafka: $(READY) ## a real Kafka for development, until Ctrl-C; make kafka ARGS="
 # start hundreds of processes, and each would compile FLoBC again.
 PYTEST = PYTHONDONTWRITEBYTECODE= OMP_NUM_THREADS=1 $(BIN)/python -m pytest -n $(WORKERS)
 
-test: $(READY) ## the quick tests, about 5 minutes on 2 cores: make test ARGS="tests/unit -x"
+test: $(READY) ## the quick tests, about 10 minutes on 2 cores: make test ARGS="tests/unit -x"
 	@$(PYTEST) -m "not slow" --hypothesis-profile quick $(ARGS)
 
 test-all: $(READY) ## every test that CI runs, with four times as many random examples
