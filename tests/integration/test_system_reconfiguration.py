@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.filesystem.key_files import load_key_file
-from flobc.chain.run_directory import load_genesis
+from flobc.chain.run_directory import load_genesis, load_genesis_file
 from flobc.cli.commands.verify import verify_parent
 from flobc.cli.main import main
 from flobc.protocol.consensus.state import build_initial_state
@@ -48,7 +48,8 @@ def test_a_chain_whose_kafka_is_lost_continues_from_a_ledger(
         approvals = approve_all(root, Path(plan), tmp_path)
         assert main(["reconfigure", "assemble", ledger, "--plan", plan, *approvals, "--out", out, "--json"]) == 0
         assert json.loads(capsys.readouterr().out.splitlines()[-1])["start"] == height
-        assert verify_parent(ledger, load_genesis(Path(out))), "the ledger has the block that the successor continues"
+        successor = load_genesis_file(Path(out) / "genesis")
+        assert verify_parent(ledger, successor), "the ledger has the block that the successor continues"
 
 
 def test_a_replaced_validator_and_the_same_model(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
