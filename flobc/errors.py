@@ -117,6 +117,10 @@ class DataError(UsageError):
     """A file or data set is missing, unreadable or malformed."""
 
 
+class LogLostError(DataError):
+    """A topic no longer has the records that a node has read or written. The node must read it again from its start."""
+
+
 class VerificationError(FlobcError):
     """A chain is invalid: the block at ``height`` breaks ``rule``."""
 

@@ -28,7 +28,7 @@ options in the section `system`; the plan itself sets the numbers of trainers an
 own device and workers. Times and shares have a unit: `200ms`, `10s`, `5min`, `2h`, `30%`. On the command line, a number
 without a unit means seconds, or a part of 1 such as `0.3`. In a file, `--no-encryption` is `encryption: false`.
 
-The parameters of a chain never change, but a [successor](reconfiguration.md) can have other values.
+Validators can [change most parameters](reconfiguration.md) while the chain runs.
 """
 
 

@@ -9,13 +9,12 @@ from collections.abc import Collection, Iterator
 from flobc.learning.task import Vector
 from flobc.ports.stores import (
     Payload,
-    require_approving,
     require_record,
     require_sealing,
     require_state,
 )
 from flobc.protocol.blocks import Block, Header, compute_header_digest
-from flobc.protocol.messages import Approve, Seal, UpdateHeader
+from flobc.protocol.messages import Seal, UpdateHeader
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 
 
@@ -136,29 +135,17 @@ class MemorySeals:
 
     def __init__(self) -> None:
         self._seals: dict[bytes, Seal] = {}
-        self._approvals: dict[tuple[bytes, bytes], Approve] = {}
         self._lock = threading.Lock()
 
     def save(self, seal: Seal) -> None:
         """Store the seal. **Raises** LocalProtocolError if the validator must not seal."""
         with self._lock:
-            require_sealing(seal, self.load_approve(seal.chain, seal.validator), self.load(seal.validator))
+            require_sealing(seal, self.load(seal.validator))
             self._seals[seal.validator] = seal
 
     def load(self, validator: bytes) -> Seal | None:
         """Return a validator's last seal, or None."""
         return self._seals.get(validator)
-
-    def save_approve(self, approve: Approve) -> None:
-        """Store the approval. **Raises** UsageError if it contradicts the stored seal or approval."""
-        with self._lock:
-            before = self.load_approve(approve.chain, approve.validator)
-            require_approving(approve, self.load(approve.validator), before)
-            self._approvals[approve.chain, approve.validator] = approve
-
-    def load_approve(self, chain: bytes, validator: bytes) -> Approve | None:
-        """Return a validator's approval of a successor of ``chain``, or None."""
-        return self._approvals.get((chain, validator))
 
 
 class MemoryStates:

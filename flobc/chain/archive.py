@@ -22,6 +22,7 @@ from functools import partial
 from pathlib import Path
 
 from flobc.adapters.filesystem.object_store import FolderStore
+from flobc.chain.block_checks import read_certified_block
 from flobc.chain.export import write_export
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.export import ExportReader
@@ -30,7 +31,8 @@ from flobc.errors import DataError, TransientError, UsageError, VerificationErro
 from flobc.learning.task import Vector
 from flobc.ports.object_store import ObjectStore
 from flobc.ports.stores import Payload
-from flobc.protocol.blocks import Block
+from flobc.protocol.blocks import Block, compute_header_digest
+from flobc.protocol.consensus.state import decode_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import get_chain_id
@@ -211,6 +213,8 @@ class _Part(ChainReader):
             offset += 1
             keeper.take(step, offset)
             yield step.record
+            if step.is_recovery and step.after.height >= self.height:
+                return  # the log of this whole part was lost
             if step.committed is not None:
                 self._require_read(step.committed)
                 if step.committed.height == self.height:
@@ -222,7 +226,7 @@ class _Part(ChainReader):
         )
 
     def _require_read(self, block: Block) -> None:
-        if self._digests.get(block.height) != compute_digest(block):
+        if self._digests.get(block.height) != compute_header_digest(block.header) + compute_digest(block.body):
             raise VerificationError(
                 block.height, "CHAIN-10", f"the block in {self.name} differs from the log; rebuild the ledger's store"
             )
@@ -231,7 +235,7 @@ class _Part(ChainReader):
         """Return the source's block at this height, or None."""
         block = self._source.block(height)
         if block is not None:
-            self._digests[height] = compute_digest(block)
+            self._digests[height] = compute_header_digest(block.header) + compute_digest(block.body)
         elif self.first <= height < self._source.first:
             raise TransientError(f"{self.name} has just deleted block {height}; run the same command again.", 0.0)
         return block
@@ -277,6 +281,23 @@ def _find_start(source: ChainReader, joint: _Joint) -> Checkpoint | None:
     for step in fold_log(source.begin(), source.records()):
         offset += 1
         keeper.take(step, offset)
+        if step.is_recovery and step.after.height >= joint.height:
+            return _build_checkpoint(source, joint.height)
         if keeper.last is not None and keeper.last.height == joint.height:
             return keeper.last
     raise DataError(f"The log of {source.name} does not certify block {joint.height}; use a source with the whole log.")
+
+
+def _build_checkpoint(source: ChainReader, height: int) -> Checkpoint:
+    """Return the checkpoint of a block whose records were lost. The new log is read from its beginning (CHAIN-21).
+
+    **Raises** DataError if the source lacks the block's state, VerificationError if a block is not certified.
+    """
+    block = read_certified_block(source, height)
+    parent = read_certified_block(source, height - 1) if height > source.first else source.begin().head
+    state = source.state(block.header.state)
+    if state is None:
+        raise DataError(f"{source.name} has neither the log nor the state of block {height}; archive from a ledger.")
+    core = decode_state(state, block.header.state)
+    known = tuple(item for item in source.light_client.reconfigurations if item.header.height < height)
+    return Checkpoint(block, parent.header, parent.certificate, core, 0, source.get_log_id(), known)

@@ -6,9 +6,16 @@ import dataclasses
 
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, TransientError, VerificationError
-from flobc.ports.ledger_client import LedgerPeer
-from flobc.protocol.blocks import BLOCK_VERSION, EMPTY_BODY, Block, Header, find_body_defect
-from flobc.protocol.consensus.state import ChainState, build_closed_round, build_initial_state, decode_state
+from flobc.ports.ledger_client import LedgerPeer, build_light_client
+from flobc.protocol.blocks import BLOCK_VERSION, Block, find_body_defect
+from flobc.protocol.consensus.state import (
+    ChainState,
+    ClosedRound,
+    build_closed_round,
+    build_initial_state,
+    decode_state,
+)
+from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.light_client import LightClient
 
@@ -23,17 +30,17 @@ def read_certified_block(reader: ChainReader, height: int) -> Block:
     block = reader.block(height)
     if block is None:
         raise DataError(f"The block of height {height} is not stored in {reader.name}; rebuild it from the log.")
-    return require_certified(reader.genesis, block, height)
+    return require_certified(reader.light_client, block, height)
 
 
-def require_certified(genesis: Genesis, block: Block, height: int) -> Block:
+def require_certified(client: LightClient, block: Block, height: int) -> Block:
     """Return the block that a source gave for ``height``, if it is certified and has its own body.
 
     **Raises** VerificationError.
     """
     if block.height != height:
         raise VerificationError(height, "CHAIN-8", f"the block stored at this height is block {block.height}")
-    LightClient(genesis).require_certified(block.header, block.certificate)
+    client.require_certified(block.header, block.certificate)
     require_body(block)
     return block
 
@@ -58,12 +65,12 @@ def require_body(block: Block) -> None:
             )
 
 
-def require_template(template: Header, stored: Block) -> None:
+def require_template(closed: ClosedRound, stored: Block) -> None:
     """Check that a stored block has the header from the log. The results of their aggregation may differ.
 
     **Raises** VerificationError.
     """
-    _require_equal(template.height, "header", template, build_closed_round(stored).template)
+    _require_equal(closed.height, "header", closed.template, build_closed_round(stored, closed.params).template)
 
 
 def require_same(from_log: Block, stored: Block) -> None:
@@ -87,13 +94,27 @@ def read_certified_state(genesis: Genesis, ledger: LedgerPeer) -> ChainState:
     **Raises** VerificationError if the block is not certified, TransientError if the ledger does not have its state
     yet.
     """
-    initial = build_initial_state(genesis)
     newest = ledger.get_head()
     if newest is None:
-        return initial
-    LightClient(genesis).require_certified(newest.header, newest.certificate)
+        return build_initial_state(genesis)
+    client = build_light_client(genesis, ledger)
+    client.require_certified(newest.header, newest.certificate)
     data = ledger.get_state(newest.header.state)
     if data is None:
         raise TransientError(f"The ledger has no state of block {newest.height} yet; try again.", RETRY_S)
-    head = Block(newest.header, newest.certificate, EMPTY_BODY)
-    return dataclasses.replace(initial, head=head, core=decode_state(data, newest.header.state))
+    return client.build_state(newest, decode_state(data, newest.header.state))
+
+
+def read_newest_state(reader: ChainReader) -> ChainState:
+    """Return the state of a reader's newest block. If the reader has no states, this is the state at its log's end.
+
+    **Raises** VerificationError, DataError, TransientError.
+    """
+    block = read_certified_block(reader, reader.height) if reader.height else None
+    data = None if block is None else reader.state(block.header.state)
+    if block is not None and data is not None:
+        return reader.light_client.build_state(block, decode_state(data, block.header.state))
+    state = reader.begin()
+    for step in fold_log(state, reader.records()):
+        state = step.after
+    return state

@@ -33,6 +33,7 @@ from flobc.protocol.blocks import EMPTY_BODY, Backstop, Block, Reason, ScoringPa
 from flobc.protocol.genesis import Genesis, get_chain_id, get_fault_tolerance
 from flobc.protocol.joint_scoring import list_probed, list_solo
 from flobc.protocol.messages import Mark
+from flobc.protocol.params import ChainParams
 
 Floats = npt.NDArray[np.float64]
 
@@ -51,13 +52,17 @@ _MAX_DRAWN = 20
 
 @dataclass(frozen=True)
 class Account:
-    """The sums of one trainer over some blocks. ``values`` has each validator's estimate. **Shapes**: (validators,)."""
+    """The sums of one trainer over some blocks of the configuration that block ``configured_at`` made.
+
+    ``values`` has each validator's estimate. **Shapes**: (validators,).
+    """
 
     values: Floats
     updates: int = 0
     used: int = 0
     replays: int = 0
     copies: int = 0
+    configured_at: int = 0
 
     def __add__(self, other: Account) -> Account:
         return Account(
@@ -66,6 +71,7 @@ class Account:
             self.used + other.used,
             self.replays + other.replays,
             self.copies + other.copies,
+            self.configured_at,
         )
 
 
@@ -101,9 +107,9 @@ class Statement:
     contributions: tuple[Contribution, ...]
 
 
-def find_obstacle(genesis: Genesis) -> str | None:
-    """Return why this chain has no contribution statement, or None if it has one."""
-    mode = genesis.params.scoring.mode
+def find_obstacle(params: ChainParams) -> str | None:
+    """Return why a chain with these params has no contribution statement, or None if it has one."""
+    mode = params.scoring.mode
     if mode == "joint":
         return None
     return (
@@ -112,12 +118,12 @@ def find_obstacle(genesis: Genesis) -> str | None:
     )
 
 
-def estimate_block(genesis: Genesis, block: Block) -> list[tuple[bytes, Account]]:
+def estimate_block(block: Block) -> list[tuple[bytes, Account]]:
     """Return the trainer and the account of each decision of a certified block."""
     decisions = block.body.decisions
-    nothing = np.zeros(len(genesis.validators))
+    nothing = np.zeros(len(block.header.validators))
     has_step = bool(block.body.passes) and block.header.backstop is not Backstop.NO_STEP
-    values = _estimate_values(genesis, block) if has_step else np.zeros((len(nothing), len(decisions)))
+    values = _estimate_values(block) if has_step else np.zeros((len(nothing), len(decisions)))
     return [
         (
             item.trainer,
@@ -127,32 +133,34 @@ def estimate_block(genesis: Genesis, block: Block) -> list[tuple[bytes, Account]
                 used=int(item.share > 0),
                 replays=int(item.mark is Mark.REPLAY),
                 copies=int(item.mark is Mark.COPY),
+                configured_at=block.header.configured_at,
             ),
         )
         for index, item in enumerate(decisions)
     ]
 
 
-def _estimate_values(genesis: Genesis, block: Block) -> Floats:
+def _estimate_values(block: Block) -> Floats:
     """Return each validator's estimate of each update's Shapley value. **Shapes**: (validators, decisions)."""
     decisions = block.body.decisions
     kept = [index for index, item in enumerate(decisions) if item.is_scored and item.reason is not Reason.LOW_SCORE]
     # A pass that lacks a kept update tried a rejection that was undone.
     passes = [item for item in block.body.passes if item.probes and all(item.probes[index] for index in kept)]
-    without = np.zeros((len(genesis.validators), len(decisions)))
+    without = np.zeros((len(block.header.validators), len(decisions)))
     for scored in passes:  # the last pass that scored an update counts, because earlier ones had harmful updates
-        without[:, list_probed(scored.probes)] = _estimate_without(genesis, scored)
+        without[:, list_probed(scored.probes)] = _estimate_without(block.header.validators, scored)
     weights = tuple(item.weight for item in decisions)
     last = next(item for item in reversed(block.body.passes) if item.weights == weights)  # the step that was taken
     gains = _fill_absent(
-        genesis, {key: -np.diff(read_losses((losses.parent, losses.mean))) for key, losses in last.losses.items()}
+        block.header.validators,
+        {key: -np.diff(read_losses((losses.parent, losses.mean))) for key, losses in last.losses.items()},
     )
     # Only the updates in the mean share its gain. Otherwise honest trainers would earn from an attacker's harm.
     inside = [index for index, item in enumerate(decisions) if last.weights[index] and item.mark is not Mark.REPLAY]
     # A model that diverged has the largest possible loss. One such number would outweigh all other blocks.
     sizes = [np.abs(read_losses((losses.parent, losses.mean))).max() for losses in last.losses.values()]
-    maximum = _LARGEST_GAIN * np.sort(sizes)[-1 - get_fault_tolerance(len(genesis.validators))]
-    solo = np.clip(_estimate_solo(genesis, block), -maximum * len(gains), maximum * len(gains))
+    maximum = _LARGEST_GAIN * np.sort(sizes)[-1 - get_fault_tolerance(len(block.header.validators))]
+    solo = np.clip(_estimate_solo(block), -maximum * len(gains), maximum * len(gains))
     solo_factor, without_factor = compute_factors(len(list_probed(passes[-1].probes)))
     values = solo_factor * solo + without_factor * np.clip(without, -maximum, maximum)
     if not inside:
@@ -178,14 +186,14 @@ def compute_factors(players: int) -> tuple[float, float]:
     return linear - without / others, without
 
 
-def _estimate_without(genesis: Genesis, scored: ScoringPass) -> Floats:
+def _estimate_without(validators: Sequence[bytes], scored: ScoringPass) -> Floats:
     """Return how much lower the mean's loss is with each probed update than without. **Shapes**: (validators, n)."""
     signs = np.sign([probe for probe in scored.probes if probe])  # negative if the probe took the update out
     estimates = {key: signs * (read_losses([own.mean]) - read_losses(own.probed)) for key, own in scored.losses.items()}
-    return _fill_absent(genesis, estimates)
+    return _fill_absent(validators, estimates)
 
 
-def _estimate_solo(genesis: Genesis, block: Block) -> Floats:
+def _estimate_solo(block: Block) -> Floats:
     """Return by how much each update alone beats the round's usual update. **Shapes**: (validators, decisions).
 
     Only one validator measures an update alone (JOINT-3). Its value is multiplied by the number of validators, so that
@@ -193,9 +201,9 @@ def _estimate_solo(genesis: Genesis, block: Block) -> Floats:
     """
     decisions = block.body.decisions
     first = block.body.passes[0]
-    count = len(genesis.validators)
+    count = len(block.header.validators)
     gains = np.full((count, len(decisions)), np.nan)
-    for index, key in enumerate(genesis.validators):
+    for index, key in enumerate(block.header.validators):
         if (losses := first.losses.get(key)) is not None:
             places = list_solo(decisions, first.probes, block.height + index, count)
             # The validator's own loss of the mean makes its gains comparable with those on other shards.
@@ -205,11 +213,11 @@ def _estimate_solo(genesis: Genesis, block: Block) -> Floats:
     return np.asarray(count * np.nan_to_num(gains - (np.nanmedian(gains) if has_honest_majority else 0)))
 
 
-def _fill_absent(genesis: Genesis, rows: Mapping[bytes, Floats]) -> Floats:
-    """Return the rows in the order of the genesis. A validator without a row gets the median of the others."""
-    absent = [key for key in genesis.validators if key not in rows]
+def _fill_absent(validators: Sequence[bytes], rows: Mapping[bytes, Floats]) -> Floats:
+    """Return the rows in the order of ``validators``. A validator without a row gets the median of the others."""
+    absent = [key for key in validators if key not in rows]
     filled = {**rows, **dict.fromkeys(absent, np.median(list(rows.values()), axis=0))} if absent else rows
-    return np.stack([filled[key] for key in genesis.validators])
+    return np.stack([filled[key] for key in validators])
 
 
 def read_losses(bits: Sequence[int]) -> Floats:
@@ -218,25 +226,25 @@ def read_losses(bits: Sequence[int]) -> Floats:
 
 
 class ContributionTotals:
-    """Sums accounts by trainer. Its memory does not grow with the number of blocks."""
+    """Sums accounts by trainer. Its memory does not grow with the number of blocks.
+
+    Estimates are trimmed for each configuration by itself, because each has its own validators.
+    """
 
     def __init__(self, genesis: Genesis) -> None:
         self._genesis = genesis
-        self._empty = Account(np.zeros(len(genesis.validators)))
-        self._accounts: dict[bytes, Account] = {}
+        self._accounts: dict[bytes, dict[int, Account]] = {}
 
     def add(self, accounts: Iterable[tuple[bytes, Account]]) -> None:
         """Add accounts, each given with its trainer."""
         for trainer, account in accounts:
-            self._accounts[trainer] = self._accounts.get(trainer, self._empty) + account
+            own = self._accounts.setdefault(trainer, {})
+            before = own.get(account.configured_at)
+            own[account.configured_at] = account if before is None else before + account
 
     def rank(self) -> tuple[Contribution, ...]:
         """Return the contribution of each trainer that has an account, from the highest to the lowest."""
-        faulty = get_fault_tolerance(len(self._genesis.validators))
-        ranked = [
-            Contribution(0, key, *_trim(item.values, faulty), item.updates, item.used, item.replays, item.copies)
-            for key, item in self._accounts.items()
-        ]
+        ranked = [_sum_configurations(key, list(own.values())) for key, own in self._accounts.items()]
         ranked.sort(key=lambda item: (2 * item.replays > item.updates, -item.value, item.trainer))
         return tuple(dataclasses.replace(item, rank=rank) for rank, item in enumerate(ranked, 1))
 
@@ -245,6 +253,22 @@ class ContributionTotals:
         runs = itertools.groupby(enumerate(missing), lambda pair: pair[1] - pair[0])
         spans = tuple((run[0][1], run[-1][1]) for run in (list(pairs) for _, pairs in runs))
         return Statement(get_chain_id(self._genesis), first, last, spans, self.rank())
+
+
+def _sum_configurations(trainer: bytes, accounts: Sequence[Account]) -> Contribution:
+    """Return a trainer's line without its rank. The errors of different configurations count as independent."""
+    trimmed = [_trim(item.values, get_fault_tolerance(len(item.values))) for item in accounts]
+    errors = [error for _, error in trimmed if error is not None]
+    return Contribution(
+        rank=0,
+        trainer=trainer,
+        value=math.fsum(value for value, _ in trimmed),
+        error=math.hypot(*errors) if errors else None,
+        updates=sum(item.updates for item in accounts),
+        used=sum(item.used for item in accounts),
+        replays=sum(item.replays for item in accounts),
+        copies=sum(item.copies for item in accounts),
+    )
 
 
 def _trim(values: Floats, faulty: int) -> tuple[float, float | None]:
@@ -270,7 +294,7 @@ def read_statement(
     **Raises** UsageError if the chain has no joint scoring, VerificationError if a block is not certified or its body
     was changed, and DataError if a block is damaged. Blocks that are not stored are named in the statement.
     """
-    obstacle = find_obstacle(reader.genesis)
+    obstacle = find_obstacle(reader.find_configuration().params)
     if obstacle is not None:
         raise UsageError(obstacle)
     last = reader.height if last is None else last
@@ -281,7 +305,7 @@ def read_statement(
         if block is None or (block.header.num_decisions and block.body == EMPTY_BODY):
             missing.append(height)
         else:
-            tally.add(estimate_block(reader.genesis, require_certified(reader.genesis, block, height)))
+            tally.add(estimate_block(require_certified(reader.light_client, block, height)))
         if progress is not None:
             progress(height - first + 1, last - first + 1)
     return tally.build_statement(first, last, missing)
@@ -341,7 +365,7 @@ def build_card_section(reader: ChainReader, height: int) -> str:
 
     **Raises** like ``read_statement``, but not for a chain without joint scoring.
     """
-    obstacle = find_obstacle(reader.genesis)
+    obstacle = find_obstacle(reader.find_configuration().params)
     if obstacle is not None:
         return f"## Contributions\n\n{obstacle}\n"
     statement = read_statement(reader, last=height)

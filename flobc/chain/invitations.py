@@ -45,18 +45,18 @@ class Invited:
 
 
 def create_invitation(
-    path: Path, genesis: Genesis, operator: Identity, max_joins: int, expires_height: int
+    path: Path, state: ChainState, operator: Identity, max_joins: int, expires_height: int
 ) -> Invitation:
     """Create a key pair, sign an invitation for it, and write the invitation and the secret key to ``path``.
 
     **Raises** UsageError if the chain does not use invitations, if ``operator`` is not the chain's operator, or if
     ``path`` exists.
     """
-    admission = genesis.params.admission
+    admission = state.params.admission
     if admission.mode != "invite":
         raise UsageError(
-            f"This chain's admission is {admission.mode!r}, so it accepts no invitations; only a successor of the "
-            "chain can change that (flobc reconfigure --help)."
+            f"This chain's admission is {admission.mode!r}, so it accepts no invitations; its validators can "
+            "change that (flobc reconfigure --help)."
         )
     if admission.operator != operator.public_key:
         expected = "nobody" if admission.operator is None else short_id(admission.operator)
@@ -65,7 +65,7 @@ def create_invitation(
         )
     seed = secrets.token_bytes(SEED_BYTES)
     invite_key = Identity.from_seed(seed).public_key
-    unsigned = Invitation(get_chain_id(genesis), operator.public_key, invite_key, max_joins, expires_height)
+    unsigned = Invitation(state.chain, operator.public_key, invite_key, max_joins, expires_height)
     invitation = sign(unsigned, operator)
     data = {"format": FORMAT, "version": VERSION, "invitation": encode(invitation).hex(), "secret": seed.hex()}
     create_private_file(path, "invitation", json.dumps(data, indent=2) + "\n")
@@ -90,7 +90,7 @@ def load_invitation(path: Path, genesis: Genesis) -> Invited:
             f"The file {path} is not an invitation, or is damaged; ask the operator for a new copy."
         ) from None
     invitation = invited.invitation
-    if invitation.chain != get_chain_id(genesis) or invitation.operator != genesis.params.admission.operator:
+    if invitation.chain != get_chain_id(genesis):
         raise UsageError(
             f"The invitation {path} is for chain {invitation.chain.hex()[:12]}, not for "
             f"{get_chain_id(genesis).hex()[:12]}; give an invitation for this chain."
@@ -122,33 +122,18 @@ def build_join(genesis: Genesis, trainer: Identity, invited: Invited | None) -> 
 def find_join(genesis: Genesis, trainer: Identity, invitation: Path | None) -> Join | None:
     """Return a trainer's request to join, or None if the genesis already contains the trainer.
 
-    **Raises** UsageError if the chain admits no new trainers, or if the chain requires an invitation and none is given.
+    Only the chain's state tells whether it will be granted (``find_health_issue``). **Raises** like
+    ``load_invitation``.
     """
-    key = trainer.public_key
-    mode = genesis.params.admission.mode
-    if key in genesis.trainers:
+    if trainer.public_key in genesis.trainers:
         return None
-    if key in genesis.validators:
-        raise UsageError(f"The key {short_id(key)} is a validator of this chain; a trainer needs a key of its own.")
-    if mode == "allowlist":
-        raise UsageError(
-            f"The key {short_id(key)} is not in the genesis, and this chain admits no other trainers; use a trainer's "
-            "key that is listed by: flobc genesis show GENESIS"
-        )
-    if mode == "open":
-        return build_join(genesis, trainer, None)
-    if invitation is None:
-        raise UsageError(
-            f"The key {short_id(key)} is not in the genesis, so it needs an invitation to join this chain; ask the "
-            "operator for one (flobc member invite) and give its file."
-        )
-    return build_join(genesis, trainer, load_invitation(invitation, genesis))
+    return build_join(genesis, trainer, None if invitation is None else load_invitation(invitation, genesis))
 
 
 def wait_for_admission(genesis: Genesis, ledger: LedgerPeer, updates: Topic, join: Join, timeout_s: float) -> int:
     """Send the request until a certified state contains the trainer, and return that state's height.
 
-    **Raises** UsageError if the chain will never admit the trainer, TransientError like ``send_requests``.
+    **Raises** UsageError if the chain does not admit the trainer, TransientError like ``send_requests``.
     """
 
     def is_admitted(state: ChainState, _: Request) -> bool:
@@ -163,16 +148,29 @@ def wait_for_admission(genesis: Genesis, ledger: LedgerPeer, updates: Topic, joi
 
 
 def find_health_issue(state: ChainState, join: Join) -> str | None:
-    """Return why the chain can never grant this request, or None (CHAIN-9).
+    """Return why the chain will not grant this request unless a plan changes it, or None (CHAIN-9).
 
     A full block is not such a reason, because the next block may have room.
     """
     core = state.core
     invitation = join.invitation
-    if len(core.trainers) >= state.params.admission.max_trainers:
+    admission = state.params.admission
+    name = short_id(join.trainer)
+    if join.trainer in state.validators:
+        return f"the key {name} is a validator of this chain; a trainer needs a key of its own."
+    if join.trainer in core.removed:
+        return f"the validators have removed the key {name}; only they can admit it again (flobc reconfigure --help)."
+    if admission.mode == "allowlist":
+        return (
+            f"the key {name} is not on its allowlist; use a trainer's key that flobc genesis show lists, or ask the "
+            "validators to add this one (flobc reconfigure --help)."
+        )
+    if len(core.trainers) >= admission.max_trainers:
         return f"the chain has {len(core.trainers)} trainers, which is its maximum."
-    if invitation is None:
+    if admission.mode == "open":
         return None
+    if invitation is None or invitation.operator != admission.operator:
+        return f"the key {name} needs an invitation of the chain's operator (flobc member invite); give its file."
     if core.height >= invitation.expires_height:
         return f"the invitation expired at height {invitation.expires_height}; ask the operator for a new one."
     if core.invitations.get(invitation.invite_key, 0) >= invitation.max_joins:

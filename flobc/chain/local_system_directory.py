@@ -21,6 +21,8 @@ CHECKPOINT = "checkpoint"
 """Where the chain can be read from while the system is stopped, if its oldest blocks were deleted."""
 NAMES = "names.json"
 """File with the trainers' names by public key, for web pages and reports."""
+VALIDATORS = "validators"
+"""File with the validators' addresses, one in each line. Services read it while they run."""
 ROLES = ("ledger", "validator", "trainer", "explorer")
 """Kinds of services in the order in which they start. They stop in the reverse order."""
 
@@ -60,6 +62,7 @@ def is_system_directory(root: Path) -> bool:
 def save_plan(root: Path, plan: SystemPlan) -> None:
     """Write a system's plan to the system's directory."""
     write_atomically(root / MARKER, [json.dumps(dataclasses.asdict(plan), indent=2).encode()])
+    write_atomically(root / VALIDATORS, ["".join(f"{address}\n" for address in plan.validators).encode()])
 
 
 def load_plan(root: Path) -> SystemPlan:

@@ -36,6 +36,9 @@ HOW_TO_CHECK = (
     "dtype. A tied tensor appears under several names with the same values.",
     "5. Frozen tensors are not in the vector. The genesis holds the SHA-256 of each one, computed over a text such as "
     "'float32[3,4]' and the little-endian elements. The digest of the genesis is the chain id.",
+    "6. If 'configured_at' is 0, the 'validators' are those of the genesis. Otherwise the block of that height "
+    "appointed them. 'reconfigurations' has the encoded header and certificate of each such block, oldest first "
+    "(spec/CHAIN.md).",
 )
 
 
@@ -69,7 +72,7 @@ def export_model(
         require_free(path, force)
     block, model = _load_model(reader, height, rebuild)
     tensors = _encode_tensors(reader.genesis, model, task)
-    manifest = _build_manifest(reader.genesis, block, model, task)
+    manifest = _build_manifest(reader, block, model, task)
     manifest["files"] = {
         out.name: sha256(tensors).hexdigest(),
         vector_file.name: sha256(encode_model(model)).hexdigest(),
@@ -102,7 +105,7 @@ def export_folder(
     """
     require_new(out)
     block, model = _load_model(reader, height, rebuild=True)
-    manifest = _build_manifest(reader.genesis, block, model, task)
+    manifest = _build_manifest(reader, block, model, task)
     with new_directory(out) as partial:
         if isinstance(task, ExportableTask):
             task.save_folder(model, reader.genesis.model, partial)
@@ -181,20 +184,26 @@ def _encode_tensors(genesis: Genesis, model: Vector, task: Task | None) -> bytes
     return save({tensor.name: model[start:stop].reshape(tensor.shape) for tensor, start, stop in places})
 
 
-def _build_manifest(genesis: Genesis, block: Block | None, model: Vector, task: Task | None) -> dict[str, Any]:
+def _build_manifest(reader: ChainReader, block: Block | None, model: Vector, task: Task | None) -> dict[str, Any]:
+    genesis = reader.genesis
+    height = 0 if block is None else block.height
+    known = reader.light_client.reconfigurations  # all before the block, because the client has checked it
+    validators = genesis.validators if block is None else block.header.validators
     explained: dict[str, Any] = {"encoding": dict(task.get_encoding())} if isinstance(task, ExplainedTask) else {}
     return {
         "format": "flobc-model",
         "version": 1,
         "task": genesis.task,
         "chain": get_chain_id(genesis).hex(),
-        "height": 0 if block is None else block.height,
+        "height": height,
         "model_digest": UpdateEngine(genesis).compute_digest(model).hex(),
         "header_digest": None if block is None else compute_header_digest(block.header).hex(),
         "header": None if block is None else encode(block.header).hex(),
         "header_fields": None if block is None else _describe_header(block.header),
-        "quorum": get_quorum(len(genesis.validators)),
-        "validators": [key.hex() for key in genesis.validators],
+        "quorum": get_quorum(len(validators)),
+        "validators": [key.hex() for key in validators],
+        "configured_at": 0 if block is None else block.header.configured_at,
+        "reconfigurations": [encode(item).hex() for item in known if item.header.height < height],
         "trainers": [key.hex() for key in genesis.trainers],
         "certificate": [
             {"validator": seal.validator.hex(), "signature": seal.signature.hex()}

@@ -1,17 +1,14 @@
-"""Recompute models from payloads, prove decisions on single updates, and verify a chain's successor."""
+"""Recompute models from payloads, and prove decisions on single updates."""
 
 from __future__ import annotations
 
-import zipfile
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
-from pathlib import Path
+from contextlib import contextmanager
 
-from flobc.chain.readers import ChainReader, open_chain
-from flobc.chain.run_directory import load_genesis_file
+from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, NotFoundError, ProtocolError, VerificationError
 from flobc.learning.task import Vector
-from flobc.node.aggregation import UpdateEngine, build_unchanged_result, get_inputs, is_complete
+from flobc.node.aggregation import UpdateEngine, build_unchanged_result, get_inputs, get_optimizer_state, is_complete
 from flobc.node.payload_encryption import PayloadReader
 from flobc.numerics.server_optimizers import Moments
 from flobc.ports.stores import Payload
@@ -20,11 +17,10 @@ from flobc.protocol.blocks import (
     Decision,
     Header,
     InclusionProof,
+    Reconfigurations,
     UpdateProof,
-    compute_header_digest,
     find_update_proof,
 )
-from flobc.protocol.consensus.reconfiguration import validate_successor
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
@@ -72,6 +68,7 @@ class ModelReplay:
         self._reader = reader
         self._engine = UpdateEngine(reader.genesis, PayloadReader(reader.genesis, reader.keys, reader.secrets))
         self._parent = parent or build_initial_state(reader.genesis).head.header
+        self._params = (self._parent.next_configuration or reader.light_client.find_configuration(self._parent)).params
         self.vectors: dict[bytes, Vector] = {}
         self.lacks_base = False
 
@@ -84,6 +81,8 @@ class ModelReplay:
         self.lacks_base = False
         missing = self._recompute(block)
         self._parent = block.header
+        if block.header.next_configuration is not None:
+            self._params = block.header.next_configuration.params
         self.vectors = {digest: self.vectors[digest] for digest in block.header.vectors if digest in self.vectors}
         return missing
 
@@ -94,7 +93,7 @@ class ModelReplay:
         if not inputs:
             _require_result(block, build_unchanged_result(parent, restart=restart))
             return None
-        state = OptimizerState() if restart else parent.optimizer
+        state = OptimizerState() if restart else get_optimizer_state(self._params, parent)
         for digest in (parent.model, *state.moments):
             if not self._load_vector(digest):
                 self.lacks_base = True
@@ -110,7 +109,12 @@ class ModelReplay:
         moments = Moments(state.steps, tuple(self.vectors[digest] for digest in state.moments))
         try:
             aggregated = self._engine.aggregate(
-                inputs, model, moments, lambda update, _: self._engine.read(payloads[update]), restart=restart
+                self._params,
+                inputs,
+                model,
+                moments,
+                lambda update, _: self._engine.read(payloads[update]),
+                restart=restart,
             )
         except NotFoundError as error:
             return str(error)
@@ -166,15 +170,23 @@ def _require_result(block: Block, actual: RoundResult) -> None:
 
 
 def verify_update(
-    genesis: Genesis, header: Header, certificate: Certificate, decision: Decision, proof: InclusionProof
+    genesis: Genesis,
+    header: Header,
+    certificate: Certificate,
+    decision: Decision,
+    proof: InclusionProof,
+    reconfigurations: Reconfigurations = (),
 ) -> bool:
-    """Return whether a header contains a decision, and a quorum of the genesis validators sealed the header.
+    """Return whether a header contains a decision, and a quorum of the validators in force sealed the header.
 
     If so, the decision proves whether the update was accepted, and which score and share it got. The header names the
-    model that includes the update.
+    model that includes the update. ``reconfigurations`` are those before the header, as in
+    ``LightClient.reconfigurations``; they are checked too.
     """
     try:
-        LightClient(genesis).require_certified(header, certificate)
+        client = LightClient(genesis)
+        client.learn(reconfigurations)
+        client.require_certified(header, certificate)
     except VerificationError:
         return False
     return verify_inclusion(encode(decision), proof.index, header.num_decisions, proof.path, header.decisions_root)
@@ -190,47 +202,3 @@ def build_update_proof(reader: ChainReader, update: bytes) -> UpdateProof:
         if proof is not None:
             return proof
     raise DataError(f"No block in {reader.name} decides update {update.hex()[:12]}; check its id.")
-
-
-def verify_reconfiguration(path: Path, child: Genesis) -> bool:
-    """Check that the chain with the genesis ``child`` is a valid successor of the parent chain in ``path``.
-
-    ``path`` is a genesis file, a run's or system's directory, or an export. The approvals are always checked. Return
-    whether the parent's blocks were checked too, which is impossible with a genesis file.
-
-    **Raises** VerificationError if the successor is not valid, and DataError if the parent cannot be read.
-    """
-    if path.is_file() and not zipfile.is_zipfile(path):
-        validate_successor(load_genesis_file(path), child)
-        return False
-    with closing(open_chain(path)) as reader:
-        return verify_successor(reader, child)
-
-
-def verify_successor(parent: ChainReader, child: Genesis) -> bool:
-    """Like ``verify_reconfiguration``, for a parent that is open."""
-    validate_successor(parent.genesis, child)
-    return child.parent is not None and _compare_start(parent, child.parent.header)
-
-
-def _compare_start(reader: ChainReader, start: Header) -> bool:
-    """Check that ``start`` is the parent's newest block (CHAIN-15). Return False if ``reader`` lacks it."""
-    if reader.height > start.height:
-        raise VerificationError(
-            start.height + 1,
-            "CHAIN-15",
-            f"{reader.name} has block {reader.height}, but the successor starts from block {start.height}. Either at "
-            "least a third of the parent's validators sealed blocks after their approval, or block "
-            f"{reader.height} is not certified",
-        )
-    with damage_breaks(start.height, "CHAIN-8"):
-        block = reader.block(start.height)
-    if block is None:
-        return start.height == 0
-    if compute_header_digest(block.header) != compute_header_digest(start):
-        raise VerificationError(
-            start.height,
-            "CHAIN-15",
-            f"block {start.height} in {reader.name} is not the block from which the successor starts",
-        )
-    return True

@@ -11,22 +11,27 @@ from flobc.protocol.consensus.state import ChainState
 
 def compute_spending(state: ChainState) -> dict[bytes, float]:
     """Return each trainer's spent epsilon by public key. It is empty for a chain without differential privacy."""
-    spending = {key: get_epsilon(state.params.privacy, entry.updates) for key, entry in state.core.trainers.items()}
+    spending = {key: get_epsilon(state.params.privacy, updates) for key, updates in _count_updates(state).items()}
     return {key: epsilon for key, epsilon in spending.items() if epsilon is not None}
+
+
+def _count_updates(state: ChainState) -> dict[bytes, int]:
+    """Return how many updates each trainer has published. What a removed trainer has spent stays spent."""
+    return state.core.removed | {key: entry.updates for key, entry in state.core.trainers.items()}
 
 
 def read_spending(reader: ChainReader) -> dict[bytes, float]:
     """Return each trainer's spent epsilon as its newest update in a block states it.
 
     Blocks are read from the newest one back, until each trainer of the genesis was found. For the others, the number
-    with which the stored chain begins counts: a successor continues that of its parent.
+    with which the stored chain begins counts.
 
     **Raises** VerificationError if the chain begins at a checkpoint that is not proved.
     """
     privacy = reader.genesis.params.privacy
     if not privacy.noise:
         return {}
-    counts = {key: entry.updates for key, entry in reader.begin().core.trainers.items()}
+    counts = _count_updates(reader.begin())
     missing = set(counts)
     for height in range(reader.height, reader.first - 1, -1):
         block = reader.block(height)

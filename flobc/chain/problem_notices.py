@@ -20,11 +20,13 @@ from typing import Literal, get_args
 
 from flobc.chain.block_checks import require_certified
 from flobc.protocol.blocks import EMPTY_BODY, FACTOR_ONE, Backstop, Block, Body, Decision, Reason
-from flobc.protocol.genesis import SCORE_ONE, Genesis
+from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.identity import short_id
 from flobc.protocol.joint_scoring import measure_deviations
 from flobc.protocol.messages import Fault, Mark, Treatment
-from flobc.protocol.trust import find_claim_limit
+from flobc.protocol.params import ChainParams
+from flobc.protocol.roles.light_client import LightClient
+from flobc.protocol.trust import WeightParams, find_claim_limit
 
 Kind = Literal["left_out", "small_share", "backstop", "validators_differ"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
@@ -111,7 +113,7 @@ class Notice:
         return self.sentences.format(", ".join(names.get(key, f"{role} {short_id(key)}") for key in self.parties))
 
 
-def read_symptoms(genesis: Genesis, block: Block) -> BlockSymptoms:
+def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
     """Return the findings of a certified block."""
     body = block.body
     shares = {item.trainer: item.share for item in body.decisions if item.share}
@@ -120,7 +122,7 @@ def read_symptoms(genesis: Genesis, block: Block) -> BlockSymptoms:
         for item in body.decisions
         if item.trainer not in shares and (cause := _explain_exclusion(item)) is not None
     }
-    small = _find_small_shares(genesis, block) if shares else {}
+    small = _find_small_shares(params.weights, block) if shares else {}
     served = tuple(key for key in shares if key not in small)
     has_backstop = block.header.backstop > Backstop.PLAIN_STEP  # a plain step is what FedAvg would take
     return BlockSymptoms(block.height, bool(body.passes), has_backstop, left_out, small, served, _find_differing(block))
@@ -154,12 +156,11 @@ def _explain_exclusion(item: Decision) -> str | None:
     return {Treatment.TOO_LONG: "too_long", Treatment.LEFT_OUT: "rule"}.get(item.treatment)
 
 
-def _find_small_shares(genesis: Genesis, block: Block) -> dict[bytes, str]:
+def _find_small_shares(params: WeightParams, block: Block) -> dict[bytes, str]:
     """Return the cause for each trainer that has far less of the aggregate than of the used updates' examples."""
     pairs = zip(block.body.decisions, block.body.headers, strict=True)
     used = [(item, max(1, header.num_examples)) for item, header in pairs if item.share]
     claims = [claim for _, claim in used]
-    params = genesis.params.weights
     limit = find_claim_limit(claims, params.claims_share_ppm) if params.weight_by == "examples" else 1
     counted = [min(claim, limit) for claim in claims]
     examples = sum(claims)
@@ -205,7 +206,7 @@ def _find_distant(body: Body, indices: Sequence[int], minimum: int) -> set[bytes
     return {key for key, deviation in zip(complete, deviations, strict=True) if deviation > limit}
 
 
-def find_notices(genesis: Genesis, recent: Sequence[BlockSymptoms]) -> list[Notice]:
+def find_notices(params: ChainParams, recent: Sequence[BlockSymptoms]) -> list[Notice]:
     """Return the notices for the findings of the last blocks. Those about the whole chain come first."""
     scored = [signs for signs in recent if signs.is_scored]
     notices = []
@@ -218,9 +219,9 @@ def find_notices(genesis: Genesis, recent: Sequence[BlockSymptoms]) -> list[Noti
         )
         notices.append(Notice("backstop", "regression", (), sentences))
     counts = Counter(key for signs in scored for key in signs.differing)
-    differing = tuple(key for key in genesis.validators if _is_repeated(counts[key], len(scored)))
+    differing = tuple(key for key in sorted(counts) if _is_repeated(counts[key], len(scored)))
     if differing:
-        choice = genesis.params.scoring.lone_validator
+        choice = params.scoring.lone_validator
         sentences = (
             f"Validators differ: in at least half of the last {len(scored)} rounds, the scores of {{}} were far from "
             f"the median. The votes cannot tell different data from a lie. {_LONE_VALIDATOR[choice]}"
@@ -256,10 +257,13 @@ def _is_repeated(count: int, blocks: int) -> bool:
 
 
 class NoticeWatch:
-    """Keeps the findings of the last ``WINDOW`` blocks that it was given. ``height`` is that of the newest one."""
+    """Keeps the findings of the last ``WINDOW`` blocks that it was given. ``height`` is that of the newest one.
 
-    def __init__(self, genesis: Genesis, blocks: Iterable[Block] = ()) -> None:
-        self._genesis = genesis
+    ``params`` are those of the first block that is added.
+    """
+
+    def __init__(self, params: ChainParams, blocks: Iterable[Block] = ()) -> None:
+        self._params = params
         self._recent: deque[BlockSymptoms] = deque(maxlen=WINDOW)
         self.height = 0
         for block in blocks:
@@ -267,10 +271,12 @@ class NoticeWatch:
 
     def add(self, block: Block) -> None:
         """Add the next certified block."""
-        self._recent.append(read_symptoms(self._genesis, block))
+        self._recent.append(read_symptoms(self._params, block))
+        if block.header.next_configuration is not None:
+            self._params = block.header.next_configuration.params
         self.height = block.height
 
-    def catch_up(self, get_block: Callable[[int], Block | None], height: int) -> None:
+    def catch_up(self, client: LightClient, get_block: Callable[[int], Block | None], height: int) -> None:
         """Read, verify and add the blocks that are missing in the window that ends at ``height``.
 
         Pruned blocks are skipped. **Raises** VerificationError, and the errors of ``get_block``.
@@ -278,17 +284,19 @@ class NoticeWatch:
         for wanted in range(max(self.height, height - WINDOW) + 1, height + 1):
             block = get_block(wanted)
             if block is not None and (block.body != EMPTY_BODY or not block.header.num_decisions):
-                self.add(require_certified(self._genesis, block, wanted))
+                require_certified(client, block, wanted)
+                self._params = client.get_configuration(wanted).params
+                self.add(block)
 
     def list_notices(self) -> list[Notice]:
         """Return the notices that hold now."""
-        return find_notices(self._genesis, [signs for signs in self._recent if signs.height > self.height - WINDOW])
+        return find_notices(self._params, [signs for signs in self._recent if signs.height > self.height - WINDOW])
 
 
-def read_notices(genesis: Genesis, get_block: Callable[[int], Block | None], height: int) -> list[Notice]:
+def read_notices(client: LightClient, get_block: Callable[[int], Block | None], height: int) -> list[Notice]:
     """Return the notices that hold after the block at ``height``. **Raises** like ``NoticeWatch.catch_up``."""
-    watch = NoticeWatch(genesis)
-    watch.catch_up(get_block, height)
+    watch = NoticeWatch(client.genesis.params)
+    watch.catch_up(client, get_block, height)
     return watch.list_notices()
 
 

@@ -57,6 +57,11 @@ def read_recorded(reader: ChainReader) -> Iterator[Recorded]:
     closed_state = encode(state.core)
     for step in fold_log(state, reader.records()):
         state = step.after
+        if step.is_recovery and step.before.height < state.height:
+            raise DataError(
+                f"The log lacks the blocks before block {state.height + 1}, because Kafka was lost. Rebuild from "
+                "another ledger, or start this ledger with an empty store, which then begins at that block."
+            )
         block = step.committed
         if block is not None:
             stored = reader.block(block.height) if block.height <= reader.height else None
@@ -169,7 +174,9 @@ class _Rebuild:
     def run(self) -> RebuildReport:
         """Copy all blocks, states and models that the stores lack."""
         self._require_same_chain()
-        before = self._source.begin().head
+        start = self._source.begin()
+        before = start.head
+        self._light.learn(start.reconfigurations)
         if before.height:
             self._light.jump(before.header, before.certificate)
             if 0 < self._held < before.height:

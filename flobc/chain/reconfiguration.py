@@ -1,170 +1,201 @@
-"""Create the successor of a chain in three steps. Each step reads and writes files.
-
-::
-
-    propose    parent's genesis              -> PLAN
-    approve    PLAN, a validator's directory -> APPROVAL, also stored in DIR/seals and never replaced
-    assemble   PLAN, APPROVALs, the parent   -> OUT/genesis and OUT/initial/, the successor's first model
-"""
+"""Change a running chain: propose a plan, approve it as a validator, and wait until a block carries it out."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import dataclasses
+import time
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
-from flobc.adapters.filesystem.stores import FileModels, FileSeals
-from flobc.chain.readers import ChainReader
-from flobc.chain.run_directory import find_holder
-from flobc.errors import DataError, RemoteProtocolError, UsageError
-from flobc.learning.model_digest import compute_model_digest
-from flobc.learning.task import Vector
-from flobc.protocol.consensus.reconfiguration import (
-    Start,
-    build_approve,
-    build_first_start,
-    build_successor,
-    find_starts,
-    validate_plan,
-)
+from flobc.chain.block_checks import read_certified_state
+from flobc.errors import DataError, RemoteProtocolError, TransientError, UsageError
+from flobc.ports.ledger_client import LedgerPeer
+from flobc.ports.topics import Topic
+from flobc.protocol.configuration import Configuration, Plan
+from flobc.protocol.consensus.reconfiguration import count_approvals, list_unconfirmed, validate_plan
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
 from flobc.protocol.encoding import decode, encode
-from flobc.protocol.genesis import Genesis, Plan, get_chain_id
-from flobc.protocol.identity import Identity
-from flobc.protocol.messages import Approve, sign
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.identity import Identity, short_id
+from flobc.protocol.messages import Approve, encode_record, sign
 from flobc.protocol.params import ChainParams
-from flobc.protocol.roles.validator import build_role
 
-_MAX_FILE_BYTES = 1 << 28
-T = TypeVar("T", Plan, Approve)
+ACKNOWLEDGED_S = 60.0
+POLL_S = 0.5
+
+Say = Callable[[str], None]
 
 
 @dataclass(frozen=True)
 class Changes:
     """Validators and trainers to add and to remove, as public keys."""
 
-    add_validators: tuple[bytes, ...] = ()
-    remove_validators: tuple[bytes, ...] = ()
-    add_trainers: tuple[bytes, ...] = ()
-    remove_trainers: tuple[bytes, ...] = ()
+    add_validators: Collection[bytes] = ()
+    remove_validators: Collection[bytes] = ()
+    add_trainers: Collection[bytes] = ()
+    remove_trainers: Collection[bytes] = ()
 
 
-def build_plan(parent: Genesis, changes: Changes, params: ChainParams) -> Plan:
-    """Return a plan for the parent's successor.
+def build_plan(state: ChainState, changes: Changes, params: ChainParams) -> Plan:
+    """Return the plan that makes these changes to the chain in ``state``, and gives it these params.
 
-    **Raises** UsageError if the plan is invalid, if a validator to remove is not in the parent, or if a validator to
-    add is already in the parent.
+    **Raises** UsageError if a member to remove is none, if a member to add is one, or if the chain could not run.
     """
+    members = {"validator": state.validators, "trainer": state.core.trainers}
+    for role, keys in (("validator", changes.add_validators), ("trainer", changes.add_trainers)):
+        for key in keys:
+            if key in members[role]:
+                raise UsageError(f"{key.hex()} is already a {role} of this chain, so it cannot be added; leave it out.")
     for key in changes.remove_validators:
-        if key not in parent.validators:
+        if key not in state.validators:
             raise UsageError(f"{key.hex()} is not a validator of this chain, so it cannot be removed; check the key.")
-    for key in changes.add_validators:
-        if key in parent.validators:
-            raise UsageError(f"{key.hex()} is already a validator of this chain, so it cannot be added; leave it out.")
-    kept = set(parent.validators).difference(changes.remove_validators)
+    validators = {*state.validators, *changes.add_validators}.difference(changes.remove_validators)
     plan = Plan(
-        chain=get_chain_id(parent),
-        version=parent.version,
-        validators=tuple(sorted(kept.union(changes.add_validators))),
+        chain=state.chain,
+        configured_at=state.configured_at,
+        configuration=Configuration(tuple(sorted(validators)), params),
         admitted=tuple(sorted(set(changes.add_trainers))),
         removed=tuple(sorted(set(changes.remove_trainers))),
-        params=params,
     )
-    validate_plan(parent, plan, build_first_start(parent))
+    validate_plan(state, plan)
+    if len(encode_record(Approve(state.chain, state.validators[0], 0, plan))) > MAX_RECORD_BYTES:
+        raise UsageError("The plan names too many trainers for one record of the log; divide it into several plans.")
     return plan
 
 
-def approve_plan(parent: Genesis, plan: Plan, identity: Identity, data: Path, *, never_sealed: bool) -> Approve:
-    """Retire a validator from the old chain for good, and return the validator's approval of ``plan``.
+def send_approvals(log: Topic, state: ChainState, plan: Plan | None, validators: Sequence[Identity]) -> None:
+    """Write each validator's approval of ``plan`` to the chain's log. Without a plan, withdraw their approvals.
 
-    ``data`` is the validator's directory. ``never_sealed`` confirms that the validator never sealed a block. Repeated
-    calls return the same approval.
+    ``state`` is the newest certified one. An approval replaces the validator's earlier one (CHAIN-14).
 
-    **Raises** UsageError if the validator is running, if its last seal is missing, if it has approved another plan, or
-    if the plan is invalid.
+    **Raises** UsageError if a key is no validator's or the plan is invalid; then nothing was written. **Raises**
+    TransientError if Kafka does not answer.
     """
-    validate_plan(parent, plan, build_first_start(parent))
-    if identity.public_key not in parent.validators:
-        raise UsageError("This key belongs to none of the chain's validators; use a validator's key.")
-    process = find_holder(data)
-    if process is not None:  # if it starts after this check, the store rejects its seals (CHAIN-14)
-        raise UsageError(f"The validator in {data} is running (process {process}); stop it and approve again.")
-    seals = FileSeals(data / "seals", lambda: None)
-    stored = seals.load(identity.public_key)
-    if stored is None and not never_sealed:
+    for validator in validators:
+        if validator.public_key not in state.validators:
+            name = short_id(validator.public_key)
+            raise UsageError(f"The key {name} belongs to none of the chain's validators; use a validator's key.")
+    if plan is not None:
+        validate_plan(state, plan)
+    answers = []
+    for validator in validators:
+        last = state.core.approvals.get(validator.public_key)
+        # The log may have a newer approval than the last block, so the number is the time instead of a count.
+        number = max(time.time_ns() // 1_000_000, 1 if last is None else last.number + 1)
+        approval = sign(Approve(state.chain, validator.public_key, number, plan), validator)
+        answers.append(log.append(b"", encode_record(approval)))
+    try:
+        for answer in answers:
+            answer.result(ACKNOWLEDGED_S)
+    except TimeoutError as error:
+        raise TransientError("Kafka did not acknowledge the approval in time; try again.", POLL_S) from error
+
+
+def describe_progress(state: ChainState, plan: Plan) -> str:
+    """Return what a plan that is not in force waits for, as a clause."""
+    scheduled = state.core.scheduled
+    if scheduled is None or scheduled.plan != plan:
+        return f"{count_approvals(state, plan)} of the {state.quorum} validators that must approve it have done so"
+    unconfirmed = list_unconfirmed(state)
+    if unconfirmed:
+        return f"it waits for the new validators {', '.join(map(short_id, unconfirmed))} to start and confirm it"
+    return "it waits for the blocks that decide the updates from before it"
+
+
+def wait_for_plan(
+    genesis: Genesis, ledger: LedgerPeer, plan: Plan, timeout_s: float, say: Say = lambda _: None
+) -> ChainState:
+    """Return the first certified state in which the configuration that ``plan`` replaces has ended.
+
+    Another plan may have ended it. **Raises** TransientError if the time runs out; the approvals then stay valid.
+    """
+    until_s = time.monotonic() + timeout_s
+    said = ""
+    while (state := read_certified_state(genesis, ledger)).configured_at <= plan.configured_at:
+        progress = describe_progress(state, plan)
+        if time.monotonic() > until_s:
+            raise TransientError(
+                f"The plan is not in force after {timeout_s:.0f} s: as of block {state.height}, {progress}. The "
+                "approvals stay valid; see flobc doctor.",
+                POLL_S,
+            )
+        if progress != said:
+            said = progress
+            say(f"Block {state.height}: {progress} ...")
+        time.sleep(POLL_S)
+    return state
+
+
+def approve_validators(
+    genesis: Genesis, ledger: LedgerPeer, log: Topic, wanted: Iterable[bytes], keys: Iterable[Identity]
+) -> Plan | None:
+    """Approve that exactly ``wanted`` are the validators, for a party that holds the ``keys`` of a quorum.
+
+    Return the plan, or None if these are the validators already. In that case, approvals of any other plan are
+    withdrawn, because they belong to an earlier call that did not finish.
+
+    **Raises** UsageError if the keys are no quorum or the plan is invalid, TransientError if a server does not answer.
+    """
+    state = read_certified_state(genesis, ledger)
+    own = [key for key in keys if key.public_key in state.validators]
+    present = set(state.validators)
+    wanted = set(wanted)
+    if wanted == present:
+        approving = [key for key in own if key.public_key in state.core.approvals]
+        send_approvals(log, state, None, approving)
+        return None
+    if len(own) < state.quorum:
         raise UsageError(
-            f"There is no seal of this validator in {data / 'seals'}; give the validator's own directory, or add "
-            "--never-sealed if it never sealed a block. A validator whose directory is lost must not approve."
+            f"Only {len(own)} of the chain's {len(present)} validators have their keys here, but {state.quorum} must "
+            "approve a change; propose it with flobc reconfigure, and let the other parties approve it."
         )
-    sealed = build_role(parent, identity.public_key, stored, has_approved=False).seal
-    approve = sign(build_approve(plan, identity.public_key, sealed), identity)
-    seals.save_approve(approve)
-    return approve
+    plan = build_plan(state, Changes(wanted - present, present - wanted), state.params)
+    send_approvals(log, state, plan, own)
+    return plan
 
 
-def assemble_successor(reader: ChainReader, plan: Plan, approvals: Iterable[Approve], out: Path) -> Genesis:
-    """Write the successor's genesis and first model to ``out`` and return the genesis.
-
-    **Raises** UsageError if approvals are missing or ``out`` has a genesis already, DataError if the model is missing.
-    """
-    if (out / "genesis").exists():
-        raise UsageError(f"{out} already contains a genesis, which is never overwritten; choose another --out.")
-    parent = reader.genesis
-    validate_plan(parent, plan, build_first_start(parent))
-    starts = read_starts(reader)
-    models = {start.header.model: _read_model(reader, start.header.model) for start in starts}
-    held = [start for start in starts if models[start.header.model] is not None]
-    genesis = build_successor(parent, plan, held or starts, tuple(approvals))
-    model = models[genesis.initial_model]
-    if model is None:
-        raise DataError(
-            f"{reader.name} does not have the model {genesis.initial_model.hex()[:12]}, with which the successor "
-            "starts; use a copy of the chain that has it."
-        )
-    FileModels(out / "initial").put(genesis.initial_model, model)
-    write_atomically(out / "genesis", [encode(genesis)])
-    return genesis
+def describe_plan(state: ChainState, plan: Plan) -> dict[str, object]:
+    """Return the changes that a plan makes to the chain in ``state``, as JSON data."""
+    validators = plan.configuration.validators
+    before, after = (dataclasses.asdict(params) for params in (state.params, plan.configuration.params))
+    return {
+        "chain": plan.chain.hex(),
+        "validators": len(validators),
+        "quorum": plan.configuration.quorum,
+        "added_validators": [key.hex() for key in validators if key not in state.validators],
+        "removed_validators": [key.hex() for key in state.validators if key not in validators],
+        "added_trainers": [key.hex() for key in plan.admitted],
+        "removed_trainers": [key.hex() for key in plan.removed],
+        "changed_params": _list_changes("", before, after),
+    }
 
 
-def _read_model(reader: ChainReader, digest: bytes) -> Vector | None:
-    """Return a model, or None if the reader has no undamaged copy."""
-    model = reader.model(digest)
-    sound = model is not None and compute_model_digest(model, reader.genesis.model.chunk_size) == digest
-    return model if sound else None
+def _list_changes(name: str, before: object, after: object) -> list[str]:
+    """Return each changed parameter as ``name: before -> after``."""
+    if isinstance(before, dict) and isinstance(after, dict):
+        inner = (_list_changes(f"{name}.{key}".lstrip("."), before[key], after[key]) for key in before)
+        return [change for changes in inner for change in changes]
+    shown = [value.hex() if isinstance(value, bytes) else str(value) for value in (before, after)]
+    return [] if before == after else [f"{name}: {shown[0]} -> {shown[1]}"]
 
 
-def read_starts(reader: ChainReader) -> tuple[Start, ...]:
-    """Return the headers from which a successor can start: all headers in the log, and the newest stored block's."""
-    starts = find_starts(reader.genesis, reader.records(), reader.begin())
-    block = reader.block(reader.height) if reader.height > starts[0].header.height else None
-    state = reader.state(block.header.state) if block is not None else None
-    if block is None or state is None:
-        return starts
-    return (*starts, Start(block.header, state, block.certificate))
-
-
-def save_message(path: Path, message: Plan | Approve) -> None:
-    """Write a plan or an approval. **Raises** UsageError if the file exists with other contents."""
-    data = encode(message)
-    if path.exists() and read_regular(path, _MAX_FILE_BYTES) != data:
+def save_plan_file(path: Path, plan: Plan) -> None:
+    """Write a plan. **Raises** UsageError if the file exists with other contents."""
+    data = encode(plan)
+    if path.exists() and (not path.is_file() or path.stat().st_size != len(data) or path.read_bytes() != data):
         raise UsageError(f"{path} exists already; choose another --out.")
     write_atomically(path, [data])
 
 
-_MADE_BY: dict[type, tuple[str, str]] = {
-    Plan: ("plan", "flobc reconfigure propose"),
-    Approve: ("approval", "flobc reconfigure approve"),
-}
-
-
-def load_message(path: Path, kind: type[T]) -> T:
-    """Return the plan or approval in a file. **Raises** DataError if the file is missing or invalid."""
-    what, command = _MADE_BY[kind]
-    data = read_regular(path, _MAX_FILE_BYTES)
+def load_plan_file(path: Path) -> Plan:
+    """Return the plan in a file. **Raises** DataError if the file is missing or invalid."""
+    data = read_regular(path, MAX_RECORD_BYTES)
     if data is None:
-        raise DataError(f"There is no {what} {path}; create one with: {command}")
+        raise DataError(f"There is no plan {path}; create one with: flobc reconfigure propose")
     try:
-        return decode(kind, data)
+        return decode(Plan, data)
     except RemoteProtocolError as error:
-        raise DataError(f"{path} is not a valid {what} ({error}); create one with: {command}") from error
+        raise DataError(f"{path} is not a valid plan ({error}); create one with: flobc reconfigure propose") from error

@@ -8,6 +8,9 @@ the headers. With ``full``, each model, each moment and each share is also recom
 
 So verification finds every record, block or model that was changed, removed or added. The error names the first height
 that is affected. If the log ends early or payloads are missing, the report lists what could not be checked.
+
+After Kafka was lost, the log begins with a later round (CHAIN-21). The blocks before it are checked like all others,
+except that no log leads to them.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ from flobc.protocol.consensus.erasure import is_forgotten
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import Genesis, get_chain_id
-from flobc.protocol.messages import Ready, Seal, Signed, read_record
+from flobc.protocol.messages import Ready, RecoveryPiece, Seal, Signed, read_record
 from flobc.protocol.roles.light_client import LightClient
 
 Progress = Callable[[int, int], None]
@@ -52,6 +55,8 @@ class VerifyReport:
         warnings: Sentences about what could not be checked, and why.
         forgotten: Heights whose model cannot be recomputed any more, because updates had to be forgotten (PRIV-9).
         epsilon: The greatest epsilon that a trainer has spent, or None without differential privacy (PRIV-15).
+        log_lost: Heights of blocks whose records were lost with an earlier log (CHAIN-21).
+        reconfigurations: Heights of the blocks that changed validators, trainers or params.
     """
 
     chain: bytes
@@ -66,6 +71,8 @@ class VerifyReport:
     warnings: tuple[str, ...]
     forgotten: tuple[int, ...] = ()
     epsilon: float | None = None
+    log_lost: tuple[int, ...] = ()
+    reconfigurations: tuple[int, ...] = ()
 
     @property
     def complete(self) -> bool:
@@ -133,6 +140,11 @@ def describe_skipped(report: VerifyReport, missing: str) -> list[str]:
         warnings.append(
             f"The log is too short to cover {describe_span(report.unlogged)}. For this part of the chain, only "
             "certificates were checked; restore the whole log to check everything."
+        )
+    if report.log_lost:
+        warnings.append(
+            f"The log of {describe_span(report.log_lost)} was lost, and the validators continued on a new one. "
+            "Everything else about this part of the chain was checked; only an archive can still have its log."
         )
     if report.certificate_only:
         of = len(report.certificate_only) + len(report.recomputed)
@@ -204,6 +216,7 @@ class Verification:
         self._progress = progress
         self.state = reader.begin()
         self._light = LightClient(reader.genesis)
+        self._light.learn(self.state.reconfigurations)
         before = self.state.head
         if before.height:
             self._light.jump(before.header, before.certificate)
@@ -211,6 +224,9 @@ class Verification:
         self._base_height = 0
         self._replay = self._begin_replay(base) if full else None
         self._parent = before.header
+        self._params = self.state.params
+        self._recovered: set[int] = set()
+        self._log_lost: list[int] = []
         self._checked: tuple[bytes, ...] = ()
         self._stored: Block | None = None
         self._ahead: set[tuple[int, bytes]] = set()
@@ -257,6 +273,8 @@ class Verification:
             rejected_records=self._rejected,
             warnings=tuple(self._build_warnings()),
             epsilon=self._compute_epsilon(),
+            log_lost=tuple(self._log_lost),
+            reconfigurations=tuple(item.header.height for item in self._light.reconfigurations),
         )
 
     def _compute_epsilon(self) -> float | None:
@@ -295,14 +313,16 @@ class Verification:
             self.state = step.after
             if step.broken is not None:
                 self._rejected += 1
-                self._note_ahead(step.record)
+                self._note_rejected(step.record)
                 continue
+            if step.is_recovery:
+                self._check_lost_log()
             if step.committed is not None:
                 self._check_committed(step.committed)
         closed = self.state.closed
         stored = None if closed is None else self._read_stored(closed.height)
         if closed is not None and stored is not None:
-            require_template(closed.template, stored)
+            require_template(closed, stored)
 
     def _read_records(self) -> Iterator[bytes]:
         try:
@@ -310,7 +330,7 @@ class Verification:
         except DataError as error:  # unlike ``damage_breaks``, this reads the height after the error
             raise VerificationError(self.state.height + 1, "CHAIN-11", str(error)) from error
 
-    def _note_ahead(self, data: bytes) -> None:
+    def _note_rejected(self, data: bytes) -> None:
         """Remember a rejected Ready or Seal record for a height that the log has not reached yet.
 
         An unchanged log cannot contain such a record, because a header's digest covers the log up to the end of its
@@ -320,6 +340,22 @@ class Verification:
         record = read_record(data)
         if isinstance(record, Ready | Seal) and record.height > waiting:
             self._ahead.add((record.height, record.header))
+        elif isinstance(record, RecoveryPiece):
+            self._recovered.add(record.height)
+
+    def _check_lost_log(self) -> None:
+        """Check the stored blocks before the round from which the log continues (CHAIN-21)."""
+        last = self.state.height
+        self._recovered.add(last + 1)
+        self._ahead.clear()
+        for height in range(self._parent.height + 1, last + 1):
+            block = self._read_stored(height)
+            if block is None and self._reader.is_excerpt:
+                return
+            if block is None:
+                raise VerificationError(height, "CHAIN-8", "the block is missing, although the log has later ones")
+            self._log_lost.append(height)
+            self._check_model(block)
 
     def _read_stored(self, height: int) -> Block | None:
         """Return a stored block after the checks that need no log. Return None above the newest block's height."""
@@ -341,9 +377,11 @@ class Verification:
         if self._reader.is_excerpt and block.height > self._reader.height:
             return
         if self._is_stored(block):
-            self._light.follow(block.header)
+            self._light.follow(block.header, block.certificate)
         elif (stored := self._read_stored(block.height)) is None:
             self._unstored.append(block.height)
+        elif block.height in self._recovered:  # the lost log may have had the seals of another quorum
+            require_same(dataclasses.replace(block, certificate=stored.certificate), stored)
         else:
             require_same(block, stored)
         self._ahead.clear()
@@ -373,10 +411,12 @@ class Verification:
             self._check_model(block)
 
     def _check_model(self, block: Block) -> None:
-        defect = find_result_defect(self.state.params, self._parent, block)
+        defect = find_result_defect(self._params, self._parent, block)
         if defect is not None:
             raise VerificationError(block.height, *defect)
         self._parent = block.header
+        if block.header.next_configuration is not None:
+            self._params = block.header.next_configuration.params
         if self._replay is not None and block.height > self._base_height:
             self._recompute_model(self._replay, block)
         self._check_stored_vectors(block.height, block.header.vectors)

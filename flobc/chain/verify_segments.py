@@ -81,6 +81,7 @@ class _JoinedSegments:
         self._gaps: dict[int, Gap] = {}
         self._state: ChainState | None = None
         self._unlogged: set[int] = set()
+        self._log_lost: set[int] = set()
         self._logged_up_to = 0
         self._missing = ""
         self._warnings: list[str] = []
@@ -146,6 +147,7 @@ class _JoinedSegments:
         logged = report.unlogged[0] - 1 if report.unlogged else report.height
         self._unlogged = {height for height in self._unlogged if not report.first <= height <= logged}
         self._unlogged.update(height for height in report.unlogged if height > self._logged_up_to)
+        self._log_lost.update(height for height in report.log_lost if height > self._logged_up_to)
         self._logged_up_to = max(self._logged_up_to, logged)
         self._recomputed.update(report.recomputed)
         self._certificate_only.update(report.certificate_only)
@@ -168,6 +170,8 @@ class _JoinedSegments:
             rejected_records=self._rejected,
             warnings=(),
             epsilon=top.epsilon,
+            log_lost=tuple(sorted(self._log_lost)),
+            reconfigurations=top.reconfigurations,
         )
         if self._state is not None:
             report = mark_forgotten(report, self._gaps, self._state)

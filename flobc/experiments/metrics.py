@@ -23,7 +23,7 @@ from flobc.learning.attacks import Backdoor
 from flobc.learning.task import Examples, Task, Vector, concatenate
 from flobc.learning.tasks import get_task
 from flobc.node.seeds import derive_seed
-from flobc.protocol.genesis import Genesis, get_quorum
+from flobc.protocol.genesis import get_quorum
 from flobc.protocol.messages import Seal, decode_record
 from flobc.report.confidence_intervals import NOT_NEGATIVE, PERCENT, Range
 from flobc.simulation.attackers import build_attacks
@@ -308,7 +308,7 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
             "reason": stopped,
             "backdoor": None if vector is None else measure_backdoor(simulation, task, vector, shards.test),
             "worst_site": None if vector is None else measure_worst_site(simulation, task, vector, shards),
-            "forks": count_forks(federation.genesis, stores),
+            "forks": count_forks(stores),
             "evidence": len(simulated.state.core.convicted),
         }
 
@@ -353,15 +353,21 @@ def measure_backdoor(simulation: SimulationSpec, task: Task, vector: Vector, tes
     return round(task.evaluate(vector, attack.build_probe(test)).accuracy, _DIGITS)
 
 
-def count_forks(genesis: Genesis, stores: Stores) -> int:
+def count_forks(stores: Stores) -> int:
     """Return the number of heights at which two headers have a quorum of seals in the log."""
     sealers: dict[tuple[int, bytes], set[bytes]] = defaultdict(set)
     for data in stores.log.read():
         record = decode_record(data)
-        if isinstance(record, Seal) and record.validator in genesis.validators:
+        if isinstance(record, Seal):
             sealers[record.height, record.header].add(record.validator)
-    quorum = get_quorum(len(genesis.validators))
-    certified = [height for (height, _), keys in sealers.items() if len(keys) >= quorum]
+    validators = {
+        height: block.header.validators for height, _ in sealers if (block := stores.blocks.get(height)) is not None
+    }
+    certified = [
+        height
+        for (height, _), keys in sealers.items()
+        if height in validators and len(keys.intersection(validators[height])) >= get_quorum(len(validators[height]))
+    ]
     return len(certified) - len(set(certified))
 
 

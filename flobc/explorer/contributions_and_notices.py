@@ -8,15 +8,16 @@ from flobc.chain.contribution import Account, ContributionTotals, Statement
 from flobc.chain.problem_notices import WINDOW, Notice, decode_symptoms, find_notices
 from flobc.explorer.sqlite_index import Index
 from flobc.protocol.genesis import Genesis
+from flobc.protocol.params import ChainParams
 
 MAX_ACCOUNTS = 100_000
 """A page sums about this many updates at most, so that its cost does not grow with the chain."""
 
 
-def read_notices(genesis: Genesis, index: Index) -> list[Notice]:
+def read_notices(params: ChainParams, index: Index) -> list[Notice]:
     """Return the notices that hold after the newest indexed block."""
     rows = index.select("SELECT found FROM signs WHERE height > ? ORDER BY height", index.height - WINDOW)
-    return find_notices(genesis, [decode_symptoms(row["found"]) for row in rows])
+    return find_notices(params, [decode_symptoms(row["found"]) for row in rows])
 
 
 def count_summable(index: Index, last: int) -> int:
@@ -33,8 +34,8 @@ def read_statement(genesis: Genesis, index: Index, first: int, last: int) -> Sta
     tally.add(
         (trainer, Account(np.frombuffer(values), 1, *counts))
         for trainer, values, *counts in index.select(
-            "SELECT trainer, estimates, used, replays, copies FROM accounts WHERE height BETWEEN ? AND ?"
-            " ORDER BY height, place",
+            "SELECT trainer, estimates, used, replays, copies, configured_at FROM accounts"
+            " WHERE height BETWEEN ? AND ? ORDER BY height, place",
             *(first, last),
         )
     )

@@ -9,6 +9,7 @@ import sqlite3
 import threading
 import time
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 
 from flobc.chain.block_checks import require_body
@@ -94,7 +95,7 @@ class Indexer:
         self.on_change: Callable[[FollowerStatus], None] = lambda _: None
         self._reader = reader
         self._index = index
-        self._client = LightClient(reader.genesis)
+        self._client = reader.light_client
         self._parent: bytes | None = None
         self._target: int | None = None
         self._trouble: str | None = None
@@ -175,6 +176,9 @@ class Indexer:
         if not certified or compute_header_digest(certified[0].header) != self._read_head():
             logger.warning("the source has no block %d, or another one; rebuilding the index", height)
             self._index.clear()
+        else:
+            with suppress(VerificationError):  # the index has this defect already
+                self._client.require_certified(certified[0].header, certified[0].certificate)  # learns who is in force
         self._is_own_past = True
 
     def _read_head(self) -> bytes:
@@ -193,7 +197,10 @@ class Indexer:
         self._parent = compute_header_digest(seen.block.header)
         core = seen.core if defect is None else None  # do not use the state in an invalid block
         self.core = core or self.core
-        self._waiting.append(IndexedBlock(height, seen.block, core, defect, time.time() if is_new else None))
+        seen_s = time.time() if is_new else None
+        self._waiting.append(
+            IndexedBlock(height, seen.block, core, defect, seen_s, self._client.get_configuration(height))
+        )
         if defect is not None:
             logger.warning("block %d is invalid: %s", height, defect, extra={"height": height})
         if height >= target or len(self._waiting) >= BATCH:

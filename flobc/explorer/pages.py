@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -13,6 +14,7 @@ from starlette.responses import HTMLResponse, JSONResponse, RedirectResponse, Re
 
 from flobc.chain.contribution import MEANING, TITLES, choose_extremes, describe_range, find_obstacle, list_cells
 from flobc.config.privacy_defaults import get_epsilon
+from flobc.errors import VerificationError
 from flobc.explorer.contributions_and_notices import count_summable, read_statement
 from flobc.explorer.queries import MIN_PREFIX, SearchResult
 from flobc.explorer.sqlite_index import Row, describe_outcome
@@ -82,7 +84,7 @@ def search(explorer: Explorer, text: str) -> list[SearchResult]:
     genesis = explorer.reader.genesis
     if get_chain_id(genesis).hex().startswith(digits):
         results.append(SearchResult("chain", get_chain_id(genesis).hex(), "/"))
-    for key in genesis.validators:
+    for key in explorer.reader.light_client.list_validators():
         if key.hex().startswith(digits):
             results.append(SearchResult("validator", key.hex(), f"/validators/{key.hex()}"))
     for key in explorer.queries.find_trainers(digits):
@@ -139,11 +141,23 @@ class Pages:
             {
                 "header": encode(block.header).hex(),
                 "seals": [encode(seal).hex() for seal in block.certificate],
+                "reconfigurations": await run_in_threadpool(self._encode_reconfigurations, block),
                 "decisions": [encode(item).hex() for item in block.body.decisions],
                 "passes": [encode(item).hex() for item in block.body.passes],
                 "next_parent": None if following is None else following["parent"].hex(),
             }
         )
+
+    def _encode_reconfigurations(self, block: Block) -> list[dict[str, object]]:
+        """Return the certified headers that prove who certifies a block, oldest first."""
+        client = self._explorer.reader.light_client
+        with suppress(VerificationError):  # the browser then finds the same defect
+            client.find_configuration(block.header)
+        return [
+            {"header": encode(item.header).hex(), "seals": [encode(seal).hex() for seal in item.certificate]}
+            for item in client.reconfigurations
+            if item.header.height < block.height
+        ]
 
     async def genesis(self, request: Request) -> Response:
         """The encoded genesis, whose digest is the chain's id; browsers read the validators' keys from it."""
@@ -177,6 +191,7 @@ class Pages:
             {
                 "header": encode(proof.header).hex(),
                 "seals": [encode(seal).hex() for seal in proof.certificate],
+                "reconfigurations": await run_in_threadpool(self._encode_reconfigurations, block),
                 "decision": encode(proof.decision).hex(),
                 "votes": None if votes is None else encode(votes).hex(),
                 "index": index,
@@ -219,7 +234,7 @@ class Pages:
 
     async def contribution(self, request: Request) -> Response:
         """The contribution statement for a range of blocks; by default, for as many of the newest as a page can sum."""
-        obstacle = find_obstacle(self._explorer.reader.genesis)
+        obstacle = find_obstacle(self._explorer.configuration.params)
         if obstacle is not None:
             return self._answer("contribution.html", obstacle=obstacle)
         given = [request.query_params.get(name) for name in ("from", "to")]
@@ -260,7 +275,7 @@ class Pages:
 
     async def validators(self, _: Request) -> Response:
         """All validators, with their numbers of votes and seals."""
-        keys = self._explorer.reader.genesis.validators
+        keys = self._explorer.reader.light_client.list_validators()
         core = self._explorer.follower.core
         forgetting = (0, 0) if core is None else count_forgetting(core)
         rows = [(key, self._queries.read_work(key)) for key in keys]
@@ -271,9 +286,9 @@ class Pages:
     async def validator(self, request: Request) -> Response:
         """One validator: its seals, its votes, and their distance from the median."""
         key = read_digest(request.path_params["key"], "A validator's key")
-        if key not in self._explorer.reader.genesis.validators:
+        if key not in self._explorer.reader.light_client.list_validators():
             raise HTTPException(
-                404, f"There is no validator {key.hex()[:12]} in the genesis; see the list of validators."
+                404, f"There is no validator {key.hex()[:12]} in this chain; see the list of validators."
             )
         curve = [(row["height"], row["distance"] / SCORE_ONE) for row in self._queries.read_work_curve(key)]
         return self._answer(

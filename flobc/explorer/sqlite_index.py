@@ -27,6 +27,7 @@ from flobc.chain.problem_notices import encode_symptoms, read_symptoms
 from flobc.chain.summary import describe_mark, explain_outcome
 from flobc.errors import UsageError
 from flobc.protocol.blocks import Block, Decision, Reason, compute_header_digest
+from flobc.protocol.configuration import Configuration, get_first_configuration
 from flobc.protocol.consensus.state import CoreState
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.parameter_fields import compute_lower_median
@@ -38,7 +39,7 @@ LOCK = "lock"
 PREFIX = "flobc-explorer-"
 YOUNG_S = 60
 """Age below which a temporary directory is never deleted, because its explorer may not have locked it yet."""
-FORMAT = 2
+FORMAT = 3
 """Increase this with every change of the tables or of their content."""
 _MARK = "CREATE TABLE mark (format INTEGER, release TEXT, chain BLOB)"
 
@@ -177,7 +178,7 @@ CREATE TABLE works (
 CREATE TABLE signs (height INTEGER PRIMARY KEY, found TEXT);
 CREATE TABLE accounts (
   height INTEGER, place INTEGER, trainer BLOB, estimates BLOB, used INTEGER, replays INTEGER, copies INTEGER,
-  PRIMARY KEY (height, place)) WITHOUT ROWID;
+  configured_at INTEGER, PRIMARY KEY (height, place)) WITHOUT ROWID;
 """
 """The tables ``outcomes`` and ``works`` contain sums over all blocks, so that pages need not compute them.
 
@@ -197,7 +198,7 @@ class IndexedBlock:
     """One block to index at ``height``, whatever height its header claims.
 
     ``defect``: what is wrong with it, or None. ``seen_s``: when the block arrived, or None if it was made before the
-    explorer followed the chain.
+    explorer followed the chain. ``configuration``: the one that certified the block; None for that of the genesis.
     """
 
     height: int
@@ -205,6 +206,7 @@ class IndexedBlock:
     core: CoreState | None
     defect: str | None
     seen_s: float | None
+    configuration: Configuration | None = None
 
 
 class Index:
@@ -217,9 +219,7 @@ class Index:
     """
 
     def __init__(self, genesis: Genesis, directory: Path | None = None) -> None:
-        self._genesis = genesis
-        self._params = genesis.params
-        self._validators = genesis.validators
+        self._first = get_first_configuration(genesis)
         self._file = IndexFile(directory, get_chain_id(genesis))
         self._path = self._file.path
         is_kept = self._file.open_or_clear()
@@ -361,7 +361,9 @@ class Index:
         core = entry.core
         if core is None:
             return
-        shares = compute_trust_shares(self._params.trust, core.trust)
+        shares = compute_trust_shares(
+            (entry.block.header.next_configuration or entry.configuration or self._first).params.trust, core.trust
+        )
         self._insert(
             "trust",
             [
@@ -373,7 +375,7 @@ class Index:
     def _add_work(self, entry: IndexedBlock) -> None:
         block = entry.block
         sealed = {seal.validator for seal in block.certificate}
-        votes: dict[bytes, list[tuple[int, int]]] = {key: [] for key in self._validators}
+        votes: dict[bytes, list[tuple[int, int]]] = {key: [] for key in block.header.validators}
         for decision, counted in zip(block.body.decisions, block.body.votes, strict=False):
             for vote in counted.votes:
                 votes.setdefault(vote.validator, []).append((abs(vote.score - decision.score), vote.elapsed_ms))
@@ -403,11 +405,21 @@ class Index:
         body = entry.block.body
         if entry.defect is not None or not len(body.decisions) == len(body.headers) == len(body.votes):
             return
-        self._insert("signs", [(entry.height, encode_symptoms(read_symptoms(self._genesis, entry.block)))])
-        if self._params.scoring.mode == "joint":
+        params = (entry.configuration or self._first).params
+        self._insert("signs", [(entry.height, encode_symptoms(read_symptoms(params, entry.block)))])
+        if params.scoring.mode == "joint":
             rows = [
-                (entry.height, index, trainer, item.values.tobytes(), item.used, item.replays, item.copies)
-                for index, (trainer, item) in enumerate(estimate_block(self._genesis, entry.block))
+                (
+                    entry.height,
+                    index,
+                    trainer,
+                    item.values.tobytes(),
+                    item.used,
+                    item.replays,
+                    item.copies,
+                    item.configured_at,
+                )
+                for index, (trainer, item) in enumerate(estimate_block(entry.block))
             ]
             self._insert("accounts", rows)
 

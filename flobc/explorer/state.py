@@ -24,6 +24,7 @@ from flobc.explorer.sqlite_index import Index
 from flobc.explorer.svg_charts import Point, Series, build_environment, draw_chart
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.protocol.blocks import Block
+from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import SCORE_ONE, get_chain_id, get_fault_tolerance, get_quorum
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.roles.light_client import LightClient
@@ -147,7 +148,7 @@ class Explorer:
         self.index = Index(genesis, directory)
         self.queries = Queries(self.index)
         self.follower = Indexer(reader, self.index)
-        self._client = LightClient(genesis)
+        self._client = reader.light_client
         self.verification = Verification(reader, meter)
         self.hub = EventBroadcaster(self.render_event, lambda viewers: meter.set("flobc_web_viewers", viewers))
         self.follower.on_change = self._on_change
@@ -156,9 +157,9 @@ class Explorer:
         self._templates.globals |= {
             "chain": get_chain_id(genesis),
             "genesis": genesis,
-            "quorum": get_quorum(len(genesis.validators)),
-            "tolerance": get_fault_tolerance(len(genesis.validators)),
-            "majority_ratio": genesis.params.sync.majority_ratio_ppm / PPM,
+            "get_quorum": get_quorum,
+            "get_fault_tolerance": get_fault_tolerance,
+            "PPM": PPM,
             "is_trusted": is_trusted,
             "annotations": annotations,
             "source_name": reader.name,
@@ -166,6 +167,11 @@ class Explorer:
         }
         self._get_block = functools.lru_cache(KEPT_BLOCKS)(self._fetch_block)
         self._kept_overview: tuple[object, Markup] | None = None
+
+    @property
+    def configuration(self) -> Configuration:
+        """The validators and params that are in force after the newest indexed block."""
+        return self._client.get_configuration(self.index.height + 1)
 
     def start(self) -> None:
         """Start to follow the chain."""
@@ -181,7 +187,8 @@ class Explorer:
 
     def render(self, template: str, **values: Any) -> str:
         """Return a page as HTML."""
-        return self._templates.get_template(template).render(condition=self.follower.condition, **values)
+        page = self._templates.get_template(template)
+        return page.render(condition=self.follower.condition, configuration=self.configuration, **values)
 
     def render_live(self) -> Markup:
         """Return the part of the overview that changes with the chain. It is rendered only once per change."""
@@ -256,7 +263,7 @@ class Explorer:
 
     def list_notices(self, parties: Collection[bytes] | None = None) -> list[str]:
         """Return the texts of the notices about one of ``parties``, or by default of all notices."""
-        notices = read_notices(self.reader.genesis, self.index)
+        notices = read_notices(self.configuration.params, self.index)
         wanted = [item for item in notices if parties is None or any(key in parties for key in item.parties)]
         return list_sentences(wanted, self.annotations.names)
 
@@ -266,6 +273,10 @@ class Explorer:
         with_curve = [row for row in blocks if row["accuracy"] is not None]
         return {
             "blocks": blocks,
+            "sealing": self._client.get_configuration(self.index.height),
+            "trainers": len(
+                self.reader.genesis.trainers if self.follower.core is None else self.follower.core.trainers
+            ),
             "updates": queries.list_latest_updates(LATEST),
             "totals": queries.read_totals(),
             "broken": queries.list_broken(),

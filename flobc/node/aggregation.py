@@ -112,6 +112,14 @@ def get_inputs(body: Body) -> list[WeightedUpdate]:
     ]
 
 
+def get_optimizer_state(params: ChainParams, parent: Header) -> OptimizerState:
+    """Return the state from which the server optimiser continues after ``parent`` (AGG-44).
+
+    It starts from zero if a plan has replaced it by one with another number of moments.
+    """
+    return parent.optimizer if len(parent.optimizer.moments) == MOMENTS[params.optimizer.name] else OptimizerState()
+
+
 def build_unchanged_result(parent: Header, *, restart: bool) -> RoundResult:
     """Return the result of a round that has no update to aggregate (AGG-45)."""
     return RoundResult(parent.model, OptimizerState() if restart else parent.optimizer)
@@ -128,7 +136,7 @@ def find_result_defect(params: ChainParams, parent: Header, block: Block) -> tup
         is_unchanged = result == build_unchanged_result(parent, restart=restart)
         return None if is_unchanged else ("AGG-45", "the block has no update, but changes the model or the optimiser")
     moments = 0 if restart else MOMENTS[params.optimizer.name]
-    steps = parent.optimizer.steps + 1 if moments else 0
+    steps = get_optimizer_state(params, parent).steps + 1 if moments else 0
     if (result.optimizer.steps, len(result.optimizer.moments)) != (steps, moments):
         return "AGG-44", f"the server optimiser must have {moments} moments and {steps} steps after this block"
     treatments = tuple(cast(TreatmentName, item.name.lower()) for item in result.treatments)
@@ -189,7 +197,14 @@ class UpdateEngine:
             raise LocalProtocolError("ROUND-8", "an accepted payload without fault", fault.code.upper()) from fault
 
     def aggregate(
-        self, inputs: Sequence[WeightedUpdate], parent: Vector, moments: Moments, read: ReadUpdate, *, restart: bool
+        self,
+        params: ChainParams,
+        inputs: Sequence[WeightedUpdate],
+        parent: Vector,
+        moments: Moments,
+        read: ReadUpdate,
+        *,
+        restart: bool,
     ) -> Aggregated:
         """Return the result of applying the updates ``inputs`` to ``parent`` and ``moments`` (AGG).
 
@@ -198,18 +213,24 @@ class UpdateEngine:
 
         **Shapes**: parent (D,). **Raises** LocalProtocolError if the payload of an update is faulty.
         """
-        result = self._apply_own_rule(inputs, parent, read)
-        return self._optimize(result, parent, moments, restart=restart)
+        result = self._apply_own_rule(params, inputs, parent, read)
+        return self._optimize(params, result, parent, moments, restart=restart)
 
     def aggregate_with_mean(
-        self, inputs: Sequence[WeightedUpdate], parent: Vector, moments: Moments, read: ReadUpdate, *, restart: bool
+        self,
+        params: ChainParams,
+        inputs: Sequence[WeightedUpdate],
+        parent: Vector,
+        moments: Moments,
+        read: ReadUpdate,
+        *,
+        restart: bool,
     ) -> tuple[Aggregated, Vector]:
         """Return the result of ``aggregate``, and ``parent`` plus the weighted mean of the updates (JOINT-3).
 
         The second is the result's model itself if the two are equal.
         """
-        params = self.genesis.params
-        result = self._apply_own_rule(inputs, parent, read)
+        result = self._apply_own_rule(params, inputs, parent, read)
         if result is None:
             mean = parent
         elif params.aggregation.rule != "weighted_mean":
@@ -218,22 +239,26 @@ class UpdateEngine:
             mean = result.model
         else:
             mean = result.model.copy()  # the optimiser overwrites its input
-        return self._optimize(result, parent, moments, restart=restart), mean
+        return self._optimize(params, result, parent, moments, restart=restart), mean
 
-    def _apply_own_rule(self, inputs: Sequence[WeightedUpdate], parent: Vector, read: ReadUpdate) -> RuleResult | None:
+    def _apply_own_rule(
+        self, params: ChainParams, inputs: Sequence[WeightedUpdate], parent: Vector, read: ReadUpdate
+    ) -> RuleResult | None:
         """Return the result of the chain's aggregation rule, or None if there is no update."""
         if not inputs:
             return None
-        return self._apply_rule(build_rule(self.genesis.params.aggregation, len(inputs)), inputs, parent, read)
+        return self._apply_rule(build_rule(params.aggregation, len(inputs)), inputs, parent, read)
 
-    def _optimize(self, result: RuleResult | None, parent: Vector, moments: Moments, *, restart: bool) -> Aggregated:
+    def _optimize(
+        self, params: ChainParams, result: RuleResult | None, parent: Vector, moments: Moments, *, restart: bool
+    ) -> Aggregated:
         """Take the server optimiser's step. It overwrites the model in ``result``."""
         if restart:
             moments = Moments()
         if result is None:
             return Aggregated(parent, moments, Shares("", (), ()))
         if not restart:
-            optimizer = build_optimizer(self.genesis.params.optimizer)
+            optimizer = build_optimizer(params.optimizer)
             moments = apply_optimizer(optimizer, parent, result.model, moments, self.layout)
         return Aggregated(result.model, moments, result.shares)
 

@@ -14,21 +14,21 @@ import threading
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
 from flobc.errors import FlobcError, TransientError
 from flobc.node.seeds import Durations
-from flobc.ports.ledger_client import LedgerPeer
+from flobc.ports.ledger_client import LedgerPeer, build_light_client
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import RecordLog
 from flobc.ports.topics import Entry
-from flobc.protocol.blocks import EMPTY_BODY, Block, Header
-from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state, decode_state
+from flobc.protocol.blocks import Block, Header
+from flobc.protocol.consensus.state import ChainState, build_initial_state, decode_state
 from flobc.protocol.consensus.state_machine import Step, take_record
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Record, get_record_type
-from flobc.protocol.roles.light_client import Certificate, LightClient
+from flobc.protocol.roles.light_client import Certificate
 
 T = TypeVar("T")
 
@@ -68,6 +68,7 @@ class LogFollower(Follower):
     - ``on_refused``: after each record that was rejected.
     - ``on_commit``: after each certified block.
     - ``on_closed``: after each round that closed.
+    - ``on_recovery``: after the log continued from a later round (CHAIN-21), before ``on_closed``.
     - ``on_lost``: when a published record was lost or rejected. Nodes must then derive their duties again.
     """
 
@@ -81,6 +82,7 @@ class LogFollower(Follower):
         self.on_refused: list[Callable[[Step], None]] = []
         self.on_commit: list[Callable[[ChainState], None]] = []
         self.on_closed: list[Callable[[ChainState], None]] = []
+        self.on_recovery: list[Callable[[ChainState], None]] = []
         self.on_lost: list[Callable[[], None]] = []
         self._fold = fold
         self._refused: set[bytes] = set()
@@ -97,6 +99,9 @@ class LogFollower(Follower):
         if step.committed is not None:
             self._refused.clear()
             _tell(self.on_commit, self.state)
+        if step.is_recovery:
+            self._refused.clear()
+            _tell(self.on_recovery, self.state)
         if step.closed is not None:
             _tell(self.on_closed, self.state)
         return step
@@ -317,7 +322,7 @@ class LightFollower(Follower):
 
     It starts at the ledger's newest block and needs no earlier ones, because the block's certificate proves it. After
     an error it does the same again, because the ledger may have deleted the next block meanwhile. Every header must be
-    certified by a quorum of the genesis validators, and the core state must match the digest in the header.
+    certified by a quorum of the validators in force, and the core state must match the digest in the header.
     ``on_block`` is called with the state after each block.
 
     Trainers use this follower. They may not write to the log, so ``publish`` passes their request to join to
@@ -330,7 +335,7 @@ class LightFollower(Follower):
         self.on_publish: Callable[[bytes], None] = lambda _: None
         self._ledger = ledger
         self._scheduler = scheduler
-        self._client = LightClient(genesis)
+        self._client = build_light_client(genesis, ledger)
         self._begun: int | None = None
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="flobc-follower", daemon=True)
@@ -385,9 +390,9 @@ class LightFollower(Follower):
             raise TransientError(f"the ledger does not have the state of block {block.height} yet", RETRY_S)
         core = decode_state(data, block.header.state)
         accept(block.header, block.certificate)
-        head = Block(block.header, block.certificate, EMPTY_BODY)
-        self._scheduler.post(lambda: self._move(head, core))
+        state = self._client.build_state(block, core)
+        self._scheduler.post(lambda: self._move(state))
 
-    def _move(self, head: Block, core: CoreState) -> None:
-        self.state = replace(self.state, head=head, core=core)
+    def _move(self, state: ChainState) -> None:
+        self.state = state
         self.on_block(self.state)

@@ -46,7 +46,8 @@ def assess(
     body = duty.scoring.body
     current = duty.scoring.current
     parent = engine.get_model(duty.parent.model)
-    built = engine.build_round(get_inputs(body), duty.parent, restart=current.backstop is not Backstop.NONE)
+    restart = current.backstop is not Backstop.NONE
+    built = engine.build_round(duty.scoring.params, get_inputs(body), duty.parent, restart=restart)
     parent_loss = encode_loss(evaluate(duty.parent.model, parent).loss)
     model_loss = encode_loss(evaluate(built.result.model, built.aggregated.model).loss)
     probed = list_probed(current.probes)

@@ -27,6 +27,7 @@ from flobc.node.aggregation import (
     WeightedUpdate,
     build_unchanged_result,
     get_inputs,
+    get_optimizer_state,
 )
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
 from flobc.node.payload_encryption import PayloadReader
@@ -39,6 +40,7 @@ from flobc.protocol.consensus.state import ClosedRound
 from flobc.protocol.genesis import SCORE_ONE, Genesis
 from flobc.protocol.individual_scoring import LOSS_LIMIT
 from flobc.protocol.messages import Fault, Mark, RoundResult, UpdateHeader
+from flobc.protocol.params import ChainParams
 
 V = TypeVar("V")
 
@@ -311,7 +313,7 @@ class LearningEngine:
         restart = closed.template.restart
         if not inputs:
             return build_unchanged_result(parent, restart=restart)
-        built = self.build_round(inputs, parent, restart=restart)
+        built = self.build_round(closed.params, inputs, parent, restart=restart)
         self._built.drop(lambda _: True)
         self._probes.drop(lambda _: True)
         result = built.result
@@ -320,7 +322,9 @@ class LearningEngine:
         self._certified.put(result.model, built.aggregated.model)
         return result
 
-    def build_round(self, inputs: Sequence[WeightedUpdate], parent: Header, *, restart: bool) -> BuiltRound:
+    def build_round(
+        self, params: ChainParams, inputs: Sequence[WeightedUpdate], parent: Header, *, restart: bool
+    ) -> BuiltRound:
         """Return the models that these updates make from the block ``parent``, and store nothing.
 
         The last pass of joint scoring has the same inputs as the block, so the block's model is computed only once.
@@ -336,21 +340,23 @@ class LearningEngine:
             self._probes.drop(lambda _: True)
             with spread():
                 model = self.get_model(parent.model)
-                moments = self._load_moments(parent, restart=restart)
-                if self.genesis.params.scoring.mode == "joint":
+                moments = self._load_moments(params, parent, restart=restart)
+                if params.scoring.mode == "joint":
                     aggregated, mean = self._updates.aggregate_with_mean(
-                        inputs, model, moments, self._read_update, restart=restart
+                        params, inputs, model, moments, self._read_update, restart=restart
                     )
                 else:
-                    aggregated = self._updates.aggregate(inputs, model, moments, self._read_update, restart=restart)
+                    aggregated = self._updates.aggregate(
+                        params, inputs, model, moments, self._read_update, restart=restart
+                    )
                     mean = aggregated.model  # only joint scoring evaluates the mean
                 return BuiltRound(key, aggregated, self._updates.compute_result(aggregated), mean)
 
         return self._built.get(key, compute)
 
-    def _load_moments(self, parent: Header, *, restart: bool) -> Moments:
+    def _load_moments(self, params: ChainParams, parent: Header, *, restart: bool) -> Moments:
         # Moments are read about once in a round, so they would only evict models from the cache.
-        state = parent.optimizer
+        state = get_optimizer_state(params, parent)
         return Moments() if restart else Moments(state.steps, tuple(map(self._load_model, state.moments)))
 
     def keep_models(self, digests: frozenset[bytes]) -> None:

@@ -60,24 +60,22 @@ class ReadingStores:
             self.secrets.flush()
         self.keys.drop(below)
 
-    def forget(self, chain: bytes, is_forgotten: Callable[[bytes, int], bool]) -> None:
+    def forget(self, is_forgotten: Callable[[bytes, int], bool]) -> None:
         """Delete the secrets and payloads for whose trainer and base ``is_forgotten`` returns True.
-
-        Those of the chain's ancestors are treated like updates from base 0, because all of them are older.
 
         **Raises** OSError.
         """
         if self.secrets is not None:
             self.secrets.forget(is_forgotten)
         if self.payloads is not None:
-            bases = [(item, item.base_height if item.chain == chain else 0) for item in self.payloads.list_headers()]
-            self.payloads.drop([item.update_id for item, base in bases if is_forgotten(item.trainer, base)])
+            headers = self.payloads.list_headers()
+            self.payloads.drop([item.update_id for item in headers if is_forgotten(item.trainer, item.base_height)])
 
 
 class PayloadReader:
     """Reads the payloads of one chain.
 
-    ``keys`` may contain the signing keys of any parties; those of the chain's validators are used. ``secrets`` are the
+    ``keys`` are signing keys of validators, which read updates from before their first reading key. ``secrets`` are the
     secrets of single updates, by update id, that a validator stored or gave to an auditor. ``stores`` are those of a
     validator whose reading key changes.
     """
@@ -90,7 +88,7 @@ class PayloadReader:
         stores: ReadingStores | None = None,
     ) -> None:
         self._genesis = genesis
-        self._keys = [key for key in keys if key.public_key in genesis.validators]
+        self._keys = list(keys)
         self._secrets = {} if secrets is None else secrets
         self._stores = stores
 

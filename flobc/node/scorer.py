@@ -14,7 +14,6 @@ from flobc.node.joint_scoring import assess
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, to_micros
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ClosedRound
-from flobc.protocol.genesis import Genesis
 from flobc.protocol.individual_scoring import compute_score
 from flobc.protocol.messages import BaseReport, Fault, Losses, RoundResult, Vote
 from flobc.protocol.roles import validator as rules
@@ -60,10 +59,9 @@ class LocalScorer:
     max_jobs = 1 << 30
     batch_size = 1
 
-    def __init__(self, engine: LearningEngine, shard: Examples, genesis: Genesis) -> None:
+    def __init__(self, engine: LearningEngine, shard: Examples) -> None:
         self._engine = engine
         self._shard = shard
-        self._scoring = genesis.params.scoring
         self._evaluated: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
         self._by_model: ByteBoundedMemo[Evaluation] = ByteBoundedMemo(KNOWN_MODELS, lambda _: 1)
 
@@ -91,7 +89,7 @@ class LocalScorer:
 
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
         """Return a vote for each update. If updates are scored alone, all without a fault are evaluated together."""
-        if self._scoring.mode != "alone":
+        if not duties or duties[0].scoring.mode != "alone":
             return [self._inspect(duty, elapsed_ms) for duty in duties]
         votes: dict[bytes, Vote] = {}
         evaluated: dict[bytes, tuple[int, int]] = {}
@@ -116,7 +114,7 @@ class LocalScorer:
         for duty in duties:
             if duty.update in evaluated:
                 base = (duty.base.report.loss, duty.base.report.accuracy)
-                score = compute_score(self._scoring, duty.unit_loss, base, evaluated[duty.update])
+                score = compute_score(duty.scoring, duty.unit_loss, base, evaluated[duty.update])
                 votes[duty.update] = rules.build_score_vote(duty.update, score, elapsed_ms)
         return [votes.get(duty.update) for duty in duties]
 

@@ -64,8 +64,8 @@ class TopicReader:
     def rewind(self, choose: Callable[[], Mapping[int, int]]) -> None:
         """Read again from earlier offsets, and drop batches that are still waiting for the loop.
 
-        Call this on the loop. Before its next read, the reading thread calls ``choose``, which returns the offsets by
-        partition. It may raise the same errors as the topic.
+        Call this on the loop, before or after ``start``. Before its next read, the reading thread calls ``choose``,
+        which returns the offsets by partition. It may raise the same errors as the topic.
         """
         self._choose = choose
         self._pass += 1
@@ -77,7 +77,7 @@ class TopicReader:
         self._thread.join(timeout_s)
 
     def _run(self) -> None:
-        current = self._pass
+        current = 0
         while not self._stopping.is_set():
             try:
                 if self._on_ends is not None:

@@ -75,8 +75,7 @@ class TrainerSpec:
     """One trainer with its number, key and data.
 
     ``signed`` contains the headers that the trainer signed before a restart. ``join`` is the trainer's request to join
-    the chain, if the genesis does not name the trainer. ``earlier`` is how many updates it published before this chain
-    began (PRIV-16).
+    the chain, if the genesis does not name the trainer.
     """
 
     index: int
@@ -85,7 +84,6 @@ class TrainerSpec:
     signed: Iterable[UpdateHeader] = ()
     join: Join | None = None
     attack: Attack | None = None
-    earlier: int = 0
 
 
 @dataclass(frozen=True)
@@ -141,7 +139,7 @@ class TrainerNode:
         if member.attack is not None:
             rng = np.random.Generator(np.random.PCG64(derive_seed(learning.seed, "attack", member.index)))
             self._shard = member.attack.poison_examples(self._shard, rng)
-        self._role = rules.TrainerRole(member.identity.public_key, member.join, updates=member.earlier)
+        self._role = rules.TrainerRole(member.identity.public_key, member.join)
         for header in member.signed:  # so that no other header with the same base and k is signed (ROUND-2)
             self._role = rules.on_published(self._role, header)
         self._current: Train | None = None  # the training that runs

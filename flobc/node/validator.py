@@ -90,8 +90,7 @@ class ValidatorNode:
         self._seals = seals
         self._key = identity.public_key
         state = self._follower.state
-        has_approved = seals.load_approve(state.chain, self._key) is not None
-        self._role = rules.build_role(state.genesis, self._key, seals.load(self._key), has_approved=has_approved)
+        self._role = rules.build_role(state.genesis, self._key, seals.load(self._key))
         self._reading = reading
         self._oldest_key = 0
         if reading is not None:
@@ -104,6 +103,7 @@ class ValidatorNode:
         if isinstance(self._follower, LogFollower):
             self._follower.on_commit.append(lambda _: self.on_commit())
             self._follower.on_refused.append(lambda step: self.on_refused(step.record))
+            self._follower.on_recovery.append(lambda _: self._on_recovery())
             self._follower.on_lost.append(self.wake)
 
     @property
@@ -123,6 +123,10 @@ class ValidatorNode:
         mark("certified", self._state.height)
         self._round_opened_ms = self._clock.now_ms
         self._role = rules.forget_old(self._role, self._state)
+
+    def _on_recovery(self) -> None:
+        self._role = rules.on_recovered(self._role)
+        self.on_commit()
 
     def step(self) -> bool:
         """Perform all duties that are due, up to the first record that changes the chain's state.
@@ -334,7 +338,7 @@ class ValidatorNode:
         settled = get_settled_before(state, self._key)
         try:
             reading.drop_keys(find_oldest_number(state, self._key))
-            reading.forget(state.chain, lambda trainer, base: base < settled and is_forgotten(state, trainer, base))
+            reading.forget(lambda trainer, base: base < settled and is_forgotten(state, trainer, base))
         except OSError as error:
             raise TransientError(f"Cannot forget updates ({error}); trying again.", RETRY_MS / 1000) from error
 

@@ -11,7 +11,7 @@ import platform
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from importlib.metadata import PackageNotFoundError, version
 from importlib.util import find_spec
@@ -38,15 +38,17 @@ from flobc.chain.local_system_directory import is_system_directory, list_process
 from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.problem_notices import WINDOW, list_sentences, read_notices
 from flobc.chain.readers import open_chain
+from flobc.chain.reconfiguration import describe_progress
 from flobc.chain.run_directory import is_run_directory, load_genesis
 from flobc.errors import FlobcError, UsageError
 from flobc.node.retention import compute_updates_window_s
-from flobc.ports.ledger_client import LedgerPeer
+from flobc.ports.ledger_client import LedgerPeer, build_light_client
 from flobc.ports.stores import Usage
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import Block, compute_header_digest
+from flobc.protocol.consensus.reconfiguration import list_unconfirmed
 from flobc.protocol.consensus.state import ChainState
-from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, get_chain_id, get_quorum
+from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis
 from flobc.protocol.identity import short_id
 from flobc.protocol.messages import Seal, read_record, verify_message
 from flobc.protocol.roles.light_client import LightClient
@@ -110,21 +112,22 @@ def check_store(usage: Usage, root: Path | None) -> CheckResult:
     return CheckResult("problem" if usage.is_full else "warning", check, todo, fixes.get(usage.store))
 
 
-def check_keys(root: Path, genesis: Genesis | None) -> Iterator[CheckResult]:
-    """Yield which keys of a system's nodes are damaged, readable by other users, or missing in the genesis."""
+def check_keys(root: Path) -> Iterator[CheckResult]:
+    """Yield which keys of a system's nodes are damaged or readable by other users.
+
+    Services report themselves if their key is no member's (``check_health_issues``).
+    """
     paths = sorted((root / "nodes").glob("*/key"))
     sound = 0
     for path in paths:
         check = f"key of {path.parent.name}"
         try:
-            key = load_key_file(path).public_key
+            load_key_file(path)
         except UsageError as error:
             yield CheckResult("problem", check, str(error))
             continue
         if not is_private(path):
             yield CheckResult("problem", check, f"other users can read the secret key {path}.", f"chmod 600 {path}")
-        elif genesis is not None and path.parent.name.startswith("validator") and key not in genesis.validators:
-            yield CheckResult("problem", check, f"{path} is not a key of this chain's validators; replace it.")
         else:
             sound += 1
     if sound:
@@ -168,11 +171,15 @@ LAG = 3
 
 
 def check_kafka(
-    address: str, genesis: Genesis | None, root: Path | None = None, rounds: int | None = None
+    address: str,
+    genesis: Genesis | None,
+    root: Path | None = None,
+    rounds: int | None = None,
+    client: LightClient | None = None,
 ) -> Iterator[CheckResult]:
     """Yield whether Kafka answers and has room, whether the chain's topics are sound, and whether the chain grows.
 
-    ``rounds`` is the height at which training ends, if it does.
+    ``rounds`` is the height at which training ends, if it does. ``client`` knows the chain's reconfigurations.
     """
     try:
         settings = dataclasses.replace(find_kafka(address, "doctor"), connect_timeout_s=5, request_timeout_s=5)
@@ -202,7 +209,8 @@ def check_kafka(
             copies = check_copies(name, describe_replication(settings, name))
             yield copies
             if name == log and copies.level != "problem":
-                yield check_progress(genesis, read_newest(settings, log, NEWEST_RECORDS), time.time(), rounds)
+                records = read_newest(settings, log, NEWEST_RECORDS)
+                yield check_progress(client or LightClient(genesis), records, time.time(), rounds)
         except FlobcError as error:
             yield CheckResult("problem", f"topic {name}", str(error))
 
@@ -251,7 +259,7 @@ def check_copies(name: str, replication: Replication) -> CheckResult:
 
 
 def check_progress(
-    genesis: Genesis, records: Sequence[tuple[float, bytes]], now_s: float, rounds: int | None
+    client: LightClient, records: Sequence[tuple[float, bytes]], now_s: float, rounds: int | None
 ) -> CheckResult:
     """Return whether the chain grows, by the limit of the alert ChainStalled.
 
@@ -260,13 +268,13 @@ def check_progress(
     """
     if not records:
         return CheckResult("warning", "progress", "the log is empty, so no validator has begun to work yet.")
-    certified = _list_certified(genesis, records)
+    certified = _list_certified(client, records)
     height = max(certified, default=0)
     if rounds and height >= rounds:
         return CheckResult("ok", "progress", f"training is finished at block {height}")
     since_s = certified.get(height, records[0][0])
     age_s = max(0.0, now_s - since_s)
-    limit_s = 60 + 5 * genesis.params.sync.round_timeout_ms / 1000
+    limit_s = 60 + 5 * client.get_configuration(height + 1).params.sync.round_timeout_ms / 1000
     age = (
         f"block {height} was sealed {age_s:.0f} s ago" if height else f"no block was sealed for at least {age_s:.0f} s"
     )
@@ -276,25 +284,27 @@ def check_progress(
         "problem",
         "progress",
         f"{age}, so the chain stands still; see docs/runbooks/ChainStalled.md. If training is finished, name its last "
-        "height with --rounds.",
+        "height with --rounds. If its validators have changed, give --ledger too.",
     )
 
 
-def _list_certified(genesis: Genesis, records: Sequence[tuple[float, bytes]]) -> dict[int, float]:
+def _list_certified(client: LightClient, records: Sequence[tuple[float, bytes]]) -> dict[int, float]:
     """Return the heights that a quorum has sealed within these records, each with the time when the quorum was there.
 
     Single seals prove nothing: a faulty validator can sign any height, and anybody can repeat a seal.
     """
-    chain = get_chain_id(genesis)
     signers: dict[tuple[int, bytes], set[bytes]] = {}
     certified: dict[int, float] = {}
     for time_s, value in records:
         seal = read_record(value)
-        if isinstance(seal, Seal) and seal.chain == chain and seal.validator in genesis.validators:
+        if not isinstance(seal, Seal) or seal.chain != client.head.chain:
+            continue
+        configuration = client.get_configuration(seal.height)
+        if seal.validator in configuration.validators:
             keys = signers.setdefault((seal.height, seal.header), set())
             if verify_message(seal):
                 keys.add(seal.validator)
-            if len(keys) >= get_quorum(len(genesis.validators)):
+            if len(keys) >= configuration.quorum:
                 certified.setdefault(seal.height, time_s)
     return certified
 
@@ -364,7 +374,7 @@ def check_heads(addresses: tuple[str, ...], genesis: Genesis | None) -> Iterator
         for address, client in clients.items():
             try:
                 heads[address] = client.get_head()
-                _require_certified(heads[address], genesis)
+                _require_certified(heads[address], genesis, client)
             except FlobcError as error:
                 heads.pop(address, None)
                 yield CheckResult("problem", f"ledger {address}", str(error))
@@ -405,9 +415,9 @@ def compare_heads(
         yield CheckResult("ok", "heads", f"all ledgers agree on block {common}")
 
 
-def _require_certified(head: Block | None, genesis: Genesis | None) -> None:
+def _require_certified(head: Block | None, genesis: Genesis | None, ledger: LedgerPeer) -> None:
     if head is not None and genesis is not None:
-        LightClient(genesis).require_certified(head.header, head.certificate)
+        build_light_client(genesis, ledger).require_certified(head.header, head.certificate)
 
 
 HEARD_BLOCKS = 20
@@ -431,26 +441,50 @@ def check_participation(
         try:
             state = read_certified_state(genesis, client)
             yield from compare_members(state, client)
+            yield from check_plans(state)
             names = {} if root is None else find_annotations(root).names
-            yield from check_notices(genesis, client.get_block, state.height, names)
+            yield from check_notices(build_light_client(genesis, client), client.get_block, state.height, names)
         except FlobcError as error:
             yield CheckResult("problem", "participation", str(error))
+
+
+def check_plans(state: ChainState) -> Iterator[CheckResult]:
+    """Yield what a change of the chain waits for, if validators have approved one."""
+    scheduled = state.core.scheduled
+    approving = sum(entry.plan is not None for entry in state.core.approvals.values())
+    fix = "flobc reconfigure status --help"
+    if scheduled is not None:
+        level: Level = "warning" if list_unconfirmed(state) else "ok"
+        yield CheckResult(level, "plan", f"a quorum approves a plan, and {describe_progress(state, scheduled.plan)}.")
+    elif approving:
+        yield CheckResult(
+            "warning", "plan", f"{approving} validators approve a plan, but {state.quorum} must agree.", fix
+        )
+
+
+def learn_reconfigurations(addresses: tuple[str, ...], genesis: Genesis) -> LightClient:
+    """Return a light client that knows the ledgers' reconfigurations. Other checks report ledgers that fail."""
+    client = LightClient(genesis)
+    if addresses:
+        with closing(LedgerClient(addresses, find_tls(), _TIMEOUTS)) as ledger, suppress(FlobcError):
+            client.learn(read_certified_state(genesis, ledger).reconfigurations)
+    return client
 
 
 def check_run(root: Path) -> Iterator[CheckResult]:
     """Yield the notices of the run in a directory."""
     try:
         with closing(open_chain(root)) as reader:
-            yield from check_notices(reader.genesis, reader.block, reader.height, find_annotations(root).names)
+            yield from check_notices(reader.light_client, reader.block, reader.height, find_annotations(root).names)
     except FlobcError as error:
         yield CheckResult("problem", "learning", str(error))
 
 
 def check_notices(
-    genesis: Genesis, get_block: Callable[[int], Block | None], height: int, names: Mapping[bytes, str]
+    client: LightClient, get_block: Callable[[int], Block | None], height: int, names: Mapping[bytes, str]
 ) -> Iterator[CheckResult]:
     """Yield what keeps happening in the blocks up to ``height``. **Raises** like ``read_notices``."""
-    sentences = list_sentences(read_notices(genesis, get_block, height), names)
+    sentences = list_sentences(read_notices(client, get_block, height), names)
     yield from (CheckResult("warning", "learning", sentence) for sentence in sentences)
     if height and not sentences:
         yield CheckResult("ok", "learning", f"the last {min(height, WINDOW)} blocks give no notice")
@@ -477,7 +511,7 @@ def compare_members(state: ChainState, ledger: LedgerPeer) -> Iterator[CheckResu
         if block is not None:
             heard.update(vote.validator for votes in block.body.votes for vote in votes.votes)
             heard.update(seal.validator for seal in block.certificate)
-    validators = state.genesis.validators
+    validators = state.validators
     silent = [key for key in validators if key not in heard]
     voted = f"voted in the last {HEARD_BLOCKS} blocks"
     yield _describe("validators", len(validators) - len(silent), len(validators), voted, silent if state.height else [])
@@ -519,14 +553,15 @@ def examine(subject: DoctorTarget) -> Iterator[CheckResult]:
     yield from check_versions(subject.genesis)
     if subject.root is not None:
         yield check_store(measure_disk(subject.root), subject.root)
-        yield from check_keys(subject.root, subject.genesis)
+        yield from check_keys(subject.root)
         if is_system_directory(subject.root):
             yield from check_processes(subject.root)
             yield from check_health_issues(subject.root)
         elif is_run_directory(subject.root):
             yield from check_run(subject.root)
     if subject.kafka is not None:
-        yield from check_kafka(subject.kafka, subject.genesis, subject.root, subject.rounds)
+        client = None if subject.genesis is None else learn_reconfigurations(subject.ledgers, subject.genesis)
+        yield from check_kafka(subject.kafka, subject.genesis, subject.root, subject.rounds, client)
     elif subject.ledgers:
         yield CheckResult(
             "warning", "progress", "not checked, because blocks have no time; give --kafka and --genesis."

@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
 from typing import Protocol
 
+from flobc.errors import DataError
 from flobc.learning.task import Vector
-from flobc.protocol.blocks import Block
+from flobc.protocol.blocks import Block, CertifiedHeader
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 
 
@@ -48,3 +53,20 @@ class LedgerPeer(Protocol):
 
     def close(self) -> None:
         """Close all connections. This ends a running ``follow``."""
+
+
+def find_reconfiguration(ledger: LedgerPeer, height: int) -> CertifiedHeader | None:
+    """Return the unchecked reconfiguration at this height, or None. **Raises** TransientError, DataError.
+
+    If the ledger has deleted the block, its checkpoint has the header.
+    """
+    with suppress(DataError):
+        for block in ledger.list_blocks(height, 1):
+            return block.certified_header
+    checkpoint = ledger.get_checkpoint()
+    return None if checkpoint is None else checkpoint.find_reconfiguration(height)
+
+
+def build_light_client(genesis: Genesis, ledger: LedgerPeer) -> LightClient:
+    """Return a light client that fetches the reconfigurations that it needs from ``ledger``."""
+    return LightClient(genesis, partial(find_reconfiguration, ledger))

@@ -7,12 +7,12 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol, overload
 
-from flobc.errors import DataError, LocalProtocolError, UsageError
+from flobc.errors import DataError, LocalProtocolError
 from flobc.learning.task import Vector
 from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import compute_state_digest
 from flobc.protocol.identity import Identity, PublicKey
-from flobc.protocol.messages import Approve, Seal, UpdateHeader
+from flobc.protocol.messages import Seal, UpdateHeader
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 
 
@@ -138,34 +138,20 @@ class ModelStore(Protocol):
 
 
 class SealStore(Protocol):
-    """A store of each validator's last seal, and of its approval of a successor chain (ROUND-15, CHAIN-14).
+    """A store of each validator's last seal (ROUND-15).
 
-    Only one seal or approval is written at a time, even if several processes use the store. So an approval always
-    contains the last seal, and no seal can follow an approval.
+    Only one seal is written at a time, also by several processes.
     """
 
     def save(self, seal: Seal) -> None:
         """Store a seal durably. Once this returns, a power failure does not lose it.
 
-        **Raises** LocalProtocolError if the validator has approved a successor of this chain. The same error is raised
-        if the store has a different seal for this height, or a seal for a greater height. In these two cases, another
-        process uses the same key and directory.
+        **Raises** LocalProtocolError if the store has a different seal for this height, or a seal for a greater height.
+        Then another process uses the same key and directory.
         """
 
     def load(self, validator: bytes) -> Seal | None:
         """Return the validator's last seal, or None if it never sealed."""
-
-    def save_approve(self, approve: Approve) -> None:
-        """Store an approval durably. From then on, the store rejects the validator's seals for that chain.
-
-        Saving the same approval again is harmless.
-
-        **Raises** UsageError if the approval does not contain the last seal, or if the validator has already approved
-        another plan.
-        """
-
-    def load_approve(self, chain: bytes, validator: bytes) -> Approve | None:
-        """Return the validator's approval of a successor of ``chain``, or None."""
 
 
 class ReadingKeyStore(Protocol):
@@ -194,38 +180,17 @@ class SecretStore(Protocol):
         """Write all secrets to disk durably."""
 
     def forget(self, is_forgotten: Callable[[bytes, int], bool]) -> None:
-        """Delete the secrets of the updates for whose trainer and base height ``is_forgotten`` returns True.
-
-        Those of the chain's ancestors are treated like secrets of updates from base 0.
-        """
+        """Delete the secrets of the updates for whose trainer and base height ``is_forgotten`` returns True."""
 
 
-def require_sealing(seal: Seal, approve: Approve | None, last: Seal | None) -> None:
-    """Check that a validator may make ``seal`` (CHAIN-14, ROUND-15). **Raises** LocalProtocolError if not.
+def require_sealing(seal: Seal, last: Seal | None) -> None:
+    """Check that a validator whose last seal is ``last`` may make ``seal`` (ROUND-15).
 
-    ``approve`` is the validator's approval of a successor, and ``last`` is its last seal. Both may be None.
+    **Raises** LocalProtocolError.
     """
     if last is not None and last.chain == seal.chain and last.height >= seal.height and last.header != seal.header:
         actual = f"a new seal for height {seal.height} after one for height {last.height}"
         raise LocalProtocolError("ROUND-15", "one seal per height, in ascending order", actual)
-    if approve is not None:
-        raise LocalProtocolError("CHAIN-14", "no seal after the approval of a successor", f"a seal for {seal.height}")
-
-
-def require_approving(approve: Approve, sealed: Seal | None, before: Approve | None) -> None:
-    """Check that a validator may make the approval ``approve`` (CHAIN-14). **Raises** UsageError if not.
-
-    ``sealed`` is the validator's last seal, and ``before`` is its earlier approval. Both may be None.
-    """
-    if before is not None and before.plan != approve.plan:
-        raise UsageError(
-            f"This validator has already approved plan {before.plan.hex()[:12]} and cannot approve another one. "
-            "Approve that plan, or leave this validator out."
-        )
-    last = sealed if sealed is not None and sealed.chain == approve.chain else None
-    if approve.sealed != last:
-        height = "none" if last is None else f"for block {last.height}"
-        raise UsageError(f"The approval is outdated: the validator's last seal is {height}. Approve the plan again.")
 
 
 class StateStore(Protocol):

@@ -27,6 +27,9 @@ class Meter:
     def set(self, name: str, value: float, **labels: str) -> None:
         """Set a gauge to ``value``."""
 
+    def clear(self, name: str) -> None:
+        """Remove all series of a gauge that has labels."""
+
     def observe(self, name: str, value: float, **labels: str) -> None:
         """Add a value to a histogram."""
 

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Protocol
 
-from flobc.errors import DataError, LocalProtocolError
+from flobc.errors import LocalProtocolError
 from flobc.ports.stores import require_record
 from flobc.protocol.genesis import Genesis, get_chain_id
-
-logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -61,8 +58,8 @@ class Topic(Protocol):
     def read(self, timeout_s: float) -> list[Entry]:
         """Return the next records, in order within each partition; empty if none arrives before the timeout.
 
-        **Raises** TransientError while the topic is unreachable, and DataError if records after the current position
-        have been deleted: a reader never skips records silently.
+        **Raises** TransientError while the topic is unreachable, and LogLostError if the topic or the records after the
+        current position have been deleted: a reader never skips records silently.
         """
 
     def seek(self, positions: Mapping[int, int]) -> None:
@@ -73,6 +70,9 @@ class Topic(Protocol):
 
     def starts(self) -> dict[int, int]:
         """Return the offset of the oldest available record, by partition. **Raises** TransientError."""
+
+    def require_unchanged(self) -> None:
+        """Check that this is still the topic that was opened. **Raises** LogLostError, TransientError."""
 
     def forget(self, positions: Mapping[int, int]) -> None:
         """Delete all records before these offsets, by partition. Any thread may call this.
@@ -92,23 +92,13 @@ def require_entry(key: bytes, value: bytes, max_record_bytes: int) -> None:
         raise LocalProtocolError("WIRE-11", f"at most {max_record_bytes} bytes of key and value", f"{size_bytes} bytes")
 
 
-def require_same_topic(name: str, known: bytes, actual: bytes, *, forgets: bool) -> bool:
+def is_same_topic(known: bytes, actual: bytes) -> bool:
     """Return whether this is still the topic that a node has read before, so that its saved offsets are valid.
 
     ``known`` is the topic id that the node saved. ``actual`` is the id of the topic that has this name now. If one of
-    the ids is empty, the topic is assumed to be the same. ``forgets`` says that the topic may lose old records.
-
-    **Raises** DataError if this is another topic and ``forgets`` is not set.
+    the ids is empty, the topic is assumed to be the same.
     """
-    if not known or not actual or known == actual:
-        return True
-    if not forgets:
-        raise DataError(
-            f"The topic {name} was deleted and made again since this node last read it, so earlier records are "
-            "missing; restore the topic, or continue with a successor of the chain (flobc reconfigure --help)."
-        )
-    logger.warning("The topic %s was deleted and made again; reading the new one from its first record.", name)
-    return False
+    return not known or not actual or known == actual
 
 
 def get_topic_names(genesis: Genesis) -> tuple[str, str]:

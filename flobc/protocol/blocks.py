@@ -12,6 +12,7 @@ import dataclasses
 import enum
 import functools
 
+from flobc.protocol.configuration import Configuration
 from flobc.protocol.encoding import I32, I64, U8, U16, U32, U64, Digest, Key, compute_digest, encode
 from flobc.protocol.merkle import inclusion_proof, merkle_root
 from flobc.protocol.messages import (
@@ -69,6 +70,8 @@ class Closing(enum.IntEnum):
     COMPLETE = 1
     MAJORITY = 2
     DEADLINE = 3
+    RECONFIGURATION = 4
+    """The round had too few updates at its deadline, and closed without any to carry out a plan (CHAIN-16)."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -173,6 +176,9 @@ class Header:
     - ``rule``: the aggregation rule that ran, which is not the chain's rule if there were too few updates (AGG-26). It
       is empty if there were none.
     - ``optimizer``: the state of the server optimiser after this block (AGG-44).
+    - ``validators``: the validators that certify this block. ``configured_at`` is the height of the block that
+      appointed them, or 0 for the genesis (CHAIN-17).
+    - ``next_configuration``: the validators and params from the next block on, if this block carries out a plan.
 
     ``flobc/adapters/grpc/clients.py`` and ``flobc/explorer/static/chain.js`` also know the layout of these fields.
     """
@@ -195,6 +201,9 @@ class Header:
     passes_root: Digest = NO_PASSES
     rule: str = ""
     optimizer: OptimizerState = OptimizerState()
+    validators: tuple[Key, ...] = ()
+    configured_at: U64 = 0
+    next_configuration: Configuration | None = None
 
     @property
     def restart(self) -> bool:
@@ -205,6 +214,18 @@ class Header:
     def vectors(self) -> tuple[bytes, ...]:
         """The digests of the model and the optimiser's moments. The next model is computed from these vectors."""
         return self.model, *self.optimizer.moments
+
+
+@dataclasses.dataclass(frozen=True)
+class CertifiedHeader:
+    """A header with its certificate. The header of the genesis has an empty one."""
+
+    header: Header
+    certificate: tuple[Seal, ...]
+
+
+Reconfigurations = tuple[CertifiedHeader, ...]
+"""The headers that have a ``next_configuration``, oldest first. They prove who certifies each block (CHAIN-17)."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -231,6 +252,11 @@ class Block:
     def height(self) -> int:
         """The block's height, which is also the number of its round."""
         return self.header.height
+
+    @property
+    def certified_header(self) -> CertifiedHeader:
+        """The header with the certificate."""
+        return CertifiedHeader(self.header, self.certificate)
 
     @property
     def accepted(self) -> tuple[Decision, ...]:
@@ -320,7 +346,10 @@ class InclusionProof:
 
 @dataclasses.dataclass(frozen=True)
 class UpdateProof:
-    """Proof of what a block decided about one update. To check it, a verifier needs only the genesis."""
+    """Proof of what a block decided about one update.
+
+    To check it, a verifier needs only the genesis, and the reconfigurations before the block (CHAIN-17).
+    """
 
     header: Header
     certificate: tuple[Seal, ...]

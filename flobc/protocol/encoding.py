@@ -434,6 +434,13 @@ def decode(cls: type[T], data: bytes, start: int = 0) -> T:
     return value
 
 
+def find_end(cls: type[Any], data: bytes, start: int) -> int:
+    """Return the offset after the instance of ``cls`` that begins at ``start``. **Raises** like ``decode``."""
+    reader = _Reader(data, start)
+    _record_form(cls).read(reader)
+    return reader.offset
+
+
 def tagged(tag: str, body: bytes) -> bytes:
     """Return ``body`` preceded by its domain tag (WIRE-7).
 

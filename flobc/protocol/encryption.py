@@ -33,7 +33,7 @@ SECRET_BYTES = 32
 
 @dataclass(frozen=True)
 class UpdateKeys:
-    """The first chunk of an encrypted payload: a public point, and one box for each validator in genesis order."""
+    """The first chunk of an encrypted payload: a public point, and one box for each recipient (PRIV-6)."""
 
     point: Digest
     boxes: tuple[Digest, ...]
@@ -77,7 +77,7 @@ def open_box(
 ) -> bytes | None:
     """Return the secret in the first box that one of the ``readers`` can open, or None if there is none.
 
-    ``validators`` are the signing keys of the chain's validators. Such a key can open only the box in the same place.
+    ``validators`` are signing keys in the likely order of the boxes. For such a key, its own place is tried first.
 
     Use this for updates that a quorum has accepted: it has already checked the boxes of all validators (PRIV-3).
     """
@@ -89,9 +89,8 @@ def open_box(
         shared = reader.agree(update_keys.point)
         if shared is None:
             return None
-        is_signing_key = reader.public_key in validators
-        own = validators.index(reader.public_key) if is_signing_key else 0
-        for box in update_keys.boxes[own : own + 1] if is_signing_key else update_keys.boxes:
+        own = validators.index(reader.public_key) if reader.public_key in validators else 0
+        for box in (*update_keys.boxes[own:], *update_keys.boxes[:own]):
             secret = _mask(box, shared, update_keys.point, reader.public_key)
             if is_right_secret(keys, context, secret):
                 return secret

@@ -1,25 +1,25 @@
 """The genesis of a chain: its model, its members and the consensus params on which all nodes agree (CHAIN-1..CHAIN-4).
 
-Params never change within a chain. They are hashed into the chain id, so nodes with different params are on different
-chains by construction.
+The genesis is hashed into the chain id, so nodes that begin with different params are on different chains by
+construction. Only a certified block can change validators or params later (``configuration.py``).
 """
 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from math import prod
 from typing import Literal, Protocol, TypeVar
 
 from flobc.errors import RemoteProtocolError, UsageError
-from flobc.protocol.blocks import Header
 from flobc.protocol.encoding import U16, U32, U64, Digest, Key, compute_digest
 from flobc.protocol.identity import validate_public_key
-from flobc.protocol.messages import Approve, Ready, Seal
 from flobc.protocol.parameter_fields import validate_parameters
 from flobc.protocol.params import MAX_JOINT_TRAINERS, ChainParams
 
-PROTOCOL_VERSION = 2
+PROTOCOL_VERSION = 3
+MAX_VALIDATORS = 1000
+"""Largest number of validators. It limits the keys that an encrypted update contains (PRIV-2)."""
 MAX_RANK = 16
 """Largest number of dimensions of a tensor.
 
@@ -101,49 +101,11 @@ class ModelSpec:
 
 
 @dataclasses.dataclass(frozen=True)
-class Plan:
-    """A plan for a successor of the chain with the id ``chain``: the successor's members and params (CHAIN-13).
-
-    The validators of the parent approve the plan. It does not name the block from which the successor starts, because
-    that follows from the approvals. Trainers of the parent stay members unless ``removed`` lists them.
-    """
-
-    chain: Digest
-    version: U16
-    validators: tuple[Key, ...]
-    admitted: tuple[Key, ...]
-    removed: tuple[Key, ...]
-    params: ChainParams
-
-
-@dataclasses.dataclass(frozen=True)
-class Parent:
-    """The block of the parent chain from which a successor starts, with the proof that this is allowed (CHAIN-15).
-
-    - ``header``: the header of this block.
-    - ``state``: the encoded core state to which the header commits.
-    - ``params``: the params of the parent chain.
-    - ``seals``, ``readys``: a quorum of seals, or else a quorum of readys, proves the header. Block 0 needs no proof,
-      so both are empty for it.
-    - ``approvals``: the approvals of the parent's validators.
-    """
-
-    header: Header
-    state: bytes
-    params: ChainParams
-    admitted: tuple[Key, ...]
-    removed: tuple[Key, ...]
-    seals: tuple[Seal, ...]
-    readys: tuple[Ready, ...]
-    approvals: tuple[Approve, ...]
-
-
-@dataclasses.dataclass(frozen=True)
 class Genesis:
     """Block 0: the model, the members and the params. Its digest is the chain id (CHAIN-1).
 
     ``task`` and ``training`` tell trainers what to train and with which settings; the protocol only hashes them.
-    ``salt`` distinguishes chains that are otherwise equal. ``parent`` is set if the chain is a successor (CHAIN-16).
+    ``salt`` distinguishes chains that are otherwise equal.
     """
 
     version: U16
@@ -156,7 +118,6 @@ class Genesis:
     validators: tuple[Key, ...]
     trainers: tuple[Key, ...]
     params: ChainParams
-    parent: Parent | None = None
 
 
 def get_chain_id(genesis: Genesis) -> bytes:
@@ -175,7 +136,7 @@ def get_fault_tolerance(num_validators: int) -> int:
 
 
 def validate_genesis(genesis: Genesis) -> None:
-    """Check that a chain can run with this genesis (CHAIN-2..CHAIN-4). The parent's approvals are not checked here.
+    """Check that a chain can run with this genesis (CHAIN-2..CHAIN-4).
 
     **Raises** UsageError, which names the field, what was expected and what was found.
     """
@@ -185,7 +146,8 @@ def validate_genesis(genesis: Genesis) -> None:
             f"{PROTOCOL_VERSION}; use the release that made the genesis."
         )
     _validate_model(genesis.model)
-    _validate_members(genesis)
+    validate_keys("trainers", genesis.trainers, "genesis")
+    validate_validators(genesis.validators, genesis.trainers, "genesis")
     validate_admission(genesis.params, len(genesis.trainers))
     validate_parameters(genesis.params)
 
@@ -215,22 +177,29 @@ def _validate_model(model: ModelSpec) -> None:
         )
 
 
-def _validate_members(genesis: Genesis) -> None:
-    if not genesis.validators:
-        raise UsageError("A chain needs at least one validator; add one to the genesis.")
-    for role, keys in (("validators", genesis.validators), ("trainers", genesis.trainers)):
-        if list(keys) != sorted(set(keys)):
-            raise UsageError(
-                f"The genesis {role} must be distinct keys in ascending order; sort them and remove duplicates."
-            )
-        for key in keys:
-            _validate_key(role, key)
-    if set(genesis.validators) & set(genesis.trainers):
+def validate_validators(validators: Sequence[bytes], trainers: Collection[bytes], where: str) -> None:
+    """Check the validators of a genesis or a plan; ``where`` says which (CHAIN-2). **Raises** UsageError."""
+    if not validators:
+        raise UsageError(f"A chain needs at least one validator; add one to the {where}.")
+    if len(validators) > MAX_VALIDATORS:
+        raise UsageError(f"The {where} names {len(validators)} validators, but the limit is {MAX_VALIDATORS}.")
+    validate_keys("validators", validators, where)
+    if not set(validators).isdisjoint(trainers):
         raise UsageError("A key is both validator and trainer; give every node its own key.")
 
 
+def validate_keys(role: str, keys: Sequence[bytes], where: str) -> None:
+    """Check that keys are valid, distinct and in ascending order (CHAIN-2). **Raises** UsageError."""
+    if list(keys) != sorted(set(keys)):
+        raise UsageError(
+            f"The {where} {role} must be distinct keys in ascending order; sort them and remove duplicates."
+        )
+    for key in keys:
+        _validate_key(role, key, where)
+
+
 def validate_admission(params: ChainParams, members: int) -> None:
-    """Check that a chain can begin with ``members`` trainers. **Raises** UsageError."""
+    """Check that a chain can run with ``members`` trainers. **Raises** UsageError."""
     admission = params.admission
     sync = params.sync
     if admission.mode == "invite" and admission.operator is None:
@@ -238,7 +207,7 @@ def validate_admission(params: ChainParams, members: int) -> None:
             "Admission by invitation needs the operator's key in the genesis; add the key or choose 'open'."
         )
     if admission.operator is not None:
-        _validate_key("operator", admission.operator)
+        _validate_key("operator", admission.operator, "genesis")
     if params.scoring.mode == "joint" and admission.max_trainers > MAX_JOINT_TRAINERS:
         raise UsageError(
             f"Joint scoring works for at most {MAX_JOINT_TRAINERS} trainers, but max_trainers is "
@@ -246,7 +215,7 @@ def validate_admission(params: ChainParams, members: int) -> None:
         )
     if members > admission.max_trainers:
         raise UsageError(
-            f"The genesis names {members} trainers, but the limit is {admission.max_trainers}; raise max_trainers."
+            f"The chain would have {members} trainers, but the limit is {admission.max_trainers}; raise max_trainers."
         )
     if admission.mode != "allowlist":
         return
@@ -260,11 +229,11 @@ def validate_admission(params: ChainParams, members: int) -> None:
         )
 
 
-def _validate_key(role: str, key: bytes) -> None:
+def _validate_key(role: str, key: bytes, where: str) -> None:
     try:
         validate_public_key(key)
     except RemoteProtocolError as error:
         raise UsageError(
-            f"The genesis names an invalid key under '{role}': expected {error.expected}, found {error.actual}. "
+            f"The {where} names an invalid key under '{role}': expected {error.expected}, found {error.actual}. "
             "Replace it with a key made by this program."
         ) from error

@@ -36,14 +36,14 @@ def find_probe_shift(genesis: Genesis, norm: int) -> int:
     return shift
 
 
-def compute_tolerance(genesis: Genesis, header: UpdateHeader) -> int:
+def compute_tolerance(genesis: Genesis, params: ScoringParams, header: UpdateHeader) -> int:
     """Return how far below 0 the score of an acceptable update may lie, in 1e-6 units (ROUND-10, PRIV-18).
 
     If the noise is large compared with the number of examples, many honest updates increase the loss a little.
     """
     noise = genesis.params.privacy.noise
     if not noise:
-        return genesis.params.scoring.accept_tolerance
+        return params.accept_tolerance
     scored = header.norm >> find_probe_shift(genesis, header.norm)
     length = isqrt(scored**2 * PPM**2 // (_SCORED_SQUARE * genesis.model.count("train")))
     noisy = _NOISY_TOLERANCE - _TOLERANCE_PER_EXAMPLE * header.num_examples * PPM // noise

@@ -84,7 +84,7 @@ def list_probed(probes: Sequence[int]) -> list[int]:
 def list_solo(decisions: Sequence[Decision], probes: Sequence[int], turn: int, validators: int) -> list[int]:
     """Return the positions of the decisions whose updates one validator also evaluates alone (JOINT-3).
 
-    ``turn`` is the block's height plus the validator's position in the genesis. Each update gets one validator, and the
+    ``turn`` is the block's height plus the validator's position in its header. Each update gets one validator, and the
     validators take turns from block to block. Only the contribution statement uses these losses.
     """
     by_trainer = sorted(list_probed(probes), key=lambda index: decisions[index].trainer)

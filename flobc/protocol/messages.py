@@ -13,6 +13,7 @@ import hashlib
 from typing import Any, ClassVar, TypeVar
 
 from flobc.errors import RemoteProtocolError
+from flobc.protocol.configuration import Plan
 from flobc.protocol.encoding import (
     I32,
     I64,
@@ -282,17 +283,30 @@ class Seal(Signed):
 
 @dataclasses.dataclass(frozen=True)
 class Approve(Signed):
-    """A validator approves one plan for a successor chain and never seals on the old chain again (CHAIN-14).
+    """A validator approves a plan, or withdraws its approval if ``plan`` is None (CHAIN-14).
 
-    ``sealed`` is the last seal that it made on the old chain. Approvals are not written to the log. The operator
-    collects them to build the successor's genesis.
+    Only the validator's approval with the highest ``number`` counts, so an old one cannot be repeated.
     """
 
     SENDER = "validator"
     chain: Digest
     validator: Key
-    plan: Digest
-    sealed: Seal | None
+    number: U64
+    plan: Plan | None
+    signature: Signature = NO_SIGNATURE
+
+
+@dataclasses.dataclass(frozen=True)
+class RecoveryPiece(Signed):
+    """Piece ``index`` of ``count`` of the encoded round ``height``, for a log that has lost this round (CHAIN-21)."""
+
+    SENDER = "validator"
+    chain: Digest
+    validator: Key
+    height: U64
+    index: U16
+    count: U16
+    data: bytes
     signature: Signature = NO_SIGNATURE
 
 
@@ -390,7 +404,21 @@ class Evidence:
     second: bytes
 
 
-LogRecord = VoteBatch | Assessment | Timeout | Ready | Seal | Join | Evidence | ReadingKey | Forget | Forgotten | Grant
+LogRecord = (
+    VoteBatch
+    | Assessment
+    | Timeout
+    | Ready
+    | Seal
+    | Join
+    | Evidence
+    | ReadingKey
+    | Forget
+    | Forgotten
+    | Grant
+    | Approve
+    | RecoveryPiece
+)
 Record = LogRecord | UpdateHeader | UpdateChunk
 Request = Join | Forget | Grant
 """Records that members send on the updates topic, because only validators write to the log."""
@@ -407,6 +435,8 @@ _TYPES: dict[int, type[Any]] = {
     9: Forgotten,
     10: Grant,
     11: Assessment,
+    12: Approve,
+    13: RecoveryPiece,
     16: UpdateHeader,
     17: UpdateChunk,
 }

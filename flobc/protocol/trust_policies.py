@@ -72,22 +72,6 @@ def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Sc
     return TrustState(entries)
 
 
-def carry_members(params: TrustParams, state: TrustState, trainers: Sequence[bytes], height: int) -> TrustState:
-    """Carry these trainers' trust into a successor chain, where the parent's ``height`` becomes height 0.
-
-    The median scores of earlier bases are carried too. Their base heights become negative, so they expire at the same
-    time as on the old chain.
-    """
-    entries = {}
-    for trainer in trainers:
-        entry = state.entries[trainer]
-        trust = max(params.floor, min(params.cap, entry.trust))
-        entries[trainer] = TrustEntry(trust, min(entry.probation, params.probation_rounds), 0)
-    references = (Reference(item.base_height - height, item.median, item.size) for item in state.references)
-    kept = tuple(item for item in references if item.base_height > -params.reference_window)
-    return TrustState(build_entries(entries), kept)
-
-
 def credit_members(params: TrustParams, state: TrustState, results: Sequence[Scored], height: int) -> TrustState:
     """Return the trust of all trainers after a round (TRUST-12 to TRUST-18).
 
@@ -260,21 +244,29 @@ def admit_genesis(params: TrustParams, trainers: Sequence[bytes]) -> TrustState:
 def carry(
     params: TrustParams, old: TrustParams, state: TrustState, trainers: Sequence[bytes], height: int
 ) -> TrustState:
-    """Return the trust state of a successor that starts from its parent's ``height`` with these trainers (CHAIN-17).
+    """Return the trust state after the block at ``height`` changed the params or the trainers (CHAIN-18).
 
-    Trainers of the parent keep their trust, and new trainers start as newcomers. If no trainer remains or the policy
-    changed, all trainers start with equal trust, because each policy has its own units.
+    Trainers that stay keep their trust, within the new floor and cap. New trainers start as newcomers. If no trainer
+    stays or the policy changes, all trainers start with equal trust, because each policy has its own units.
     """
-    known = [trainer for trainer in trainers if trainer in state.entries]
-    if params.policy != old.policy or not known:
+    staying = {key: state.entries[key] for key in trainers if key in state.entries}
+    if params.policy != old.policy or not staying:
         return admit_genesis(params, trainers)
     if params.policy in _WITH_PROBATION:
-        carried = carry_members(params, state, known, height)
-    else:
-        carried = build_shares({key: state.entries[key].trust for key in known}, {})
-    for trainer in sorted(set(trainers).difference(known)):
-        carried = admit(params, carried, trainer, 0)
-    return carried
+        limited = {
+            key: TrustEntry(
+                max(params.floor, min(params.cap, entry.trust)),
+                min(entry.probation, params.probation_rounds),
+                entry.admitted_height,
+            )
+            for key, entry in staying.items()
+        }
+        state = TrustState(build_entries(limited), state.references)
+    elif len(staying) < len(state.entries):
+        state = build_shares(*_read_shares(TrustState(staying)))
+    for trainer in sorted(set(trainers).difference(staying)):
+        state = admit(params, state, trainer, height)
+    return state
 
 
 def credit(params: TrustParams, state: TrustState, results: Sequence[Scored], height: int) -> TrustState:

@@ -94,7 +94,7 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
     totals = TrainerTotals()
     outcomes: Counter[str] = Counter()
     marks: Counter[str] = Counter()
-    watch = NoticeWatch(genesis)
+    watch = NoticeWatch(state.params)
     tally = contribution.ContributionTotals(genesis)
     start = state.height
     annotations = find_annotations(path)
@@ -102,6 +102,8 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
     for step in fold_log(state, reader.records()):
         log_bytes += len(step.record)
         state = step.after
+        if step.is_recovery and not rows:
+            start = state.height  # the blocks before were lost with their log
         block = step.committed
         if block is None:
             continue
@@ -111,18 +113,18 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
         outcomes.update(map(explain_outcome, block.body.decisions))
         marks.update(filter(None, map(describe_mark, block.body.decisions)))
         watch.add(block)
-        tally.add(contribution.estimate_block(genesis, block))
+        tally.add(contribution.estimate_block(block))
         log_bytes = 0
         if progress is not None:
             progress(block.height, reader.height)
     _require_whole_log(reader, state.height)
-    params = genesis.params
+    params = state.params
     keys = _list_trainers(state, annotations)
     return ChainSummary(
         chain=get_chain_id(genesis).hex(),
         head=state.head_digest.hex(),
         task=genesis.task,
-        validators=len(genesis.validators),
+        validators=len(state.validators),
         scheme=params.sync.scheme,
         policy=params.trust.policy,
         rule=params.aggregation.rule,
@@ -131,7 +133,7 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
         outcomes=dict(outcomes.most_common()),
         marks=dict(sorted(marks.items())),
         notices=tuple(list_sentences(watch.list_notices(), annotations.names)),
-        statement=contribution.find_obstacle(genesis) or tally.build_statement(1, state.height, range(1, start + 1)),
+        statement=contribution.find_obstacle(params) or tally.build_statement(1, state.height, range(1, start + 1)),
         annotations=annotations,
         trust={key: [shares.get(key) for shares in trust] for key in keys},
         epsilons=compute_spending(state),

@@ -4,18 +4,22 @@ Theory of operation: a node continues from its own newest checkpoint. If it has 
 beginning. If the beginning was deleted, it asks the validators for a checkpoint. Everything in a checkpoint is proved,
 except its offset. So a node with a checkpoint from others does not act before it has certified the next block itself
 (CHAIN-20).
+
+If Kafka has lost the log, the node reads the new one from its first record. Validators write their last round to it,
+from which every node continues (CHAIN-21).
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
 from flobc.errors import DataError, RemoteProtocolError, TransientError, VerificationError
-from flobc.ports.topics import Topic, require_same_topic
+from flobc.ports.topics import Topic, is_same_topic
 from flobc.protocol.consensus.state import ChainState, build_initial_state
 from flobc.protocol.encoding import U32, U64, decode, encode
 from flobc.protocol.genesis import Genesis
@@ -57,42 +61,60 @@ Ask = Callable[[], Checkpoint | None]
 """Asks the validators for a recent checkpoint."""
 
 
-def find_start(genesis: Genesis, log: Topic, own: Checkpoint | None, ask: Ask) -> Start:
+def place_in_log(checkpoint: Checkpoint, log_id: bytes, end: int) -> Checkpoint | None:
+    """Return a node's own checkpoint with its offset in the log that has this id and ends at ``end`` now.
+
+    After a checkpoint of an earlier log, the whole new log is read. If this log has lost the checkpoint's records,
+    return None.
+    """
+    if not is_same_topic(checkpoint.log_id, log_id):
+        return replace(checkpoint, offset=0, log_id=log_id)
+    return checkpoint if checkpoint.offset <= end else None
+
+
+def find_start(genesis: Genesis, log: Topic, own: Checkpoint | None, ask: Ask, *, asks_first: bool = False) -> Start:
     """Return where to start. ``own`` is the node's own newest checkpoint, or None.
 
-    **Raises** TransientError if the log has lost its beginning and no validator gives a valid checkpoint. **Raises**
-    DataError if the log was replaced by another topic.
+    With ``asks_first``, a node without a usable checkpoint prefers that of a validator to reading the whole log.
+
+    **Raises** TransientError if the log has lost its beginning and no validator gives a valid checkpoint.
     """
     oldest = log.starts().get(0, 0)
-    if own is not None:
-        require_same_topic("of the chain's log", own.log_id, log.topic_id, forgets=False)
-        end = log.ends().get(0, 0)
-        if own.offset > end:
-            raise DataError(
-                f"The log ends at offset {end}, but this node has already read it up to offset {own.offset}: Kafka has "
-                "lost its newest records. Restore them from a replica or a backup, or continue with a successor of the "
-                "chain (flobc reconfigure --help)."
-            )
-        try:
-            if own.offset >= oldest:
-                return Start(resume(genesis, own), own.offset)
-        except VerificationError as error:
-            logger.warning("This node's own checkpoint is damaged: %s", error)
-    if oldest == 0:
-        return Start(build_initial_state(genesis))
-    answer = ask()
+    placed = None if own is None else place_in_log(own, log.topic_id, log.ends().get(0, 0))
+    if own is not None and placed is not own:
+        logger.warning("Kafka no longer has the log that led to block %d; reading the log that it has now.", own.height)
     try:
-        if answer is not None and answer.offset >= oldest and answer.log_id == log.topic_id:
-            start = Start(resume(genesis, answer), answer.offset, answer)
-            logger.info("starting from the checkpoint of block %d, because older records were deleted", answer.height)
-            return start
+        if placed is not None and placed.offset >= oldest:
+            return Start(resume(genesis, placed), placed.offset)
+    except VerificationError as error:
+        logger.warning("This node's own checkpoint is damaged: %s", error)
+    if oldest == 0:
+        with suppress(TransientError, DataError):
+            if asks_first and (start := _ask_for_start(genesis, log, oldest, ask)) is not None:
+                return start
+        return Start(build_initial_state(genesis))
+    start = _ask_for_start(genesis, log, oldest, ask)
+    if start is None:
+        raise TransientError(
+            f"The records of the log before offset {oldest} were deleted, and no validator gives a checkpoint after "
+            "it; trying again. If none has one, delete the log's topic, and the validators continue on a new one.",
+            RETRY_S,
+        )
+    return start
+
+
+def _ask_for_start(genesis: Genesis, log: Topic, oldest: int, ask: Ask) -> Start | None:
+    """Return the start at a validator's checkpoint, or None if it gives none that is valid and within the log."""
+    answer = ask()
+    if answer is None or answer.log_id != log.topic_id or not oldest <= answer.offset <= log.ends().get(0, 0):
+        return None
+    try:
+        start = Start(resume(genesis, answer), answer.offset, answer)
     except VerificationError as error:
         logger.warning("ignored an invalid checkpoint: %s", error)
-    raise TransientError(
-        f"The records of the log before offset {oldest} were deleted, and no validator gives a checkpoint after it; "
-        "trying again.",
-        RETRY_S,
-    )
+        return None
+    logger.info("starting from another node's checkpoint of block %d", answer.height)
+    return start
 
 
 @dataclass(frozen=True)
@@ -148,11 +170,15 @@ class Snapshots:
             logger.warning("Cannot write the snapshot %s: %s", self._path, error)
 
 
-def find_validator_start(genesis: Genesis, topics: Topics, snapshot: Snapshot | None, ask: Ask) -> Start:
-    """Return where a validator starts in both topics. ``snapshot`` is its own. **Raises** like ``find_start``."""
+def find_validator_start(genesis: Genesis, topics: Topics, snapshot: Snapshot | None, ask: Ask, key: bytes) -> Start:
+    """Return where the validator with this key starts in both topics. ``snapshot`` is its own.
+
+    **Raises** like ``find_start``.
+    """
     own = None if snapshot is None else snapshot.checkpoint
-    start = find_start(genesis, topics.log, own, ask)
+    # A validator that is added to an old chain would take long to read its whole log.
+    start = find_start(genesis, topics.log, own, ask, asks_first=own is None and key not in genesis.validators)
     if snapshot is None or start.offset != snapshot.checkpoint.offset:
         return start
-    is_same = require_same_topic("of the updates", snapshot.updates_id, topics.updates.topic_id, forgets=True)
+    is_same = is_same_topic(snapshot.updates_id, topics.updates.topic_id)
     return replace(start, updates=snapshot.updates if is_same else {})

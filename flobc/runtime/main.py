@@ -22,7 +22,7 @@ from typing import Any, TextIO, TypeVar
 from pydantic.fields import FieldInfo
 
 from flobc.adapters.kafka import TASK_LOGGER
-from flobc.errors import PACKAGES, FlobcError, UsageError, describe_origin, find_own_code
+from flobc.errors import PACKAGES, FlobcError, LogLostError, UsageError, describe_origin, find_own_code
 from flobc.ports.telemetry import get_current_trace, get_span_id, get_trace_id
 from flobc.process_memory import RELEASE_S, keep_freed_memory, release_freed_memory
 from flobc.report.machine_info import describe_machine
@@ -89,7 +89,7 @@ def run_service(
         pause_ms = round(1000 * RELEASE_S)
         loop.scheduler.call_later(pause_ms, lambda: loop.repeat(release_freed_memory, pause_ms))
         for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, lambda *_: loop.stop())
+            signal.signal(number, lambda *_: _stop_for_good(loop))
         threading.excepthook = partial(_end_after_thread, loop)
         logger.info("%s starts on %s", program, describe_machine())
         loop.metrics.set("flobc_build_info", 1, version=__version__, role=program.removeprefix("flobc-"))
@@ -104,6 +104,9 @@ def run_service(
         finally:
             has_ended.set()
             loop.metrics.close()
+    except LogLostError as error:
+        _start_again(program, error)
+        return 0
     except UsageError as error:
         print(f"{program}: {error}", file=sys.stderr, flush=True)
         return EXIT_USAGE
@@ -117,6 +120,26 @@ def run_service(
         return EXIT_USAGE
     logger.info("%s ends", program)
     return 0
+
+
+_signalled = threading.Event()
+
+
+def _stop_for_good(loop: EventLoop) -> None:
+    _signalled.set()
+    loop.stop()
+
+
+def _start_again(program: str, error: LogLostError) -> None:
+    """Replace this process by a new start of the same service, unless a signal has asked it to end.
+
+    A start finds its place in any log, and no offset, connection or thread of the lost one survives it. The process
+    keeps its id, so this needs no supervisor.
+    """
+    if not _signalled.is_set():
+        logger.warning("%s %s starts again.", error, program)
+        logging.shutdown()
+        os.execv(sys.executable, sys.orig_argv)
 
 
 def _end_after_thread(loop: EventLoop, death: threading.ExceptHookArgs) -> None:
@@ -134,6 +157,8 @@ def _limit_drain(program: str, loop: EventLoop, has_ended: threading.Event) -> N
     if has_ended.wait(DRAIN_S):
         return
     logger.warning("%s did not stop within %.0f s and is now ended", program, DRAIN_S)
+    if isinstance(loop.failure, LogLostError):
+        _start_again(program, loop.failure)
     if loop.failure is not None:
         logger.error("%s", loop.failure)
     logging.shutdown()

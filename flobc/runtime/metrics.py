@@ -13,9 +13,11 @@ from flobc.chain.privacy_budget import compute_spending
 from flobc.chain.problem_notices import KINDS, Kind, Notice, NoticeWatch
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import Backstop, Block, Decision, Reason
-from flobc.protocol.consensus.state import ChainState, get_active_trainers
+from flobc.protocol.certificates import list_all_validators
+from flobc.protocol.consensus.reconfiguration import list_unconfirmed
+from flobc.protocol.consensus.state import ChainState, build_initial_state, get_active_trainers
 from flobc.protocol.consensus.state_machine import Step
-from flobc.protocol.genesis import SCORE_ONE, Genesis, get_chain_id, get_quorum
+from flobc.protocol.genesis import SCORE_ONE, Genesis
 from flobc.protocol.messages import (
     Assessment,
     BaseReport,
@@ -40,7 +42,7 @@ _DIGITS = 8
 
 
 def build_validator_names(keys: Sequence[bytes]) -> dict[bytes, str]:
-    """Return each validator's name for metrics, which is its position in the genesis.
+    """Return each validator's name for metrics, which is its position in the order of appointment.
 
     Positions from ``MAX_VALIDATORS`` on share one name.
     """
@@ -124,7 +126,7 @@ class TrustGauges:
                 self._meter.set("flobc_trainer_epsilon", epsilon, trainer=name)
 
     def _set_contributions(self, state: ChainState) -> None:
-        estimates = estimate_block(state.genesis, state.head)
+        estimates = estimate_block(state.head)
         self._accounts.append([(key, account) for key, account in estimates if self._name(key) != OTHER])
         tally = ContributionTotals(state.genesis)
         tally.add(itertools.chain.from_iterable(self._accounts))
@@ -185,23 +187,25 @@ _LATE_TYPES = (3, 4, 11)
 """First bytes of readys, seals and assessments (WIRE-10). Of the refused records, only these are decoded again."""
 
 
-def describe_chain(meter: Meter, genesis: Genesis) -> None:
-    """Set metrics that describe the genesis. Queries can join these metrics with others."""
-    params = genesis.params
+def describe_chain(meter: Meter, state: ChainState) -> None:
+    """Set metrics that describe the configuration in force. Queries can join these metrics with others."""
+    genesis = state.genesis
+    params = state.params
+    meter.clear("flobc_config_info")
     meter.set(
         "flobc_config_info",
         1,
-        chain=get_chain_id(genesis).hex()[:SHOWN_DIGITS],
+        chain=state.chain.hex()[:SHOWN_DIGITS],
         task=genesis.task,
-        ratio=f"{len(genesis.trainers)}:{len(genesis.validators)}",
+        ratio=f"{len(state.core.trainers)}:{len(state.validators)}",
         sync=params.sync.scheme,
         trust=params.trust.policy,
         rule=params.aggregation.rule,
         codec=params.codec,
     )
     meter.set("flobc_round_timeout_seconds", params.sync.round_timeout_ms / 1000)
-    meter.set("flobc_validators", len(genesis.validators))
-    meter.set("flobc_quorum", get_quorum(len(genesis.validators)))
+    meter.set("flobc_validators", len(state.validators))
+    meter.set("flobc_quorum", state.quorum)
 
 
 def note_height(meter: Meter, height: int) -> None:
@@ -216,7 +220,7 @@ def announce_chain(meter: Meter, genesis: Genesis, height: int) -> None:
     A service that waits for Kafka or Redis would otherwise export no block, and so the alert ChainStalled would be
     silent if all services restarted during an outage.
     """
-    describe_chain(meter, genesis)
+    describe_chain(meter, build_initial_state(genesis))
     note_height(meter, height)
 
 
@@ -252,22 +256,36 @@ class ChainMetrics:
 
     def __init__(self, meter: Meter, state: ChainState) -> None:
         self._meter = meter
-        self._names = build_validator_names(state.genesis.validators)
+        self._names: dict[bytes, str] = {}
+        self._described: tuple[int, int] | None = None
         self._standing = TrustGauges(meter, self._names)
-        self._watch = NoticeWatch(state.genesis)
+        self._watch = NoticeWatch(state.params)
         self._told: set[Kind] = set()
         self._heard: deque[set[bytes]] = deque([set()], maxlen=HEARD_ROUNDS)
         self._passed_s: float | None = None
         self._last_s: float | None = None
         self._newest = state.height
         self.live = False
-        announce_chain(meter, state.genesis, state.height)
+        self._describe(state)
+        note_height(meter, state.height)
         self._begin_counters()
+
+    def _describe(self, state: ChainState) -> None:
+        """Describe the configuration and name its validators, if they or the number of trainers have changed."""
+        described = (state.configured_at, len(state.core.trainers))
+        if described == self._described:
+            return
+        if self._described is None or self._described[0] != state.configured_at:
+            self._names |= build_validator_names(list_all_validators(state.genesis, state.reconfigurations))
+            for name in ("flobc_validator_loss", "flobc_validator_accuracy_ratio"):
+                self._meter.clear(name)  # those of validators that have left would stay for ever
+            for key in state.validators:
+                self._meter.add("flobc_ready_mismatches_total", 0, validator=self._names[key])
+        self._described = described
+        describe_chain(self._meter, state)
 
     def _begin_counters(self) -> None:
         """Start counters at 0. Otherwise ``increase()`` in Prometheus's alerts would miss the first increase."""
-        for name in self._names.values():
-            self._meter.add("flobc_ready_mismatches_total", 0, validator=name)
         for role in ("trainer", "validator"):
             self._meter.add("flobc_evidence_total", 0, role=role)
         for reason in Reason:
@@ -284,6 +302,12 @@ class ChainMetrics:
         has_block = step.committed is not None
         if after.height < self._newest + has_block:
             return
+        if has_block or step.is_recovery:
+            self._describe(after)
+        if step.is_recovery:
+            self._meter.set("flobc_log_recovered_height", after.height + 1)
+        if has_block or after.core.approvals is not before.core.approvals:
+            self._meter.set("flobc_validators_unconfirmed", len(list_unconfirmed(after)))
         if after.core.reports is not before.core.reports:
             self._standing.on_reports(after.core.reports)
         if has_block:
@@ -343,13 +367,19 @@ class ChainMetrics:
         meter.set("flobc_trainers", len(get_active_trainers(state)), standing="active")
         self._heard[-1].update(vote.validator for votes in block.body.votes for vote in votes.votes)
         self._heard[-1].update(seal.validator for seal in block.certificate)
-        meter.set("flobc_validators_heard", len(set().union(*self._heard)))
+        meter.set("flobc_validators_heard", len(set().union(*self._heard).intersection(state.validators)))
         self._heard.append(set())
         meter.set("flobc_validators_absent", len(state.core.absent))
         self._review(block)
         self._standing.on_block(state, live=self.live)
         if self.live:
             self._count(block)
+            if block.header.next_configuration is not None:
+                logger.info(
+                    "block %d changed the configuration; %d validators are in force",
+                    block.height,
+                    len(state.validators),
+                )
 
     def _review(self, block: Block) -> None:
         """Count the chain's notices. Log each new one about the whole chain; trainers log their own."""

@@ -18,8 +18,8 @@ from flobc.ports.scheduler import Scheduler
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
-from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import Join
+from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.runtime.metrics import count_notices
 
@@ -161,11 +161,12 @@ class Participation:
                 "privacy is acceptable.",
             )
 
-    def on_join(self, state: ChainState, join: Join) -> None:
-        """Record a request to join, and report a cause if the chain would refuse it."""
+    def on_join(self, state: ChainState, join: Join) -> bool:
+        """Return whether the chain may grant a request to join. If not, report the cause."""
         health_issue = find_health_issue(state, join)
         if health_issue is not None:
             self._health_issues.report(self._name, f"the chain does not admit it: {health_issue}")
+        return health_issue is None
 
     def on_block(self, state: ChainState) -> None:
         """Check whether an update of this trainer was accepted recently."""
@@ -173,6 +174,9 @@ class Participation:
         self._height = state.height
         if self._begun is None:
             self._begun = state.height
+        if self._key in state.core.removed:
+            cause = "the validators have removed it from the chain; stop it, or ask them to admit it again."
+            self._health_issues.report(self._name, cause)
         if entry is None or self._is_spent:
             return
         span = compute_quiet_span(state.params.sync)
@@ -270,13 +274,14 @@ class ShareReview:
 
     def __init__(
         self,
-        genesis: Genesis,
+        client: LightClient,
         names: Mapping[bytes, str],
         get_block: Callable[[int], Block | None],
         scheduler: Scheduler,
         meter: Meter,
     ) -> None:
-        self._watch = NoticeWatch(genesis)
+        self._watch = NoticeWatch(client.genesis.params)
+        self._client = client
         self._names = names
         self._get_block = get_block
         self._scheduler = scheduler
@@ -296,7 +301,7 @@ class ShareReview:
 
     def _read(self, height: int) -> None:
         try:
-            self._watch.catch_up(self._get_block, height)
+            self._watch.catch_up(self._client, self._get_block, height)
         except FlobcError as error:
             logger.info("cannot read the last blocks to review this trainer's shares, retrying later: %s", error)
         notices = self._watch.list_notices()

@@ -12,6 +12,7 @@ from pydantic import BaseModel, Field, ValidationError
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
 from flobc.adapters.grpc import TlsSettings
+from flobc.adapters.grpc.connections import Addresses
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.redis.client import RedisSettings
 from flobc.chain.data_shards import ShardAssignment
@@ -81,6 +82,7 @@ class LearnerSettings(ServiceSettings):
     key: Path = Field(description="file with this node's secret key (flobc member keygen)")
     index: int = Field(description="number of this node's shard, from 0", ge=0)
     shards: int = Field(description="number of shards that the data is split into", ge=1)
+    reuse_shards: bool = Field(default=False, description="reuse the first shards for nodes beyond the last shard")
     partition: str = Field(default="iid", description="how the training data is split; see --partition of flobc run")
     seed: int = Field(default=0, description="seed of the shards and of this node's training")
     data_sets: Path | None = Field(default=None, description="directory of the data sets")
@@ -94,11 +96,11 @@ class LearnerSettings(ServiceSettings):
 
     def get_shard_assignment(self) -> ShardAssignment:
         """Return this node's shard of the data. **Raises** UsageError if there is no such shard."""
-        if self.index >= self.shards:
+        if self.index >= self.shards and not self.reuse_shards:
             raise UsageError(
                 f"FLOBC_INDEX is {self.index}, but the last shard is {self.shards - 1}; choose a lower index."
             )
-        return ShardAssignment(self.index, self.shards, self.partition, self.seed, self.data_sets)
+        return ShardAssignment(self.index % self.shards, self.shards, self.partition, self.seed, self.data_sets)
 
 
 class TrainerSettings(LearnerSettings):
@@ -116,7 +118,6 @@ class TrainerSettings(LearnerSettings):
         description="privacy budget; a trainer that has spent it publishes no more updates; 0: the chain's; inf: none",
         ge=0,
     )
-    reuse_shards: bool = Field(default=False, description="reuse the first shards for trainers beyond the last shard")
 
     def list_indices(self) -> range:
         """Return the numbers of this process's trainers. Each trainer uses the shard with its number.
@@ -155,7 +156,7 @@ class ValidatorSettings(ServerSettings, LearnerSettings):
     """A validator's settings."""
 
     initial_model: Path | None = Field(default=None, description="directory with the chain's first model")
-    validators: str = Field(default="", description="gRPC addresses of other validators, to fetch models from")
+    validators: str = Field(default="", description="gRPC addresses of other validators, or file:PATH that lists them")
     scorers: int = Field(default=1, description="number of processes that score updates", ge=1)
     keep_payloads: bool = Field(default=False, description="also keep settled updates on this node's disk")
     validator_partition: str = Field(
@@ -170,7 +171,7 @@ class ValidatorSettings(ServerSettings, LearnerSettings):
 class LedgerSettings(ServerSettings, RedisAccess, ServiceSettings):
     """A ledger's settings."""
 
-    validators: str = Field(description="gRPC addresses of validators, to fetch models from")
+    validators: str = Field(description="gRPC addresses of validators, or file:PATH that lists them")
     keep_blocks: int = Field(
         default=0, description="how many of the newest blocks to keep, in Redis and in Kafka's log; 0 keeps all", ge=0
     )
@@ -215,6 +216,31 @@ class GrpcCommand(GrpcAccess, BaseSettings):
 def split_addresses(text: str) -> tuple[str, ...]:
     """Return the addresses in a comma-separated list."""
     return tuple(item.strip() for item in text.split(",") if item.strip())
+
+
+FILE_PREFIX = "file:"
+
+
+def find_validator_addresses(text: str) -> Addresses:
+    """Return the addresses in ``FLOBC_VALIDATORS``: a list, or ``file:PATH`` for a file with one address in each line.
+
+    The file is read again for each request. So validators can join and leave without a restart of the other services.
+
+    **Raises** UsageError if the file cannot be read now.
+    """
+    if not text.startswith(FILE_PREFIX):
+        return split_addresses(text)
+    path = Path(text.removeprefix(FILE_PREFIX))
+
+    def read() -> list[str]:
+        try:
+            return path.read_text().split()
+        except (OSError, UnicodeDecodeError):
+            return []  # clients keep the last addresses
+
+    if not read():
+        raise UsageError(f"FLOBC_VALIDATORS names the file {path}, which is unreadable or empty; list addresses in it.")
+    return read
 
 
 def load_settings(kind: type[S], file: Path | None = None) -> S:

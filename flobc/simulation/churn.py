@@ -19,10 +19,12 @@ def plan_churn(
     clock: Scheduler,
     start: Callable[[Node], None],
     end: Callable[[Node], None],
+    change_members: Callable[[Node, bool], None],
 ) -> None:
     """Schedule all starts and stops of nodes.
 
     The function ``start`` must ignore nodes that already run. The function ``end`` must ignore nodes that are stopped.
+    ``change_members`` is called with True for a node that joins, and with False for one that is to be removed.
     """
 
     def plan_crash(index: int, rate: RateScenario, node: Node, turn: int) -> None:
@@ -42,7 +44,10 @@ def plan_churn(
     for index, event in enumerate(scenario.churn.events):
         act = start if event.what in ("join", "return") else end
         for node in list_nodes(event, settings, "event", index):
-            clock.call_later(event.at, functools.partial(act, node))
+            if event.what != "remove":
+                clock.call_later(event.at, functools.partial(act, node))
+            if event.what == "remove" or (event.what == "join" and node.role == "validator"):
+                clock.call_later(event.at, functools.partial(change_members, node, event.what == "join"))
     for index, rate in enumerate(scenario.churn.rates):
         for node in list_nodes(rate, settings, "rate", index):
             plan_crash(index, rate, node, 0)

@@ -229,7 +229,7 @@ class SimulationEngine:
     def _build_validator(self, index: int) -> ValidatorNode:
         federation = self._deps.federation
         stores = self._deps.stores
-        scorer = LocalScorer(self._engine, self._deps.shards.validators[index], federation.genesis)
+        scorer = LocalScorer(self._engine, self._deps.shards.validators[index])
         self._scorers.append(scorer)
         environment = Environment(self.log, self.clock, self.speeds.durations)
         return ValidatorNode(environment, federation.validators[index], scorer, stores.seals)

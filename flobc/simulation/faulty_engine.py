@@ -17,9 +17,20 @@ from flobc.errors import FlobcError
 from flobc.node.chain_followers import Appender, Environment, LiveFollower
 from flobc.node.scorer import Scorer
 from flobc.node.validator import ValidatorNode
-from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.configuration import Configuration, Plan
+from flobc.protocol.consensus.state import ApprovalEntry, ChainState
+from flobc.protocol.encoding import compute_digest
 from flobc.protocol.identity import Identity
-from flobc.protocol.messages import Invitation, Join, UpdateHeader, compute_update_id, countersigning_bytes, sign
+from flobc.protocol.messages import (
+    Approve,
+    Invitation,
+    Join,
+    UpdateHeader,
+    compute_update_id,
+    countersigning_bytes,
+    encode_record,
+    sign,
+)
 from flobc.simulation.byzantine_validators import choose_accomplices
 from flobc.simulation.churn import list_cuts, plan_churn
 from flobc.simulation.clock_skew import NodeClock
@@ -52,7 +63,12 @@ class FaultyEngine(SimulationEngine):
         self.network = Network(scenario.network, settings.seed, list_cuts(scenario, settings))
         self._late = list_joiners(scenario, settings)
         self._running = {Node("trainer", index) for index in range(settings.trainers) if index not in self._late}
-        self._running |= {Node("validator", index) for index in range(settings.validators)}
+        self._wanted = set(range(settings.validators)) - list_joiners(scenario, settings, "validator")
+        self._changes_validators = any(
+            event.what in ("join", "remove") and event.validators for event in scenario.churn.events
+        )
+        self._removed: set[int] = set()
+        self._running |= {Node("validator", index) for index in self._wanted}
         self._validators: dict[int, VirtualValidator] = {}
         self._passed: dict[int, ChainState] = {}
         self._is_over = False
@@ -71,11 +87,35 @@ class FaultyEngine(SimulationEngine):
         return build_join(self.state.chain, self._deps.federation.trainers[index], self._settings.seed, invited)
 
     def _start_nodes(self) -> None:
-        plan_churn(self._scenario, self._settings, self.clock, self._start, self._end)
+        plan_churn(self._scenario, self._settings, self.clock, self._start, self._end, self._change_members)
         self.clock.call_later(self._scenario.run.time_limit, self._give_up)
         for index in range(self._settings.validators):
             if Node("validator", index) in self._running:
                 self._validators[index] = self._build_virtual(index)
+
+    def _change_members(self, node: Node, is_member: bool) -> None:
+        """Let the validators' operators agree that a node is to be a member, or no longer."""
+        if node.role == "validator":
+            self._wanted = self._wanted | {node.index} if is_member else self._wanted - {node.index}
+        elif not is_member:
+            self._removed.add(node.index)
+        self.clock.call_later(0, self._approve)  # after all events of this moment, which then make one plan
+
+    def _approve(self) -> None:
+        """Let each running validator approve the plan that gives the chain the agreed members (CHAIN-14)."""
+        federation = self._deps.federation
+        validators = tuple(sorted(federation.validators[index].public_key for index in self._wanted))
+        unwanted = {federation.trainers[index].public_key for index in self._removed}
+        for index, validator in self._validators.items():
+            identity = federation.validators[index]
+            state = validator.follower.state
+            removed = tuple(sorted(unwanted.intersection(state.core.trainers)))
+            plan = Plan(state.chain, state.configured_at, Configuration(validators, state.params), removed=removed)
+            wanted = plan if removed or validators != state.validators else None
+            last = state.core.approvals.get(identity.public_key, ApprovalEntry(0, None))
+            if identity.public_key in state.validators and last.plan != (wanted and compute_digest(wanted)):
+                approval = Approve(state.chain, identity.public_key, last.number + 1, wanted)
+                validator.follower.publish(encode_record(sign(approval, identity)))
 
     def _give_up(self) -> None:
         self._is_over = True
@@ -129,7 +169,7 @@ class FaultyEngine(SimulationEngine):
         seed = self._settings.seed
         deps = self._deps
         federation = deps.federation
-        scorer: Scorer = BatchScorer(self._engine, deps.shards.validators[index], federation.genesis)
+        scorer: Scorer = BatchScorer(self._engine, deps.shards.validators[index])
         log: Appender = Uplink(self, Node("validator", index))
         if index in self._accomplices:
             attack, who = self._accomplices[index]
@@ -188,6 +228,8 @@ class FaultyEngine(SimulationEngine):
         for index in sorted(awake - self._awake):
             self._trainers.let_sleep(index)
         super()._on_commit(state)
+        if self._removed or self._changes_validators:
+            self._approve()  # validators that were away, or whose approval came at a bad moment, approve now
 
     def _spread_head(self, state: ChainState) -> None:
         """Send the new head to every awake trainer. The simulated network determines when the head arrives."""

@@ -167,7 +167,7 @@ class ResultCollector:
 def explain_stop(state: ChainState) -> str:
     """Return a message that says why the chain can make no more blocks, and what to do (ROUND-16)."""
     quorum = state.quorum
-    validators = len(state.genesis.validators)
+    validators = len(state.validators)
     if state.closed is not None:
         return (
             f"The chain stopped at height {state.height}: block {state.height + 1} has {len(state.closed.readys)} "

@@ -172,7 +172,7 @@ class RunResult:
 
     def list_notices(self) -> list[Notice]:
         """Return ``notices`` as objects."""
-        return NoticeWatch(self.state.genesis, self.blocks[-WINDOW:]).list_notices()
+        return NoticeWatch(self.state.params, self.blocks[-WINDOW:]).list_notices()
 
     @cached_property
     def names(self) -> dict[bytes, str]:

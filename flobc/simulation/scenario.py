@@ -18,7 +18,7 @@ from flobc.protocol.parameter_fields import PPM
 from flobc.simulation.byzantine_validators import parse_validator_attack
 from flobc.simulation.distributions import Constant, Distribution, Nodes, NodeSelection, distribution_of
 
-ACTIONS = ("join", "leave", "crash", "return")
+ACTIONS = ("join", "leave", "crash", "return", "remove")
 
 
 def _list_parameters(*groups: str) -> dict[str, ValueType]:
@@ -119,7 +119,10 @@ class SpeedsScenario(FileModel):
 
 
 class EventScenario(FileModel):
-    """An event that happens to some nodes at the time ``at``. After a crash or leave, a node can ``return``."""
+    """An event that happens to some nodes at the time ``at``. After a crash or leave, a node can ``return``.
+
+    The validators approve a plan for each validator that is to ``join``, and each node that they are to ``remove``.
+    """
 
     at: Annotated[int, parsed(duration())]
     what: Annotated[str, parsed(choice(*ACTIONS))]

@@ -109,13 +109,20 @@ def _check_events(scenario: Scenario, settings: RunSettings, source: SourceFile)
     """Check that each node's events are possible in this order. For example, only a stopped node can return."""
     runs: dict[Node, tuple[bool, int]] = {}
     events = sorted(enumerate(scenario.churn.events), key=lambda item: (item[1].at, item[0]))
+    members = set(range(settings.validators)) - list_joiners(scenario, settings, "validator")
+    source.require(members, "churn.events", "lets all validators join later; at least one must be in the genesis.")
     for index, event in events:
         path = f"churn.events.{index}"
         is_in_time = event.at <= scenario.run.time_limit
         source.require(is_in_time, f"{path}.at", "is after run.time_limit, when the simulation ends; lower it.")
-        sentence = "cannot be join for validators, because all validators are in the genesis; use crash and return."
-        source.require(event.what != "join" or not event.validators, f"{path}.what", sentence)
-        for node in list_nodes(event, settings, "event", index):
+        nodes = list_nodes(event, settings, "event", index)
+        named = {node.index for node in nodes if node.role == "validator"}
+        if event.what == "remove":  # a node that is removed keeps running, or stays away
+            members -= named
+            source.require(members, f"{path}.what", "would leave the chain without validators; remove fewer.")
+            continue
+        members |= named if event.what == "join" else set()
+        for node in nodes:
             is_late = event.what == "join" and node in runs  # a node that joins must not have run before
             running, since = runs.get(node, (event.what != "join", -1))
             begins = event.what in ("join", "return")
@@ -125,10 +132,11 @@ def _check_events(scenario: Scenario, settings: RunSettings, source: SourceFile)
             runs[node] = (begins, event.at)
 
 
-def list_joiners(scenario: Scenario, settings: RunSettings) -> frozenset[int]:
-    """Return the numbers of the trainers that join by an event. They do not run at the beginning."""
+def list_joiners(scenario: Scenario, settings: RunSettings, role: str = "trainer") -> frozenset[int]:
+    """Return the numbers of the nodes of a role that join by an event. They do not run at the beginning."""
     joining = [(index, event) for index, event in enumerate(scenario.churn.events) if event.what == "join"]
-    return frozenset(node.index for index, event in joining for node in list_nodes(event, settings, "event", index))
+    nodes = (node for index, event in joining for node in list_nodes(event, settings, "event", index))
+    return frozenset(node.index for node in nodes if node.role == role)
 
 
 def list_nodes(

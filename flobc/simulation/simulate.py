@@ -112,14 +112,16 @@ def gains_from_processes(simulation: SimulationSpec, task: Task, shards: Shards)
 
 
 def build_federation(simulation: SimulationSpec, task: Task) -> Federation:
-    """Return the keys, the genesis and the first model. The genesis lacks the trainers that must ask to join."""
+    """Return the keys, the genesis and the first model. The genesis lacks the nodes that must be admitted later."""
     settings = simulation.settings
     trainers, validators = derive_identities(settings)
     late = (
         list_joiners(simulation.scenario, settings) if simulation.scenario.run.admission != "allowlist" else frozenset()
     )
     members = [key.public_key for index, key in enumerate(trainers) if index not in late]
-    genesis, initial = build_genesis(settings, task, members, [key.public_key for key in validators])
+    added = list_joiners(simulation.scenario, settings, "validator")
+    first = [key.public_key for index, key in enumerate(validators) if index not in added]
+    genesis, initial = build_genesis(settings, task, members, first)
     training = build_train_settings(task.default_settings, settings.training)
     return Federation(task, training, genesis, initial, trainers, validators)
 

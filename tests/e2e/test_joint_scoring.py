@@ -32,7 +32,7 @@ LAST_VALIDATOR = derive_identity(0, "validator", 3).public_key
 
 def simulate_blocks(directory: Path, text: str) -> list[Block]:
     state = simulate_text(text, directory=directory, workers=1).state
-    blocks = FileBlocks(directory / "blocks", state.genesis.parent)
+    blocks = FileBlocks(directory / "blocks", b"")
     return [blocks.get(height) for height in range(1, state.height + 1)]
 
 

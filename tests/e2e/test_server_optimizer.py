@@ -118,7 +118,7 @@ def test_a_late_validator_fetches_the_moments_like_a_model():
     reader = PayloadReader(genesis, result.federation.validators)
     models = FetchedModels(own, stores.models.get)
     engine = LearningEngine(Regression(), genesis, models, stores.payloads.get, reader=reader)
-    assert engine.aggregate(build_closed_round(block), parent.header) == block.result
+    assert engine.aggregate(build_closed_round(block, engine.genesis.params), parent.header) == block.result
     assert all(map(own.has, block.header.vectors))
 
 
@@ -148,11 +148,14 @@ def test_a_restart_takes_the_plain_aggregate_and_forgets_the_state():
     def read(update, _):
         return engine.read(result.stores.payloads.get(update))
 
-    assert engine.compute_result(engine.aggregate(inputs, parent, moments, read, restart=False)) == second.result
-    plain = engine.aggregate(inputs, parent, moments, read, restart=True)
+    assert (
+        engine.compute_result(engine.aggregate(engine.genesis.params, inputs, parent, moments, read, restart=False))
+        == second.result
+    )
+    plain = engine.aggregate(engine.genesis.params, inputs, parent, moments, read, restart=True)
     assert plain.moments == Moments()
-    assert engine.aggregate([], parent, moments, read, restart=False).moments is moments
-    assert engine.aggregate([], parent, moments, read, restart=True).moments == Moments()
+    assert engine.aggregate(engine.genesis.params, [], parent, moments, read, restart=False).moments is moments
+    assert engine.aggregate(engine.genesis.params, [], parent, moments, read, restart=True).moments == Moments()
     observed = read_last_round(genesis, result.open_chain().records(), result.stores.models.get)
     np.testing.assert_allclose(observed.after, plain.model, atol=1e-5)
     assert not np.allclose(plain.model, result.vector, atol=0.01)

@@ -1,121 +1,121 @@
-"""A whole system with a validator replaced: the old one's validators approve, ``flobc up`` starts the new one."""
+"""A system on real servers whose validators, trainers and params change while it trains, and whose Kafka is lost."""
 
 from __future__ import annotations
 
 import json
+import shutil
+from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from flobc.adapters.filesystem.key_files import load_key_file
-from flobc.chain.run_directory import load_genesis, load_genesis_file
-from flobc.cli.commands.verify import verify_parent
+from flobc.chain.readers import open_chain
 from flobc.cli.main import main
-from flobc.protocol.consensus.state import build_initial_state
-from tests.support.system import PATIENCE_S, VALIDATORS, WholeSystem, whole_system
+from flobc.protocol.blocks import Block
+from flobc.runtime.participation_monitor import read_health_issues
+from tests.support.system import OPTIONS, VALIDATORS, WholeSystem, whole_system
 
 pytestmark = pytest.mark.slow
 
-MOVING_BLOCKS = 2
+Capture = pytest.CaptureFixture[str]
 
 
-def approve_all(root: Path, plan: Path, place: Path) -> list[str]:
-    """Every validator but the last approves; the options that name their approvals."""
-    options = []
-    for index in range(VALIDATORS - 1):
-        node, out = root / "nodes" / f"validator-{index}", place / f"approval-{index}"
-        where = ["--genesis", str(root / "genesis"), "--node-dir", str(node), "--key", str(node / "key")]
-        assert main(["reconfigure", "approve", str(plan), *where, "--out", str(out), "--yes", "--quiet"]) == 0
-        options += ["--approval", str(out)]
-    return options
+@pytest.fixture(scope="module")
+def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
+    """One chain for all tests. Each leaves it training, and none depends on what the others did."""
+    with whole_system(tmp_path_factory.mktemp("reconfiguration") / "chain", OPTIONS, 1, explorer=True) as running:
+        running.wait_for_blocks(2)
+        yield running
 
 
-def test_a_chain_whose_kafka_is_lost_continues_from_a_ledger(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+def ask(capsys: Capture, *arguments: object) -> Any:
+    capsys.readouterr()
+    assert main([*map(str, arguments), "--json"]) == 0
+    return json.loads(capsys.readouterr().out.splitlines()[-1])
+
+
+def read_blocks(system: WholeSystem) -> list[Block]:
+    with closing(open_chain(system.root)) as reader:
+        return [block for height in range(1, reader.height + 1) if (block := reader.block(height)) is not None]
+
+
+def read_key(system: WholeSystem, name: str) -> bytes:
+    return load_key_file(system.root / "nodes" / name / "key").public_key
+
+
+def test_validators_come_and_go_and_no_other_process_restarts(system: WholeSystem, capsys: Capture) -> None:
+    """CHAIN-13..CHAIN-18: the fifth validator reads encrypted updates, and is needed when another one is away."""
+    before = system.list_processes()
+    ask(capsys, "ops", "scale", "--validators", VALIDATORS + 1, "--dir", system.root)
+    with system.paused("validator-0"):
+        system.wait_for_blocks(3)
+        newest = read_blocks(system)[-1]
+    assert read_key(system, f"validator-{VALIDATORS}") in [seal.validator for seal in newest.certificate]
+    assert ask(capsys, "status", system.root)["quorum"] == 4
+    ask(capsys, "ops", "scale", "--validators", VALIDATORS, "--dir", system.root)
+    system.wait_for_blocks(2)
+    assert system.list_processes() == before
+    assert len(system.check().reconfigurations) >= 2
+
+
+def test_operators_change_rules_and_remove_a_trainer(system: WholeSystem, tmp_path: Path, capsys: Capture) -> None:
+    """CHAIN-14, AGG-44: each approves with its own key; models under another rule and optimiser are recomputed."""
+    root, ledger = system.root, system.plan.ledgers[0]
+    chain = ["--genesis", root / "genesis", "--kafka", system.plan.kafka, "--ledger", ledger]
+    trainer = read_key(system, "trainer-1").hex()
+    changes = ["--remove-trainer", trainer, "--aggregator", "median", "--server-optimizer", "adam"]
+    ask(capsys, "reconfigure", "propose", ledger, *changes, "--out", tmp_path / "plan")
+
+    def approve(index: int, *more: str) -> list[str]:
+        key = root / "nodes" / f"validator-{index}" / "key"
+        return list(map(str, ["reconfigure", "approve", tmp_path / "plan", "--key", key, *chain, *more]))
+
+    assert main(approve(0)) == 2
+    assert "Nothing is approved yet" in capsys.readouterr().err
+    for index in range(2):
+        ask(capsys, *approve(index, "--yes"))
+    system.wait_for_blocks(2)
+    waiting = ask(capsys, "reconfigure", "status", ledger)
+    assert (sum(map(bool, waiting["approvals"].values())), waiting["scheduled_plan"]) == (2, None)
+    height = ask(capsys, *approve(2, "--yes", "--wait"))["in_force_after_block"]
+    system.wait_for_height(height + 2)
+    assert main(approve(3, "--yes")) == 2
+    assert "propose it again" in capsys.readouterr().err
+    after = read_blocks(system)[height:]
+    assert not any(item.trainer.hex() == trainer for block in after for item in block.body.decisions)
+    assert len(after[-1].header.optimizer.moments) in (0, 2)
+    system.wait_until("the trainer's report", lambda: bool(read_health_issues(root / "nodes" / "trainer-1")))
+    back = ["--add-trainer", trainer, "--aggregator", "weighted_mean", "--server-optimizer", "momentum"]
+    ask(capsys, "reconfigure", "propose", root, *back, "--out", tmp_path / "back")
+    ask(capsys, "reconfigure", "approve", tmp_path / "back", "--dir", root, "--yes", "--wait")
+    system.wait_until("the trainer's return", lambda: not read_health_issues(root / "nodes" / "trainer-1"))
+    system.check()
+
+
+def test_the_chain_continues_by_itself_when_all_of_kafkas_data_is_lost(
+    system: WholeSystem, tmp_path: Path, capsys: Capture
 ) -> None:
-    root = tmp_path / "chain"
-    plan = str(tmp_path / "plan")
-    out = str(tmp_path / "next")
-    with whole_system(root) as system:
-        system.wait_for_blocks(MOVING_BLOCKS)
-        with system.paused(*system.list_names("trainer")):
-            (height, _), *_ = system.wait_for_agreement()
-            for name in (*system.list_names("validator"), "kafka"):
-                system.kill(name)
-        ledger = system.plan.ledgers[0]
-        assert main(["model", "export", ledger, "--out", str(tmp_path / "model.safetensors"), "--quiet"]) == 0
-        assert main(["reconfigure", "propose", ledger, "--out", plan, "--quiet"]) == 0
-        approvals = approve_all(root, Path(plan), tmp_path)
-        assert main(["reconfigure", "assemble", ledger, "--plan", plan, *approvals, "--out", out, "--json"]) == 0
-        assert json.loads(capsys.readouterr().out.splitlines()[-1])["start"] == height
-        successor = load_genesis_file(Path(out) / "genesis")
-        assert verify_parent(ledger, successor), "the ledger has the block that the successor continues"
-
-
-def test_a_replaced_validator_and_the_same_model(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """CHAIN-14 to CHAIN-18 on real servers: stopped, approved, assembled, started, verified."""
-    root, plan, out = tmp_path / "chain", tmp_path / "plan", tmp_path / "next"
-    key = tmp_path / "newcomer"
-    assert main(["member", "keygen", str(key), "--quiet"]) == 0
-    added = load_key_file(key).public_key.hex()
-    with whole_system(root) as system:
-        system.wait_for_blocks(MOVING_BLOCKS)
-        gone = load_key_file(root / "nodes" / f"validator-{VALIDATORS - 1}" / "key").public_key.hex()
-        change = ["--add-validator", added, "--remove-validator", gone]
-        assert main(["reconfigure", "propose", str(root), "--out", str(plan), *change, "--quiet"]) == 0
-        node = root / "nodes" / "validator-0"
-        where = ["--genesis", str(root / "genesis"), "--node-dir", str(node), "--key", str(node / "key")]
-        assert (
-            main(["reconfigure", "approve", str(plan), *where, "--out", str(tmp_path / "early"), "--yes", "--quiet"])
-            == 2
-        )
-        assert "stop it and approve again" in capsys.readouterr().err
-        for index in range(VALIDATORS):
-            assert system.get_process(f"validator-{index}").stop(PATIENCE_S)
-        approvals = approve_all(root, plan, tmp_path)
-        command = ["reconfigure", "assemble", str(root), "--plan", str(plan), *approvals, "--node-key", str(key)]
-        assert main([*command, "--out", str(out), "--json", "--quiet"]) == 0
-        start = json.loads(capsys.readouterr().out.splitlines()[-1])["start"]
-        assert start >= MOVING_BLOCKS
-        assert main(["verify", str(root), "--quiet"]) == 0
-    genesis = load_genesis(out)
-    old_trust = build_initial_state(genesis).core.trust
-    assert len(old_trust.entries) == len(genesis.trainers)
-    successor = WholeSystem(out)
-    try:
-        assert main(["up", "--dir", str(out), "--no-explorer", "--quiet"]) == 0
-        successor.wait_for_blocks(MOVING_BLOCKS)
-        assert main(["verify", "--full", str(out), "--parent", str(root / "genesis"), "--json"]) == 0
-        actual = json.loads(capsys.readouterr().out.splitlines()[-1])
-        assert (actual["start"], actual["reconfiguration"]) == (start, "verified")
-    finally:
-        successor.down()
-
-
-def test_more_and_then_fewer_validators_by_one_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """CHAIN-13 to CHAIN-18 by ``flobc ops scale``; every chain of the three verifies, and names its parent."""
-    root, more, fewer = (tmp_path / name for name in ("chain", "more", "fewer"))
-    try:
-        with whole_system(root) as system:
-            system.wait_for_blocks(MOVING_BLOCKS)
-            where = ["--dir", str(root), "--successor", str(more)]
-            assert main(["ops", "scale", "--validators", str(VALIDATORS + 1), *where]) == 0
-            assert f"{VALIDATORS + 1} validators run" in capsys.readouterr().out
-            assert main(["ops", "scale", "--validators", str(VALIDATORS + 1), *where]) == 2
-            assert "already a genesis" in capsys.readouterr().err
-        WholeSystem(more).wait_for_blocks(MOVING_BLOCKS)
-        assert (
-            main(["ops", "scale", "--validators", str(VALIDATORS), "--dir", str(more), "--successor", str(fewer)]) == 0
-        )
-        WholeSystem(fewer).wait_for_blocks(MOVING_BLOCKS)
-        capsys.readouterr()
-        for parent, child, count in ((root, more, VALIDATORS + 1), (more, fewer, VALIDATORS)):
-            assert len(load_genesis(child).validators) == count
-            assert set(load_genesis(child).trainers) == set(load_genesis(parent).trainers)
-        assert main(["verify", "--full", str(fewer), "--parent", str(more / "genesis"), "--json"]) == 0
-        assert json.loads(capsys.readouterr().out.splitlines()[-1])["reconfiguration"] == "verified"
-        assert set(load_genesis(fewer).validators) == set(load_genesis(root).validators)
-    finally:
-        for each in (more, fewer):
-            if (each / "system.json").exists():
-                WholeSystem(each).down()
+    """CHAIN-21, CHAIN-22: in the middle of a round. Archives and exports verify across the loss."""
+    archive = tmp_path / "archive"
+    ask(capsys, "chain", "archive", system.root, "--to", archive)
+    system.wait_for_blocks(3)
+    services = {name: pid for name, pid in system.list_processes().items() if name != "kafka"}
+    system.kill("kafka")
+    certified = [block.header for block in read_blocks(system)]
+    shutil.rmtree(system.root / "kafka" / "data")
+    system.restart()
+    print(f"recovery: {system.wait_for_height(len(certified) + 3):.0f} s")
+    assert {name: pid for name, pid in system.list_processes().items() if name != "kafka"} == services
+    assert [block.header for block in read_blocks(system)[: len(certified)]] == certified
+    report = ask(capsys, "verify", system.root)
+    assert report["first"] == 1
+    assert len(certified) - 1 <= report["log_lost"][-1] <= len(certified) + 1
+    ask(capsys, "chain", "archive", system.root, "--to", archive)
+    archived = ask(capsys, "verify", archive)
+    assert archived["height"] > len(certified)
+    assert 1 not in archived["log_lost"]
+    ask(capsys, "chain", "export", system.root, "--out", tmp_path / "chain.zip")
+    assert ask(capsys, "verify", tmp_path / "chain.zip")["log_lost"] == report["log_lost"]

@@ -1,9 +1,12 @@
 """Whatever a simulation's network and fates are, its chain verifies, and one seed gives one chain."""
 
+import random
+
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from flobc.chain.genesis_builder import derive_identity
 from flobc.errors import FlobcError
 from tests.support.simulations import simulate_text
 
@@ -82,3 +85,52 @@ def test_every_simulation_makes_its_blocks_and_they_verify(text: str) -> None:
 @given(scenarios())
 def test_one_seed_gives_one_chain_on_any_number_of_threads(text: str) -> None:
     assert play(text, workers=1) == play(text, workers=2)
+
+
+def draw_changing_scenario(seed: int) -> str:
+    """Three validators join, and up to three leave. One of those that stay may equivocate or be silent."""
+    draw = random.Random(seed)
+    leaving = draw.sample(range(6), draw.randint(1, 3))
+    at_ms = sorted(draw.sample(range(8_000), 3))
+    events = [
+        f"{{at: {at_ms[0]}ms, what: join, validators: [3]}}",
+        f"{{at: {at_ms[1]}ms, what: join, validators: [4, 5]}}",
+        f"{{at: {at_ms[2]}ms, what: remove, validators: {leaving}, trainers: [0]}}",
+    ]
+    attack = draw.choice(("equivocating", "equivocating", "random", "silent"))
+    if attack != "silent":  # then the chain can spare one more, which goes before its removal is in force
+        attack = draw.choice((attack, ""))
+        events += [] if attack else [f"{{at: {at_ms[2] + 1}ms, what: leave, validators: [{leaving[0]}]}}"]
+    return "\n".join(
+        (
+            f"run: {{trainers: 3, validators: 7, rounds: 14, round_timeout: 3s, time_limit: 10min, seed: {seed}, "
+            f"{draw.choice((*SYNCS[:1], *SYNCS[3:]))}}}",
+            f"network: {{validators: {{latency: {draw.choice(LATENCIES[:3])}}}, loss: {draw.choice(SHARES[:2])}, "
+            f"retry: 100ms, duplication: {draw.choice(SHARES)}, reordering: {draw.choice(SHARES)}, held_back: 400ms}}",
+            f"churn: {{events: [{', '.join(events)}]}}",
+            f"attacks: {{validators: [{attack and f'{attack}@0.15'}]}}",
+        )
+    )
+
+
+@pytest.mark.parametrize(
+    "seeds",
+    [range(1), pytest.param(range(1, 16), marks=pytest.mark.slow), pytest.param(range(1000), marks=pytest.mark.soak)],
+    ids=["1", "16", "1000"],
+)
+def test_chains_go_on_and_verify_while_validators_change(seeds: range) -> None:
+    """CHAIN-13..CHAIN-18: with a validator that lies or departs. No honest one is convicted."""
+    changes = 0
+    for seed in seeds:
+        text = draw_changing_scenario(seed)
+        try:
+            actual = simulate_text(text, workers=1)
+        except FlobcError as error:
+            raise AssertionError(f"{error}\n{text}") from error
+        assert actual.verified.complete, text
+        assert actual.verified.height >= 14, text
+        liars = {derive_identity(seed, "validator", 6).public_key} if "equivocating" in text else set()
+        assert set(actual.state.core.muted) <= liars, text
+        changes += len(actual.verified.reconfigurations)
+    print(f"{len(seeds)} simulations, {changes} reconfigurations")
+    assert changes >= len(seeds)

@@ -9,7 +9,7 @@ import zlib
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
 
-from flobc.errors import DataError, TransientError, UsageError
+from flobc.errors import DataError, LogLostError, TransientError, UsageError
 from flobc.ports.telemetry import MAX_TRACES
 from flobc.ports.topics import Entry, require_entry
 
@@ -41,6 +41,7 @@ class _Log:
         self.partitions = [_Partition() for _ in range(partitions)]
         self.changed = changed
         self.is_away = False
+        self.is_deleted = False
         self.topic_id = uuid.uuid4().bytes
 
 
@@ -73,7 +74,8 @@ class MemoryBroker:
     def delete(self, name: str) -> None:
         """Delete a topic. Opening the name again creates a new one."""
         with self._changed:
-            del self._logs[name]
+            self._logs.pop(name).is_deleted = True
+            self._changed.notify_all()
 
     def set_away(self, is_away: bool) -> None:
         """Make all topics unreachable, or reachable again with their contents."""
@@ -140,6 +142,11 @@ class MemoryTopic:
                     "in this topic."
                 )
         self._positions = [positions.get(number) for number in range(self.partitions)]
+
+    def require_unchanged(self) -> None:
+        """Check that the topic was not deleted. **Raises** LogLostError."""
+        if self._log.is_deleted:
+            raise LogLostError(f"The topic {self._name} was deleted since this node opened it.")
 
     def ends(self) -> dict[int, int]:
         """Return the offset after the last record, by partition."""

@@ -1,51 +1,118 @@
-"""Reconfigurations of the dialogue's chains: plans, approvals, and seals that no log ever saw."""
+"""A ``Chain`` of the dialogue tests whose validators and trainers change, and whose log can be lost."""
 
 from __future__ import annotations
 
-import dataclasses
+from collections.abc import Iterable
+from dataclasses import replace
 from typing import Any
 
-from flobc.protocol.blocks import Header, compute_header_digest
-from flobc.protocol.consensus.reconfiguration import build_approve, build_successor, find_starts
-from flobc.protocol.genesis import Genesis, Plan, get_chain_id
+from flobc.protocol.blocks import Block, compute_header_digest
+from flobc.protocol.configuration import Configuration, Plan
+from flobc.protocol.consensus.log_recovery import LockedRound, split_round
+from flobc.protocol.consensus.state import ApprovalEntry, build_initial_state
+from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.identity import Identity
-from flobc.protocol.messages import Approve, Seal, sign
-from tests.support.dialogue import Chain, identities
+from flobc.protocol.messages import Approve, Record, Seal, encode_record, sign
+from flobc.protocol.params import ChainParams
+from flobc.protocol.roles.log_checkpoint import LockKeeper
+from tests.support.dialogue import Chain, digest, identity
 
-NEW_VALIDATORS = tuple(one.public_key for one in identities("new validator", 4))
-
-
-def build_plan(genesis: Genesis, **changes: Any) -> Plan:
-    """New validators, and all else as it was."""
-    plan = Plan(get_chain_id(genesis), genesis.version, NEW_VALIDATORS, (), (), genesis.params)
-    return dataclasses.replace(plan, **changes)
+NEWCOMERS = tuple(identity("new validator", index) for index in range(4))
 
 
-def build_seal(chain: bytes, who: Identity, header: Header) -> Seal:
-    return sign(Seal(chain, who.public_key, header.height, compute_header_digest(header)), who)
+def change_params(params: ChainParams, **changes: Any) -> ChainParams:
+    """Return the params with other values; a keyword goes to the group that has a field of that name."""
+    for name, value in changes.items():
+        groups = ("sync", "trust", "weights", "admission", "scoring", "aggregation", "optimizer", "privacy")
+        group = next((item for item in groups if hasattr(getattr(params, item), name)), None)
+        inner = value if group is None else replace(getattr(params, group), **{name: value})
+        params = replace(params, **{group or name: inner})
+    return params
 
 
-def approve(plan: Plan, who: Identity, sealed: Seal | None) -> Approve:
-    return sign(build_approve(plan, who.public_key, sealed), who)
+def list_keys(members: Iterable[Identity]) -> tuple[bytes, ...]:
+    return tuple(sorted(member.public_key for member in members))
 
 
-def get_last_seal(chain: Chain, index: int) -> Seal | None:
-    """What a validator sealed last, as the chain's own log has it: every seal of a dialogue is in it."""
-    key = chain.validators[index].public_key
-    certificate = chain.state.head.certificate
-    waiting = chain.state.closed.seals.get(key) if chain.state.closed is not None else None
-    return waiting or next((seal for seal in certificate if seal.validator == key), None)
+class ChangingChain(Chain):
+    """``validators`` are always those in force, in ascending order of key."""
+
+    def __init__(self, validators: int = 4, trainers: int = 3, params: ChainParams | None = None) -> None:
+        super().__init__(validators, trainers, params)
+        self.known = {one.public_key: one for one in (*self.validators, *NEWCOMERS)}
+
+    def send(self, record: bytes | Record) -> bytes:
+        data = super().send(record)
+        self.validators = tuple(self.known[key] for key in self.state.validators)
+        return data
+
+    def build_plan(
+        self,
+        validators: Iterable[Identity] | None = None,
+        admitted: Iterable[Identity] = (),
+        removed: Iterable[Identity] = (),
+        **changes: Any,
+    ) -> Plan:
+        state = self.state
+        keys = state.validators if validators is None else list_keys(validators)
+        configuration = Configuration(keys, change_params(state.params, **changes))
+        return Plan(state.chain, state.configured_at, configuration, list_keys(admitted), list_keys(removed))
+
+    def approve(self, validator: int | Identity, plan: Plan | None) -> bytes:
+        who = self.validators[validator] if isinstance(validator, int) else validator
+        last = self.state.core.approvals.get(who.public_key, ApprovalEntry(0, None))
+        return self.say(Approve(self.state.chain, who.public_key, last.number + 1, plan), who)
+
+    def schedule(self, plan: Plan) -> None:
+        for validator in range(self.state.quorum):
+            self.approve(validator, plan)
+
+    def confirm(self, plan: Plan) -> None:
+        """A quorum approves the plan, and so does every validator that it adds."""
+        self.schedule(plan)
+        for key in self.state.incoming:
+            self.approve(self.known[key], plan)
+
+    def carry_out(self, plan: Plan, *trainers: int) -> Block:
+        """Confirm a plan, and play rounds until a block carries it out."""
+        self.confirm(plan)
+        while self.state.configured_at == plan.configured_at:
+            self.play_round(*trainers)
+        return self.blocks[-1]
+
+    def lock(self) -> LockedRound:
+        """A quorum gets ready with the closed round. Return what a validator stores before it seals."""
+        assert self.state.closed is not None
+        for validator in range(self.state.quorum):
+            self.ready(validator, digest("model", self.state.closed.height))
+        first = build_initial_state(self.genesis)
+        keeper = LockKeeper(first)
+        for step in fold_log(first, self.log):
+            keeper.take(step)
+        locked = keeper.build(self.state)
+        assert locked is not None
+        return locked
+
+    def seal_locked(self, validators: Iterable[int] | None = None) -> Block:
+        """These validators (default: the first quorum) seal the locked header. Return the newest block."""
+        closed = self.state.closed
+        assert closed is not None
+        assert closed.locked is not None
+        header = compute_header_digest(closed.locked.header)
+        for who in [self.validators[index] for index in validators or range(self.state.quorum)]:
+            self.say(Seal(self.state.chain, who.public_key, closed.height, header), who)
+        return self.state.head
+
+    def lose_log(self) -> None:
+        self.state = build_initial_state(self.genesis)
+        self.log = []
+
+    def recover(self, sender: Identity, locked: LockedRound) -> None:
+        for record in list_recovery_records(sender, locked):
+            self.send(record)
 
 
-def approve_all(chain: Chain, plan: Plan, *indices: int) -> list[Approve]:
-    """These validators' honest approvals (default: everybody's)."""
-    return [
-        approve(plan, chain.validators[index], get_last_seal(chain, index))
-        for index in indices or range(len(chain.validators))
-    ]
-
-
-def succeed(chain: Chain, **changes: Any) -> Genesis:
-    """The genesis of the successor that all of a dialogue's validators approve."""
-    plan = build_plan(chain.genesis, **changes)
-    return build_successor(chain.genesis, plan, find_starts(chain.genesis, chain.log), approve_all(chain, plan))
+def list_recovery_records(sender: Identity, locked: LockedRound) -> list[bytes]:
+    """Return what a validator writes to a log that has lost its round."""
+    pieces = split_round(locked.header.chain, sender.public_key, locked)
+    return [*(encode_record(sign(piece, sender)) for piece in pieces), *map(encode_record, locked.readys)]

@@ -179,17 +179,20 @@ class ServiceSimulation:
             topics, snapshots = self.open_topics(), Snapshots(self.directory / f"snapshot-{index}", loop)
             self.snapshots[index] = snapshots
             snapshot = snapshots.load(build_initial_state(self.genesis).chain)
-            start = find_validator_start(self.genesis, topics, snapshot, self.ask)
+            start = find_validator_start(
+                self.genesis, topics, snapshot, self.ask, self.federation.validators[index].public_key
+            )
             parts = ServiceParts(
                 self.genesis,
                 self.federation.validators[index],
-                LocalScorer(engine, self.shards.validators[index], self.genesis),
+                LocalScorer(engine, self.shards.validators[index]),
                 payloads,
                 self.validator_seals[index],
                 engine,
                 topics,
                 snapshots,
                 start,
+                self.directory / f"round-{index}",
                 keep_payloads=self.keep_payloads,
                 rounds=self.rounds,
                 reading=reading,

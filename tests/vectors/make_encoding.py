@@ -18,15 +18,11 @@ HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parents[1]))
 
 from flobc.protocol.blocks import Block, Body, CountedVotes, Decision, Header  # noqa: E402
-from flobc.protocol.consensus.reconfiguration import (  # noqa: E402
-    build_approve,
-    build_successor,
-    find_starts,
-    get_plan,
-)
+from flobc.protocol.configuration import Plan  # noqa: E402
+from flobc.protocol.consensus.log_recovery import LockedRound, split_round  # noqa: E402
 from flobc.protocol.consensus.state import CoreState  # noqa: E402
 from flobc.protocol.encoding import compute_digest, encode  # noqa: E402
-from flobc.protocol.genesis import Genesis, Plan, get_chain_id  # noqa: E402
+from flobc.protocol.genesis import Genesis  # noqa: E402
 from flobc.protocol.messages import (  # noqa: E402
     Approve,
     Assessment,
@@ -41,6 +37,7 @@ from flobc.protocol.messages import (  # noqa: E402
     Mark,
     ReadingKey,
     Ready,
+    RecoveryPiece,
     Seal,
     Signed,
     Timeout,
@@ -56,13 +53,14 @@ from flobc.protocol.messages import (  # noqa: E402
 from flobc.protocol.sync_schemes import SyncParams  # noqa: E402
 from flobc.protocol.trust import TrustState  # noqa: E402
 from tests.support.dialogue import Chain, build_joint_params, build_params, digest, identity  # noqa: E402
+from tests.support.reconfiguration import ChangingChain  # noqa: E402
 
 PATH = HERE / "encoding.json"
 LOGGED = (VoteBatch, Assessment, Timeout, Ready, Seal, Join, Evidence, ReadingKey, Forget, Forgotten, Grant)
-RECORDS = (*LOGGED, UpdateHeader, UpdateChunk)
+RECORDS = (*LOGGED, Approve, RecoveryPiece, UpdateHeader, UpdateChunk)
 OTHERS = (
     Invitation,
-    Approve,
+    LockedRound,
     BaseReport,
     Plan,
     Genesis,
@@ -135,7 +133,7 @@ def build_values() -> dict[str, Any]:
     values["counted votes"] = chain.state.head.body.votes[0]
     values["block"] = chain.state.head
     values["state"] = chain.state.core
-    values |= build_reconfiguration(chain) | build_joint_scoring()
+    values |= build_reconfiguration() | build_joint_scoring()
     values["sync params of an adaptive chain"] = build_params("adaptive", majority_ratio_ppm=500_000).sync
     return values
 
@@ -151,18 +149,18 @@ def build_joint_scoring() -> dict[str, Any]:
     return {"assessment": assessment, "block with passes": chain.commit(), "state with losses": chain.state.core}
 
 
-def build_reconfiguration(chain: Chain) -> dict[str, Any]:
-    """Give the plan, an approval and the genesis of a successor from the chain's first block."""
-    genesis, head = chain.genesis, chain.state.head
-    admitted = (identity("trainer", 2).public_key,)
-    plan = Plan(get_chain_id(genesis), genesis.version, genesis.validators, admitted, (), genesis.params)
-    approvals = [
-        sign(build_approve(plan, seal.validator, seal), who)
-        for seal, who in zip(head.certificate, chain.validators, strict=True)
-    ]
-    successor = build_successor(genesis, plan, find_starts(genesis, chain.log), approvals)
-    assert get_plan(successor) == plan
-    return {"plan": plan, "approval": approvals[0], "successor's genesis": successor}
+def build_reconfiguration() -> dict[str, Any]:
+    """Give a plan that replaces a trainer, and what carries it out: approval, state, locked round and block."""
+    chain = ChangingChain(validators=2, trainers=2)
+    plan = chain.build_plan(admitted=[identity("trainer", 2)], removed=[chain.trainers[1]], round_timeout_ms=5_000)
+    values: dict[str, Any] = {"plan": plan, "approval": chain.approve(0, plan)}
+    chain.approve(1, plan)
+    values["state with a scheduled plan"] = chain.state.core
+    chain.close_round()
+    values["locked round"] = locked = chain.lock()
+    sender = chain.validators[0]
+    values["recovery piece"] = sign(split_round(chain.state.chain, sender.public_key, locked)[0], sender)
+    return values | {"block that reconfigures": chain.seal_locked()}
 
 
 def get_seed(message: Signed) -> bytes:
@@ -217,7 +215,7 @@ def build_invalid() -> list[dict[str, str]]:
         ("invalid_truncated_by_one_byte", "record", timeout[:-1], "WIRE-3"),
         ("invalid_type_without_a_body", "record", timeout[:1], "WIRE-3"),
         ("invalid_optional_marker_2", "record", batch[:no_report] + b"\x02" + batch[no_report + 1 :], "WIRE-4"),
-        ("invalid_last_optional_marker_255", "Genesis", genesis[:-1] + b"\xff", "WIRE-4"),
+        ("invalid_last_optional_marker_255", "Header", encode(values["header"])[:-1] + b"\xff", "WIRE-4"),
         ("invalid_enum_code", "Decision", decision[:reason] + b"\x07" + decision[reason + 1 :], "WIRE-4"),
         ("invalid_utf_8", "UpdateHeader", update.replace(word, word[:4] + b"\xff\xfe\xfd\xfc\xfb"), "WIRE-4"),
         ("invalid_utf_8_overlong", "UpdateHeader", update.replace(word, word[:4] + b"\xc0\xafabc"), "WIRE-4"),

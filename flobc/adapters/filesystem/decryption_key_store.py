@@ -69,12 +69,6 @@ class FileReadingKeys:
         if old:
             sync_directory(self._directory)
 
-    def drop_others(self) -> None:
-        """Delete the keys of all other chains. A validator serves only one chain, and does not return to its parent."""
-        for path in self._directory.glob("*.key"):
-            if not path.name.startswith(self._prefix):
-                path.unlink(missing_ok=True)
-
 
 class StoredSecret(NamedTuple):
     """An update's secret, with what is needed to select it."""
@@ -120,18 +114,16 @@ class FileSecrets:
     def forget(self, is_forgotten: Callable[[bytes, int], bool]) -> None:
         """Delete the secrets of the updates for whose trainer and base height ``is_forgotten`` returns True.
 
-        Secrets of other chains belong to ancestors of this one, and are treated like those of updates from base 0.
         Lines are overwritten with spaces, so other processes may add secrets at the same time.
 
         **Raises** OSError.
         """
-        for path in self._directory.glob("*.secrets"):
-            is_own = path.name.startswith(self._prefix)
+        for path in self._directory.glob(f"{self._prefix}*.secrets"):
             with path.open("r+b", buffering=0) as file, open_regular(path) as lines:
                 offset = 0
                 for line in lines:
                     owner = _decode_owner(line)  # also of an incomplete line, which may hold most of a secret
-                    if owner is not None and is_forgotten(owner[0], owner[1] if is_own else 0):
+                    if owner is not None and is_forgotten(*owner):
                         os.pwrite(file.fileno(), b" " * len(line.rstrip(b"\n")), offset)
                     offset += len(line)
                 os.fsync(file.fileno())

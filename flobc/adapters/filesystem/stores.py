@@ -15,11 +15,11 @@ import numpy as np
 from flobc.adapters.filesystem.atomic_files import RecycledFiles, measure_open, read_regular, write_atomically
 from flobc.errors import DataError, RemoteProtocolError
 from flobc.learning.task import Vector
-from flobc.ports.stores import LazyChunks, Payload, require_approving, require_sealing
+from flobc.ports.stores import LazyChunks, Payload, require_sealing
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
 from flobc.protocol.encoding import decode, encode
-from flobc.protocol.messages import Approve, Seal, UpdateHeader, decode_record, encode_record
+from flobc.protocol.messages import Seal, UpdateHeader, decode_record, encode_record
 
 MAX_TENSOR_BYTES = 1 << 32
 """Longest file of a payload or model. A longer one would not fit into a reader's memory."""
@@ -298,12 +298,9 @@ class FileSeals:
     def _path(self, validator: bytes) -> Path:
         return self._directory / f"{validator.hex()}.seal"
 
-    def _approve_path(self, chain: bytes, validator: bytes) -> Path:
-        return self._directory / f"{validator.hex()}-{chain.hex()}.approve"
-
     @contextmanager
     def _alone(self) -> Iterator[None]:
-        """Context manager: lock the directory, so that no other process saves a seal or an approval."""
+        """Context manager: lock the directory, so that no other process saves a seal."""
         self._directory.mkdir(parents=True, exist_ok=True)
         descriptor = os.open(self._directory, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -319,7 +316,7 @@ class FileSeals:
         """
         self._flush()
         with self._alone():
-            require_sealing(seal, self.load_approve(seal.chain, seal.validator), self.load(seal.validator))
+            require_sealing(seal, self.load(seal.validator))
             write_atomically(self._path(seal.validator), [encode_record(seal)])
 
     def load(self, validator: bytes) -> Seal | None:
@@ -335,21 +332,3 @@ class FileSeals:
         if not isinstance(seal, Seal):
             raise DataError(f"The file {path} has no seal. Restore the file; until then, this validator must not seal.")
         return seal
-
-    def save_approve(self, approve: Approve) -> None:
-        """Store the approval durably. **Raises** UsageError if it contradicts the stored seal or approval."""
-        with self._alone():
-            before = self.load_approve(approve.chain, approve.validator)
-            require_approving(approve, self.load(approve.validator), before)
-            write_atomically(self._approve_path(approve.chain, approve.validator), [encode(approve)])
-
-    def load_approve(self, chain: bytes, validator: bytes) -> Approve | None:
-        """Return a validator's approval, or None. **Raises** DataError if its file is damaged."""
-        path = self._approve_path(chain, validator)
-        data = read_regular(path, MAX_RECORD_BYTES)
-        if data is None:
-            return None
-        try:
-            return decode(Approve, data)
-        except RemoteProtocolError as error:
-            raise DataError(f"The approval {path} is damaged ({error}); this validator must not seal.") from error

@@ -13,18 +13,19 @@ from typing import Any
 
 import grpc
 
-from flobc.adapters.grpc.connections import Connections, Failures, Timeouts, TlsSettings
+from flobc.adapters.grpc.connections import Addresses, Connections, Failures, Timeouts, TlsSettings
 from flobc.adapters.grpc.generated import blobs_pb2, ledger_pb2
 from flobc.adapters.grpc.resumable_downloads import ModelDownload, PayloadDownload, decode_answer, read_pieces
 from flobc.adapters.grpc.streaming import DIGEST_BYTES, MAX_BLOCK_BYTES, MAX_HEIGHT
 from flobc.adapters.grpc.stubs import BlobsStub, LedgerStub
-from flobc.errors import DataError, UsageError
+from flobc.errors import DataError, RemoteProtocolError, UsageError
 from flobc.learning.task import Vector
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import EMPTY_BODY, Block, UpdateProof
+from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.scoring_phase import MAX_PASSES
 from flobc.protocol.consensus.state import compute_state_digest
-from flobc.protocol.encoding import encode
+from flobc.protocol.encoding import encode, find_end
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.merkle import verify_inclusion
 from flobc.protocol.roles.log_checkpoint import Checkpoint
@@ -62,6 +63,15 @@ class _Walk:
         self.skip(1)
         self.skip(size_bytes if self._data[self._at - 1] else 0)
 
+    def skip_configuration(self) -> None:
+        """Skip an optional configuration. It is safe to decode, because its only list has items of 32 bytes."""
+        self.skip(1)
+        if self._data[self._at - 1]:
+            try:
+                self._at = find_end(Configuration, self._data, self._at)
+            except RemoteProtocolError as error:
+                raise DataError(f"the block's next configuration is damaged ({error})") from error
+
     @property
     def left_bytes(self) -> int:
         return len(self._data) - self._at
@@ -77,6 +87,9 @@ def require_block_layout(data: bytes) -> None:
     walk.skip(walk.count())  # the rule's name
     walk.skip(8)  # the optimiser's steps
     walk.skip(walk.count() * DIGEST_BYTES)
+    walk.skip(walk.count() * DIGEST_BYTES)  # the validators
+    walk.skip(8)
+    walk.skip_configuration()
     walk.skip(walk.count() * SEAL_BYTES)
     decisions = walk.count()
     walk.skip(decisions * DECISION_BYTES)
@@ -295,7 +308,7 @@ class BlobClient:
     """
 
     def __init__(
-        self, addresses: Sequence[str], tls: TlsSettings | None = None, timeouts: Timeouts = DEFAULT_TIMEOUTS
+        self, addresses: Addresses, tls: TlsSettings | None = None, timeouts: Timeouts = DEFAULT_TIMEOUTS
     ) -> None:
         self._servers: Connections[BlobsStub] = Connections(addresses, BlobsStub, tls, timeouts)
         self._stream_s = timeouts.stream_s

@@ -199,20 +199,25 @@ class Retry:
         return not self._closed.wait(delay_s)
 
 
+Addresses = Sequence[str] | Callable[[], Sequence[str]]
+"""Servers as HOST:PORT, or a function that returns the current ones. It is called before each request."""
+
+
 class Connections(Generic[S]):
     """Holds one gRPC stub for each server's address. The server that answered last is asked first. Thread-safe."""
 
     def __init__(
         self,
-        addresses: Sequence[str],
+        addresses: Addresses,
         build_stub: Callable[[grpc.Channel], S],
         tls: TlsSettings | None,
         timeouts: Timeouts,
     ) -> None:
-        if not addresses:
+        self._list_addresses = addresses if callable(addresses) else lambda: addresses
+        self._addresses = tuple(self._list_addresses())
+        if not self._addresses:
             raise UsageError("There is no address to connect to; name at least one host:port.")
         self.timeouts = timeouts
-        self._addresses = tuple(addresses)
         self._build_stub = build_stub
         self._files = None if tls is None else TlsFiles(tls)
         self._opening = threading.Lock()
@@ -242,26 +247,28 @@ class Connections(Generic[S]):
             for channel in self._replaced:
                 channel.close()
             self._replaced = self._channels
-            self._channels = [_open_channel(address, self._files) for address in self._addresses]
+            addresses = self._addresses
+            self._channels = [_open_channel(address, self._files) for address in addresses]
             self._stubs = [
-                (address, self._build_stub(channel))
-                for address, channel in zip(self._addresses, self._channels, strict=True)
+                (address, self._build_stub(channel)) for address, channel in zip(addresses, self._channels, strict=True)
             ]
 
     def in_turn(self) -> Iterator[tuple[str, S]]:
         """Yield each address with its stub, starting with the one that answered last."""
-        if self._files is not None and self._files.renew():
+        addresses = tuple(self._list_addresses()) or self._addresses
+        if (self._files is not None and self._files.renew()) or addresses != self._addresses:
+            self._addresses = addresses
             self._open_channels()
+        stubs = self._stubs
         first = self._first
-        for index in range(len(self._stubs)):
+        for index in range(len(stubs)):
             if self.closed:
                 return
-            position = (first + index) % len(self._stubs)
-            yield self._stubs[position]
+            yield stubs[(first + index) % len(stubs)]
 
     def prefer(self, address: str) -> None:
         """Ask this server first from now on."""
-        self._first = next(index for index, (name, _) in enumerate(self._stubs) if name == address)
+        self._first = next((index for index, (name, _) in enumerate(self._stubs) if name == address), 0)
 
     def distrust(self) -> None:
         """Ask the current first server last from now on."""

@@ -82,6 +82,9 @@ class StoredTopic:
         """Refuse the record, because only a broker may write. **Raises** UsageError."""
         raise self._build_refusal()
 
+    def require_unchanged(self) -> None:
+        """Do nothing, because the files of a stopped Kafka do not change."""
+
     def forget(self, positions: Mapping[int, int]) -> None:
         """Refuse to delete records, because only a broker may do that. **Raises** UsageError."""
         raise self._build_refusal()

@@ -23,9 +23,9 @@ from flobc.adapters.kafka.clients import (
 )
 from flobc.adapters.kafka.patches import get_topic_id, read_traces, write_traces
 from flobc.adapters.kafka.writer import RecordWriter
-from flobc.errors import DataError, FlobcError, TransientError
+from flobc.errors import DataError, FlobcError, LogLostError, TransientError
 from flobc.ports.telemetry import SILENCE, Meter
-from flobc.ports.topics import Entry, require_entry, require_same_topic
+from flobc.ports.topics import Entry, is_same_topic, require_entry
 
 _PARTITION_FETCH_BYTES = 4 * MAX_RECORD_BYTES
 _FETCH_BYTES = 16 * MAX_RECORD_BYTES
@@ -141,7 +141,12 @@ class KafkaTopic:
             }
             self._newest_ms = max(records[-1].timestamp for records in entries.values())
         elif time.monotonic() - self._heard_s > _SILENCE_S:
-            self._watch()  # the library does not distinguish an empty topic from an unreachable Kafka
+            try:
+                self._watch()  # the library does not distinguish an empty topic from an unreachable Kafka
+            except TransientError:
+                if not self._forgets:
+                    self.require_unchanged()  # nor a deleted topic from one without a leader
+                raise
         # a record without a value is not ours; the caller rejects it as empty
         return [
             Entry(partition.partition, record.offset, record.value or b"", read_traces(record.headers))
@@ -157,7 +162,9 @@ class KafkaTopic:
         except (OffsetOutOfRangeError, LogTruncationError) as error:
             if self._is_same_topic():
                 if not self._forgets:
-                    raise
+                    raise LogLostError(
+                        f"Kafka at {self._settings.address} no longer has the next records of {self._topic}."
+                    ) from error
                 logger.info("Kafka deleted unread records of %s; continuing at the oldest one.", self._topic)
                 lost = error.divergent_offsets if isinstance(error, LogTruncationError) else error.args[0]
                 for partition in lost:
@@ -173,16 +180,30 @@ class KafkaTopic:
 
         If it was created again, continue at the new topic's first record.
 
-        **Raises** DataError if the topic was replaced although it must be complete.
+        **Raises** LogLostError if the topic was replaced although it must be complete.
         """
         topic_id = get_topic_id(self._consumer, self._topic)
         if not topic_id or topic_id == self.topic_id:
             return True
         if self.topic_id:
-            require_same_topic(self._topic, self.topic_id, topic_id, forgets=self._forgets)
+            if not self._forgets:
+                raise self._build_loss()
+            logger.warning("The topic %s was deleted and made again; reading it from its first record.", self._topic)
             self.seek({})
         self.topic_id = topic_id
         return False
+
+    def require_unchanged(self) -> None:
+        """Check that this is still the topic that was opened. **Raises** LogLostError, TransientError."""
+        with in_our_words(self._settings, f"find {self._topic}"):
+            names = self._consumer.topics()  # also updates the topic's id
+        if self._topic not in names or not is_same_topic(self.topic_id, get_topic_id(self._consumer, self._topic)):
+            raise self._build_loss()
+
+    def _build_loss(self) -> LogLostError:
+        return LogLostError(
+            f"The topic {self._topic} at {self._settings.address} was deleted since this node opened it."
+        )
 
     def _watch(self) -> None:
         """Replace a consumer that receives nothing although the topic has unread records.

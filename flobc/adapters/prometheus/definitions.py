@@ -36,7 +36,7 @@ SERVICE = (
     Metric("flobc_build_info", "Always 1; the labels hold this service's version and role.", ("version", "role")),
     Metric(
         "flobc_config_info",
-        "Always 1; the labels hold settings from the genesis. The ratio is trainers:validators.",
+        "Always 1; the labels hold the settings in force. The ratio is trainers:validators.",
         ("chain", "task", "ratio", "sync", "trust", "rule", "codec"),
     ),
     Metric("flobc_ready", "1 when the service has caught up and does its work."),
@@ -76,6 +76,8 @@ CHAIN = (
     Metric("flobc_quorum", "How many validators must agree."),
     Metric("flobc_validators_heard", "Validators that sent a vote, ready or seal in the last five rounds."),
     Metric("flobc_validators_absent", "Validators that missed the last pass of scoring. Passes do not wait for them."),
+    Metric("flobc_validators_unconfirmed", "New validators for whose start a scheduled plan waits."),
+    Metric("flobc_log_recovered_height", "The block from which the chain continued after its log was lost."),
     Metric("flobc_seals_total", "Seals in certificates, by validator.", ("validator",)),
     Metric(
         "flobc_ready_mismatches_total", "Readys with another model than the quorum's, by validator.", ("validator",)

@@ -77,6 +77,12 @@ class Metrics(Meter):
         if name in self._hidden:
             self._show(name)
 
+    def clear(self, name: str) -> None:
+        """Remove all series of a gauge that has labels."""
+        for key in [key for key in list(self._series) if key[0] == name]:
+            del self._series[key]
+        self._metrics[name].clear()
+
     def observe(self, name: str, value: float, **labels: str) -> None:
         """Add a value to a histogram."""
         self._find(name, labels).observe(value)

@@ -9,15 +9,18 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
+from functools import cached_property
 
 from flobc.errors import DataError
 from flobc.learning.task import Vector
 from flobc.ports.stores import Payload
-from flobc.protocol.blocks import EMPTY_BODY, Block
+from flobc.protocol.blocks import EMPTY_BODY, Block, CertifiedHeader
+from flobc.protocol.configuration import Configuration, get_first_configuration
 from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
+from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
 
 POLL_S = 0.5
@@ -130,6 +133,30 @@ class ChainReader(ABC):
             VerificationError: if the checkpoint is not proved.
         """
         return build_start_state(self.genesis, self.checkpoint)
+
+    @cached_property
+    def light_client(self) -> LightClient:
+        """Checks any header of this chain. It fetches the reconfigurations that it needs from this reader."""
+        return LightClient(self.genesis, self.find_reconfiguration)
+
+    def find_reconfiguration(self, height: int) -> CertifiedHeader | None:
+        """Return the unchecked reconfiguration at this height, also if it is newer than this snapshot, or None."""
+        if self.checkpoint is not None and height < self.checkpoint.height:
+            return self.checkpoint.find_reconfiguration(height)
+        block = self.block(height) if height <= self.height else self.read_block(height)
+        return None if block is None else block.certified_header
+
+    def find_configuration(self) -> Configuration:
+        """Return the validators and params that are in force after the newest stored block.
+
+        Raises:
+            VerificationError: if a reconfiguration is not certified.
+        """
+        block = self.block(self.height) if self.height else None
+        if block is None or not (block.header.configured_at or block.header.next_configuration):
+            return get_first_configuration(self.genesis)
+        self.light_client.require_certified(block.header, block.certificate)
+        return self.light_client.get_configuration(block.height + 1)
 
     def get_log_id(self) -> bytes:
         """Return the id of the log's topic, to which the offsets of checkpoints refer; empty for logs in files."""

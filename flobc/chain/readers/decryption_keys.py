@@ -28,7 +28,7 @@ def load_decryption_keys(reader: ChainReader, key_file: Path | None, secrets: Pa
         reader.keys = ()
         reader.secrets = load_grant(secrets, chain, key)
         return reader
-    if key is not None and key.public_key not in reader.genesis.validators:
+    if key is not None and not _was_validator(reader, key.public_key):
         raise UsageError(
             f"The key in {key_file} is not one of this chain's validators, and only they can read the updates."
         )
@@ -36,3 +36,9 @@ def load_decryption_keys(reader: ChainReader, key_file: Path | None, secrets: Pa
     if secrets is not None:
         reader.secrets = StoredSecrets([secrets], chain)
     return reader
+
+
+def _was_validator(reader: ChainReader, key: bytes) -> bool:
+    if key in reader.genesis.validators or key in reader.find_configuration().validators:
+        return True
+    return key in reader.light_client.list_validators()  # the client now knows every reconfiguration

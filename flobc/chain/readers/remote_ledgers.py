@@ -16,10 +16,10 @@ from flobc.chain.readers.kafka_log_and_payloads import TopicPayloads, read_topic
 from flobc.chain.run_directory import load_genesis, require_usable
 from flobc.errors import DataError, RemoteProtocolError, TransientError, UsageError, VerificationError
 from flobc.learning.task import Vector
-from flobc.ports.ledger_client import LedgerPeer
+from flobc.ports.ledger_client import LedgerPeer, find_reconfiguration
 from flobc.ports.stores import Payload
 from flobc.ports.topics import get_topic_names
-from flobc.protocol.blocks import Block
+from flobc.protocol.blocks import Block, CertifiedHeader
 from flobc.protocol.consensus.state import CoreState, decode_state
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
@@ -129,6 +129,10 @@ class LedgerReader(ChainReader):
         return LedgerReader(self._addresses, self._tls)
 
     # The methods below ask the ledgers directly, which is cheaper than a new reader for each call.
+
+    def find_reconfiguration(self, height: int) -> CertifiedHeader | None:
+        """See ``ChainReader``."""
+        return find_reconfiguration(self._pages, height)
 
     def read_height(self) -> int:
         """See ``ChainReader``."""

@@ -29,7 +29,7 @@ from flobc.protocol.consensus.state import compute_state_digest
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import get_chain_id
-from flobc.protocol.roles.log_checkpoint import Checkpoint
+from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 
 _MAX_CHECKPOINT_BYTES = 1 << 28
 
@@ -139,9 +139,18 @@ def _read_chain(root: Path, log_id: bytes, start: int, end: int) -> tuple[Checkp
     state = build_start_state(genesis, checkpoint)
     closed = state.core
     newest = state.core
-    blocks = {}
-    for step in fold_log(state, records):
+    blocks: dict[int, bytes] = {}
+    first = 0 if checkpoint is None else checkpoint.offset
+    keeper = CheckpointKeeper(log_id)
+    is_recovered = False
+    for offset, step in enumerate(fold_log(state, records), first + 1):
+        keeper.take(step, offset)
+        is_recovered |= step.is_recovery
         if step.committed is not None:
+            if is_recovered:  # the log lacks the blocks before this one
+                checkpoint = keeper.last
+                blocks.clear()
+                is_recovered = False
             blocks[step.committed.height] = encode(step.committed)
             newest = closed
         if step.closed is not None:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
-from dataclasses import dataclass
+from contextlib import closing
 from pathlib import Path
 
 import click
@@ -15,15 +13,14 @@ from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.kafka import KafkaTopic
 from flobc.chain.audit_keys import encode_grant
 from flobc.chain.block_checks import read_certified_block, read_certified_state
-from flobc.chain.invitations import create_invitation, find_join, wait_for_admission
-from flobc.chain.local_system_directory import load_plan
-from flobc.chain.member_requests import send_request, send_requests
+from flobc.chain.invitations import create_invitation, find_health_issue, find_join, wait_for_admission
+from flobc.chain.member_requests import send_request
 from flobc.chain.readers import open_chain
 from flobc.chain.readers.remote_ledgers import LedgerReader
-from flobc.chain.run_directory import load_genesis
 from flobc.cli.chain_location import read_genesis
-from flobc.cli.click_extensions import Group, argument, bundle, flag, option, stack
+from flobc.cli.click_extensions import Group, argument, flag, option
 from flobc.cli.output import Console
+from flobc.cli.running_chain import CLOSE_S, RunningChain, load_members, request_options
 from flobc.cli.shared_options import (
     FILE,
     HEIGHT,
@@ -31,7 +28,6 @@ from flobc.cli.shared_options import (
     genesis_option,
     kafka_option,
     ledger_option,
-    system_option,
     timeout_option,
 )
 from flobc.config.value_types import ValueType, digest, whole
@@ -40,14 +36,12 @@ from flobc.node.retention import compute_updates_window_s
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.consensus.access_grants import count_approvals
 from flobc.protocol.consensus.erasure import get_forgotten_before
-from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.consensus.state import ChainState, build_initial_state
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity, short_id
 from flobc.protocol.messages import Forget, Grant, Join, Request, sign
 from flobc.report.text_formatting import show_count
 from flobc.runtime.settings import find_kafka, find_tls, split_addresses
-
-_CLOSE_S = 5.0
 
 
 @click.group(cls=Group)
@@ -83,10 +77,13 @@ def _print_key(identity: Identity, file: Path, console: Console, hint: str) -> N
 @option("--until-height", whole(1, 2**63 - 1, "H"), "the invitation is valid below this height", "until", required=True)
 @option("--max-uses", whole(1, 2**32 - 1), "number of trainers that may join with the invitation", "joins", default=1)
 @option("--out", FILE, "file to write the invitation to; it contains a secret", required=True)
-def invite(genesis_path: Path, key_file: Path, until: int, joins: int, out: Path, console: Console) -> None:
-    """Sign an invitation for new trainers."""
+@ledger_option()
+def invite(
+    genesis_path: Path, key_file: Path, until: int, joins: int, out: Path, ledger: str | None, console: Console
+) -> None:
+    """Sign an invitation for new trainers. Give --ledger if a plan has changed the chain's admission."""
     operator = load_key_file(key_file)
-    invitation = create_invitation(out, read_genesis(genesis_path), operator, joins, until)
+    invitation = create_invitation(out, _read_state(read_genesis(genesis_path), ledger), operator, joins, until)
     data = {
         "invitation": str(out),
         "chain": invitation.chain.hex(),
@@ -99,6 +96,14 @@ def invite(genesis_path: Path, key_file: Path, until: int, joins: int, out: Path
         "send the file over a private channel."
     )
     console.answer(data, str(out), hint=hint)
+
+
+def _read_state(genesis: Genesis, ledger: str | None) -> ChainState:
+    """Return the newest certified state, or that of the genesis if no ledger is given. **Raises** TransientError."""
+    if ledger is None:
+        return build_initial_state(genesis)
+    with closing(LedgerClient(split_addresses(ledger), find_tls())) as client:
+        return read_certified_state(genesis, client)
 
 
 @member.command(example="member join --genesis chain --invitation for-clinic.json --key trainer --kafka kafka:9092")
@@ -130,6 +135,9 @@ def join(
     request = find_join(genesis, trainer, invitation)
     if request is None:
         raise UsageError(f"The key {name} belongs to a trainer in the genesis, so this trainer need not join.")
+    obstacle = find_health_issue(build_initial_state(genesis), request) if ledger is None else None
+    if obstacle is not None:
+        raise UsageError(f"By its genesis, the chain does not admit this trainer: {obstacle}")
     height = _publish(genesis, request, kafka, ledger, timeout_s, console)
     shown = f"{name} is admitted by block {height}."
     if height is None:
@@ -150,86 +158,7 @@ def _publish(
             console.say("Waiting for a block that admits the trainer ...")
             return wait_for_admission(genesis, client, topic, request, timeout_s)
     finally:
-        topic.close(_CLOSE_S)
-
-
-@dataclass(frozen=True)
-class RunningChain:
-    """A running chain to which members send requests. ``root`` is the directory of a local system, or None."""
-
-    genesis: Genesis
-    kafka: str
-    ledgers: Sequence[str]
-    root: Path | None = None
-
-    def read_state(self) -> ChainState:
-        """Return the newest certified state. **Raises** TransientError."""
-        with closing(LedgerClient(self.ledgers, find_tls())) as ledger:
-            return read_certified_state(self.genesis, ledger)
-
-    def send(
-        self, requests: Sequence[Request], is_accepted: Callable[[ChainState, Request], bool], timeout_s: float
-    ) -> ChainState:
-        """Send requests until the chain has all of them; see ``send_requests``."""
-        with self._open_updates() as updates, closing(LedgerClient(self.ledgers, find_tls())) as ledger:
-            return send_requests(self.genesis, ledger, updates, requests, is_accepted, timeout_s)
-
-    @contextmanager
-    def _open_updates(self) -> Iterator[KafkaTopic]:
-        topic = KafkaTopic(find_kafka(self.kafka, "request"), get_topic_names(self.genesis)[1])
-        try:
-            yield topic
-        finally:
-            topic.close(_CLOSE_S)
-
-
-def find_running_chain(
-    root: Path | None, genesis_path: Path | None, kafka: str | None, ledger: str | None
-) -> RunningChain:
-    """Return the chain that the user means: a local system, or one that is given by its addresses.
-
-    **Raises** UsageError if the user gave neither or both, DataError if there is no system in the directory.
-    """
-    if root is not None and not (genesis_path or kafka or ledger):
-        plan = load_plan(root)
-        return RunningChain(load_genesis(root), plan.kafka, plan.ledgers, root)
-    if root is None and genesis_path and kafka and ledger:
-        return RunningChain(read_genesis(genesis_path), kafka, split_addresses(ledger))
-    raise UsageError("Give either --dir, or all of --genesis, --kafka and --ledger, to name the running chain.")
-
-
-_CHAIN = "the running chain"
-request_options = stack(
-    bundle(
-        "chain",
-        find_running_chain,
-        ("root", "genesis_path", "kafka", "ledger"),
-        system_option(section=_CHAIN),
-        genesis_option(section=_CHAIN),
-        kafka_option(section=_CHAIN),
-        ledger_option(section=_CHAIN),
-    ),
-    option("--key", FILE, "secret key of the member that asks; repeatable", "key_files", multiple=True, section=_CHAIN),
-    timeout_option(default=600.0, section=_CHAIN),
-)
-"""Gives a command ``chain: RunningChain``, ``key_files`` and ``timeout_s``."""
-
-
-def load_members(chain: RunningChain, paths: Sequence[Path] | None, trainer: bytes | None = None) -> list[Identity]:
-    """Return the members that sign requests: the key files ``paths``, or else members of a local system.
-
-    These are the trainer with the public key ``trainer``, or all validators. **Raises** UsageError, DataError.
-    """
-    if paths:
-        return [load_key_file(path) for path in paths]
-    if chain.root is None:
-        raise UsageError("Give the member's secret key with --key; keys are found by themselves only with --dir.")
-    role = "validator" if trainer is None else "trainer"
-    identities = [load_key_file(path) for path in sorted((chain.root / "nodes").glob(f"{role}-*/key"))]
-    members = [key for key in identities if trainer is None or key.public_key == trainer]
-    if not members:
-        raise UsageError(f"There is no key of this {role} in {chain.root}; give its file with --key.")
-    return members
+        topic.close(CLOSE_S)
 
 
 @member.command(example="member forget --genesis chain --key trainer --kafka kafka:9092 --ledger ledger:7100")
@@ -249,13 +178,14 @@ def forget(
         raise UsageError("Say what to forget: --trainer KEY for one trainer's updates, or --before HEIGHT for all.")
     if chain.genesis.params.payloads == "open":
         raise UsageError("The updates of this chain are not encrypted, so copies of them can always be read.")
-    if compute_updates_window_s(chain.genesis.params.sync) is None:
+    state = chain.read_state()
+    if compute_updates_window_s(state.params.sync) is None:
         raise UsageError(
-            "This chain accepts updates of any age, so validators keep the keys of all of them and can forget none; a "
-            "successor with another --max-staleness can."
+            "This chain accepts updates of any age, so validators keep the keys of all of them and can forget none; "
+            "change --max-staleness first (flobc reconfigure --help)."
         )
-    members = load_members(chain, key_files, trainer)
-    height = chain.read_state().core.height
+    members = load_members(chain, key_files, trainer, state)
+    height = state.core.height
     before = height + 1 if before is None else before
     if before > height + 1:
         raise UsageError(f"--before {before} is above the next block, {height + 1}; only existing updates can go.")
@@ -268,7 +198,7 @@ def forget(
     if effective < before:
         shown = (
             f"Noted for {names}. All updates below {before} will be forgotten when {state.quorum} of "
-            f"{show_count(len(state.genesis.validators), 'validator')} have asked for it."
+            f"{show_count(len(state.validators), 'validator')} have asked for it."
         )
     console.answer({"before": before, "in_force": effective >= before, "height": state.height}, shown)
 
@@ -312,8 +242,8 @@ def grant_audit(
         raise UsageError("The updates of this chain are not encrypted, so every auditor can read them anyway.")
     if out is not None and chain.root is None and secrets is None:
         raise UsageError("--out needs the secrets of the updates; give FLOBC_DATA/secrets with --secrets.")
-    members = load_members(chain, key_files)
     state = chain.read_state()
+    members = load_members(chain, key_files, None, state)
     if last > state.height:
         raise UsageError(f"The chain has only {state.height} blocks; choose --blocks up to there.")
     requests = [sign(grant, key) for key in members if (grant := build_grant(state, key, auditor, first, last))]

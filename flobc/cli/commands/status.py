@@ -18,7 +18,7 @@ from flobc.cli.output import Console, describe_fields, describe_test
 from flobc.errors import DataError, VerificationError
 from flobc.protocol.consensus.erasure import count_forgetting
 from flobc.protocol.consensus.state import decode_state
-from flobc.protocol.genesis import Genesis, get_chain_id, get_quorum
+from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import short_id
 from flobc.protocol.parameter_fields import PPM
 from flobc.runtime.disk_usage import UsageRecord, find_records, show_record
@@ -56,7 +56,7 @@ def status(location: ChainLocation, console: Console) -> None:
 def find_status_notices(reader: ChainReader) -> list[Notice]:
     """Return the chain's notices, or none if its last blocks are damaged. ``flobc verify`` reports such damage."""
     try:
-        return read_notices(reader.genesis, reader.block, reader.height)
+        return read_notices(reader.light_client, reader.block, reader.height)
     except (DataError, VerificationError) as error:
         Console().warn(f"Notices are not shown, because a recent block is invalid ({error}); run flobc verify.")
         return []
@@ -80,7 +80,8 @@ def describe_chain(reader: ChainReader, path: Path | None) -> dict[str, object]:
     tests = reader.tests()
     height = reader.height
     genesis = reader.genesis
-    params = reader.genesis.params
+    configuration = reader.find_configuration()
+    params = configuration.params
     head = read_block(reader, height) if height else None
     rounds = None if path is None else find_last_height(path)
     return {
@@ -93,8 +94,8 @@ def describe_chain(reader: ChainReader, path: Path | None) -> dict[str, object]:
         "task": genesis.task,
         "parameters": genesis.model.size,
         "trainers": len(genesis.trainers),
-        "validators": len(genesis.validators),
-        "quorum": get_quorum(len(genesis.validators)),
+        "validators": len(configuration.validators),
+        "quorum": configuration.quorum,
         "sync": params.sync.scheme,
         "majority_ratio": params.sync.majority_ratio_ppm / PPM,
         "round_timeout_s": params.sync.round_timeout_ms / 1000,

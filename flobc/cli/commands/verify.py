@@ -3,22 +3,17 @@
 from __future__ import annotations
 
 import dataclasses
-from contextlib import closing
 from pathlib import Path
 
-from flobc.chain.locations import open_segments, parse_ledgers
-from flobc.chain.model_replay import verify_reconfiguration, verify_successor
-from flobc.chain.readers import ChainReader
+from flobc.chain.locations import open_segments
 from flobc.chain.verification import VerifyReport, count_blocks, require_chain_id, require_complete
 from flobc.chain.verify_segments import verify_segments
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options
-from flobc.cli.click_extensions import argument, command, flag, option
+from flobc.cli.click_extensions import argument, command, flag
 from flobc.cli.output import Console, Fields, show_steps
 from flobc.cli.shared_options import ANY_PATH, chain_id_option
-from flobc.config.value_types import expand_path
 from flobc.errors import VerificationError
 from flobc.process_memory import keep_freed_memory
-from flobc.protocol.genesis import Genesis
 
 
 @command(example="verify chain --full")
@@ -27,12 +22,6 @@ from flobc.protocol.genesis import Genesis
 @flag("--full", "also recompute each model from its updates")
 @reader_options
 @chain_id_option
-@option(
-    "--parent",
-    ANY_PATH,
-    "the parent chain, its ledgers or its genesis, to verify the reconfiguration",
-    "parent_location",
-)
 def verify(
     location: ChainLocation,
     more: tuple[str, ...],
@@ -40,7 +29,6 @@ def verify(
     key_file: Path | None,
     secrets: Path | None,
     chain_id: bytes | None,
-    parent_location: str | None,
     console: Console,
 ) -> None:
     """Verify a chain from its genesis to its head.
@@ -60,51 +48,13 @@ def verify(
             console.warn(warning)
         has_ledgers = any(each.addresses for each in locations)
         require_complete(report, has_log=not has_ledgers)
-        check_parent(reader, parent_location, console)
     except VerificationError as error:
         if console.json:
             console.answer({"verified": False, "height": error.height, "rule": error.rule, "message": str(error)})
         raise
-    parent = describe_parent(reader, parent_location)
     data = dataclasses.asdict(report) | {"chain": report.chain.hex(), "head": report.head.hex()}
-    data = {"verified": True, **data, "complete": report.complete, **parent}
-    console.answer(data, (*show_report(report, full=full), *parent.items()))
-
-
-def check_parent(reader: ChainReader, parent_location: str | None, console: Console) -> None:
-    """Check the link to the parent chain given as ``--parent``. **Raises** VerificationError, DataError."""
-    parent = reader.genesis.parent
-    if parent_location is not None:
-        if not verify_parent(parent_location, reader.genesis):
-            console.warn(
-                "Only the proof in the genesis was checked, because the parent chain lacks the block that this chain "
-                "continues."
-            )
-    elif parent is not None:
-        console.warn(
-            f"This chain claims to succeed chain {parent.header.chain.hex()} from block {parent.header.height}; "
-            "check that with --parent PATH."
-        )
-
-
-def verify_parent(location: str, child: Genesis) -> bool:
-    """Like ``verify_reconfiguration``, for a parent at any location."""
-    if not parse_ledgers(location):
-        return verify_reconfiguration(expand_path(location), child)
-    with closing(ChainLocation(location).open()) as parent:
-        return verify_successor(parent, child)
-
-
-def describe_parent(reader: ChainReader, parent_location: str | None) -> dict[str, object]:
-    """Return the parent that the genesis names, and whether it was verified, as JSON data."""
-    parent = reader.genesis.parent
-    if parent is None:
-        return {}
-    return {
-        "parent": parent.header.chain.hex(),
-        "start": parent.header.height,
-        "reconfiguration": "verified" if parent_location is not None else "not checked",
-    }
+    data = {"verified": True, **data, "complete": report.complete}
+    console.answer(data, show_report(report, full=full))
 
 
 def describe_rejected(count: int) -> str:
@@ -117,6 +67,8 @@ def describe_rejected(count: int) -> str:
 def show_report(report: VerifyReport, *, full: bool) -> Fields:
     """Return the results of verification as names and values for users."""
     log = ", and the log that led to them"
+    if report.log_lost:
+        log = f", and the log that led to all but {count_blocks(report.log_lost)}"
     if report.unlogged:
         count = report.blocks_checked - len(report.unlogged)
         log = f", and the log that led to the first {count}" if count else "; there was no log to check"
@@ -129,6 +81,11 @@ def show_report(report: VerifyReport, *, full: bool) -> Fields:
         ("height", report.height),
         ("head", report.head.hex()),
         ("blocks", f"{report.blocks_checked} checked: links, certificates, bodies{log}"),
+        *(
+            [("reconfigured", f"by block {', '.join(map(str, report.reconfigurations))}")]
+            if report.reconfigurations
+            else []
+        ),
         ("models", models if full else f"{models}; to recompute them, run flobc verify --full"),
         ("records", describe_rejected(report.rejected_records)),
         *([] if report.epsilon is None else [("privacy", f"each trainer spent at most epsilon {report.epsilon:.4g}")]),

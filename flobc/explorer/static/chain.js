@@ -4,7 +4,7 @@
 import { sha256 } from "./vendor/noble-hashes/sha2.js";
 import { bytesToHex, concatBytes, hexToBytes } from "./vendor/noble-hashes/utils.js";
 
-const CLOSINGS = ["genesis", "complete", "majority", "deadline"];
+const CLOSINGS = ["genesis", "complete", "majority", "deadline", "reconfiguration"];
 
 const REASONS = ["accepted", "low score", "fault", "superseded", "duplicate", "low trust", "backstop"];
 const FAULTS = ["none", "bad length", "bad encoding", "non finite", "out of range", "norm mismatch", "norm bound"];
@@ -67,8 +67,9 @@ export function readHeader(hex) {
     step: reader.u32(), loss: reader.optionalI64(), accuracy: reader.optionalI64(),
     backstop: BACKSTOPS[reader.u8()], passes_root: reader.digest(),
     rule: reader.text() || "none", optimizer_steps: reader.u64(), moments: reader.digests(),
+    validators: reader.digests(), configured_at: reader.u64(), next_validators: reader.u8() ? reader.digests() : null,
   };
-  return reader.end(header);
+  return header.next_validators === null ? reader.end(header) : header; // the next params follow; pages show none
 }
 
 export function readDecision(hex) {

@@ -2,9 +2,9 @@
 
 import {
   computeDigest, computeLowerMedian, computeRoot, describeOutcome, isClip, isIncluded, isLoss, isMillionths, isScored,
-  isWeight, readDecision, readHeader, readPass, readSeal, readValidators, readVotes,
+  isWeight, readDecision, readHeader, readPass, readSeal, readVotes,
 } from "./chain.js";
-import { checkCertificate, readMembers } from "./seals.js";
+import { checkCertificate, findValidators } from "./seals.js";
 
 class Broken extends Error {}
 
@@ -55,10 +55,11 @@ function requirePasses(passes) {
   });
 }
 
-// Check that a quorum of the genesis's validators signed the header, and that the footer names their chain.
-async function requireSealed(header, digest, seals, genesis) {
+// Check that a quorum of the validators in force signed the header, and that the footer names their chain.
+async function requireSealed(header, digest, { seals, reconfigurations }, genesis) {
   require(document.querySelector("[data-chain]").textContent === header.chain, "the foot of this page names another chain than the header");
-  const { signed, quorum, total } = await checkCertificate(header, digest, seals, readMembers(genesis, header.chain));
+  const validators = await findValidators(genesis, header, reconfigurations);
+  const { signed, quorum, total } = await checkCertificate(header, digest, seals, validators);
   return `${signed} of ${total} validators signed it (${quorum} must)`;
 }
 
@@ -80,19 +81,21 @@ async function checkBlock(bytes, genesis) {
   require(computeRoot(bytes.passes) === header.passes_root, "the scoring passes do not match the header's Merkle root");
   requirePasses(bytes.passes.map(readPass));
   requireSealsShown(bytes.seals);
-  const sealed = await requireSealed(header, digest, bytes.seals, genesis);
+  const appointed = Array.from(document.querySelectorAll("[data-next-validator]"), (item) => item.dataset.nextValidator);
+  require(appointed.join() === (header.next_validators ?? []).join(), "this page shows other new validators than the signed block");
+  const sealed = await requireSealed(header, digest, bytes, genesis);
   require(bytes.next_parent === null || bytes.next_parent === digest, "the next block has another parent");
   return `the header's digest is ${digest.slice(0, 16)}, and ${sealed}; all ${bytes.decisions.length} decisions match its Merkle root`;
 }
 
-function checkVotes(hex, decision, header, genesis) {
+function checkVotes(hex, decision, header) {
   require(computeDigest("CountedVotes", hex) === decision.votes, "the votes do not match the digest in the decision");
   const votes = readVotes(hex);
   const shown = Array.from(document.querySelectorAll("[data-vote]"), (row) => row.dataset.vote);
   require(votes.map((vote) => `${vote.validator}:${vote.score}`).join() === shown.join(), "this page shows other votes");
   if (header.passes_root !== computeRoot([]) && isScored(decision)) {
     // joint scoring takes the highest vote that cannot be a lie (JOINT-12)
-    const faulty = Math.floor((readValidators(genesis).length - 1) / 3);
+    const faulty = Math.floor((header.validators.length - 1) / 3);
     const ranked = votes.map((vote) => vote.score).sort((a, b) => b - a);
     require(ranked[faulty] === decision.score, "the score does not follow from the votes");
     return;
@@ -113,8 +116,8 @@ async function checkUpdate(bytes, genesis) {
   require(document.querySelector("[data-height]").textContent === header.height, "the proof belongs to another block");
   require(bytes.size === header.num_decisions, "the proof belongs to another Merkle tree");
   require(isIncluded(bytes.decision, bytes.index, bytes.size, bytes.path, header.decisions_root), "the Merkle proof does not lead to the header's root");
-  if (bytes.votes !== null) checkVotes(bytes.votes, decision, header, genesis);
-  const sealed = await requireSealed(header, computeDigest("Header", bytes.header), bytes.seals, genesis);
+  if (bytes.votes !== null) checkVotes(bytes.votes, decision, header);
+  const sealed = await requireSealed(header, computeDigest("Header", bytes.header), bytes, genesis);
   return `this is decision ${bytes.index + 1} of ${bytes.size} in block ${header.height}, and ${sealed}`;
 }
 

@@ -1,7 +1,7 @@
-// Check that a quorum of validators sealed a header (CHAIN-5, CHAIN-6). The genesis names the validators, and its
-// digest is the chain's id (CHAIN-1).
+// Check that a quorum of validators sealed a header (CHAIN-5, CHAIN-6). The genesis names the first validators, and
+// its digest is the chain's id (CHAIN-1). Certified headers name the later ones (CHAIN-17).
 
-import { computeDigest, readSeal, readValidators, tagged } from "./chain.js";
+import { computeDigest, readHeader, readSeal, readValidators, tagged } from "./chain.js";
 import { isValidKey, verify } from "./signatures.js";
 import { hexToBytes } from "./vendor/noble-hashes/utils.js";
 
@@ -15,6 +15,25 @@ export function readMembers(genesis, chain) {
   const found = computeDigest("Genesis", genesis);
   if (found !== chain) throw new Error(`the genesis hashes to ${found}, not to the chain's id`);
   return readValidators(genesis);
+}
+
+// Return the validators that certify a header, after checking each reconfiguration before it. Throws if one is false.
+export async function findValidators(genesis, header, reconfigurations) {
+  let validators = readMembers(genesis, header.chain), configuredAt = "0";
+  const requireInForce = (found) => {
+    const isSame = found.chain === header.chain && found.configured_at === configuredAt && found.validators.join() === validators.join();
+    if (!isSame || BigInt(found.height) <= BigInt(configuredAt)) throw new Error(`block ${found.height} does not name the validators in force`);
+  };
+  for (const item of reconfigurations) {
+    const change = readHeader(item.header);
+    requireInForce(change);
+    if (change.next_validators === null) throw new Error(`block ${change.height} appoints no validators`);
+    await checkCertificate(change, computeDigest("Header", item.header), item.seals, validators);
+    validators = change.next_validators;
+    configuredAt = change.height;
+  }
+  requireInForce(header);
+  return validators;
 }
 
 // Throw unless a quorum of validators signed this header. Resolve to the numbers of signatures, quorum and validators.

@@ -23,9 +23,6 @@ from flobc.errors import FlobcError, TransientError
 JOBS = {
     "publish-genesis": "genesis:publish_genesis",
     "build-first-model": "genesis:build_first_model",
-    "begin-reconfiguration": "reconfiguration:begin_reconfiguration",
-    "approve-reconfiguration": "reconfiguration:approve_reconfiguration",
-    "complete-reconfiguration": "reconfiguration:complete_reconfiguration",
     "set-scale": "api_client:set_scale",
     "try-servers": "helm_tests:try_servers",
     "verify-chain": "helm_tests:verify_served_chain",

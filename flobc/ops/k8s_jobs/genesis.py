@@ -23,6 +23,7 @@ from flobc.errors import RemoteProtocolError, TransientError, UsageError
 from flobc.learning.model_digest import compute_model_digest
 from flobc.learning.tasks import get_task
 from flobc.ops.k8s_jobs.api_client import RETRY_S, NamespaceClient, has_room
+from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import decode
 from flobc.protocol.genesis import Genesis, validate_genesis
 from flobc.protocol.identity import Identity
@@ -198,7 +199,9 @@ def keep_invitation(client: NamespaceClient, genesis: Genesis, operator: Identit
     path = folder / "invitation"
     stored = client.find("secrets", name)
     if stored is None:
-        create_invitation(path, genesis, operator, int(os.environ["MAX_JOINS"]), int(os.environ["UNTIL_HEIGHT"]))
+        create_invitation(
+            path, build_initial_state(genesis), operator, int(os.environ["MAX_JOINS"]), int(os.environ["UNTIL_HEIGHT"])
+        )
         client.create("secrets", name, {"invitation": path.read_bytes()})
         return
     write_private(path, stored.entries["invitation"])

@@ -11,7 +11,6 @@ from pathlib import Path
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, delete_topic, ensure_topic
 from flobc.adapters.redis.client import RedisClient
 from flobc.adapters.redis.stores import get_prefix
-from flobc.chain.model_replay import verify_reconfiguration
 from flobc.chain.readers.remote_ledgers import LedgerReader
 from flobc.chain.run_directory import load_genesis_file
 from flobc.chain.verification import verify_chain
@@ -85,12 +84,11 @@ def _ask_redis(settings: LedgerSettings, prefix: str) -> bool:
 
 
 def verify_served_chain(arguments: Sequence[str]) -> None:
-    """Verify the chain that the ledgers at these addresses serve, and its link to the parent chain, if any.
+    """Verify the chain that the ledgers at these addresses serve.
 
     **Raises** VerificationError when the chain is not valid, TransientError when no block arrives.
     """
     path = Path(os.environ.get("GENESIS", "/chain/genesis")).resolve()
-    parent = path.with_name("parent")
     chain = get_chain_id(load_genesis_file(path))
     ledgers = split_addresses(arguments[0])
     tls = find_tls()
@@ -105,6 +103,3 @@ def verify_served_chain(arguments: Sequence[str]) -> None:
             raise VerificationError(0, "CHAIN-1", f"{reader.name} serves another chain than {chain.hex()}")
         report = verify_chain(reader, full=False)
         print(f"verified chain {chain.hex()} up to block {report.height}, head {report.head.hex()}")
-        if parent.exists():
-            verify_reconfiguration(parent, reader.genesis)
-            print("verified reconfiguration: the parent's validators approved it")

@@ -85,6 +85,8 @@ class DecisionLog:
         for decision in block.accepted:
             self._last_used[decision.trainer] = max(decision.base_height, self._last_used.get(decision.trainer, -1))
         self.height = block.height
+        if block.header.next_configuration is not None:
+            self.params = block.header.next_configuration.params.sync
 
     def list_trainers(self, first: int, last: int) -> frozenset[bytes]:
         """Return the trainers whose updates the blocks from ``first`` to ``last`` decide."""

@@ -7,29 +7,36 @@ import os
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
+from contextlib import closing
 from pathlib import Path
 
 import psutil
 
 from flobc.adapters.grpc import is_serving
 from flobc.chain.local_system_directory import SystemPlan, get_process, list_processes, load_plan, save_plan
+from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.errors import FlobcError, UsageError
+from flobc.ops.local.reconfiguration import set_validators
 from flobc.ops.local.system import INVITATION, Say, ensure_key, save_names, start_node, stop_processes
 from flobc.ops.polling import wait_until
 from flobc.ports.scaler import SCALED_ROLES, ScaledRole, Scaler, Usage
-from flobc.protocol.genesis import get_quorum
+from flobc.protocol.genesis import MAX_VALIDATORS
 from flobc.report.text_formatting import show_count
+
+READY_S = 300.0
 
 
 class LocalScaler:
     """A ``Scaler`` for the system that ``flobc up`` started in ``root``.
 
     Trainers of the genesis can stop and restart at any time. Additional trainers get a new key, reuse a member's shard
-    and ask to join. The set of validators is fixed for a chain, so validators can only be stopped and restarted.
+    and ask to join. Another number of validators is a change of the chain, for which ``set_replicas`` waits at most
+    ``timeout_s``.
     """
 
-    def __init__(self, root: Path, say: Say = lambda _: None) -> None:
+    def __init__(self, root: Path, say: Say = lambda _: None, timeout_s: float = READY_S) -> None:
+        self._timeout_s = timeout_s
         self._root = root
         self._say = say
         self._genesis = load_genesis(root)
@@ -46,16 +53,16 @@ class LocalScaler:
         """Check that this number of nodes is possible. **Raises** UsageError."""
         if role == "trainer":
             self._validate_trainers(load_plan(self._root), replicas)
-        else:
-            self._validate_validators(replicas)
+        elif not 1 <= replicas <= MAX_VALIDATORS:
+            raise UsageError(f"A chain cannot have {replicas} validators; give 1 to {MAX_VALIDATORS}.")
 
     def set_replicas(self, role: ScaledRole, replicas: int) -> None:
-        """Start or stop processes. **Raises** UsageError."""
+        """Start or stop processes. **Raises** UsageError, and for validators like ``set_validators``."""
         self.validate_replicas(role, replicas)
         if role == "trainer":
             self._set_trainers(replicas)
         else:
-            self._set_validators(replicas)
+            set_validators(self._root, replicas, self._timeout_s, self._say)
 
     def is_ready(self, role: ScaledRole) -> bool:
         """Return whether all trainers run, or all validators serve. **Raises** FlobcError when a trainer has ended."""
@@ -78,7 +85,6 @@ class LocalScaler:
 
     def _validate_trainers(self, plan: SystemPlan, replicas: int) -> None:
         members = len(self._genesis.trainers)
-        admission = self._genesis.params.admission
         if replicas < 0:
             raise UsageError(f"The number of trainers cannot be {replicas}; give 0 or more.")
         together = plan.trainers_per_process
@@ -89,6 +95,8 @@ class LocalScaler:
             )
         if replicas <= members:
             return
+        with closing(open_chain(self._root)) as reader:
+            admission = reader.find_configuration().params.admission
         if admission.mode == "allowlist":
             raise UsageError(
                 f"The chain in {self._root} admits only the {show_count(members, 'trainer')} of its genesis, not "
@@ -98,7 +106,7 @@ class LocalScaler:
         if admission.max_trainers < replicas:
             raise UsageError(
                 f"The chain in {self._root} admits at most {show_count(admission.max_trainers, 'trainer')}, not "
-                f"{replicas}; this limit cannot be changed."
+                f"{replicas}; raise --max-trainers with flobc reconfigure."
             )
         invitation = self._root / INVITATION
         if admission.mode == "invite" and not invitation.is_file():
@@ -106,21 +114,6 @@ class LocalScaler:
                 f"The chain in {self._root} has {show_count(members, 'trainer')} in its genesis, and more need an "
                 f"invitation; create it with: flobc member invite --genesis {self._root} --key OPERATOR --max-uses "
                 f"{replicas - members} --until-height H --out {invitation}"
-            )
-
-    def _validate_validators(self, replicas: int) -> None:
-        members = len(self._genesis.validators)
-        quorum = get_quorum(members)
-        if replicas > members:
-            raise UsageError(
-                f"The chain in {self._root} has {show_count(members, 'validator')}, and this number is fixed; only a "
-                f"successor can have {replicas}: flobc ops scale --validators {replicas} --dir {self._root} "
-                "--successor NEW (docs/reconfiguration.md)."
-            )
-        if replicas < quorum:
-            raise UsageError(
-                f"Every block needs {quorum} of the {members} validators in {self._root}, so the chain would stall "
-                f"with {replicas}; keep at least {quorum}."
             )
 
     def _set_trainers(self, replicas: int) -> None:
@@ -136,12 +129,6 @@ class LocalScaler:
                 ensure_key(self._root, "trainer", index)
             self._start(scaled, "trainer", index)
         save_names(self._root, scaled)
-
-    def _set_validators(self, replicas: int) -> None:
-        plan = load_plan(self._root)
-        self._stop("validator", range(replicas, len(plan.validators)))
-        for index in range(replicas):
-            self._start(plan, "validator", index)
 
     def _stop(self, role: ScaledRole, indexes: Iterable[int]) -> None:
         processes = [get_process(self._root, role, index) for index in indexes]
@@ -203,9 +190,6 @@ def _list_family(pid: int, children: dict[int, list[int]]) -> list[int]:
     return [pid, *(item for child in children[pid] for item in _list_family(child, children))]
 
 
-READY_S = 300.0
-
-
 def scale(scaler: Scaler, wanted: Mapping[ScaledRole, int], timeout_s: float = READY_S) -> None:
     """Set the number of nodes for each given role, and return when all nodes are ready.
 
@@ -214,8 +198,8 @@ def scale(scaler: Scaler, wanted: Mapping[ScaledRole, int], timeout_s: float = R
     """
     for role, replicas in wanted.items():
         scaler.validate_replicas(role, replicas)
-    # Validators first, so that all of them score the updates of new trainers.
-    roles = [role for role in reversed(SCALED_ROLES) if role in wanted]
+    # Trainers first, because a block changes the validators, and without trainers a block comes only at the deadline.
+    roles = [role for role in SCALED_ROLES if role in wanted]
     for role in roles:
         scaler.set_replicas(role, wanted[role])
     wait_until(

@@ -16,9 +16,8 @@ from pathlib import Path
 
 from flobc.adapters.kubernetes import Cluster, KubernetesScaler, PodForward, PodMeter
 from flobc.chain.local_system_directory import is_system_directory, load_plan
-from flobc.chain.run_directory import load_genesis
 from flobc.config.run_settings import RunSettings
-from flobc.errors import FlobcError, UsageError
+from flobc.errors import FlobcError
 from flobc.ops.load_test.local_scaler import LocalScaler, ProcessMeter
 from flobc.ops.load_test.plan import LoadPlan, LoadStep
 from flobc.ops.local.system import Say, create_system, start_system, stop_servers, stop_system
@@ -62,7 +61,7 @@ def restoring(scaler: Scaler, say: Say, timeout_s: float) -> Iterator[None]:
 
 
 class OwnSystems:
-    """Starts a new system in ``folder`` for each measurement, because a chain cannot change its validators.
+    """Starts a new system in ``folder`` for each measurement.
 
     Each system starts with all trainers of its step, so a step does not depend on earlier steps. All systems use
     ``settings``, except for the numbers of trainers and validators.
@@ -113,7 +112,7 @@ class OwnSystems:
 
 
 class RunningSystem:
-    """A system that ``flobc up`` started in ``root``. Only its trainers are scaled."""
+    """A system that ``flobc up`` started in ``root``. All steps are measured on its one chain."""
 
     def __init__(self, root: Path, plan: LoadPlan, say: Say) -> None:
         self.name = f"the system in {root}"
@@ -122,16 +121,11 @@ class RunningSystem:
         self._say = say
 
     def validate(self, steps: Sequence[LoadStep]) -> None:
-        """Check that every step uses all validators and a possible number of trainers. **Raises** UsageError."""
+        """Check that every step is possible. **Raises** UsageError."""
         scaler = LocalScaler(self._root)
-        members = len(load_genesis(self._root).validators)
         load_plan(self._root)
         for step in steps:
-            if step.validators != members:
-                raise UsageError(
-                    f"The step {step.name} needs {show_count(step.validators, 'validator')}, but the system in "
-                    f"{self._root} has {members}, which is fixed; omit --dir to start a new system for each step."
-                )
+            scaler.validate_replicas("validator", step.validators)
             scaler.validate_replicas("trainer", step.trainers)
 
     def name_site(self, step: LoadStep) -> str:
@@ -140,7 +134,7 @@ class RunningSystem:
 
     @contextmanager
     def open(self, step: LoadStep) -> Iterator[LoadTarget]:
-        """Open the system, and restore its number of trainers afterwards."""
+        """Open the system, and restore its numbers of nodes afterwards."""
         site = build_local_site(self._root, self._say, is_new=False)
         with restoring(site.scaler, self._say, self._plan.ready_timeout_s):
             yield site

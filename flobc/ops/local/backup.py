@@ -51,8 +51,8 @@ def back_up(root: Path, file: IO[bytes]) -> Backup:
             f"flobc down --dir {root}"
         )
     genesis = load_genesis(root)
-    folders = sorted(root.glob("nodes/validator-*/seals"))
-    seals = [FileSeals(folder, _do_nothing).load(validator) for folder in folders for validator in genesis.validators]
+    paths = sorted(root.glob("nodes/validator-*/seals/*.seal"))
+    seals = [FileSeals(path.parent, _do_nothing).load(bytes.fromhex(path.stem)) for path in paths]
     backup = Backup(get_chain_id(genesis).hex(), max((seal.height for seal in seals if seal is not None), default=0))
     with tarfile.open(fileobj=file, mode="w|") as target:
         manifest = json.dumps(asdict(backup)).encode()
@@ -104,7 +104,7 @@ def restore(file: IO[bytes], root: Path, *, is_latest: bool) -> Backup:
                     raise UsageError(
                         f"This backup ends at height {backup.sealed}. If the system was started again after the "
                         "backup, its validators have sealed later blocks, and must never seal these heights again: "
-                        "continue with a successor (docs/archive.md). If it was not started again, add --latest."
+                        "see docs/archive.md. If it was not started again, add --latest."
                     )
                 source.extractall(Path(folder, "new"), _read_to_end(members), filter="data")
         except (tarfile.TarError, EOFError) as error:

@@ -31,6 +31,7 @@ from flobc.chain.genesis_builder import build_federation, state_budget
 from flobc.chain.local_system_directory import (
     CHECKPOINT,
     NAMES,
+    VALIDATORS,
     SystemPlan,
     get_process,
     get_server,
@@ -52,7 +53,7 @@ from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import validate_admission
 from flobc.protocol.identity import Identity
 from flobc.report.text_formatting import show_count
-from flobc.runtime.settings import KEY_INDEX
+from flobc.runtime.settings import FILE_PREFIX, KEY_INDEX
 
 HOST = "127.0.0.1"
 LEARNERS = ("trainer", "validator")
@@ -218,7 +219,7 @@ def ensure_server(process: DetachedProcess, start: Callable[[int], str], address
 def _build_environment(root: Path, settings: RunSettings, plan: SystemPlan, role: str, index: int) -> dict[str, str]:
     node = root / "nodes" / f"{role}-{index}"
     environment = {"GENESIS": str(root / "genesis"), "DATA": str(node), "KAFKA": plan.kafka}
-    validators = ",".join(plan.validators)
+    validators = f"{FILE_PREFIX}{root / VALIDATORS}"
     if role == "explorer":
         environment |= {"LEDGERS": ",".join(plan.ledgers), "LISTEN": plan.explorer}
         environment |= {"NAMES": str(root / NAMES), "ROUNDS": str(plan.rounds)}
@@ -233,9 +234,13 @@ def _build_environment(root: Path, settings: RunSettings, plan: SystemPlan, role
         if settings.data_directory is not None:
             environment["DATA_SETS"] = str(settings.data_directory)
     if role == "validator":
-        others = ",".join(address for position, address in enumerate(plan.validators) if position != index)
-        environment |= {"LISTEN": plan.validators[index], "VALIDATORS": others, "INITIAL_MODEL": str(root / "initial")}
+        environment |= {
+            "LISTEN": plan.validators[index],
+            "VALIDATORS": validators,
+            "INITIAL_MODEL": str(root / "initial"),
+        }
         environment["VALIDATOR_PARTITION"] = settings.validator_partition
+        environment["REUSE_SHARDS"] = str(index >= settings.validators)
     if role == "trainer":
         environment["LEDGERS"] = ",".join(plan.ledgers)
         environment["DP_EPSILON"] = str(settings.dp_epsilon)
@@ -253,11 +258,15 @@ def _build_environment(root: Path, settings: RunSettings, plan: SystemPlan, role
     return {f"FLOBC_{name}": value for name, value in environment.items()} | {"OMP_NUM_THREADS": "1"}
 
 
+def wait_until_serving(root: Path, role: str, index: int, address: str) -> None:
+    """Wait until a validator or ledger serves. **Raises** FlobcError if it ends, or stays idle without serving."""
+    get_process(root, role, index).wait_until(functools.partial(is_serving, address), START_S, while_busy=True)
+
+
 def _wait_until_ready(root: Path, plan: SystemPlan) -> None:
     for role, addresses in (("validator", plan.validators), ("ledger", plan.ledgers)):
         for index, address in enumerate(addresses):
-            process = get_process(root, role, index)
-            process.wait_until(functools.partial(is_serving, address), START_S, while_busy=True)
+            wait_until_serving(root, role, index, address)
     if plan.explorer:
         host, _, port = plan.explorer.rpartition(":")
         is_open = functools.partial(is_port_open, host, int(port))

@@ -38,4 +38,5 @@ def apply_grant(state: ChainState, record: Grant) -> ChainState:
 def count_approvals(state: ChainState, auditor: bytes, first: int, last: int) -> int:
     """Return how many validators approve that the ``auditor`` reads the updates of these blocks."""
     approved = (auditor, first, last)
-    return sum((entry.auditor, entry.first, entry.last) == approved for entry in state.core.grants.values())
+    entries = [entry for key, entry in state.core.grants.items() if key in state.validators]
+    return sum((entry.auditor, entry.first, entry.last) == approved for entry in entries)

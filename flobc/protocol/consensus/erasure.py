@@ -25,7 +25,7 @@ def apply_forget(state: ChainState, record: Forget) -> ChainState:
     """
     core = state.core
     require_encryption(state, "PRIV-9")
-    if record.member not in core.trainers and record.member not in state.genesis.validators:
+    if not _is_trainer(core, record.member) and record.member not in state.validators:
         raise RemoteProtocolError("PRIV-9", "a trainer or validator of this chain", record.member.hex()[:12])
     last = core.forgets.get(record.member)
     minimum = 1 if last is None else last.before + 1
@@ -54,15 +54,23 @@ def get_forgotten_before(state: ChainState, member: bytes) -> int:
 
     For a validator, this is the height below which all updates are to be forgotten.
     """
-    own = None if member in state.genesis.validators else state.core.forgets.get(member)
-    return max(0 if own is None else own.before, _get_agreed_height(state))
+    own = state.core.forgets.get(member) if _is_trainer(state.core, member) else None
+    return max(0 if own is None else own.before, get_agreed_height(state))
 
 
-def _get_agreed_height(state: ChainState) -> int:
-    """Return the greatest height below which a quorum of validators wants all updates to be forgotten."""
+def _is_trainer(core: CoreState, key: bytes) -> bool:
+    """Return whether a key is that of a trainer. A trainer that was removed can still have its updates forgotten."""
+    return key in core.trainers or key in core.removed
+
+
+def get_agreed_height(state: ChainState) -> int:
+    """Return the greatest height below which a quorum of validators wants all updates to be forgotten.
+
+    What a quorum of earlier validators wanted stays in force.
+    """
     forgets = state.core.forgets
-    asked = sorted((forgets[key].before for key in state.genesis.validators if key in forgets), reverse=True)
-    return asked[state.quorum - 1] if len(asked) >= state.quorum else 0
+    asked = sorted((forgets[key].before for key in state.validators if key in forgets), reverse=True)
+    return max(state.core.forgotten_before, asked[state.quorum - 1] if len(asked) >= state.quorum else 0)
 
 
 def is_forgotten(state: ChainState, trainer: bytes, base_height: int) -> bool:
@@ -92,10 +100,10 @@ def find_due_request(state: ChainState, validator: bytes) -> int:
     if not forgets:  # this runs after every record
         return 0
     settled = get_settled_before(state, validator)
-    agreed = _get_agreed_height(state)
+    agreed = get_agreed_height(state)
     waiting = [
         entry.number
         for member, entry in forgets.items()
-        if (min(entry.before, agreed) if member in state.genesis.validators else entry.before) > settled
+        if (entry.before if _is_trainer(state.core, member) else min(entry.before, agreed)) > settled
     ]
     return min(waiting) - 1 if waiting else max(entry.number for entry in forgets.values())

@@ -15,7 +15,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError
-from flobc.protocol.consensus.state import ChainState, KnownHeader, TrainerEntry, build_identity_key
+from flobc.protocol.consensus.state import ChainState, KnownHeader, TrainerEntry, build_identity_key, is_in_window
 from flobc.protocol.identity import validate_public_key, verify_signature
 from flobc.protocol.messages import (
     Evidence,
@@ -28,7 +28,6 @@ from flobc.protocol.messages import (
     decode_record,
     verify_message,
 )
-from flobc.protocol.sync_schemes import is_base_allowed
 from flobc.protocol.trust_policies import admit
 
 
@@ -50,6 +49,15 @@ def _validate_invitation(state: ChainState, join: Join) -> Invitation:
     return invitation
 
 
+def _get_trainer_limit(state: ChainState) -> int:
+    """Return how many trainers may have joined, so that a scheduled plan still keeps its own limit (CHAIN-9)."""
+    limit = state.params.admission.max_trainers
+    if state.core.scheduled is None:
+        return limit
+    plan = state.core.scheduled.plan
+    return min(limit, plan.configuration.params.admission.max_trainers - len(plan.admitted) + len(plan.removed))
+
+
 def apply_join(state: ChainState, join: Join) -> ChainState:
     """Admit a trainer (CHAIN-9). Under ``flobc_plus``, the trust of all other trainers stays the same (TRUST).
 
@@ -58,12 +66,15 @@ def apply_join(state: ChainState, join: Join) -> ChainState:
     core = state.core
     admission = state.params.admission
     validate_public_key(join.trainer)
-    if join.trainer in core.trainers or join.trainer in state.genesis.validators:
+    if join.trainer in core.trainers or join.trainer in (*state.validators, *state.incoming):
         raise RemoteProtocolError("CHAIN-9", "a key that is not a member yet", join.trainer.hex()[:12])
-    if len(core.trainers) >= admission.max_trainers or core.joins >= admission.max_joins_per_block:
+    if join.trainer in core.removed:
+        raise RemoteProtocolError("CHAIN-9", "a trainer that no plan has removed", join.trainer.hex()[:12])
+    limit = _get_trainer_limit(state)
+    if len(core.trainers) >= limit or core.joins >= admission.max_joins_per_block:
         raise RemoteProtocolError(
             "CHAIN-9",
-            f"below {admission.max_trainers} trainers and {admission.max_joins_per_block} joins in this block",
+            f"below {limit} trainers and {admission.max_joins_per_block} joins in this block",
             f"{len(core.trainers)} trainers and {core.joins} joins",
         )
     if admission.mode == "allowlist":
@@ -130,7 +141,7 @@ def apply_evidence(state: ChainState, evidence: Evidence) -> ChainState:
 
 def _mute_validator(state: ChainState, validator: bytes, evidence: Evidence) -> ChainState:
     core = state.core
-    if validator not in state.genesis.validators or validator in core.muted:
+    if validator not in state.validators or validator in core.muted:
         raise RemoteProtocolError("CHAIN-12", "a validator that was not convicted before", validator.hex()[:12])
     muted = tuple(sorted((*core.muted, validator)))
     return replace(state, core=replace(core, muted=muted, evidence=(*core.evidence, evidence)))
@@ -140,7 +151,7 @@ def _convict_trainer(state: ChainState, header: UpdateHeader, evidence: Evidence
     core = state.core
     key = build_identity_key(header)
     known = core.known.get(key)
-    in_window = is_base_allowed(state.params.sync, header.base_height, core.height)
+    in_window = is_in_window(state, header.base_height)
     if header.trainer not in core.trainers or not in_window:
         raise RemoteProtocolError("CHAIN-12", "a member's update within the staleness window", "another update")
     # One conviction per round is enough, and it bounds how much evidence one key can add to a block.

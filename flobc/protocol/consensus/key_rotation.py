@@ -6,6 +6,9 @@ and the validators that judge its update know the same keys. A key leaves the st
 more. Its owner then deletes the private key, and nobody can open the old updates with it again.
 
 A validator that never announced a key reads with its signing key. So trainers never have to wait for an announcement.
+
+The *recipients* of an update are the validators and the incoming validators at its base (CHAIN-15). So a new validator
+cannot read earlier updates, and a validator that has left cannot read later ones.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from flobc.errors import RemoteProtocolError
 from flobc.protocol.consensus.state import ChainState, CoreState, ReadingKeyEntry
 from flobc.protocol.identity import validate_public_key
 from flobc.protocol.messages import ReadingKey
-from flobc.protocol.sync_schemes import SyncParams, get_oldest_base
+from flobc.protocol.sync_schemes import get_oldest_base
 
 MAX_READING_KEYS = 8
 """How many keys of one validator the state can contain. An honest validator needs at most three."""
@@ -29,16 +32,27 @@ def require_encryption(state: ChainState, rule: str) -> None:
 
 
 def get_recipients(state: ChainState, base_height: int) -> tuple[bytes, ...]:
-    """Return the reading key of each validator, in the order of the genesis, for updates from this base (PRIV-6).
+    """Return the reading key of each recipient, in ascending order of validator, for updates from this base (PRIV-6).
 
     The result is the same at all nodes whose open round follows the block of ``base_height`` or a later one, as long as
     the base is allowed.
     """
     announced = state.core.reading_keys
+    recipients = state.core.recipients
+    since = max((height for height in recipients if height <= base_height), default=min(recipients))
     return tuple(
         next((entry.key for entry in reversed(announced.get(key, ())) if entry.from_height <= base_height), key)
-        for key in state.genesis.validators
+        for key in recipients[since]
     )
+
+
+def get_next_number(state: ChainState, validator: bytes) -> int:
+    """Return the number of a validator's next reading key (PRIV-6).
+
+    A validator announces at most one key per block. So if it has left and returns, its numbers are higher than before.
+    """
+    entries = state.core.reading_keys.get(validator, ())
+    return entries[-1].number + 1 if entries else state.configured_at + 1
 
 
 def apply_reading_key(state: ChainState, record: ReadingKey) -> ChainState:
@@ -50,7 +64,7 @@ def apply_reading_key(state: ChainState, record: ReadingKey) -> ChainState:
     core = state.core
     require_encryption(state, "PRIV-6")
     entries = core.reading_keys.get(record.validator, ())
-    number = entries[-1].number + 1 if entries else 1
+    number = get_next_number(state, record.validator)
     if record.number != number:
         raise RemoteProtocolError("PRIV-6", f"reading key {number} of this validator", f"number {record.number}")
     if len(entries) >= MAX_READING_KEYS or (entries and entries[-1].from_height > core.height):
@@ -60,15 +74,24 @@ def apply_reading_key(state: ChainState, record: ReadingKey) -> ChainState:
     return replace(state, core=replace(core, reading_keys={**core.reading_keys, record.validator: (*entries, entry)}))
 
 
-def forget_reading_keys(sync: SyncParams, core: CoreState) -> dict[bytes, tuple[ReadingKeyEntry, ...]]:
-    """Return the reading keys without those that no update can need after the open round has closed (PRIV-7).
+def update_recipients(state: ChainState, core: CoreState, validators: tuple[bytes, ...]) -> CoreState:
+    """Return ``core`` with the recipients for its own height, and without what no update can need any more (PRIV-7).
 
-    Validators still aggregate the updates of this round, so the keys of these updates are kept for one more block. The
-    newest key of each validator always stays.
+    ``state`` is the one in which a round closes, ``core`` the core state after it, and ``validators`` those of the next
+    round. Validators still aggregate the updates of this round, so the keys of these updates are kept for one more
+    block. The newest key of each recipient always stays.
     """
-    oldest = get_oldest_base(sync, core.height)
-    kept = {}
-    for validator, entries in core.reading_keys.items():
-        newer = [entry.from_height <= oldest for entry in entries[1:]].count(True)
-        kept[validator] = entries[newer:]
-    return kept
+    oldest = get_oldest_base(state.params.sync, state.core.height)
+    planned = () if core.scheduled is None else core.scheduled.plan.configuration.validators
+    wanted = tuple(sorted({*validators, *planned}))
+    since = max((height for height in core.recipients if height <= oldest), default=0)
+    recipients = {height: keys for height, keys in core.recipients.items() if height >= since}
+    if recipients[max(recipients)] != wanted:
+        recipients[core.height] = wanted
+    readers = {key for keys in recipients.values() for key in keys}
+    kept = {
+        validator: entries[[entry.from_height <= oldest for entry in entries[1:]].count(True) :]
+        for validator, entries in core.reading_keys.items()
+        if validator in readers
+    }
+    return replace(core, recipients=recipients, reading_keys=kept)

@@ -10,6 +10,7 @@ every update on which a quorum has voted is decided, in this order:
 - If the chain scores updates jointly, validators now assess them together (``scoring_phase.py``). This takes more
   records.
 - The trust policy rewards and penalises trainers, which gives the trust for the next round.
+- If a plan is due, the block carries it out (``reconfiguration.py``).
 
 The results are the next core state and a header that commits to it. Everything is computed from the state alone, with
 integers and in the order of the log, so all validators get the same header. If fewer than a third of the validators
@@ -22,6 +23,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from flobc.protocol.blocks import (
+    EMPTY_BODY,
     NO_DIGEST,
     Backstop,
     Body,
@@ -34,7 +36,8 @@ from flobc.protocol.blocks import (
     compute_evidence_root,
     compute_passes_root,
 )
-from flobc.protocol.consensus.key_rotation import forget_reading_keys
+from flobc.protocol.consensus.key_rotation import update_recipients
+from flobc.protocol.consensus.reconfiguration import carry_out, is_confirmed, is_due
 from flobc.protocol.consensus.scoring_phase import end_pass_if_due, start_scoring
 from flobc.protocol.consensus.state import (
     ChainState,
@@ -69,6 +72,10 @@ def close_if_due(state: ChainState) -> ChainState:
         return _close(state, scoring.closing, scoring.body, scoring.evidence, scoring.current.backstop)
     reason = decide(state.params.sync, state.round_view)
     if reason is None:
+        # Without this, a chain whose trainers are gone, or whose params ask too much, could never be repaired.
+        is_stuck = state.core.step > 0 and state.round_view.decided_updates < state.params.sync.min_updates
+        if is_stuck and is_confirmed(state):
+            return _close(state, Closing.RECONFIGURATION, EMPTY_BODY, {}, Backstop.NONE)
         return state
     closing = Closing[reason.upper()]
     body = _decide_updates(state)
@@ -85,7 +92,9 @@ def _judge(state: ChainState, update: PendingUpdate) -> tuple[Reason, Fault, int
     faults = [int(vote.fault) for vote in update.votes.values() if vote.fault is not Fault.NONE]
     if 2 * len(faults) > len(update.votes):
         return Reason.FAULT, Fault(compute_lower_median(faults)), -SCORE_ONE
-    if state.params.scoring.mode == "alone" and score < -compute_tolerance(state.genesis, update.header):
+    if state.params.scoring.mode == "alone" and score < -compute_tolerance(
+        state.genesis, state.params.scoring, update.header
+    ):
         return Reason.LOW_SCORE, Fault.NONE, score
     return Reason.ACCEPTED, Fault.NONE, score
 
@@ -278,7 +287,6 @@ def _open_next_round(state: ChainState, core: CoreState, body: Body) -> CoreStat
         joins=0,
         evidence=(),
         convicted=(),
-        reading_keys=forget_reading_keys(sync, core),
         previous_model=state.head.header.model,
     )
 
@@ -293,6 +301,11 @@ def _close(
     next_core = _open_next_round(state, _credit_trust(state, decisions, evidence), body)
     if core.initial_loss is None:
         next_core = replace(next_core, initial_loss=loss)
+    scheduled = core.scheduled if closing is Closing.RECONFIGURATION or is_due(state) else None
+    if scheduled is not None:
+        next_core = carry_out(state, scheduled, next_core)
+    next_configuration = None if scheduled is None else scheduled.plan.configuration
+    next_core = update_recipients(state, next_core, (next_configuration or state.configuration).validators)
     template = Header(
         chain=state.chain,
         height=core.height + 1,
@@ -310,6 +323,9 @@ def _close(
         accuracy=compute_lower_median([report.accuracy for report in reports]) if reports else None,
         backstop=backstop,
         passes_root=compute_passes_root(body.passes),
+        validators=state.validators,
+        configured_at=state.configured_at,
+        next_configuration=next_configuration,
     )
-    closed = ClosedRound(template, replace(body, evidence=core.evidence), {}, None, {})
-    return replace(state, core=next_core, closed=closed, scoring=None)
+    closed = ClosedRound(state.params, template, replace(body, evidence=core.evidence))
+    return replace(state, core=next_core, closed=closed, scoring=None, recovery={})

@@ -73,7 +73,7 @@ def start_scoring(state: ChainState, body: Body, closing: Closing) -> ScoringRou
         for index, item in enumerate(body.decisions)
     ]
     body = clip(state, weigh(state, set_decisions(body, decisions)))
-    return ScoringRound(state.core.height + 1, closing, body, _plan_pass(body, Backstop.NONE), {})
+    return ScoringRound(state.core.height + 1, state.params, closing, body, _plan_pass(body, Backstop.NONE), {})
 
 
 def _limit_exclusions(state: ChainState, body: Body, indices: Sequence[int]) -> set[int]:
@@ -108,7 +108,7 @@ def get_solo(state: ChainState, scoring: ScoringRound, validator: bytes) -> list
     """Return the positions of the decisions whose updates this validator evaluates alone in the current pass."""
     if scoring.number:
         return []
-    validators = state.genesis.validators
+    validators = state.validators
     turn = scoring.height + validators.index(validator)
     return list_solo(scoring.body.decisions, scoring.current.probes, turn, len(validators))
 
@@ -164,7 +164,7 @@ def end_pass_if_due(state: ChainState, scoring: ScoringRound) -> tuple[ChainStat
     """
     core = state.core
     assessed = scoring.current.losses
-    missing = tuple(key for key in state.genesis.validators if key not in assessed and key not in core.muted)
+    missing = tuple(key for key in state.validators if key not in assessed and key not in core.muted)
     is_awaited = len(scoring.timeouts) < state.quorum and any(key not in core.absent for key in missing)
     if len(assessed) < state.quorum or is_awaited:
         return state, False
@@ -180,7 +180,7 @@ def _end_pass(state: ChainState, scoring: ScoringRound, history: LossHistory) ->
     evidence = scoring.evidence
 
     def follow(body: Body, backstop: Backstop) -> ScoringRound:
-        return ScoringRound(scoring.height, scoring.closing, body, _plan_pass(body, backstop), evidence)
+        return ScoringRound(scoring.height, params, scoring.closing, body, _plan_pass(body, backstop), evidence)
 
     if scoring.unfiltered is not None and has_backfired(body.passes[-2], done, state.faulty):
         done = body.passes[-2]

@@ -8,6 +8,8 @@
 - ``scoring``: a round whose updates are fixed and which validators are assessing, if there is one.
 - ``closed``: a round whose outcome is fixed and which waits for its certificate, if there is one.
 
+It also has the ``configuration`` that certifies the next block, and the ``reconfigurations`` that prove it.
+
 When a round closes, its header commits to the digest of the whole core state. Validators seal a header only if they
 computed the same one, so a block is certified only if a quorum agrees on the entire state. All objects are immutable: a
 transition returns a new state, and a rejected record leaves the old one as it was.
@@ -20,21 +22,26 @@ import functools
 import hashlib
 from dataclasses import replace
 
-from flobc.errors import RemoteProtocolError, UsageError
+from flobc.errors import RemoteProtocolError, VerificationError
 from flobc.protocol.blocks import (
     EMPTY_BODY,
     NO_DIGEST,
     Block,
     Body,
+    CertifiedHeader,
     Closing,
     Header,
+    Reconfigurations,
     ScoringPass,
     compute_decisions_root,
     compute_evidence_root,
     compute_header_digest,
+    find_body_defect,
 )
+from flobc.protocol.certificates import find_configuration, get_configured_at
+from flobc.protocol.configuration import Configuration, Plan, get_first_configuration
 from flobc.protocol.encoding import I32, I64, U16, U32, U64, Digest, Key, compute_digest, decode, tagged
-from flobc.protocol.genesis import Genesis, Parent, get_chain_id, get_quorum, validate_genesis
+from flobc.protocol.genesis import Genesis, get_chain_id, validate_genesis
 from flobc.protocol.joint_scoring import LossHistory
 from flobc.protocol.messages import (
     BaseReport,
@@ -47,10 +54,10 @@ from flobc.protocol.messages import (
     UpdateHeader,
 )
 from flobc.protocol.parameter_fields import compute_lower_median
-from flobc.protocol.params import ChainParams, PrivacyParams
-from flobc.protocol.sync_schemes import RoundView
+from flobc.protocol.params import ChainParams
+from flobc.protocol.sync_schemes import RoundView, is_base_allowed
 from flobc.protocol.trust import TrustState
-from flobc.protocol.trust_policies import admit_genesis, carry
+from flobc.protocol.trust_policies import admit_genesis
 
 MAX_UPDATES = 2**32 - 1
 """Largest number of updates of one trainer that the state can hold."""
@@ -144,6 +151,26 @@ class GrantEntry:
 
 
 @dataclasses.dataclass(frozen=True)
+class ApprovalEntry:
+    """A validator's newest approval: the digest of the plan, or None if it withdrew its approval."""
+
+    number: U64
+    plan: Digest | None
+
+
+@dataclasses.dataclass(frozen=True)
+class ScheduledPlan:
+    """A plan that a quorum approves.
+
+    ``first_base`` is None while the plan waits for incoming validators. Then it is the lowest base height of the
+    updates that all of them can judge (CHAIN-15).
+    """
+
+    plan: Plan
+    first_base: U64 | None = None
+
+
+@dataclasses.dataclass(frozen=True)
 class CoreState:
     """The part of the state to which block headers commit (CHAIN-10).
 
@@ -155,6 +182,14 @@ class CoreState:
     each validator's newest approval for an auditor. Joint scoring keeps three things from round to round:
     ``loss_history`` for the backstop, the ``absent`` validators, for which no pass waits, and ``previous_model``, the
     model from which the last closed round started.
+
+    The other fields serve reconfiguration:
+
+    - ``approvals``, ``scheduled``: each validator's newest approval, and the plan that a quorum approves.
+    - ``recipients``: the validators that can read updates, by the base height from which on they can (PRIV-6).
+    - ``oldest_base``: no update from a lower base is decided, whatever the params allow.
+    - ``removed``: the trainers that a plan removed, each with the number of its updates (PRIV-16).
+    - ``forgotten_before``: the base height below which earlier validators had all updates forgotten (PRIV-9).
     """
 
     height: U64
@@ -183,6 +218,12 @@ class CoreState:
     loss_history: LossHistory | None = None
     absent: tuple[Key, ...] = ()
     previous_model: Digest | None = None
+    approvals: dict[Key, ApprovalEntry] = dataclasses.field(default_factory=dict)
+    scheduled: ScheduledPlan | None = None
+    recipients: dict[U64, tuple[Key, ...]] = dataclasses.field(default_factory=dict)
+    oldest_base: U64 = 0
+    removed: dict[Key, U32] = dataclasses.field(default_factory=dict)
+    forgotten_before: U64 = 0
 
 
 @dataclasses.dataclass(frozen=True)
@@ -195,6 +236,7 @@ class ScoringRound:
     """
 
     height: int
+    params: ChainParams
     closing: Closing
     body: Body
     current: ScoringPass
@@ -223,14 +265,16 @@ class ClosedRound:
 
     ``template`` and ``body`` are the next block without the parts that are unknown until validators have aggregated:
     the fields of a ``RoundResult``, and the root of the decisions, which contain the shares. ``readys`` maps each
-    validator to the block that it computed. ``locked`` is the first block on which a quorum agreed.
+    validator to the block that it computed. ``locked`` is the first block on which a quorum agreed. ``params``
+    are those under which the round is aggregated.
     """
 
+    params: ChainParams
     template: Header
     body: Body
-    readys: dict[bytes, Proposal]
-    locked: Proposal | None
-    seals: dict[bytes, Seal]
+    readys: dict[bytes, Proposal] = dataclasses.field(default_factory=dict)
+    locked: Proposal | None = None
+    seals: dict[bytes, Seal] = dataclasses.field(default_factory=dict)
 
     @property
     def height(self) -> int:
@@ -260,41 +304,67 @@ class ClosedRound:
         return Proposal(result, header, body)
 
 
-def build_closed_round(block: Block) -> ClosedRound:
+def build_closed_round(block: Block, params: ChainParams) -> ClosedRound:
     """Return the round of a block as it was when it closed."""
     template = replace(block.header, decisions_root=NO_DIGEST, model=NO_DIGEST, rule="", optimizer=OptimizerState())
     decisions = tuple(replace(item, share=0, treatment=Treatment.UNUSED) for item in block.body.decisions)
-    return ClosedRound(template, replace(block.body, decisions=decisions), {}, None, {})
+    return ClosedRound(params, template, replace(block.body, decisions=decisions))
 
 
 @dataclasses.dataclass(frozen=True)
 class ChainState:
     """The state of a chain: its newest certified block, its core state, and the round that is being finished.
 
-    At most one of ``scoring`` and ``closed`` is set.
+    At most one of ``scoring`` and ``closed`` is set. ``configuration`` certifies the block after ``head``. ``recovery``
+    has the pieces of locked rounds that are still incomplete, by sender (CHAIN-21).
     """
 
     genesis: Genesis
     chain: bytes
     head: Block
     core: CoreState
+    configuration: Configuration
+    reconfigurations: Reconfigurations = ()
     closed: ClosedRound | None = None
     scoring: ScoringRound | None = None
+    recovery: dict[bytes, tuple[bytes, ...]] = dataclasses.field(default_factory=dict)
 
     @property
     def params(self) -> ChainParams:
-        """The chain's consensus params."""
-        return self.genesis.params
+        """The consensus params in force."""
+        return self.configuration.params
+
+    @property
+    def validators(self) -> tuple[bytes, ...]:
+        """The validators in force, in ascending order of key."""
+        return self.configuration.validators
+
+    @property
+    def incoming(self) -> tuple[bytes, ...]:
+        """The validators that the scheduled plan adds (CHAIN-15)."""
+        scheduled = self.core.scheduled
+        planned = () if scheduled is None else scheduled.plan.configuration.validators
+        return tuple(key for key in planned if key not in self.validators)
+
+    @property
+    def configured_at(self) -> int:
+        """The height of the block that made the configuration in force; 0 for the genesis."""
+        return get_configured_at(self.reconfigurations)
+
+    @property
+    def is_reconfiguring(self) -> bool:
+        """Whether the closed round carries out a plan. The next round then opens only after its certificate."""
+        return self.closed is not None and self.closed.template.next_configuration is not None
 
     @functools.cached_property
     def quorum(self) -> int:
         """The number of validators that must agree."""
-        return get_quorum(len(self.genesis.validators))
+        return self.configuration.quorum
 
     @property
     def faulty(self) -> int:
         """The number of faulty validators that the chain tolerates."""
-        return len(self.genesis.validators) - self.quorum
+        return self.configuration.faulty
 
     @functools.cached_property
     def round_view(self) -> RoundView:
@@ -369,6 +439,12 @@ def exceeds_norm_bound(state: ChainState, header: UpdateHeader) -> bool:
     return state.params.scoring.mode == "alone" and 0 < state.core.norm_bounds.get(header.base_height, 0) < header.norm
 
 
+def is_in_window(state: ChainState, base_height: int) -> bool:
+    """Return whether the open round may decide updates from this base (ROUND-3, CHAIN-18)."""
+    core = state.core
+    return base_height >= core.oldest_base and is_base_allowed(state.params.sync, base_height, core.height)
+
+
 def is_decided(state: ChainState, update: PendingUpdate) -> bool:
     """Return whether a quorum has voted on a pending update (ROUND-9)."""
     return len(update.votes) >= state.quorum
@@ -376,8 +452,6 @@ def is_decided(state: ChainState, update: PendingUpdate) -> bool:
 
 def build_initial_state(genesis: Genesis) -> ChainState:
     """Return the state before the first record. Block 0 stands for the genesis itself (CHAIN-1).
-
-    A successor starts with its parent's trainers and their trust (CHAIN-17).
 
     **Raises** UsageError if no chain can run with this genesis.
     """
@@ -389,16 +463,13 @@ def build_initial_state(genesis: Genesis) -> ChainState:
         trust=admit_genesis(genesis.params.trust, genesis.trainers),
         trainers={trainer: TrainerEntry(0, by_genesis=True) for trainer in genesis.trainers},
         norm_bounds={0: genesis.params.aggregation.norm_cap},
+        recipients={0: genesis.validators},
     )
-    parent = NO_DIGEST
-    if genesis.parent is not None:
-        core = carry_core(genesis, core, genesis.parent)
-        parent = compute_header_digest(genesis.parent.header)
     chain = get_chain_id(genesis)
     header = Header(
         chain=chain,
         height=0,
-        parent=parent,
+        parent=NO_DIGEST,
         closing_position=0,
         log_digest=NO_DIGEST,
         num_decisions=0,
@@ -410,65 +481,39 @@ def build_initial_state(genesis: Genesis) -> ChainState:
         step=0,
         loss=None,
         accuracy=None,
+        validators=genesis.validators,
     )
-    return ChainState(genesis, chain, Block(header, (), EMPTY_BODY), core)
+    return ChainState(genesis, chain, Block(header, (), EMPTY_BODY), core, get_first_configuration(genesis))
 
 
-def carry_core(genesis: Genesis, core: CoreState, parent: Parent) -> CoreState:
-    """Return a successor's first core state: ``core`` with the data inherited from the parent chain (CHAIN-17).
+def build_closed_state(
+    genesis: Genesis, known: Reconfigurations, parent: CertifiedHeader, block: Block, core: CoreState
+) -> ChainState:
+    """Return the state right after the round of ``block`` closed, without the log before (CHAIN-20, CHAIN-21).
 
-    Pending updates are not inherited, because their signatures name the old chain.
+    The caller has checked that quorums signed both headers and all reconfigurations in ``known``.
 
-    **Raises** UsageError if the parent state in the genesis does not have the digest that is in the parent's header.
+    **Raises** VerificationError if ``parent``, the body or ``core`` is not the one that the block's header names.
     """
-    try:
-        old = decode_state(parent.state, parent.header.state)
-    except RemoteProtocolError as error:
-        raise UsageError(
-            f"The core state in the genesis is not the state of the parent's block {parent.header.height} "
-            f"({error}). Get a new copy of the genesis from the operator who assembled it."
-        ) from error
-    if genesis.initial_model != parent.header.model:
-        raise UsageError("The model in the genesis is not the parent's last model; assemble the genesis again.")
-    params = genesis.params
-    mode = parent.params.admission.mode
-    bounds = core.norm_bounds
-    if params.aggregation == parent.params.aggregation:
-        # Approvals are checked elsewhere, so this state may be forged. If it has no bound for its height, the default
-        # is used.
-        bounds = {0: old.norm_bounds.get(old.height, params.aggregation.norm_cap)}
-    trainers = {trainer: _carry_trainer(old.trainers.get(trainer), mode) for trainer in genesis.trainers}
-    privacy = (parent.params.privacy, params.privacy)
-    return dataclasses.replace(
-        core,
-        trust=carry(params.trust, parent.params.trust, old.trust, genesis.trainers, old.height),
-        trainers={
-            key: dataclasses.replace(entry, updates=carry_updates(entry.updates, *privacy))
-            for key, entry in trainers.items()
-        },
-        norm_bounds=bounds,
-        initial_loss=old.initial_loss,
-        muted=tuple(key for key in old.muted if key in genesis.validators),
+    initial = build_initial_state(genesis)
+    header = block.header
+    head = Block(parent.header, parent.certificate, EMPTY_BODY) if header.height > 1 else initial.head
+    if (head.height + 1, compute_header_digest(head.header)) != (header.height, header.parent):
+        raise VerificationError(header.height, "CHAIN-8", "the block does not follow the header before it")
+    defect = find_body_defect(header, block.body)
+    if defect is not None:
+        raise VerificationError(header.height, *defect)
+    if compute_digest(core) != header.state:
+        raise VerificationError(header.height, "CHAIN-20", "the state in the checkpoint is not the one in the header")
+    _, configuration = find_configuration(genesis, known, header.height)
+    return replace(
+        initial,
+        head=head,
+        core=core,
+        configuration=configuration,
+        reconfigurations=tuple(item for item in known if item.header.height < header.height),
+        closed=build_closed_round(block, configuration.params),
     )
-
-
-def _carry_trainer(entry: TrainerEntry | None, mode: str) -> TrainerEntry:
-    """Return a trainer's entry in the successor.
-
-    Rounds do not wait for a trainer that joined an open chain by itself and never had an update accepted.
-    """
-    if entry is None:
-        return TrainerEntry(0, by_genesis=True)
-    is_waited_for = entry.by_genesis or mode == "invite" or entry.last_accepted_height is not None
-    return TrainerEntry(0, by_genesis=is_waited_for, num_examples=entry.num_examples, updates=entry.updates)
-
-
-def carry_updates(updates: int, old: PrivacyParams, new: PrivacyParams) -> int:
-    """Return how many updates with the ``new`` noise cost as much privacy as these with the ``old`` noise (PRIV-16).
-
-    Without noise on one of the chains, no number would be right, and the count begins at 0.
-    """
-    return min(-(-updates * new.noise**2 // old.noise**2), MAX_UPDATES) if old.noise else 0
 
 
 def compute_state_digest(data: bytes) -> bytes:

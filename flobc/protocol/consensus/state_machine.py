@@ -17,7 +17,8 @@ A round has up to four phases:
 - *Locked*: validators seal the header. A quorum of seals certifies the block, and the next round is open.
 
 Votes for the next round count as soon as the current round closes. The seal that certifies a block may therefore close
-the next round at once.
+the next round at once. The exception is a round that changes the configuration: until its block is certified, only
+readys and seals count, because the old validators certify it while the next round belongs to the new ones.
 
 :data:`TRANSITIONS` lists what each kind of record does. The diagram in ``docs/how-it-works.md`` is drawn from it.
 """
@@ -32,15 +33,19 @@ from typing import Any
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Block, compute_header_digest
+from flobc.protocol.certificates import add_if_reconfiguration
 from flobc.protocol.consensus.access_grants import apply_grant
 from flobc.protocol.consensus.erasure import apply_forget, apply_forgotten
 from flobc.protocol.consensus.joins_and_equivocation import apply_evidence, apply_join
 from flobc.protocol.consensus.key_rotation import apply_reading_key
+from flobc.protocol.consensus.log_recovery import apply_recovery_piece
+from flobc.protocol.consensus.reconfiguration import apply_approve
 from flobc.protocol.consensus.round_closing import close_if_due
 from flobc.protocol.consensus.scoring_phase import apply_assessment, apply_scoring_timeout
 from flobc.protocol.consensus.state import ChainState, ClosedRound
 from flobc.protocol.consensus.voting import apply_vote_batch
 from flobc.protocol.messages import (
+    Approve,
     Assessment,
     Evidence,
     Forget,
@@ -50,6 +55,7 @@ from flobc.protocol.messages import (
     LogRecord,
     ReadingKey,
     Ready,
+    RecoveryPiece,
     Seal,
     Signed,
     Timeout,
@@ -57,6 +63,7 @@ from flobc.protocol.messages import (
     UpdateHeader,
     VoteBatch,
     decode_record,
+    get_record_type,
     verify_message,
 )
 from flobc.protocol.sync_schemes import advance_step
@@ -115,11 +122,21 @@ def apply_seal(state: ChainState, seal: Seal) -> ChainState:
     if len(seals) < state.quorum:
         return replace(state, closed=replace(closed, seals=seals))
     certificate = tuple(item for _, item in sorted(seals.items()))
-    return replace(state, head=Block(header, certificate, closed.locked.body), closed=None)
+    head = Block(header, certificate, closed.locked.body)
+    return replace(
+        state,
+        head=head,
+        closed=None,
+        configuration=header.next_configuration or state.configuration,
+        reconfigurations=add_if_reconfiguration(state.reconfigurations, head.certified_header),
+    )
 
 
 MAX_RECORD_BYTES = 256 * 1024
 """Longest log record (WIRE-11). A full batch of votes with all its headers takes about half of it."""
+
+
+_RECOVERY_PIECE = get_record_type(RecoveryPiece)
 
 
 def compute_log_digest(previous: bytes, record: bytes) -> bytes:
@@ -138,7 +155,11 @@ def apply_record(state: ChainState, data: bytes) -> ChainState:
     if isinstance(record, UpdateHeader | UpdateChunk):
         raise RemoteProtocolError("WIRE-12", "a record of the log", f"{type(record).__name__} of the updates topic")
     _validate_sender(state, record)
+    if state.is_reconfiguring and not isinstance(record, Ready | Seal | RecoveryPiece):
+        raise RemoteProtocolError("CHAIN-16", "a ready or a seal while the configuration changes", "another record")
     moved = TRANSITIONS[type(record)].apply(state, record)
+    if isinstance(record, RecoveryPiece) and not moved.recovery:
+        return moved  # the recovered round has its own position and log digest
     core = replace(
         moved.core,
         position=state.core.position + 1,
@@ -162,9 +183,14 @@ class Step:
     broken: RemoteProtocolError | None = None
 
     @property
+    def is_recovery(self) -> bool:
+        """Whether this record made the log continue from a later round, without the blocks before it (CHAIN-21)."""
+        return self.broken is None and self.record[0] == _RECOVERY_PIECE and not self.after.recovery
+
+    @property
     def committed(self) -> Block | None:
         """The block that this record certified, or None."""
-        return self.after.head if self.after.height > self.before.height else None
+        return self.after.head if self.after.height > self.before.height and not self.is_recovery else None
 
     @property
     def closed(self) -> ClosedRound | None:
@@ -174,7 +200,9 @@ class Step:
         """
         closed = self.after.closed
         before = self.before.closed
-        return None if closed is None or (before is not None and before.height == closed.height) else closed
+        if closed is None or (before is not None and before.height == closed.height and not self.is_recovery):
+            return None
+        return closed
 
 
 def take_record(state: ChainState, data: bytes) -> Step:
@@ -199,8 +227,13 @@ def _validate_sender(state: ChainState, record: LogRecord) -> None:
         return
     if record.chain != state.chain:
         raise RemoteProtocolError("WIRE-9", f"chain {state.chain.hex()[:12]}", record.chain.hex()[:12])
-    if not isinstance(record, Join | Forget) and record.sender not in state.genesis.validators:
-        raise RemoteProtocolError("ROUND-1", "a validator of the genesis", record.sender.hex()[:12])
+    is_allowed = (
+        record.sender in state.validators
+        or isinstance(record, Join | Forget | RecoveryPiece)
+        or (isinstance(record, Approve | ReadingKey) and record.sender in state.incoming)
+    )
+    if not is_allowed:
+        raise RemoteProtocolError("ROUND-1", "a validator in force", record.sender.hex()[:12])
     if not verify_message(record):
         raise RemoteProtocolError("WIRE-9", f"a signature of {record.sender.hex()[:12]}", "an invalid one")
 
@@ -268,5 +301,7 @@ TRANSITIONS: Mapping[type[Any], Transition] = {
     Forget: Transition(apply_forget),
     Forgotten: Transition(apply_forgotten),
     Grant: Transition(apply_grant),
+    Approve: Transition(apply_approve, ((Phase.OPEN, Phase.CLOSED),)),
+    RecoveryPiece: Transition(apply_recovery_piece, ((Phase.OPEN, Phase.CLOSED),)),
 }
 """What each kind of record in the log does. A record can also leave the phase unchanged."""

@@ -23,11 +23,12 @@ from flobc.protocol.consensus.state import (
     PendingUpdate,
     VoteEntry,
     build_identity_key,
+    is_in_window,
 )
-from flobc.protocol.genesis import SCORE_ONE, Genesis
+from flobc.protocol.genesis import MAX_VALIDATORS, SCORE_ONE, Genesis
 from flobc.protocol.messages import BaseReport, Fault, UpdateHeader, Vote, VoteBatch, compute_update_id, verify_header
 from flobc.protocol.parameter_fields import count_keys_bytes
-from flobc.protocol.sync_schemes import is_base_allowed, is_k_allowed
+from flobc.protocol.sync_schemes import is_k_allowed
 
 MAX_COORDINATE_BYTES = 4
 """Largest number of bytes per coordinate in any codec. It limits the payloads that nodes accept (ROUND-2)."""
@@ -40,14 +41,15 @@ def count_payload_chunks(genesis: Genesis) -> int:
 
 def count_payload_bytes(genesis: Genesis) -> int:
     """Return the size of the largest possible payload (ROUND-2, PRIV-1)."""
-    keys_bytes = count_keys_bytes(len(genesis.validators)) if genesis.params.payloads == "encrypted" else 0
+    # While a plan replaces all validators, an update has boxes for the old and the new ones.
+    keys_bytes = count_keys_bytes(2 * MAX_VALIDATORS) if genesis.params.payloads == "encrypted" else 0
     return MAX_COORDINATE_BYTES * genesis.model.size + keys_bytes
 
 
 def is_well_formed(state: ChainState, header: UpdateHeader) -> bool:
     """Return whether chain, k, form and signature of a header are valid (ROUND-1..ROUND-3).
 
-    No later record can change the result.
+    Only a reconfiguration can change the result.
     """
     params = state.params
     return (
@@ -64,7 +66,7 @@ def is_base_open(state: ChainState, trainer: bytes, base_height: int) -> bool:
     """Return whether the trainer is admitted and may still publish updates from this base (ROUND-1, ROUND-3)."""
     entry = state.core.trainers.get(trainer)
     is_newer = entry is not None and base_height > entry.last_used_base
-    return is_newer and is_base_allowed(state.params.sync, base_height, state.core.height)
+    return is_newer and is_in_window(state, base_height)
 
 
 def _add_headers(state: ChainState, headers: tuple[UpdateHeader, ...]) -> ChainState:

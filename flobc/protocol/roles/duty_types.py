@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ClosedRound, ScoringRound
 from flobc.protocol.messages import (
+    Approve,
     Assessment,
     BaseReport,
     Evidence,
@@ -23,6 +24,7 @@ from flobc.protocol.messages import (
     UpdateHeader,
     VoteBatch,
 )
+from flobc.protocol.params import ScoringParams
 
 
 @dataclass(frozen=True)
@@ -59,13 +61,14 @@ class ScoreUpdate:
     """Check a complete payload. If the chain scores updates alone, evaluate the base model with this update too.
 
     ``exceeds_norm_bound`` says whether the update's norm is too large (ROUND-7). ``unit_loss`` is the loss of the
-    untrained model in 1e-6 units. ``recipients`` contains each validator's reading key for this update; it is empty if
+    untrained model in 1e-6 units. ``recipients`` contains each recipient's reading key for this update; it is empty if
     updates are not encrypted.
     """
 
     update: bytes
     header: UpdateHeader
     base: BaseEvaluation
+    scoring: ScoringParams
     exceeds_norm_bound: bool
     unit_loss: int
     recipients: tuple[bytes, ...] = ()
@@ -116,7 +119,7 @@ class Publish:
     stored durably first (PRIV-7).
     """
 
-    message: VoteBatch | Assessment | Timeout | Ready | Seal | Evidence | Join | ReadingKey | Forgotten
+    message: VoteBatch | Assessment | Timeout | Ready | Seal | Evidence | Join | ReadingKey | Forgotten | Approve
 
 
 Duty = Train | EvaluateBase | ScoreUpdate | Assess | Aggregate | RunTimer | ForgetUpdates | Publish

@@ -1,29 +1,52 @@
-"""The light client: verify a chain's headers with only its genesis, without reading the log (CHAIN-6, CHAIN-8).
+"""The light client: verify a chain's headers with only its genesis, without reading the log (CHAIN-6, CHAIN-17).
 
-It works because validators never change within a chain, so a quorum of the genesis validators proves any header.
+**Theory of operation.** A quorum of the validators in force proves a header. Each header names the block that appointed
+these validators, and that block names the reconfiguration before it. So the client fetches only these few headers, back
+to one that it knows, and then checks them from the oldest on. It needs no other block between them.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from dataclasses import replace
+
 from flobc.errors import VerificationError
-from flobc.protocol.blocks import Header, compute_header_digest
-from flobc.protocol.consensus.state import build_initial_state
-from flobc.protocol.genesis import Genesis, get_quorum
-from flobc.protocol.messages import Seal, verify_message
+from flobc.protocol.blocks import EMPTY_BODY, Block, CertifiedHeader, Header, Reconfigurations, compute_header_digest
+from flobc.protocol.certificates import (
+    add_if_reconfiguration,
+    extend,
+    find_configuration,
+    get_configured_at,
+    list_all_validators,
+    require_chain,
+)
+from flobc.protocol.configuration import MAX_RECONFIGURATIONS, Configuration
+from flobc.protocol.consensus.state import ChainState, CoreState, build_initial_state
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.messages import Seal
 
 Certificate = tuple[Seal, ...]
+FindHeader = Callable[[int], CertifiedHeader | None]
+"""Returns the reconfiguration at a height, or None. The client checks the answer."""
 
 
 class LightClient:
-    """Follows a chain by its headers and certificates. It trusts only a quorum of the genesis validators.
+    """Follows a chain by its headers and certificates. It trusts only the genesis, and quorums of validators.
 
-    ``head`` is the newest accepted header. Before the first one, it is the header of the genesis.
+    ``find`` gives the reconfigurations that the client has not seen. Without it, the client must see each of them
+    before the blocks after it. Any method that checks a header also raises the errors of ``find``.
+
+    ``head`` is the newest accepted header. Before the first one, it is the header of the genesis. ``reconfigurations``
+    are those that the client has checked, oldest first.
     """
 
-    def __init__(self, genesis: Genesis) -> None:
+    def __init__(self, genesis: Genesis, find: FindHeader = lambda _: None) -> None:
         self.genesis = genesis
-        self.head = build_initial_state(genesis).head.header
+        self._find = find
+        self._initial = build_initial_state(genesis)
+        self.head = self._initial.head.header
         self.head_digest = compute_header_digest(self.head)
+        self.reconfigurations: Reconfigurations = ()
 
     def accept(self, header: Header, certificate: Certificate) -> None:
         """Accept the header of the next block as the new head.
@@ -32,19 +55,20 @@ class LightClient:
         same.
         """
         self.require_link(header, certificate, self.head_digest, self.head.height + 1)
-        self.follow(header)
+        self.follow(header, certificate)
 
-    def follow(self, header: Header) -> None:
+    def follow(self, header: Header, certificate: Certificate) -> None:
         """Accept a header that the caller has verified itself."""
         self.head = header
         self.head_digest = compute_header_digest(header)
+        self.reconfigurations = add_if_reconfiguration(self.reconfigurations, CertifiedHeader(header, certificate))
 
     def require_link(self, header: Header, certificate: Certificate, parent: bytes, height: int) -> None:
         """Check that ``header`` is certified, has this height, and follows the header with the digest ``parent``.
 
         **Raises** VerificationError.
         """
-        self._require_own_chain(header, height)
+        require_chain(self._initial.chain, header, height)
         if header.height != height:
             raise VerificationError(
                 height, "CHAIN-8", f"the block at height {height} claims to be block {header.height}"
@@ -57,46 +81,68 @@ class LightClient:
         self.require_certified(header, certificate)
 
     def jump(self, header: Header, certificate: Certificate) -> None:
-        """Accept any later header as the new head, without the headers in between. The certificate is enough proof.
+        """Accept any later header as the new head, without the headers in between.
 
         **Raises** VerificationError if the header is not later than the head or is not certified. The head then stays
         the same.
         """
-        self._require_own_chain(header, header.height)
+        require_chain(self._initial.chain, header, header.height)
         if header.height <= self.head.height:
             raise VerificationError(
                 header.height, "CHAIN-8", f"the block must come after the newest accepted block, {self.head.height}"
             )
         self.require_certified(header, certificate)
-        self.follow(header)
-
-    def _require_own_chain(self, header: Header, height: int) -> None:
-        if header.chain != self.head.chain:
-            raise VerificationError(
-                height, "CHAIN-1", f"the block is of chain {header.chain.hex()[:12]}, not {self.head.chain.hex()[:12]}"
-            )
+        self.follow(header, certificate)
 
     def require_certified(self, header: Header, certificate: Certificate) -> None:
         """Check that any header belongs to this chain, and that its certificate proves it.
 
-        This is stricter than counting a quorum. Every seal must be valid, and the seals must be distinct and in
-        ascending order of validator, so that nothing can be added to a certificate unnoticed.
-
         **Raises** VerificationError.
         """
-        self._require_own_chain(header, header.height)
-        validators = self.genesis.validators
-        quorum = get_quorum(len(validators))
-        signers = [seal.validator for seal in certificate]
-        if signers != sorted(set(signers)):
-            raise VerificationError(header.height, "CHAIN-6", "the certificate contains a seal twice or out of order")
-        if len(certificate) < quorum:
-            raise VerificationError(
-                header.height, "CHAIN-6", f"the certificate has {len(certificate)} seals, but {quorum} are required"
-            )
-        expected = (header.chain, header.height, compute_header_digest(header))
-        for seal in certificate:
-            is_of_header = (seal.chain, seal.height, seal.header) == expected
-            if seal.validator not in validators or not is_of_header or not verify_message(seal):
-                name = seal.validator.hex()[:12]
-                raise VerificationError(header.height, "CHAIN-6", f"the seal of {name} is invalid for this header")
+        require_chain(self._initial.chain, header, header.height)
+        known = self.reconfigurations
+        self.learn((*self._fetch_missing(known, header), CertifiedHeader(header, certificate)), known)
+
+    def learn(self, items: Reconfigurations, known: Reconfigurations | None = None) -> None:
+        """Check certified headers, oldest first, and remember the reconfigurations. **Raises** VerificationError."""
+        extended = extend(self.genesis, self._initial.chain, self.reconfigurations if known is None else known, items)
+        if len(extended) > len(self.reconfigurations):  # another thread may have learnt more meanwhile
+            self.reconfigurations = extended
+
+    def _fetch_missing(self, known: Reconfigurations, header: Header) -> list[CertifiedHeader]:
+        """Return the unknown reconfigurations before ``header``, oldest first. They are not checked yet."""
+        missing: list[CertifiedHeader] = []
+        later = header
+        while get_configured_at(known) < later.configured_at < later.height:
+            item = self._find(later.configured_at) if len(missing) < MAX_RECONFIGURATIONS else None
+            if item is None or item.header.height != later.configured_at:
+                raise VerificationError(
+                    header.height, "CHAIN-17", f"block {later.configured_at}, which appointed validators, is missing"
+                )
+            missing.append(item)
+            later = item.header
+        return missing[::-1]
+
+    def get_configuration(self, height: int) -> Configuration:
+        """Return the configuration that certifies the block at ``height``. The client must have checked its parent."""
+        return find_configuration(self.genesis, self.reconfigurations, height)[1]
+
+    def find_configuration(self, header: Header) -> Configuration:
+        """Return the configuration that a header names, after checking its proof. **Raises** VerificationError."""
+        known = self.reconfigurations
+        self.learn(tuple(self._fetch_missing(known, header)), known)
+        return self.get_configuration(header.height)
+
+    def list_validators(self) -> tuple[bytes, ...]:
+        """Return every validator that the client has seen in force, in the order of their first appointment."""
+        return list_all_validators(self.genesis, self.reconfigurations)
+
+    def build_state(self, block: Block, core: CoreState) -> ChainState:
+        """Return the state right after a block that the client has checked. ``core`` is the one in its header."""
+        return replace(
+            self._initial,
+            head=replace(block, body=EMPTY_BODY),
+            core=core,
+            configuration=self.get_configuration(block.height + 1),
+            reconfigurations=tuple(item for item in self.reconfigurations if item.header.height <= block.height),
+        )

@@ -14,14 +14,14 @@ from __future__ import annotations
 
 import dataclasses
 
-from flobc.errors import VerificationError
-from flobc.protocol.blocks import EMPTY_BODY, Block, Header, find_body_defect
-from flobc.protocol.consensus.state import ChainState, CoreState, build_closed_round, build_initial_state
+from flobc.protocol.blocks import Block, CertifiedHeader, Header, Reconfigurations, compute_header_digest
+from flobc.protocol.certificates import extend
+from flobc.protocol.consensus.log_recovery import LockedRound
+from flobc.protocol.consensus.state import ChainState, CoreState, build_closed_state
 from flobc.protocol.consensus.state_machine import Step
-from flobc.protocol.encoding import U64, compute_digest
-from flobc.protocol.genesis import Genesis
-from flobc.protocol.messages import Seal
-from flobc.protocol.roles.light_client import LightClient
+from flobc.protocol.encoding import U64, encode
+from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.messages import Ready, Seal, decode_record, get_record_type
 
 
 @dataclasses.dataclass(frozen=True)
@@ -31,6 +31,7 @@ class Checkpoint:
     - ``parent``, ``certificate``: the header of the block before, and its seals. The genesis has no seals.
     - ``offset``: the offset in the log after the record that closed the block's round.
     - ``log_id``: the id of the log's topic, for which the offset is valid; empty for other logs.
+    - ``reconfigurations``: all reconfigurations before the block. They prove who certified it.
     """
 
     block: Block
@@ -39,11 +40,16 @@ class Checkpoint:
     core: CoreState
     offset: U64 = 0
     log_id: bytes = b""
+    reconfigurations: Reconfigurations = ()
 
     @property
     def height(self) -> int:
         """The block's height."""
         return self.block.height
+
+    def find_reconfiguration(self, height: int) -> CertifiedHeader | None:
+        """Return the reconfiguration at this height, or None if there is none before the block."""
+        return next((item for item in self.reconfigurations if item.header.height == height), None)
 
 
 def resume(genesis: Genesis, checkpoint: Checkpoint) -> ChainState:
@@ -51,22 +57,13 @@ def resume(genesis: Genesis, checkpoint: Checkpoint) -> ChainState:
 
     The checkpoint can come from anybody, because everything in it except the offset is checked.
 
-    **Raises** VerificationError if the checkpoint is not proved by a quorum of the genesis validators.
+    **Raises** VerificationError if the checkpoint is not proved by quorums of the validators in force.
     """
+    parent = CertifiedHeader(checkpoint.parent, checkpoint.certificate)
     block = checkpoint.block
-    header = checkpoint.block.header
-    initial = build_initial_state(genesis)
-    client = LightClient(genesis)
-    if checkpoint.parent.height:
-        client.jump(checkpoint.parent, checkpoint.certificate)
-    client.accept(header, block.certificate)
-    defect = find_body_defect(header, block.body)
-    if defect is not None:
-        raise VerificationError(block.height, *defect)
-    if compute_digest(checkpoint.core) != header.state:
-        raise VerificationError(block.height, "CHAIN-20", "the state in the checkpoint is not the one in the header")
-    head = Block(checkpoint.parent, checkpoint.certificate, EMPTY_BODY) if header.height > 1 else initial.head
-    return dataclasses.replace(initial, head=head, core=checkpoint.core, closed=build_closed_round(block))
+    headers = (*checkpoint.reconfigurations, *([parent] if block.height > 1 else []), block.certified_header)
+    known = extend(genesis, get_chain_id(genesis), (), headers)
+    return build_closed_state(genesis, known, parent, block, checkpoint.core)
 
 
 class CheckpointKeeper:
@@ -88,6 +85,8 @@ class CheckpointKeeper:
             built = self._build(step.committed)
             self.newest = self.last
             self.last = built
+        if step.is_recovery:
+            self.last = None  # the log lacks the records between that checkpoint and the next block
         if step.closed is not None:
             self._closed = step.after, offset
 
@@ -95,4 +94,41 @@ class CheckpointKeeper:
         if self._closed is None:  # reading began after this round had closed
             return None
         state, offset = self._closed
-        return Checkpoint(block, state.head.header, state.head.certificate, state.core, offset, self._log_id)
+        head = state.head
+        return Checkpoint(
+            block, head.header, head.certificate, state.core, offset, self._log_id, state.reconfigurations
+        )
+
+
+class LockKeeper:
+    """Remembers the newest locked round of a log that is being read (CHAIN-22). ``take`` must get every step.
+
+    ``state`` is the one from which the log is read.
+    """
+
+    def __init__(self, state: ChainState) -> None:
+        self._closed = state
+        self._readys: dict[bytes, Ready] = {}
+
+    def take(self, step: Step) -> None:
+        """Process a step of the log."""
+        if step.closed is not None:
+            self._closed = step.after
+            self._readys = {}
+        elif step.record[0] == get_record_type(Ready) and isinstance(ready := decode_record(step.record), Ready):
+            self._readys[ready.validator] = ready
+
+    def build(self, state: ChainState) -> LockedRound | None:
+        """Return the round that is locked in the newest ``state``, or None if there is none."""
+        locked = None if state.closed is None else state.closed.locked
+        if locked is None:
+            return None
+        digest = compute_header_digest(locked.header)
+        return LockedRound(
+            state.reconfigurations,
+            state.head.certified_header,
+            locked.header,
+            tuple(ready for _, ready in sorted(self._readys.items()) if ready.header == digest),
+            encode(locked.body),
+            encode(self._closed.core),
+        )

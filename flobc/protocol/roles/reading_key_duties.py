@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flobc.protocol.consensus.erasure import find_due_request
-from flobc.protocol.consensus.key_rotation import MAX_READING_KEYS
+from flobc.protocol.consensus.key_rotation import MAX_READING_KEYS, get_next_number
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import Forgotten, ReadingKey
 from flobc.protocol.roles.duty_types import Duty, ForgetUpdates, Publish
@@ -23,7 +23,7 @@ def find_due_number(state: ChainState, validator: bytes, newest: bytes) -> int |
     if state.params.payloads != "encrypted":
         return None
     if not entries:
-        return 1
+        return get_next_number(state, validator)
     height = state.core.height
     last = entries[-1]
     if last.from_height > height or len(entries) == MAX_READING_KEYS:
@@ -44,6 +44,8 @@ def get_reading_duties(state: ChainState, validator: bytes, newest: bytes, forgo
     number = find_due_number(state, validator, newest)
     if number is not None:
         duties.append(Publish(ReadingKey(state.chain, validator, number, b"")))
+    if validator not in state.validators:  # an incoming validator has nothing to forget
+        return duties
     request = find_due_request(state, validator)
     confirmed = state.core.forgotten.get(validator, 0)
     if request > forgotten:
@@ -54,6 +56,9 @@ def get_reading_duties(state: ChainState, validator: bytes, newest: bytes, forgo
 
 
 def find_oldest_number(state: ChainState, validator: bytes) -> int:
-    """Return the number of the oldest reading key that an update may still need, or 0 if none was announced."""
+    """Return the number of the oldest reading key that an update may still need. All older ones can be deleted.
+
+    If the validator has left and is no recipient any more, this is above the numbers of all its keys.
+    """
     entries = state.core.reading_keys.get(validator, ())
-    return entries[0].number if entries else 0
+    return entries[0].number if entries else get_next_number(state, validator)

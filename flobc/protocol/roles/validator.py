@@ -8,6 +8,9 @@ publishes nothing twice.
 
 One thing must survive a restart: the last seal. A second seal for the same height would be equivocation, so the runtime
 stores each seal durably before it publishes it, and ``build_role`` reads it back.
+
+A node whose key is not in force only follows the log. If a scheduled plan adds it, it evaluates each new model,
+announces a reading key and confirms the plan, but it does not vote yet (CHAIN-15).
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from dataclasses import dataclass, field, replace
 from itertools import islice, zip_longest
 
 from flobc.errors import RemoteProtocolError, UsageError
-from flobc.protocol.blocks import compute_header_digest
+from flobc.protocol.blocks import Header, compute_header_digest
 from flobc.protocol.consensus.joins_and_equivocation import apply_evidence, build_evidence, is_equivocation
 from flobc.protocol.consensus.key_rotation import get_recipients
 from flobc.protocol.consensus.scoring_phase import GRACE_DIVISOR, get_solo, get_timer_step
@@ -32,6 +35,7 @@ from flobc.protocol.consensus.state import (
 from flobc.protocol.consensus.voting import is_base_open, is_well_formed
 from flobc.protocol.genesis import SCORE_ONE, Genesis, get_chain_id
 from flobc.protocol.messages import (
+    Approve,
     Assessment,
     Evidence,
     Fault,
@@ -86,7 +90,6 @@ class ValidatorRole:
     - ``reading_key``: the newest reading key whose private key it has; empty if there is none yet. It is None if the
       validator reads with its signing key only (PRIV-7).
     - ``forgotten``: the number up to which it has carried out requests to forget updates (PRIV-10).
-    - ``has_approved``: whether it approved a successor of this chain. If so, it never seals here again (CHAIN-14).
     """
 
     key: bytes
@@ -103,7 +106,6 @@ class ValidatorRole:
     seal: Seal | None = None
     reading_key: bytes | None = None
     forgotten: int = 0
-    has_approved: bool = False
 
 
 def is_wanted(state: ChainState, header: UpdateHeader) -> bool:
@@ -153,7 +155,7 @@ def on_record_refused(role: ValidatorRole, state: ChainState, record: bytes) -> 
     rejected seal of each validator.
     """
     seal = read_record(record)
-    if not isinstance(seal, Seal) or seal.validator not in state.genesis.validators or not verify_message(seal):
+    if not isinstance(seal, Seal) or seal.validator not in state.validators or not verify_message(seal):
         return role
     counted = [*(state.closed.seals.values() if state.closed is not None else ()), *state.head.certificate]
     stray = role.stray_seals.get(seal.validator)
@@ -200,29 +202,30 @@ def on_aggregated(role: ValidatorRole, height: int, result: RoundResult) -> Vali
     return replace(role, results={height: result})
 
 
+def on_recovered(role: ValidatorRole) -> ValidatorRole:
+    """Return the role after the log continued from a later round. What the log had of its votes is void (CHAIN-21)."""
+    return replace(role, unlogged=role.votes, losses={}, results={}, expired=())
+
+
 def on_timer_expired(role: ValidatorRole, height: int, step: int) -> ValidatorRole:
     """Return the role after the validator's timer for a step expired."""
     kept = tuple(item for item in role.expired if item[0] >= height)
     return replace(role, expired=(*kept, (height, step)))
 
 
-def build_role(genesis: Genesis, key: bytes, sealed: Seal | None, *, has_approved: bool) -> ValidatorRole:
-    """Return the role with which a validator starts on this chain (CHAIN-14, CHAIN-18).
+def build_role(genesis: Genesis, key: bytes, sealed: Seal | None) -> ValidatorRole:
+    """Return the role with which a validator starts on this chain. ``sealed`` is the last seal in its store.
 
-    ``sealed`` is the last seal in the validator's store.
-
-    **Raises** UsageError if this seal belongs neither to this chain nor to its parent. Otherwise the validator could
-    serve two chains that both claim to be the successor.
+    **Raises** UsageError if this seal belongs to another chain. The store has room for one seal, so the validator could
+    not remember what it sealed there (ROUND-15).
     """
     chain = get_chain_id(genesis)
-    if sealed is None or sealed.chain == chain:
-        return ValidatorRole(key, seal=sealed, has_approved=has_approved)
-    if genesis.parent is None or sealed.chain != genesis.parent.header.chain:
+    if sealed is not None and sealed.chain != chain:
         raise UsageError(
-            f"This validator cannot start on chain {chain.hex()[:12]}: its last seal is on {sealed.chain.hex()[:12]}, "
-            "which is not the parent chain. Continue with that chain, or use another key and another directory."
+            f"This validator cannot start on chain {chain.hex()[:12]}, because its last seal is on "
+            f"{sealed.chain.hex()[:12]}. Continue with that chain, or use another key and another directory."
         )
-    return ValidatorRole(key, has_approved=has_approved)
+    return ValidatorRole(key, seal=sealed)
 
 
 def on_sealed(role: ValidatorRole, seal: Seal) -> ValidatorRole:
@@ -265,14 +268,29 @@ def forget_old(role: ValidatorRole, state: ChainState) -> ValidatorRole:
 
 def get_first_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
     """Return the duties that precede scoring: report evidence, finish the last round, evaluate the newest model."""
-    duties: list[Duty] = [Publish(item) for _, item in sorted(role.evidence.items()) if _is_evidence_due(state, item)]
-    if state.scoring is not None:
-        duties += _get_assessing_duties(role, state, state.scoring)
-    if state.closed is not None:
-        duties += _get_sealing_duties(role, state, state.closed)
-    if state.height not in role.bases:
+    duties: list[Duty] = []
+    if _may_vote(role, state):
+        duties += [Publish(item) for _, item in sorted(role.evidence.items()) if _is_evidence_due(state, item)]
+    if role.key in state.validators:
+        if state.scoring is not None:
+            duties += _get_assessing_duties(role, state, state.scoring)
+        if state.closed is not None:
+            duties += _get_sealing_duties(role, state, state.closed)
+    if state.height not in role.bases and takes_part(state, role.key):
         duties.append(EvaluateBase(state.height, state.head.header.model))
     return duties
+
+
+def takes_part(state: ChainState, key: bytes) -> bool:
+    """Return whether a key is that of a validator in force, or of one that a plan is about to add."""
+    if key in state.validators or key in state.incoming:
+        return True
+    following = None if state.closed is None else state.closed.template.next_configuration
+    return following is not None and key in following.validators
+
+
+def _may_vote(role: ValidatorRole, state: ChainState) -> bool:
+    return role.key in state.validators and not state.is_reconfiguring
 
 
 def find_scoring_duties(role: ValidatorRole, state: ChainState) -> Iterator[ScoreUpdate]:
@@ -281,6 +299,8 @@ def find_scoring_duties(role: ValidatorRole, state: ChainState) -> Iterator[Scor
     The first update of every trainer comes first, then the second of every trainer, and so on. So a trainer that floods
     the validator delays only itself (ROUND-4).
     """
+    if not _may_vote(role, state):
+        return
     later: dict[bytes, list[ScoreUpdate]] = {}
     recipients: dict[int, tuple[bytes, ...]] = {}
     for update, header in role.headers.items():
@@ -293,7 +313,8 @@ def find_scoring_duties(role: ValidatorRole, state: ChainState) -> Iterator[Scor
         unit_loss = base.report.loss if state.core.initial_loss is None else state.core.initial_loss
         if state.params.payloads == "encrypted" and header.base_height not in recipients:
             recipients[header.base_height] = get_recipients(state, header.base_height)
-        duty = ScoreUpdate(update, header, base, exceeds, unit_loss, recipients.get(header.base_height, ()))
+        readers = recipients.get(header.base_height, ())
+        duty = ScoreUpdate(update, header, base, state.params.scoring, exceeds, unit_loss, readers)
         if header.trainer in later:
             later[header.trainer].append(duty)
         else:
@@ -336,12 +357,26 @@ def get_last_duties(role: ValidatorRole, state: ChainState, *, may_vote: bool = 
 
     Votes are published only if ``may_vote`` is set.
     """
+    if not _may_vote(role, state):
+        return _get_incoming_duties(role, state)
     batch = build_vote_batch(role, state) if may_vote else None
     duties: list[Duty] = [] if batch is None else [Publish(batch)]
     if role.reading_key is not None:
         duties += get_reading_duties(state, role.key, role.reading_key, role.forgotten)
     if state.closed is None:
         duties += _get_timer_duties(role, state)
+    return duties
+
+
+def _get_incoming_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
+    """Return the duties of an incoming validator. It confirms the plan when it has shown that it can work."""
+    scheduled = state.core.scheduled
+    if scheduled is None or role.key not in state.incoming:
+        return []
+    duties = [] if role.reading_key is None else get_reading_duties(state, role.key, role.reading_key, role.forgotten)
+    # Any recent model will do. If it had to be the newest, a chain with fast rounds would never add a validator.
+    if role.bases and role.key not in state.core.approvals:
+        duties.append(Publish(Approve(state.chain, role.key, 1, scheduled.plan)))
     return duties
 
 
@@ -414,6 +449,8 @@ def _get_assessing_duties(role: ValidatorRole, state: ChainState, scoring: Scori
 
 def _get_sealing_duties(role: ValidatorRole, state: ChainState, closed: ClosedRound) -> list[Duty]:
     result = role.results.get(closed.height)
+    if result is None and closed.locked is not None and _has_sealed(role, closed.locked.header):
+        result = closed.locked.result  # it computed this before a restart, and the payloads may be gone since
     if result is None:
         return [Aggregate(closed)]
     if closed.locked is None:
@@ -426,9 +463,11 @@ def _get_sealing_duties(role: ValidatorRole, state: ChainState, closed: ClosedRo
     digest = compute_header_digest(closed.locked.header)
     if role.seal is not None and role.seal.height >= closed.height:
         return [Publish(role.seal)] if role.seal.header == digest else []
-    if role.has_approved:
-        return []
     return [Publish(Seal(state.chain, role.key, closed.height, digest))]
+
+
+def _has_sealed(role: ValidatorRole, header: Header) -> bool:
+    return role.seal is not None and role.seal.header == compute_header_digest(header)
 
 
 def _get_timer_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:

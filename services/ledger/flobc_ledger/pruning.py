@@ -17,10 +17,10 @@ from dataclasses import dataclass
 from flobc.adapters.redis.stores import KEPT_MODELS, LedgerStores
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.ports.topics import Topic
-from flobc.protocol.blocks import Block
+from flobc.protocol.blocks import Block, Header
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.log_checkpoint import Checkpoint
-from flobc.runtime.log_start_position import Ask, Start, find_start
+from flobc.runtime.log_start_position import Ask, Start, find_start, place_in_log
 
 STEPS = 8
 """A ledger deletes an eighth of the kept blocks at a time."""
@@ -70,26 +70,46 @@ class Pruner:
         **Raises** TransientError, DataError.
         """
         blocks = self._stores.blocks
+        self._place_checkpoints()
         start = find_start(self._genesis, self._log, self._find_own(blocks.height), self._ask)
         if start.state.height > blocks.height:
-            head = start.state.head.header
-            if blocks.height and not self._keep_blocks:
-                raise DataError(
-                    f"The log no longer has the records after this ledger's newest block, {blocks.height}. Rebuild its "
-                    "store from another ledger (flobc ops rebuild-ledger), or archive its blocks and wipe it."
-                )
-            logger.warning(
-                "The log no longer has blocks %d to %d; the store lacks them.", blocks.height + 1, head.height
-            )
-            self._drop_blocks(blocks.height + 1)
-            for height in self._stores.checkpoints.list_heights():
-                self._stores.checkpoints.drop(height)
-            blocks.begin(head)
+            self.skip_to(start.state.head.header)
         past = []
         for height in range(max(blocks.first, start.state.height - KEPT_MODELS + 1), start.state.height + 1):
             with suppress(DataError):  # only the digests of the models are needed
                 past.append(blocks.get(height))
         return LedgerStart(start, tuple(block for block in past if block is not None))
+
+    def skip_to(self, head: Header) -> None:
+        """Let the store begin again after ``head``, because the log lacks the blocks that lead there.
+
+        **Raises** DataError if that would delete blocks of a ledger that keeps all.
+        """
+        blocks = self._stores.blocks
+        if blocks.height and not self._keep_blocks:
+            raise DataError(
+                f"The log no longer has the records after this ledger's newest block, {blocks.height}. Rebuild its "
+                "store from another ledger (flobc ops rebuild-ledger), or archive its blocks and wipe it."
+            )
+        logger.warning("The log no longer has blocks %d to %d; the store lacks them.", blocks.height + 1, head.height)
+        self._drop_blocks(blocks.height + 1)
+        for height in self._stores.checkpoints.list_heights():
+            self._stores.checkpoints.drop(height)
+        blocks.begin(head)
+
+    def _place_checkpoints(self) -> None:
+        """Correct or delete the stored checkpoints whose offsets belong to records that Kafka has lost (CHAIN-21)."""
+        checkpoints = self._stores.checkpoints
+        end = self._log.ends().get(0, 0)
+        for height in checkpoints.list_heights():
+            with suppress(DataError):
+                stored = checkpoints.get(height)
+                placed = None if stored is None else place_in_log(stored, self._log.topic_id, end)
+                # Another ledger may have stored the checkpoint after ``end`` was read.
+                if placed is None and stored is not None and stored.offset > self._log.ends().get(0, 0):
+                    checkpoints.drop(height)
+                elif placed is not None and placed is not stored:
+                    checkpoints.put(placed)
 
     def wants(self, height: int) -> bool:
         """Return whether to store the checkpoint at this height."""

@@ -15,7 +15,7 @@ from flobc.adapters.redis.stores import KEPT_MODELS, LedgerStores
 from flobc.errors import DataError, FlobcError, StoreFullError, TransientError
 from flobc.node.peer_fetching import Fetch
 from flobc.ports.telemetry import Meter
-from flobc.protocol.blocks import Block
+from flobc.protocol.blocks import Block, Header
 from flobc.protocol.genesis import Genesis
 from flobc.runtime.event_loop import EventLoop
 
@@ -51,6 +51,7 @@ class _Waiting:
     block: Block
     state: bytes
     on_recorded: Callable[[], None]
+    parent: Header | None
 
 
 class Recorder:
@@ -83,6 +84,7 @@ class Recorder:
         self._loop = loop
         self._on_recorded = on_recorded
         self.on_behind: Callable[[], None] = lambda: None
+        self.skip_to: Callable[[Header], None] = lambda _: None
         self.make_room: Callable[[], bool] = lambda: False
         self._verified: set[bytes] = set()
         self._kept_models = KEPT_MODELS
@@ -103,12 +105,15 @@ class Recorder:
         self._recorded = height
         self._models.extend(block.header.vectors for block in past)
 
-    def add(self, block: Block, state: bytes, on_recorded: Callable[[], None] = lambda: None) -> None:
+    def add(
+        self, block: Block, state: bytes, on_recorded: Callable[[], None] = lambda: None, parent: Header | None = None
+    ) -> None:
         """Add the next certified block, and the encoded core state to which it commits.
 
-        ``on_recorded`` is called when the block is stored.
+        ``on_recorded`` is called when the block is stored. ``parent`` is given for the first block of a new log. If the
+        store lacks that parent, ``skip_to`` is called with it.
         """
-        self._waiting.append(_Waiting(block, state, on_recorded))
+        self._waiting.append(_Waiting(block, state, on_recorded, parent))
         self._models.append(block.header.vectors)
         self.go_on()
 
@@ -181,6 +186,8 @@ class Recorder:
             self._put_model(self._genesis.initial_model)
             for item in batch:
                 block = item.block
+                if item.parent is not None and item.parent.height > self._stores.blocks.height:
+                    self.skip_to(item.parent)
                 if block.height > height:
                     self._stores.states.put(block.header.state, item.state)
                     if block.header.model == newest:

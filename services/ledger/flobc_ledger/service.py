@@ -26,13 +26,14 @@ from flobc.node.chain_followers import LiveFollower
 from flobc.node.topic_threads import TopicReader
 from flobc.ports.telemetry import NO_SPAN, Span, within
 from flobc.ports.topics import Entry, Topic
+from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import encode
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from flobc.runtime.disk_usage import DiskUsageMonitor, measure_redis
 from flobc.runtime.event_loop import EventLoop, open_log
 from flobc.runtime.metrics import SHOWN_DIGITS, ChainMetrics, announce_chain
-from flobc.runtime.settings import LedgerSettings, split_addresses
+from flobc.runtime.settings import LedgerSettings, find_validator_addresses
 from flobc.runtime.tracing import list_trace_ids
 from flobc_ledger.pruning import LedgerStart, Pruner, get_readers_checkpoint
 from flobc_ledger.recorder import Recorder, watch_redis
@@ -65,7 +66,7 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
     get_checkpoint = partial(get_readers_checkpoint, stores)
     server = LedgerServer(*parts, settings.build_tls(), loop.metrics, loop.tracer, get_checkpoint)
     server.set_serving(False)
-    peers = BlobClient(split_addresses(settings.validators), settings.build_tls())
+    peers = BlobClient(find_validator_addresses(settings.validators), settings.build_tls())
     log = None
     try:
         logger.info("serving the chain on %s", server.start(settings.listen))
@@ -87,6 +88,7 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
             hasty = replace(kafka, connect_timeout_s=MEASURE_S, request_timeout_s=MEASURE_S)
             capacity.watch(loop, lambda: [measure_redis(redis.get_info())], lambda: list_volumes(hasty))
             recorder = Recorder(genesis, stores, peers.get_model, loop, server.notify)
+            recorder.skip_to = history.skip_to
             recorder.make_room = history.make_room
             loop.on_stop.append(peers.close)
             service = LedgerService(log, recorder, loop, history, checkpoint[0])
@@ -123,6 +125,8 @@ class LedgerService:
         self._follower.on_record.append(lambda step: self._checkpoints.take(step, self._follower.offset))
         self._follower.on_closed.append(self._on_closed)
         self._follower.on_commit.append(self._on_commit)
+        self._follower.on_recovery.append(self._on_recovery)
+        self._before_recovery: Header | None = None
         self._log = TopicReader(log, loop.scheduler, self._on_log, loop.fail)
         self._progress = ChainMetrics(loop.metrics, self._start.state)
         self._traces = LedgerTraces(loop.tracer)
@@ -179,6 +183,10 @@ class LedgerService:
             self._on_caught_up()
             self._on_caught_up = None
 
+    def _on_recovery(self, state: ChainState) -> None:
+        logger.warning("the log begins again with block %d, because Kafka has lost earlier records", state.height + 1)
+        self._before_recovery = state.head.header
+
     def _on_closed(self, state: ChainState) -> None:
         """Encode the core state when a round is closed.
 
@@ -193,13 +201,19 @@ class LedgerService:
         extra = {"height": state.height, "trace": span.trace, "linked_trace_ids": linked}
         logger.info("block %d is certified, head %s", state.height, head, extra=extra)
         checkpoint = self._checkpoints.newest
+        before = self._before_recovery
+        parent = before if before is not None and before.height + 1 == state.height else None
         with within(span.trace):
-            self._recorder.add(state.head, self._closed_state, lambda: self._end(checkpoint, span))
+            self._recorder.add(state.head, self._closed_state, lambda: self._end(checkpoint, span), parent)
 
     def _end(self, checkpoint: Checkpoint | None, span: Span) -> None:
         """Call this when the store contains every block up to the checkpoint's."""
         span.end()
-        if checkpoint is not None and self._history.wants(checkpoint.height):
+        if checkpoint is None:
+            return
+        # If the store begins with the first block of a new log, readers need its checkpoint.
+        is_first = self._before_recovery is not None and self._before_recovery.height + 1 == checkpoint.height
+        if is_first or self._history.wants(checkpoint.height):
             self._submit_checkpoint(checkpoint)
 
     def _submit_checkpoint(self, checkpoint: Checkpoint) -> None:

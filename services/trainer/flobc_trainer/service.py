@@ -23,6 +23,7 @@ from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.invitations import find_join
 from flobc.chain.run_directory import load_genesis_file
+from flobc.errors import FlobcError, LogLostError
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.chain_followers import Environment, LightFollower
 from flobc.node.payload_transfer import build_records
@@ -31,6 +32,7 @@ from flobc.node.retention import compute_updates_window_s
 from flobc.node.seeds import Durations
 from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec
 from flobc.node.update_sender import UpdateSender, Upload
+from flobc.ports.ledger_client import build_light_client
 from flobc.ports.stores import Payload
 from flobc.ports.telemetry import NO_SPAN, Span, mark, within
 from flobc.ports.topics import Topic
@@ -51,13 +53,14 @@ from flobc.runtime.participation_monitor import (
 )
 from flobc.runtime.settings import TrainerSettings, split_addresses
 from flobc_trainer.task_setup import KEPT_MODELS, build_engine, build_joint, build_learning, load_task
-from flobc_trainer.update_spool import TrainerStorage, count_earlier, open_storage, recall_headers
+from flobc_trainer.update_spool import TrainerStorage, open_storage, recall_headers
 
 THREAD_STOP_S = 1.0
 """How long a stopping trainer waits for its sender and its follower."""
 WRITER_STOP_S = 1.5
 """How long a stopping trainer waits for Kafka to acknowledge its updates. The spool keeps them in any case."""
 RETRY_MS = 2_000
+TOPIC_WATCH_MS = 10_000
 REJOIN_MS = 5_000
 """Delay before a request to join is sent again. Requests can get lost, because a validator relays one at a time."""
 
@@ -105,15 +108,14 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop) -> None:
             settings.data / FILE_NAME, build_nonfinite_value_finder(task, settings.get_shard_assignment(), indices[0])
         )
         names = {identity.public_key: f"trainer {index}" for identity, index in zip(identities, indices, strict=True)}
-        host.review = ShareReview(genesis, names, ledger.get_block, loop.scheduler, loop.metrics)
+        host.review = ShareReview(
+            build_light_client(genesis, ledger), names, ledger.get_block, loop.scheduler, loop.metrics
+        )
         host.get_block = ledger.get_block
         models.on_fetch = host.on_fetch
         learning = build_learning(engine, settings)
         for index, identity, shard, keep, join in zip(indices, identities, shards, keeps, joins, strict=True):
-            earlier = count_earlier(settings.data, genesis, identity.public_key)
-            TrainerService(host, keep).start_node(
-                learning, TrainerSpec(index, identity, shard, join=join, earlier=earlier)
-            )
+            TrainerService(host, keep).start_node(learning, TrainerSpec(index, identity, shard, join=join))
         host.start(repeats=not settings.keep_updates)
         try:
             loop.run()
@@ -138,6 +140,8 @@ class TrainerHost:
         self.find_nonfinite_value: Callable[[int], str | None] = lambda _: None
         self.get_block: Callable[[int], Block | None] = lambda _: None
         self.review: ShareReview | None = None
+        self._updates = updates
+        self._described = (0, len(follower.state.core.trainers))
         self._services: list[TrainerService] = []
 
     def watch(self, path: Path, find_nonfinite_value: Callable[[int], str | None]) -> None:
@@ -167,11 +171,12 @@ class TrainerHost:
         With ``repeats``, updates are sent again while the chain makes no progress, because Kafka deletes old ones.
         """
         self.follower.on_block = self._on_block
-        describe_chain(self.loop.metrics, self.follower.state.genesis)
+        describe_chain(self.loop.metrics, self.follower.state)
         self.follower.on_publish = self._ask_to_join
         self.loop.step = self._step
         self.sender.start()
         self.follower.start()
+        self._watch_topic()
         window_s = compute_updates_window_s(self.follower.state.params.sync)
         if repeats and window_s is not None:
             self._repeat_updates(window_s)
@@ -179,6 +184,27 @@ class TrainerHost:
     def stop(self) -> None:
         """Stop sending. The caller must stop the follower."""
         self.sender.stop(THREAD_STOP_S)
+
+    def _watch_topic(self) -> None:
+        """While the chain makes no progress, check that Kafka still has the updates topic.
+
+        If Kafka was lost, the service starts again, and then sends the updates in its spool to the new topic.
+        """
+        height = -1
+
+        def look() -> None:
+            nonlocal height
+            is_stalled = height == self.follower.state.height
+            height = self.follower.state.height
+            if is_stalled:
+                try:
+                    self._updates.require_unchanged()
+                except LogLostError as error:
+                    self.loop.fail(error)
+                except FlobcError as error:
+                    logger.debug("cannot check the updates topic: %s", error)
+
+        self.loop.repeat(look, TOPIC_WATCH_MS)
 
     def _repeat_updates(self, window_s: float) -> None:
         """Send updates again while the chain makes no progress, because Kafka deletes them after ``window_s``.
@@ -198,6 +224,9 @@ class TrainerHost:
 
     def _on_block(self, state: ChainState) -> None:
         note_height(self.loop.metrics, state.height)
+        if self._described != (described := (state.configured_at, len(state.core.trainers))):
+            self._described = described
+            describe_chain(self.loop.metrics, state)
         if self.review is not None:
             self.review.on_block(state.height)
         for service in self._services:
@@ -323,7 +352,6 @@ class TrainerService:
         if self._is_asking:
             return
         self._is_asking = True
-        self._participation.on_join(self._follower.state, join)
 
         def ask_again() -> None:
             self._is_asking = False
@@ -335,7 +363,10 @@ class TrainerService:
                 logger.info("asked to join")
             self._loop.scheduler.call_later(REJOIN_MS, ask_again)
 
-        self._host.sender.send(Upload(self.key, [record]), finish)
+        if self._participation.on_join(self._follower.state, join):
+            self._host.sender.send(Upload(self.key, [record]), finish)
+        else:
+            finish(False)
 
     def _send(self, payload: Payload, trace: str = "") -> None:
         """Send an update, with retries while it is useful.

@@ -5,15 +5,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
-from pathlib import Path
 
 from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.adapters.filesystem.stores import FilePayloads
 from flobc.node.topic_threads import find_last_headers
 from flobc.ports.stores import Payload
 from flobc.ports.topics import Topic
-from flobc.protocol.consensus.state import carry_updates
-from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import compute_update_id
 from flobc.runtime.event_loop import EventLoop
@@ -50,18 +47,6 @@ def open_storage(settings: TrainerSettings, chain: bytes, identity: Identity, in
     (settings.data / name).mkdir(parents=True, exist_ok=True)
     signed = FileLastHeader(settings.data / _SIGNED, chain, identity.public_key)
     return TrainerStorage(FilePayloads(settings.data / name), signed)
-
-
-def count_earlier(data: Path, genesis: Genesis, trainer: bytes) -> int:
-    """Return how many updates a trainer published on the parent chain, in updates with this chain's noise (PRIV-16).
-
-    The trainer remembers them, because the parent's last state lacks updates that came too late for it.
-    """
-    parent = genesis.parent
-    last = None if parent is None else FileLastHeader(data / _SIGNED, parent.header.chain, trainer).load()
-    if parent is None or last is None:
-        return 0
-    return carry_updates(last.updates, parent.params.privacy, genesis.params.privacy)
 
 
 def recall_headers(signed: Sequence[FileLastHeader], chain: bytes, updates: Topic, loop: EventLoop) -> bool:

@@ -41,7 +41,7 @@ from flobc.protocol.messages import Losses, RoundResult, Vote
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.main import LoggedOutput, set_up_logging
-from flobc.runtime.settings import ValidatorSettings, split_addresses
+from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
 
 BATCH_SIZE = 8
 """Limit for the number of updates that are scored together.
@@ -233,7 +233,7 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
         set_device(settings.device)
         task = get_task(genesis.task)
         prepare_worker()  # after the task has loaded its library
-        peers = split_addresses(settings.validators)
+        peers = find_validator_addresses(settings.validators)
         client = BlobClient(peers, settings.build_tls()) if peers else None
         payloads = FilePayloads(settings.data / "payloads", flush=False)
         engine = LearningEngine(
@@ -247,7 +247,7 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
         shard = load_validation_shard(task, settings.get_shard_assignment(), len(genesis.trainers))
         validate_same_model(task, genesis)
         _Worker.engine = engine
-        _Worker.scorer = LocalScorer(engine, shard, genesis)
+        _Worker.scorer = LocalScorer(engine, shard)
         _Worker.find_nonfinite_value = lambda: find_nonfinite_validation_value(
             task, settings.get_shard_assignment(), len(genesis.trainers)
         )

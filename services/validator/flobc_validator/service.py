@@ -3,12 +3,14 @@
 Theory of operation:
 - *In*: records of the chain's log and updates from the updates topic (Kafka); missing models and payloads from other
   validators (gRPC).
-- *State*: the chain's state, computed from the log. On disk: payloads, models, its last seal, and a snapshot with the
-  offsets of both topics.
+- *State*: the chain's state, computed from the log. On disk: payloads, models, its last seal with that round, and a
+  snapshot with the offsets of both topics.
 - *Out*: votes, readys, seals and other signed records to the log. Payloads and models over gRPC.
 - *Why it is safe*: what a validator has to do follows from the log alone. After a restart it first reads the log to its
   end, so it does not repeat messages that the log already contains. Its seal is on disk before it is sent, so it never
   seals two blocks of one height (ROUND-15). A lost snapshot costs only time (``flobc/runtime/log_start_position.py``).
+  If Kafka loses the log, the validator writes its last sealed round to the new one (``log_recovery.py``).
+- *Before and after its term*: a validator whose key is not in force follows the log, and says that it waits for a plan.
 """
 
 from __future__ import annotations
@@ -18,9 +20,10 @@ import random
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
+from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import remove_unfinished
-from flobc.adapters.filesystem.decryption_key_store import FileReadingKeys, FileSecrets
+from flobc.adapters.filesystem.decryption_key_store import FileSecrets
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals
 from flobc.adapters.grpc import BlobClient, BlobServer
@@ -44,14 +47,15 @@ from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Request, UpdateHeader, compute_update_id, encode_record
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
-from flobc.protocol.roles.validator import is_wanted
+from flobc.protocol.roles.validator import is_wanted, takes_part
 from flobc.runtime.disk_usage import lock_data_directory
 from flobc.runtime.event_loop import EventLoop, Topics, open_topics
 from flobc.runtime.log_start_position import Snapshot, Snapshots, Start, find_validator_start
 from flobc.runtime.metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, announce_chain
 from flobc.runtime.participation_monitor import FILE_NAME, HealthIssues
-from flobc.runtime.settings import ValidatorSettings, split_addresses
+from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
 from flobc.runtime.tracing import list_trace_ids
+from flobc_validator.log_recovery import LogRecovery
 from flobc_validator.scoring_pool import ScoringProcesses, open_reading_stores, watch_workers
 from flobc_validator.tracing import TracedLog, TracedScorer, ValidatorTraces
 
@@ -66,7 +70,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
     """Run a validator until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
     genesis = load_genesis_file(settings.genesis)
     loop.metrics.set("flobc_ready", 0)
-    identity = load_identity(settings, genesis)
+    identity = load_key_file(settings.key)
     lock = lock_data_directory(settings.data, loop)
     models, payloads, seals, reading = open_stores(settings, genesis)
     snapshots = Snapshots(settings.data / "snapshot", loop)
@@ -74,9 +78,8 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
     announce_chain(loop.metrics, genesis, 0 if snapshot is None else snapshot.checkpoint.height)
     scorer = ScoringProcesses(settings, genesis, loop.metrics)
     loop.on_stop.append(scorer.close)
-    scorer.on_nonfinite_loss = build_loss_monitor(
-        loop, HealthIssues(loop.metrics, settings.data / FILE_NAME), settings.index
-    )
+    health_issues = HealthIssues(loop.metrics, settings.data / FILE_NAME)
+    scorer.on_nonfinite_loss = build_loss_monitor(loop, health_issues, settings.index)
     tls = settings.build_tls()
     server = BlobServer(genesis, payloads, models, tls, loop.metrics, loop.tracer, snapshots.get_checkpoint)
     server.set_serving(False)
@@ -85,7 +88,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
         logger.info("serving payloads and models on %s", server.start(settings.listen))
         kafka = settings.build_kafka(f"validator-{settings.index}")
         topics = open_topics(kafka, genesis, loop, keep_updates=settings.keep_updates)
-        start = None if topics is None else wait_for_start(settings, genesis, topics, snapshot, loop)
+        start = None if topics is None else wait_for_start(settings, genesis, identity, topics, snapshot, loop)
         if topics is not None and start is not None:
             parts = ServiceParts(
                 genesis,
@@ -97,11 +100,13 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
                 topics=topics,
                 snapshots=snapshots,
                 start=start,
+                round_path=settings.data / "seals" / "round",
                 keep_payloads=settings.keep_payloads,
                 rounds=settings.rounds,
                 reading=reading,
             )
             service = ValidatorService(parts, loop)
+            service.on_membership = build_membership_monitor(health_issues, settings.index, identity.public_key)
             missing = {"log", "scorer"}
             drop_unused_secrets(settings, genesis, reading)
 
@@ -123,30 +128,27 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
         lock.close()
 
 
-def load_identity(settings: ValidatorSettings, genesis: Genesis) -> Identity:
-    """Return the validator's key. **Raises** UsageError if the genesis does not name it."""
-    identity = load_key_file(settings.key)
-    if identity.public_key not in genesis.validators:
-        raise UsageError(
-            f"The key in {settings.key} is not one of this chain's validators; correct FLOBC_KEY or FLOBC_GENESIS."
-        )
-    return identity
-
-
 def wait_for_start(
-    settings: ValidatorSettings, genesis: Genesis, topics: Topics, snapshot: Snapshot | None, loop: EventLoop
+    settings: ValidatorSettings,
+    genesis: Genesis,
+    identity: Identity,
+    topics: Topics,
+    snapshot: Snapshot | None,
+    loop: EventLoop,
 ) -> Start | None:
     """Return where the validator starts to read, or None if the loop stops first."""
-    addresses = list(split_addresses(settings.validators))
+    peers = find_validator_addresses(settings.validators)
+    addresses = list(peers() if callable(peers) else peers)
     starts: list[Start] = []
 
     def ask() -> Checkpoint | None:
         random.shuffle(addresses)  # the first one may be this validator itself, or one that lies
-        with closing(BlobClient(addresses, settings.build_tls())) as peers:
-            return peers.get_checkpoint()
+        with closing(BlobClient(addresses, settings.build_tls())) as client:
+            return client.get_checkpoint()
 
     def attempt() -> None:
-        starts.append(find_validator_start(genesis, topics, snapshot, ask if addresses else lambda: None))
+        asking = ask if addresses else lambda: None
+        starts.append(find_validator_start(genesis, topics, snapshot, asking, identity.public_key))
 
     return starts[0] if loop.wait_for("The log", attempt) else None
 
@@ -162,6 +164,16 @@ def build_loss_monitor(loop: EventLoop, health_issues: HealthIssues, index: int)
         loop.scheduler.post(lambda: health_issues.clear(name) if cause is None else health_issues.report(name, cause))
 
     return take
+
+
+def build_membership_monitor(health_issues: HealthIssues, index: int, key: bytes) -> Callable[[bool], None]:
+    """Return the function for ``ValidatorService.on_membership``. It reports a validator that is not in force."""
+    name = f"validator {index}"
+    cause = (
+        f"its key {key.hex()} is not one of the chain's validators, and no approved plan adds it; correct FLOBC_KEY, "
+        "add it with flobc reconfigure, or stop it."
+    )
+    return lambda is_member: health_issues.clear(name) if is_member else health_issues.report(name, cause)
 
 
 def open_stores(
@@ -192,11 +204,10 @@ def open_stores(
 
 
 def drop_unused_secrets(settings: ValidatorSettings, genesis: Genesis, reading: ReadingStores | None) -> None:
-    """Delete the reading keys of other chains, and all secrets if settled updates are not kept any more.
+    """Delete all secrets if settled updates are not kept any more.
 
-    Call this only when the validator has accepted the genesis. A wrong genesis would otherwise cost it its keys.
+    Call this only when the validator has accepted the genesis. A wrong genesis would otherwise cost it its secrets.
     """
-    FileReadingKeys(settings.data / "reading", get_chain_id(genesis)).drop_others()
     if reading is None or reading.secrets is None:
         FileSecrets(settings.data / "secrets", get_chain_id(genesis)).drop_all()
 
@@ -218,8 +229,9 @@ def _nothing() -> None:
 class ServiceParts:
     """The parts of a validator service.
 
-    ``held``: caches from which old models and updates are evicted. ``rounds``: the height at which the validator stops
-    its work; 0 means never. ``reading``: stores for reading keys that change; None if updates are not encrypted.
+    ``round_path``: the file for the last sealed round. ``held``: caches from which old models and updates are evicted.
+    ``rounds``: the height at which the validator stops its work; 0 means never. ``reading``: stores for reading keys
+    that change; None if updates are not encrypted.
     """
 
     genesis: Genesis
@@ -231,16 +243,25 @@ class ServiceParts:
     topics: Topics
     snapshots: Snapshots
     start: Start
+    round_path: Path
     keep_payloads: bool
     rounds: int = 0
     reading: ReadingStores | None = None
 
 
 class ValidatorService:
-    """Connects one validator with its topics and its stores. The methods run on the loop."""
+    """Connects one validator with its topics and its stores. The methods run on the loop.
+
+    ``on_membership`` is called with False when the validator is neither in force nor incoming, and with True when it is
+    again.
+    """
 
     def __init__(self, parts: ServiceParts, loop: EventLoop) -> None:
         self._loop = loop
+        self._key = parts.identity.public_key
+        self.on_membership: Callable[[bool], None] = lambda _: None
+        self._is_member = True
+        self._updates_topic = parts.topics.updates
         self._payloads = parts.payloads
         self._keeps_payloads = parts.keep_payloads
         self._snapshots = parts.snapshots
@@ -254,11 +275,13 @@ class ValidatorService:
         log = TracedLog(self._outbox, self._traces)
         scorer = TracedScorer(parts.scorer, self._traces)
         self._follower = LiveFollower(log, self._from.state, loop.scheduler, self._from.offset)
-        self._follower.vote_delay_ms = compute_vote_delay_ms(parts.genesis.params.sync.round_timeout_ms)
+        self._follower.vote_delay_ms = compute_vote_delay_ms(self._from.state.params.sync.round_timeout_ms)
         self._checkpoints = CheckpointKeeper(parts.topics.log.topic_id)
         self._follower.on_record.append(lambda step: self._checkpoints.take(step, self._follower.offset))
         environment = Environment(self._follower, loop.scheduler, Durations(0))
-        self._node = ValidatorNode(environment, parts.identity, scorer, parts.seals, parts.reading)
+        self._recovery = LogRecovery(parts.round_path, parts.seals, parts.identity, self._follower, self._outbox, loop)
+        self._node = ValidatorNode(environment, parts.identity, scorer, self._recovery, parts.reading)
+        self._follower.on_recovery.append(lambda state: self._retention.on_block(state.head.header))
         self._follower.on_commit.append(self._on_commit)
         self._follower.on_closed.append(lambda state: mark("closed", state.core.height))
         self._follower.on_failure = loop.fail
@@ -296,22 +319,31 @@ class ValidatorService:
 
         Do nothing before the log is read, because the log may show that the work is done.
         """
-        if not self._follower.caught_up:
+        if not self._follower.caught_up or not self._recovery.restore_log():
             return
+        state = self._follower.state
         if not self._is_caught_up:
-            self._from.require_proof(self._follower.state)
+            self._from.require_proof(state)
             self._is_caught_up = True
             self._progress.live = True
             self._loop.scheduler.submit("look over", self._list_intact, 0, self._deliver_all)
+            if self._key not in state.validators and self._key not in state.core.approvals:
+                # It will judge only updates from after it has confirmed a plan (CHAIN-15).
+                self._updates.rewind(self._updates_topic.ends)
             self._updates.start(self._from.updates)
             self._on_caught_up()
-            logger.info("caught up at height %d", self._follower.state.height)
-        if self._is_looked_over and not self._stop_height.is_reached(self._follower.state.height):
+            logger.info("caught up at height %d", state.height)
+        if takes_part(state, self._key) != self._is_member:
+            self._is_member = not self._is_member
+            self.on_membership(self._is_member)
+        if self._is_looked_over and not self._stop_height.is_reached(state.height):
             self._node.step()
 
     def _wants(self, header: UpdateHeader) -> bool:
         """Return whether an update may still be voted on, or is part of a round that waits for its certificate."""
         state = self._follower.state
+        if not takes_part(state, self._key):
+            return False
         if (last := state.closed or state.scoring) is not None:
             update = compute_update_id(header)
             if any(decision.update == update for decision in last.body.decisions):
@@ -325,13 +357,14 @@ class ValidatorService:
 
         Requests that the chain would refuse are dropped. Otherwise anyone could fill the log with them.
         """
-        if self._follower.is_waiting(type(request)):
+        if self._key not in self._follower.state.validators or self._follower.is_waiting(type(request)):
             return
         step = take_record(self._follower.state, encode_record(request))
         if step.broken is None:
             self._follower.publish(step.record)
         else:
-            logger.info("dropped a request that the chain would refuse: %s", step.broken)
+            # Trainers repeat a request until a block shows it, so a refusal is usual.
+            logger.debug("dropped a request that the chain would refuse: %s", step.broken)
 
     def _list_intact(self) -> list[UpdateHeader]:
         """Return the headers of stored payloads that may still be voted on or aggregated.
@@ -367,6 +400,7 @@ class ValidatorService:
 
     def _on_commit(self, state: ChainState) -> None:
         self._retention.on_block(state.head.header)
+        self._follower.vote_delay_ms = compute_vote_delay_ms(state.params.sync.round_timeout_ms)
         if self._is_caught_up:
             self._retention.on_commit(state)
             self._receiver.forget_unwanted()

@@ -60,7 +60,7 @@ def sum_blocks(result: RunResult, change: Callable[[Losses], Losses | None]) -> 
     genesis = result.state.genesis
     tally = ContributionTotals(genesis)
     for block in result.blocks:
-        tally.add(estimate_block(genesis, change_losses(block, genesis.validators[0], change)))
+        tally.add(estimate_block(change_losses(block, genesis.validators[0], change)))
     return {item.trainer: item.value for item in tally.rank()}
 
 
@@ -87,7 +87,7 @@ def test_the_updates_in_the_mean_share_its_gain(result: RunResult) -> None:
     for block in result.blocks:
         weights = tuple(item.weight for item in block.body.decisions)
         last = next(item for item in block.body.passes if item.weights == weights)
-        actual = zip(estimate_block(genesis, block), last.weights, strict=True)
+        actual = zip(estimate_block(block), last.weights, strict=True)
         total = sum(account.values for (_, account), weight in actual if weight)
         losses = [
             contribution.read_losses((last.losses[key].parent, last.losses[key].mean)) for key in genesis.validators
@@ -121,9 +121,7 @@ def test_a_pass_whose_rejection_was_undone_does_not_count(result: RunResult) -> 
     losses = {key: dataclasses.replace(own, mean=0, probed=own.probed[1:]) for key, own in first.losses.items()}
     tried = dataclasses.replace(first, weights=(0, *first.weights[1:]), probes=(0, *first.probes[1:]), losses=losses)
     undone = dataclasses.replace(block, body=dataclasses.replace(block.body, passes=(first, tried)))
-    actual = [
-        [item.values.tolist() for _, item in estimate_block(result.state.genesis, one)] for one in (block, undone)
-    ]
+    actual = [[item.values.tolist() for _, item in estimate_block(one)] for one in (block, undone)]
     assert actual[0] == actual[1]
 
 
@@ -203,7 +201,7 @@ def sum_round(*passes: dict) -> list[float]:
     chain.fix_updates()
     for losses in passes:
         chain.assess(**losses)
-    return [float(account.values[0]) for _, account in estimate_block(chain.genesis, chain.commit())]
+    return [float(account.values[0]) for _, account in estimate_block(chain.commit())]
 
 
 def test_a_block_without_a_step_credits_nothing():

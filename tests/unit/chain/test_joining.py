@@ -43,7 +43,7 @@ INVITE = build_genesis(params=build_params(mode="invite"))
 
 
 def invite(path: Path, genesis: Genesis = INVITE, max_joins: int = 1, until: int = 100) -> Join:
-    create_invitation(path, genesis, OPERATOR, max_joins, until)
+    create_invitation(path, build_initial_state(genesis), OPERATOR, max_joins, until)
     join = find_join(genesis, NEWCOMER, path)
     assert join is not None
     return join
@@ -102,14 +102,14 @@ def test_invalid_a_damaged_invitation_is_refused_and_never_quoted(tmp_path: Path
 def test_invalid_only_the_operator_of_a_chain_that_invites_does(tmp_path: Path) -> None:
     path = tmp_path / "invitation"
     with pytest.raises(UsageError, match="admission is 'allowlist'"):
-        create_invitation(path, build_genesis(), OPERATOR, 1, 10)
+        create_invitation(path, build_initial_state(build_genesis()), OPERATOR, 1, 10)
     with pytest.raises(UsageError, match="The operator of this chain is"):
-        create_invitation(path, INVITE, NEWCOMER, 1, 10)
+        create_invitation(path, build_initial_state(INVITE), NEWCOMER, 1, 10)
     assert not path.exists()
-    create_invitation(path, INVITE, OPERATOR, 1, 10)
+    create_invitation(path, build_initial_state(INVITE), OPERATOR, 1, 10)
     before = path.read_bytes()
     with pytest.raises(UsageError, match="an invitation is never overwritten"):
-        create_invitation(path, INVITE, OPERATOR, 1, 10)
+        create_invitation(path, build_initial_state(INVITE), OPERATOR, 1, 10)
     assert path.read_bytes() == before
 
 
@@ -221,7 +221,7 @@ def test_a_request_that_kafka_does_not_acknowledge_ends_in_one_sentence(monkeypa
 
 
 def load_invitation_for(simulation: Waiting, path: Path) -> Invited:
-    create_invitation(path, simulation.chain.genesis, OPERATOR, 1, 100)
+    create_invitation(path, build_initial_state(simulation.chain.genesis), OPERATOR, 1, 100)
     return load_invitation(path, simulation.chain.genesis)
 
 
@@ -255,7 +255,7 @@ def test_a_trainer_service_joins_by_itself_and_its_work_counts(simulation: Servi
     """CHAIN-9: nobody but the trainer itself does anything."""
     path = tmp_path / "invitation"
     if simulation.genesis.params.admission.mode == "invite":
-        create_invitation(path, simulation.genesis, OPERATOR, 1, 100)
+        create_invitation(path, build_initial_state(simulation.genesis), OPERATOR, 1, 100)
     simulation.start()
     simulation.start_newcomer(NEWCOMER, find_join(simulation.genesis, NEWCOMER, path), shard=1)
 

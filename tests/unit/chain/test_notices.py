@@ -29,6 +29,7 @@ from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Reason
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.messages import Fault, Mark, Treatment
+from flobc.protocol.roles.light_client import LightClient
 from flobc.runtime.metrics import ChainMetrics
 from flobc.runtime.participation_monitor import ShareReview
 from tests.support.simulations import simulate_text
@@ -72,7 +73,7 @@ def change_decision(block: Block, trainer: bytes, **changes: Any) -> Block:
 def find(result: RunResult, change: Callable[[Block], Block], blocks: int = ROUNDS) -> list[Notice]:
     """Return the notices after the last ``blocks`` blocks were changed."""
     changed = [change(block) if block.height > ROUNDS - blocks else block for block in result.blocks]
-    return NoticeWatch(result.state.genesis, changed).list_notices()
+    return NoticeWatch(result.state.params, changed).list_notices()
 
 
 def test_honest_parties_that_are_alike_get_no_notice(honest: RunResult) -> None:
@@ -109,7 +110,9 @@ def test_equal_weights_are_named_if_a_trainer_has_most_examples(honest: RunResul
     weights = dataclasses.replace(genesis.params.weights, weight_by="equal")
     equal = dataclasses.replace(genesis, params=dataclasses.replace(genesis.params, weights=weights))
     headers = (dataclasses.replace(block.body.headers[0], num_examples=10**6), *block.body.headers[1:])
-    signs = read_symptoms(equal, dataclasses.replace(block, body=dataclasses.replace(block.body, headers=headers)))
+    signs = read_symptoms(
+        equal.params, dataclasses.replace(block, body=dataclasses.replace(block.body, headers=headers))
+    )
     assert signs.small == {headers[0].trainer: "equal"}
     assert decode_symptoms(encode_symptoms(signs)) == signs
 
@@ -125,7 +128,7 @@ def test_a_repeated_backstop_is_not_blamed_on_trainers(honest: RunResult) -> Non
 
 
 def test_a_notice_ends_with_its_cause(attacked: RunResult, honest: RunResult) -> None:
-    watch = NoticeWatch(attacked.state.genesis, attacked.blocks)
+    watch = NoticeWatch(attacked.state.params, attacked.blocks)
     assert watch.list_notices()
     for height in range(ROUNDS + 1, ROUNDS + WINDOW):
         watch.add(
@@ -148,8 +151,8 @@ def test_a_lying_validator_is_named(lie: str, tmp_path: Path) -> None:
         f"attacks: {{trainers: ['sign_flip@0.17'], validators: ['{lie}@0.25']}}\n"
     )
     genesis = simulate_text(text, workers=1, directory=tmp_path / "chain").state.genesis
-    watch = NoticeWatch(genesis)
-    watch.catch_up(open_chain(tmp_path / "chain").block, ROUNDS)
+    watch = NoticeWatch(genesis.params)
+    watch.catch_up(LightClient(genesis), open_chain(tmp_path / "chain").block, ROUNDS)
     (notice,) = [item for item in watch.list_notices() if item.kind == "validators_differ"]
     assert len(notice.parties) == 1
 
@@ -167,7 +170,7 @@ def test_the_operator_is_told(attacked: RunResult, capsys: pytest.CaptureFixture
 
 
 def test_the_doctor_says_that_there_is_no_notice(honest: RunResult) -> None:
-    (finding,) = check_notices(honest.state.genesis, honest.open_chain().block, ROUNDS, {})
+    (finding,) = check_notices(LightClient(honest.state.genesis), honest.open_chain().block, ROUNDS, {})
     assert finding.level == "ok"
 
 
@@ -200,7 +203,7 @@ def test_a_trainer_is_told_once_and_only_about_itself(
 ) -> None:
     loop: Any = WaitingLoop()
     names, meter = {attacked.federation.trainers[trainer].public_key: "this trainer"}, NotingMeter()
-    review = ShareReview(attacked.state.genesis, names, attacked.open_chain().block, loop, meter)
+    review = ShareReview(LightClient(attacked.state.genesis), names, attacked.open_chain().block, loop, meter)
     with caplog.at_level(logging.WARNING):
         review.on_block(5)
         loop.posted.get(timeout=30)()

@@ -128,15 +128,12 @@ def test_a_key_that_is_deleted_while_others_are_read(tmp_path: Path, monkeypatch
 
 
 def test_reading_keys_on_disk(tmp_path: Path) -> None:
-    """PRIV-7: a key is made once; what is dropped is gone, also of a chain that the validator served before."""
-    keys, before = FileReadingKeys(tmp_path, CHAIN), FileReadingKeys(tmp_path, b"\1" * 32)
-    before.create(1)
+    """PRIV-7: a key is made once; what is dropped is gone."""
+    keys = FileReadingKeys(tmp_path, CHAIN)
     first, second = keys.create(1), keys.create(10)
     assert keys.create(1) == first
     assert [key.public_key for key in keys.load()] == [second, first]
     assert {stat.S_IMODE(path.stat().st_mode) for path in tmp_path.iterdir()} == {0o600}
-    keys.drop_others()
-    assert before.load() == []
     keys.drop(10)
     assert [key.public_key for key in keys.load()] == [second]
     assert len(list(tmp_path.iterdir())) == 1, "a deleted key leaves no file"

@@ -22,7 +22,7 @@ def test_evaluations_of_updates_that_never_arrive_do_not_fill_the_memory(monkeyp
     task = get_task(settings.task)
     federation = build_federation(settings, task)
     engine = LearningEngine(task, federation.genesis, MemoryModels(), lambda _: None)
-    scorer = LocalScorer(engine, build_shards(settings, task).validators[0], federation.genesis)
+    scorer = LocalScorer(engine, build_shards(settings, task).validators[0])
     for number in range(5):
         scorer.evaluate_ahead(digest(number), federation.initial_model)
     assert [*scorer._evaluated] == [digest(3), digest(4)]

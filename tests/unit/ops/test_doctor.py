@@ -35,6 +35,7 @@ from flobc.ports.stores import Usage
 from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import encode
 from flobc.protocol.messages import Seal, read_record
+from flobc.protocol.roles.light_client import LightClient
 from flobc.runtime.disk_usage import FILE_NAME
 from tests.support.dialogue import Chain, build_genesis
 
@@ -93,7 +94,7 @@ def test_keys_are_examined_and_never_shown(tmp_path: Path) -> None:
     damaged.write_text("flobc-ed25519-seed:00\n")
     loose = tmp_path / "nodes" / "validator-0" / "key"
     os.chmod(loose, 0o640)
-    actual = list(check_keys(tmp_path, genesis))
+    actual = list(check_keys(tmp_path))
     assert by_level(actual)["problem"] == ["key of trainer-1", "key of validator-0", "key of validator-2"]
     assert [item.message for item in actual if item.check == "keys"] == ["2 of 5 usable and private"]
     assert [item.fix for item in actual if item.check == "key of validator-0"] == [f"chmod 600 {loose}"]
@@ -213,7 +214,7 @@ def test_a_chain_that_stands_still_is_a_problem_unless_it_is_finished(
     now_s = 1_000 + 60 + 5 * chain.genesis.params.sync.round_timeout_ms / 1000 + late_s
     last_seal = next(value for value in reversed(chain.log) if isinstance(read_record(value), Seal))
     records = [*((1_000.0, value) for value in chain.log), (now_s, last_seal), (now_s, b"anything else")]
-    assert check_progress(chain.genesis, records, now_s, rounds).level == level
+    assert check_progress(LightClient(chain.genesis), records, now_s, rounds).level == level
 
 
 def test_seals_without_a_quorum_or_of_another_chain_are_no_progress() -> None:
@@ -225,4 +226,4 @@ def test_seals_without_a_quorum_or_of_another_chain_are_no_progress() -> None:
     now_s = 1e6
     for newer in ([one_seal] * 4, OTHER.log):
         records = [*old, *((now_s, value) for value in newer)]
-        assert check_progress(chain.genesis, records, now_s, rounds=2).level == "problem"
+        assert check_progress(LightClient(chain.genesis), records, now_s, rounds=2).level == "problem"

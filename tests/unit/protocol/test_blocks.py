@@ -38,7 +38,7 @@ def test_a_quorum_of_equal_seals_certifies(chain):
 
 
 def test_invalid_block_of_another_chain(chain):
-    """CHAIN-1: the same validators may serve several chains, such as a chain and its successor."""
+    """CHAIN-1: the same validators may serve several chains."""
     other = Chain(params=build_params("ssp"))
     other.play_round()
     block = other.blocks[-1]

@@ -76,7 +76,7 @@ def test_invalid_admission():
     for changed, sentence in (
         (replace(admission, operator=None), "operator's key"),
         (replace(admission, operator=SMALL_ORDER_KEY), "curve point of prime order"),
-        (replace(admission, max_trainers=2), "names 3 trainers"),
+        (replace(admission, max_trainers=2), "would have 3 trainers"),
     ):
         with pytest.raises(UsageError, match=sentence):
             validate_genesis(replace(invite, params=replace(invite.params, admission=changed)))

@@ -22,7 +22,7 @@ def build_chain(noise: float) -> Chain:
 def test_without_noise_the_params_decide():
     chain = build_chain(0)
     assert find_probe_shift(chain.genesis, 100 * ONE) == 2
-    assert compute_tolerance(chain.genesis, chain.update(0, norm=100 * ONE)) == 20_000
+    assert compute_tolerance(chain.genesis, chain.state.params.scoring, chain.update(0, norm=100 * ONE)) == 20_000
 
 
 @pytest.mark.parametrize("norm", [0, 1, ONE // 1000, ONE, 77 * ONE, 2**64 - 1])
@@ -39,8 +39,11 @@ def test_the_tolerance_grows_with_the_noise(noise, examples, maximum):
     chain = build_chain(noise)
     longest = int((chain.genesis.model.count("train") ** 0.5) * 2**15)  # is halved twice and then has the full size
     header = chain.update(0, norm=4 * longest, num_examples=examples)
-    assert compute_tolerance(chain.genesis, header) == pytest.approx(maximum, abs=2)
-    assert compute_tolerance(chain.genesis, chain.update(0, norm=0, num_examples=examples)) == 0
+    assert compute_tolerance(chain.genesis, chain.state.params.scoring, header) == pytest.approx(maximum, abs=2)
+    assert (
+        compute_tolerance(chain.genesis, chain.state.params.scoring, chain.update(0, norm=0, num_examples=examples))
+        == 0
+    )
 
 
 def test_blocks_apply_the_tolerance():

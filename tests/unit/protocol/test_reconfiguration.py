@@ -1,377 +1,407 @@
-"""Reconfiguration in dialogues of real keys: what is approved, from where a successor starts, what it carries over."""
+"""A certified block changes validators, trainers or params of a running chain (CHAIN-13..CHAIN-18)."""
+
+from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
 from flobc.errors import UsageError, VerificationError
-from flobc.protocol.blocks import compute_header_digest
-from flobc.protocol.consensus.reconfiguration import (
-    allows,
-    build_successor,
-    find_starts,
-    get_plan,
-    is_proved,
-    validate_plan,
-    validate_successor,
-)
-from flobc.protocol.consensus.state import build_initial_state, decode_state
+from flobc.protocol.blocks import Block, CertifiedHeader, Closing, compute_header_digest
+from flobc.protocol.consensus.access_grants import count_approvals
+from flobc.protocol.consensus.erasure import is_forgotten
+from flobc.protocol.consensus.key_rotation import get_next_number, get_recipients
+from flobc.protocol.consensus.reconfiguration import MAX_WAITING_BLOCKS, list_unconfirmed, validate_plan
+from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log
-from flobc.protocol.encoding import compute_digest, decode, encode
-from flobc.protocol.genesis import Genesis, get_chain_id
-from flobc.protocol.messages import Seal, sign
+from flobc.protocol.identity import Identity
+from flobc.protocol.messages import Approve, BaseReport, Forget, Grant, ReadingKey, Seal, Timeout, UpdateHeader, sign
+from flobc.protocol.roles import validator as rules
+from flobc.protocol.roles.duty_types import BaseEvaluation, EvaluateBase, Publish
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import CheckpointKeeper, resume
-from flobc.protocol.trust import INITIAL_TRUST, TRUST_ONE, Reference, TrustEntry, TrustState
-from tests.support.dialogue import Chain, build_header, build_params, digest, identities, identity
-from tests.support.reconfiguration import (
-    NEW_VALIDATORS,
-    approve,
-    approve_all,
-    build_plan,
-    build_seal,
-    get_last_seal,
-    succeed,
+from flobc.protocol.roles.reading_key_duties import find_oldest_number
+from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS
+from tests.support.dialogue import build_joint_params, build_params, digest, identity
+from tests.support.reconfiguration import NEWCOMERS, ChangingChain, list_keys
+from tests.support.replica import get_duties
+
+STRANGER = identity("stranger")
+
+
+class EncryptedChain(ChangingChain):
+    def __init__(self, **changes: Any) -> None:
+        super().__init__(params=build_params(payloads="encrypted", **changes))
+
+    def update(self, trainer: int | Identity, base: int | None = None, k: int = 0, **changes: Any) -> UpdateHeader:
+        return super().update(trainer, base, k, num_chunks=2, **changes)
+
+    def announce(self, who: Identity) -> bytes:
+        number = get_next_number(self.state, who.public_key)
+        key = identity("reading key", who.public_key, number).public_key
+        self.say(ReadingKey(self.state.chain, who.public_key, number, key), who)
+        return key
+
+
+def grow(chain: ChangingChain, count: int = 3) -> Block:
+    return chain.carry_out(chain.build_plan([*chain.validators, *NEWCOMERS[:count]]))
+
+
+def build_client(chain: ChangingChain) -> LightClient:
+    return LightClient(chain.genesis, lambda height: chain.blocks[height - 1].certified_header)
+
+
+def test_the_old_validators_certify_the_change_and_the_new_ones_the_next_block() -> None:
+    """CHAIN-16, CHAIN-17: same chain, next height, and a quorum of seven instead of four."""
+    chain = ChangingChain(params=build_joint_params())
+    old = chain.state.validators
+    chain.play_round()
+    change = grow(chain)
+    after = chain.play_round()
+    assert (change.height, change.header.validators, len(change.certificate)) == (2, old, 3)
+    assert change.header.next_configuration == chain.state.configuration
+    assert (after.header.chain, after.header.parent) == (change.header.chain, compute_header_digest(change.header))
+    assert (after.header.configured_at, len(after.header.validators), len(after.certificate)) == (2, 7, 5)
+    assert len(after.body.passes[0].losses) == 7
+
+
+def test_a_plan_needs_a_quorum_for_the_same_plan() -> None:
+    """CHAIN-14"""
+    chain = ChangingChain()
+    plan, rival = chain.build_plan(round_timeout_ms=1_000), chain.build_plan(round_timeout_ms=2_000)
+    for validator, approved in enumerate((plan, plan, rival, rival)):
+        chain.approve(validator, approved)
+    assert chain.play_round().header.next_configuration is None
+    chain.approve(3, plan)
+    assert chain.play_round().header.next_configuration == plan.configuration
+    assert (chain.state.params.sync.round_timeout_ms, chain.state.core.approvals) == (1_000, {})
+
+
+def test_a_plan_that_loses_its_quorum_is_cancelled() -> None:
+    """CHAIN-14"""
+    chain = ChangingChain()
+    plan = chain.build_plan([*chain.validators, NEWCOMERS[0]])
+    chain.confirm(plan)
+    chain.approve(0, None)
+    assert (chain.state.core.scheduled, chain.state.incoming) == (None, ())
+    assert all(chain.play_round().header.next_configuration is None for _ in range(6))
+    chain.approve(3, plan)
+    assert list_unconfirmed(chain.state) == (NEWCOMERS[0].public_key,), "its confirmation was for the cancelled plan"
+
+
+def test_invalid_an_approval_cannot_be_repeated() -> None:
+    """CHAIN-13, CHAIN-14: neither after its withdrawal, nor after the plan was carried out and undone."""
+    chain = ChangingChain()
+    plan = chain.build_plan(round_timeout_ms=1_000)
+    approval = chain.approve(0, plan)
+    chain.approve(0, None)
+    with chain.refuses("CHAIN-14"):
+        chain.send(approval)
+    chain.carry_out(plan)
+    chain.carry_out(chain.build_plan(round_timeout_ms=60_000))
+    with chain.refuses("CHAIN-13"):
+        chain.send(approval)
+
+
+def test_invalid_only_validators_approve() -> None:
+    """CHAIN-14, CHAIN-15: an incoming validator only confirms the plan that adds it."""
+    chain = ChangingChain()
+    plan = chain.build_plan([*chain.validators, NEWCOMERS[0]])
+    with chain.refuses("ROUND-1"):
+        chain.approve(NEWCOMERS[0], plan)
+    chain.schedule(plan)
+    with chain.refuses("CHAIN-15"):
+        chain.approve(NEWCOMERS[0], chain.build_plan(NEWCOMERS))
+    with chain.refuses("ROUND-1"):
+        chain.timeout(NEWCOMERS[0])
+
+
+@pytest.mark.parametrize(
+    ("changes", "sentence"),
+    [
+        ({}, "changes nothing"),
+        ({"validators": []}, "at least one validator"),
+        ({"validators": [identity("trainer", 0)]}, "both validator and trainer"),
+        ({"admitted": [identity("validator", 0)]}, "both validator and trainer"),
+        ({"removed": [STRANGER]}, "is not a trainer that the plan can remove"),
+        ({"removed": [identity("trainer", index) for index in range(3)]}, "would admit nobody"),
+        ({"codec": "float32"}, "codec of a chain cannot change"),
+        ({"payloads": "encrypted"}, "encryption of a chain cannot change"),
+        ({"noise": 1}, "differential privacy of a chain cannot change"),
+        ({"min_updates": 100}, "No round would ever close"),
+        ({"max_trainers": 2}, "would have 3 trainers"),
+        ({"mode": "invite"}, "needs the operator's key"),
+        ({"round_timeout_ms": 0}, "round.timeout"),
+    ],
 )
+def test_invalid_plan_is_never_approved(changes: dict[str, Any], sentence: str) -> None:
+    """CHAIN-13"""
+    chain = ChangingChain()
+    plan = chain.build_plan(**changes)
+    with pytest.raises(UsageError, match=sentence):
+        validate_plan(chain.state, plan)
+    with chain.refuses("CHAIN-13"):
+        chain.approve(0, plan)
 
 
-def play(rounds: int = 2, **params: object) -> Chain:
-    """A chain of some rounds in which the first trainer does better than the others."""
-    chain = Chain(params=build_params("bsp", **params))
-    for _ in range(rounds):
-        for trainer, score in enumerate((300_000, 0, 0)):
-            chain.votes(chain.update(trainer), *[score] * 3)
-        chain.commit()
+def test_a_validator_that_never_starts_does_not_stop_the_chain() -> None:
+    """CHAIN-15: with four wrong keys in force, no quorum would be left."""
+    chain = ChangingChain(params=build_params("bsp"))
+    plan = chain.build_plan([*chain.validators, *NEWCOMERS])
+    chain.schedule(plan)
+    for newcomer in NEWCOMERS[:-1]:
+        chain.approve(newcomer, plan)
+    assert all(chain.play_round().header.next_configuration is None for _ in range(3))
+    assert list_unconfirmed(chain.state) == (NEWCOMERS[-1].public_key,)
+    chain.approve(NEWCOMERS[-1], plan)
+    assert chain.play_round().header.next_configuration == plan.configuration
+
+
+def test_new_validators_can_read_every_update_that_they_may_have_to_judge() -> None:
+    """CHAIN-15, CHAIN-16, PRIV-6: so the change drops no update. They can read no update from before the plan."""
+    chain = EncryptedChain(max_staleness=3)
+    chain.play_round()
+    plan = chain.build_plan([*chain.validators, *NEWCOMERS[:3]])
+    chain.confirm(plan)
+    key = chain.announce(NEWCOMERS[0])
+    chain.play_round()
+    assert key not in get_recipients(chain.state, 1)
+    while chain.state.configured_at == 0:
+        chain.play_round(0, 1)
+    assert chain.state.configured_at == 5
+    for base in range(2, 6):
+        assert key in get_recipients(chain.state, base)
+        assert len(get_recipients(chain.state, base)) == 7
+    late = chain.update(2, base=2)
+    chain.fix_updates(late)
+    assert [item.update for item in chain.commit().accepted] == [late.update_id]
+
+
+def test_with_unbounded_staleness_the_plan_waits_for_a_limited_time() -> None:
+    """CHAIN-16, CHAIN-18: updates that the new validators cannot read are then too old."""
+    chain = ChangingChain(params=build_params(max_staleness=UNBOUNDED_STALENESS))
+    change = chain.carry_out(chain.build_plan([*chain.validators, NEWCOMERS[0]]), 0, 1)
+    assert change.height == 1 + MAX_WAITING_BLOCKS
+    with chain.refuses("ROUND-5"):
+        chain.vote(0, chain.update(2, base=0))
+    chain.vote(0, chain.update(2, base=1))
+
+
+def test_a_validator_that_has_left_neither_votes_nor_reads() -> None:
+    """CHAIN-18, PRIV-6, PRIV-7: and it deletes its last key when no update needs it."""
+    chain = EncryptedChain(max_staleness=1)
+    leaving = chain.validators[3]
+    key = chain.announce(leaving)
+    chain.play_round()
+    pending = chain.update(2)
+    chain.vote(3, pending)
+    chain.vote(0, pending)
+    change = chain.carry_out(chain.build_plan(chain.validators[:3]), 0, 1)
+    assert list(chain.state.core.pending[pending.update_id].votes) == [chain.validators[0].public_key]
+    assert key in get_recipients(chain.state, change.height - 1), "the others still check this box"
+    assert key not in get_recipients(chain.state, change.height)
+    with chain.refuses("ROUND-1"):
+        chain.timeout(leaving)
+    assert find_oldest_number(chain.state, leaving.public_key) == 1
+    chain.play_round(0, 1)
+    chain.play_round(0, 1)
+    assert find_oldest_number(chain.state, leaving.public_key) > 1
+    chain.schedule(chain.build_plan([*chain.validators, leaving]))
+    with chain.refuses("PRIV-6"):
+        chain.say(ReadingKey(chain.state.chain, leaving.public_key, 1, key), leaving)
+
+
+def test_invalid_only_readys_and_seals_count_while_the_change_waits_for_its_certificate() -> None:
+    """CHAIN-16: a vote of the old validators must not count in the new validators' round."""
+    chain = ChangingChain()
+    chain.confirm(chain.build_plan(chain.validators[:3]))
+    chain.close_round(0, 1)
+    with chain.refuses("CHAIN-16"):
+        chain.vote(3, chain.update(2))
+    role = rules.on_scored(rules.ValidatorRole(chain.validators[0].public_key), [])
+    assert not rules.get_last_duties(role, chain.state)
+    chain.commit()
+    chain.vote(0, chain.update(2, base=0))
+
+
+def test_a_chain_without_enough_updates_is_repaired_at_its_deadline() -> None:
+    """CHAIN-16: the block uses no update, because ``min_updates`` may keep a single one from being revealed."""
+    chain = ChangingChain(params=build_params(min_updates=3))
+    chain.votes(chain.update(0), 0, 0, 0)
+    chain.expire()
+    assert chain.state.closed is None
+    chain.confirm(chain.build_plan(min_updates=1))
+    block = chain.commit(chain.genesis.initial_model)
+    assert (block.header.closing, block.body.decisions) == (Closing.RECONFIGURATION, ())
+    chain.expire()
+    assert len(chain.commit().accepted) == 1
+
+
+def test_a_removed_trainer_stays_out_until_a_plan_admits_it() -> None:
+    """CHAIN-9, CHAIN-18, PRIV-16: the others keep their trust, and its spent privacy is not forgotten."""
+    chain = ChangingChain(params=build_joint_params(mode="open"))
+    gone = chain.trainers[2]
+    chain.play_round()
+    chain.confirm(chain.build_plan(removed=[gone]))
+    control = ChangingChain(params=build_joint_params(mode="open"))
+    control.play_round()
+    for each in (chain, control):
+        each.play_round()
+    assert [chain.trust(0), chain.trust(1)] == [control.trust(0), control.trust(1)]
+    assert chain.state.core.removed == {gone.public_key: 2}
+    with chain.refuses("ROUND-5"):
+        chain.vote(0, chain.update(gone))
+    with chain.refuses("CHAIN-9"):
+        chain.join(gone)
+    chain.carry_out(chain.build_plan(admitted=[gone]), 0, 1)
+    assert chain.state.core.trainers[gone.public_key].updates == 2
+    assert chain.state.core.trust.entries[gone.public_key].probation
+
+
+@pytest.mark.parametrize("old", ["penalty", "flobc_plus", "flobc", "none"])
+@pytest.mark.parametrize("new", ["penalty", "flobc_plus", "flobc", "none"])
+def test_the_chain_goes_on_with_any_trust_policy_and_other_trainers(old: str, new: str) -> None:
+    """CHAIN-18"""
+    chain = ChangingChain(params=build_params("bsp", policy=old))
+    chain.play_round()
+    chain.carry_out(chain.build_plan(admitted=[STRANGER], removed=[chain.trainers[2]], policy=new))
+    assert tuple(chain.state.core.trust.entries) == list_keys([*chain.trainers[:2], STRANGER])
+    assert len(chain.play_round(0, 1).accepted) == 2
+
+
+def test_invalid_join_that_would_break_the_scheduled_plan() -> None:
+    """CHAIN-9"""
+    chain = ChangingChain(params=build_params(mode="open"))
+    chain.schedule(chain.build_plan([*chain.validators, NEWCOMERS[0]], max_trainers=4))
+    with chain.refuses("CHAIN-9"):
+        chain.join(NEWCOMERS[0])
+    chain.join(STRANGER)
+    with chain.refuses("CHAIN-9"):
+        chain.join(identity("one too many"))
+
+
+def test_updates_that_were_too_old_do_not_come_back_with_a_wider_window() -> None:
+    """CHAIN-18: their headers and reading keys are forgotten, so a copy could not be told from the original."""
+    chain = ChangingChain(params=build_params(max_staleness=1))
+    chain.play_round(0, 1)
+    chain.play_round(0, 1)
+    chain.carry_out(chain.build_plan(max_staleness=10), 0, 1)
+    with chain.refuses("ROUND-5"):
+        chain.vote(0, chain.update(2, base=1))
+    chain.vote(0, chain.update(2, base=2))
+
+
+def test_other_scoring_drops_the_votes_from_before() -> None:
+    """CHAIN-18"""
+    chain = ChangingChain()
+    chain.vote(0, chain.update(2))
+    chain.carry_out(chain.build_plan(metric="accuracy"), 0, 1)
+    assert not chain.state.core.pending
+
+
+def test_what_a_quorum_had_forgotten_stays_forgotten_and_its_grants_end() -> None:
+    """CHAIN-18, PRIV-9, PRIV-11"""
+    chain = EncryptedChain(scheme="bsp")
+    chain.play_round()
+    for who in chain.validators[:3]:
+        chain.say(Forget(chain.state.chain, who.public_key, 1), who)
+        chain.say(Grant(chain.state.chain, who.public_key, 1, STRANGER.public_key, 1, 1), who)
+    chain.carry_out(chain.build_plan(NEWCOMERS))
+    assert is_forgotten(chain.state, chain.trainers[0].public_key, 0)
+    assert count_approvals(chain.state, STRANGER.public_key, 1, 1) == 0
+
+
+def test_a_node_follows_then_prepares_then_votes() -> None:
+    """CHAIN-15: an incoming validator confirms only when it has evaluated a model."""
+    chain = ChangingChain(params=build_params("bsp"))
+    newcomer = NEWCOMERS[0]
+    role = rules.on_payloads_complete(rules.ValidatorRole(newcomer.public_key), chain.state, [chain.update(0)])
+    assert get_duties(role, chain.state) == ()
+    plan = chain.build_plan([*chain.validators, newcomer])
+    chain.schedule(plan)
+    assert get_duties(role, chain.state) == (EvaluateBase(0, chain.genesis.initial_model),)
+    role = rules.on_evaluated(role, BaseEvaluation(chain.genesis.initial_model, BaseReport(0, 1, 1)))
+    confirmation = Approve(chain.state.chain, newcomer.public_key, 1, plan)
+    assert get_duties(role, chain.state) == (Publish(confirmation),)
+    chain.say(confirmation, newcomer)
+    assert get_duties(role, chain.state) == ()
+    chain.play_round()
+    role = rules.on_timer_expired(role, 2, 0)
+    assert Publish(Timeout(chain.state.chain, newcomer.public_key, 2, 0)) in get_duties(role, chain.state)
+
+
+@pytest.fixture(scope="module")
+def replaced() -> ChangingChain:
+    """Blocks 2 and 4 change the validators, so that none of the genesis is left. Block 6 is the head."""
+    chain = ChangingChain(params=build_params("bsp"))
+    chain.play_round()
+    grow(chain, 4)
+    chain.play_round()
+    chain.carry_out(chain.build_plan(NEWCOMERS))
+    chain.play_round()
+    chain.play_round()
     return chain
 
 
-def build_locked(chain: Chain) -> bytes:
-    """Close and lock one more round; the header's model."""
-    chain.close_round()
-    model = digest("model", "locked")
-    for validator in range(3):
-        chain.ready(validator, model)
-    return model
+def forge(chain: ChangingChain, block: Block, signers: list[bytes], **changes: Any) -> CertifiedHeader:
+    header = replace(block.header, **changes)
+    seals = (Seal(header.chain, key, header.height, compute_header_digest(header)) for key in sorted(signers))
+    return CertifiedHeader(header, tuple(sign(seal, chain.known[seal.validator]) for seal in seals))
 
 
-def build(chain: Chain, plan: object, approvals: object) -> Genesis:
-    return build_successor(chain.genesis, plan, find_starts(chain.genesis, chain.log), approvals)
+def test_a_light_client_fetches_only_the_reconfigurations(replaced: ChangingChain) -> None:
+    """CHAIN-17"""
+    asked: list[int] = []
+
+    def find(height: int) -> CertifiedHeader:
+        asked.append(height)
+        return replaced.blocks[height - 1].certified_header
+
+    client = LightClient(replaced.genesis, find)
+    head = replaced.blocks[-1]
+    client.jump(head.header, head.certificate)
+    assert asked == [4, 2]
+    assert client.build_state(head, replaced.state.core).configuration == replaced.state.configuration
+    for block in replaced.blocks:
+        client.require_certified(block.header, block.certificate)
+    assert asked == [4, 2]
 
 
-def test_a_successor_goes_on_from_the_certified_head():
-    """CHAIN-16: its block 0 has the parent's model and names the parent's header."""
-    chain = play()
-    child = succeed(chain)
-    state = build_initial_state(child)
-    assert child.parent.header == chain.state.head.header
-    assert state.head.header.parent == chain.state.head_digest
-    assert state.head.header.model == chain.state.head.header.model
-    assert (state.height, child.validators) == (0, NEW_VALIDATORS)
-    assert decode(Genesis, encode(child)) == child
-    validate_successor(chain.genesis, child)
+def test_invalid_validators_that_have_left_certify_nothing(replaced: ChangingChain) -> None:
+    """CHAIN-17: not for a client that has seen them leave, even if all of them sign."""
+    client = build_client(replaced)
+    client.jump(replaced.blocks[4].header, replaced.blocks[4].certificate)
+    first = replaced.genesis.validators
+    for changes in ({}, {"validators": first}, {"validators": first, "configured_at": 0}):
+        forged = forge(replaced, replaced.blocks[5], list(first), model=digest("other"), **changes)
+        with pytest.raises(VerificationError, match=r"CHAIN-(6|17)"):
+            client.accept(forged.header, forged.certificate)
 
 
-def test_a_successors_light_client_needs_its_genesis_alone():
-    """CHAIN-16: block 1 is checked against the new validators."""
-    new = Chain()
-    new.genesis = succeed(play())
-    new.state = build_initial_state(new.genesis)
-    new.validators = identities("new validator", 4)
-    block = new.play_round()
-    client = LightClient(new.genesis)
-    client.accept(block.header, block.certificate)
-    assert client.head.height == 1
+def test_invalid_validators_cannot_appoint_themselves(replaced: ChangingChain) -> None:
+    """CHAIN-17: not by naming themselves, a block that appoints nobody, or a block that only they have sealed."""
+    keys = list_keys(NEWCOMERS)
+    coup = forge(replaced, replaced.blocks[3], list(keys), validators=keys, configured_at=0)
+    for configured_at, find in ((0, None), (1, replaced.blocks[0].certified_header), (4, coup), (4, None), (9, None)):
+        forged = forge(replaced, replaced.blocks[5], list(keys), configured_at=configured_at)
+        client = LightClient(replaced.genesis, lambda _, find=find: find)
+        with pytest.raises(VerificationError, match="CHAIN-17"):
+            client.jump(forged.header, forged.certificate)
+        assert not client.reconfigurations
 
 
-def test_trust_and_registry_are_carried_over():
-    """CHAIN-17."""
-    chain = play(3)
-    old, core = chain.state.core, build_initial_state(succeed(chain)).core
-    values = {key: entry.trust for key, entry in core.trust.entries.items()}
-    assert values == {key: entry.trust for key, entry in old.trust.entries.items()}
-    assert chain.trust(0) == max(values.values()) > min(values.values())
-    assert core.trainers.keys() == old.trainers.keys()
-    assert (core.height, core.position, core.pending, core.known) == (0, 0, {}, {})
-    assert core.initial_loss == old.initial_loss
-    assert core.norm_bounds == {0: old.norm_bounds[3]}
-    shifted = [(item.base_height + 3, item.median) for item in core.trust.references]
-    assert shifted == [(item.base_height, item.median) for item in old.trust.references]
-
-
-def test_credit_goes_on_as_it_would_have_on_the_old_chain():
-    """CHAIN-17: the same scores move trust to the same values, references included."""
-    chain = play(2)
-    new = Chain()
-    new.genesis = succeed(chain, validators=chain.genesis.validators)
-    new.state = build_initial_state(new.genesis)
-    for one in (chain, new):
-        for _ in range(2):
-            for trainer, score in enumerate((100_000, 0, 200_000)):
-                one.votes(one.update(trainer), *[score] * 3)
-            one.commit()
-    assert [new.trust(index) for index in range(3)] == [chain.trust(index) for index in range(3)]
-
-
-@pytest.mark.parametrize("policy", ["none", "flobc"])
-def test_shares_keep_their_proportions(policy):
-    """CHAIN-17, TRUST-4: a removed trainer's share falls to the others, a newcomer gets its own."""
-    chain = play(policy=policy)
-    newcomer = identity("newcomer").public_key
-    removed = chain.trainers[2].public_key
-    core = build_initial_state(succeed(chain, admitted=(newcomer,), removed=(removed,))).core
-    trust = {key: entry.trust for key, entry in core.trust.entries.items()}
-    assert sum(trust.values()) == TRUST_ONE
-    assert trust.keys() == core.trainers.keys() == {newcomer, *(one.public_key for one in chain.trainers[:2])}
-    first, second = (chain.trainers[index].public_key for index in range(2))
-    assert trust[first] * chain.trust(1) == pytest.approx(trust[second] * chain.trust(0), rel=1e-6)
-
-
-def test_another_policy_starts_everybody_equal():
-    """CHAIN-17: the units differ."""
-    chain = play()
-    core = build_initial_state(succeed(chain, params=build_params("bsp", policy="flobc"))).core
-    assert {entry.trust for entry in core.trust.entries.values()} <= {TRUST_ONE // 3, TRUST_ONE // 3 + 1}
-
-
-def test_newcomers_are_on_probation_and_the_floor_binds():
-    """CHAIN-17, TRUST-11."""
-    chain = play()
-    newcomer = identity("newcomer").public_key
-    params = build_params("bsp", floor=INITIAL_TRUST)
-    core = build_initial_state(succeed(chain, admitted=(newcomer,), params=params)).core
-    assert core.trust.entries[newcomer].probation == params.trust.probation_rounds
-    assert all(entry.trust >= INITIAL_TRUST for entry in core.trust.entries.values())
-
-
-def test_late_joins_cannot_spoil_an_approved_plan():
-    """CHAIN-13: who does not fit under max_trainers stays behind, the last to come first."""
-    chain = Chain(params=build_params("bsp", mode="open", max_trainers=9))
-    plan = build_plan(chain.genesis, params=build_params("bsp", mode="open", max_trainers=4))
-    validate_plan(chain.genesis, plan, find_starts(chain.genesis, chain.log)[0])
-    chain.play_round()
-    late = [identity("late", index) for index in range(3)]
-    for one in late:
-        chain.join(one)
-    chain.play_round(0, 1, 2)
-    child = build(chain, plan, approve_all(chain, plan))
-    assert len(child.trainers) == 4
-    assert set(chain.genesis.trainers) < set(child.trainers)
-    mode = build_initial_state(child).core.trainers
-    assert [mode[key].by_genesis for key in child.trainers if key not in chain.genesis.trainers] == [False]
-
-
-def test_a_sealed_block_is_not_left_behind():
-    """CHAIN-15: one honest seal may be part of a certificate, so the successor starts from that header."""
-    chain = play()
-    chain.seal(0, build_locked(chain))
-    plan = build_plan(chain.genesis)
-    child = build(chain, plan, approve_all(chain, plan, 0, 1, 2))
-    assert child.parent.header == build_header(chain.state.closed, digest("model", "locked"))
-    assert (len(child.parent.readys), child.parent.seals) == (3, ())
-    assert child.initial_model == digest("model", "locked")
-    validate_successor(chain.genesis, child)
-
-
-def test_who_has_not_the_log_cannot_start_below_a_seal():
-    """CHAIN-15: with the head alone the approver's seal is not covered."""
-    chain = play()
-    chain.seal(0, build_locked(chain))
-    plan = build_plan(chain.genesis)
-    head = find_starts(chain.genesis, chain.log)[:1]
-    with pytest.raises(UsageError, match="seals up to block 3"):
-        build_successor(chain.genesis, plan, head, approve_all(chain, plan, 0, 1, 2))
-    assert build_successor(chain.genesis, plan, head, approve_all(chain, plan, 1, 2, 3)).parent.header.height == 2
-
-
-def test_a_liars_seal_of_no_block_is_left_out():
-    """CHAIN-15: nobody but liars speaks of it, so the honest quorum goes on."""
-    chain = play()
-    liar, plan = chain.validators[3], build_plan(chain.genesis)
-    for height in (2, 3, 2**63):
-        invented = build_seal(plan.chain, liar, replace(chain.state.head.header, height=height, step=9))
-        approvals = [*approve_all(chain, plan, 0, 1, 2), approve(plan, liar, invented)]
-        assert build(chain, plan, approvals).parent.header == chain.state.head.header
-
-
-def test_a_chain_without_a_block_has_a_successor():
-    """CHAIN-15: its block 0 needs no proof."""
-    chain = Chain()
-    child = succeed(chain)
-    assert child.parent.header == chain.state.head.header
-    validate_successor(chain.genesis, child)
-
-
-def test_a_successor_has_a_successor():
-    """CHAIN-16: from its own block 0, with the approvals of its own validators."""
-    chain = Chain()
-    child = succeed(chain)
-    new = Chain()
-    new.genesis, new.validators = child, identities("new validator", 4)
-    new.state = build_initial_state(child)
-    grandchild = succeed(new, validators=chain.genesis.validators)
-    validate_successor(child, grandchild)
-    with pytest.raises(VerificationError, match="names chain"):
-        validate_successor(chain.genesis, grandchild)
-
-
-def test_the_order_of_approvals_and_starts_plays_no_part():
-    """CHAIN-16: everybody gets the same bytes."""
-    chain = play()
-    plan = build_plan(chain.genesis)
-    starts, approvals = find_starts(chain.genesis, chain.log), approve_all(chain, plan)
-    first = build_successor(chain.genesis, plan, starts, approvals)
-    assert build_successor(chain.genesis, plan, starts[::-1] * 2, approvals[::-1] * 2) == first
-
-
-@pytest.mark.parametrize("kind", ["too few", "one twice", "another plan", "a stranger", "another's seal", "forged"])
-def test_invalid_approvals_do_not_count(kind):
-    """CHAIN-14."""
-    chain = play()
-    plan = build_plan(chain.genesis)
-    two, third = approve_all(chain, plan, 0, 1), chain.validators[2]
-    wrong = {
-        "too few": two[:1],
-        "one twice": two[:1],
-        "another plan": [approve(build_plan(chain.genesis, removed=(digest("x"),)), third, None)],
-        "a stranger": [approve(plan, identity("stranger"), None)],
-        "another's seal": [approve(plan, third, get_last_seal(chain, 0))],
-        "forged": [replace(approve(plan, third, None), signature=two[0].signature)],
-    }[kind]
-    with pytest.raises(UsageError, match=r"2 did, but a successor needs 3 of the 4"):
-        build(chain, plan, [*two, *wrong])
-
-
-@pytest.mark.parametrize(
-    "changes",
-    [
-        {"validators": ()},
-        {"validators": NEW_VALIDATORS[::-1]},
-        {"admitted": NEW_VALIDATORS[:1]},
-        {"admitted": (digest("b"), digest("a"))},
-        {"admitted": (identity("x").public_key,), "removed": (identity("x").public_key,)},
-        {"chain": bytes(32)},
-        {"version": 3},
-        {"params": build_params("bsp", round_timeout_ms=0)},
-    ],
-    ids=str,
-)
-def test_invalid_plans(changes):
-    """CHAIN-13, CHAIN-2, CHAIN-4: nobody approves what no chain could live with."""
-    chain = play(1)
-    with pytest.raises(UsageError):
-        validate_plan(chain.genesis, build_plan(chain.genesis, **changes), find_starts(chain.genesis, chain.log)[0])
-
-
-def forge_link(child: Genesis, **changes: object) -> Genesis:
-    return replace(child, parent=replace(child.parent, **changes))
-
-
-def test_invalid_successors():
-    """CHAIN-14 to CHAIN-16: whatever is changed in a successor's genesis, somebody with the parent's sees it."""
-    chain = play()
-    child = succeed(chain)
-    link = child.parent
-    seals = link.seals
-    liar = sign(Seal(seals[0].chain, seals[0].validator, 2, digest("other")), chain.validators[0])
-    for rule, forged in (
-        ("CHAIN-16", replace(child, parent=None)),
-        ("CHAIN-14", replace(child, validators=NEW_VALIDATORS[1:])),
-        ("CHAIN-14", replace(child, params=build_params("bsp", policy="none"))),
-        ("CHAIN-16", replace(child, trainers=child.trainers[1:])),
-        ("CHAIN-16", replace(child, initial_model=digest("other"))),
-        ("CHAIN-16", replace(child, name="other")),
-        ("CHAIN-16", replace(child, salt=digest("other"))),
-        ("CHAIN-16", forge_link(child, state=link.state + b"x")),
-        ("CHAIN-16", forge_link(child, params=build_params("bsp", policy="none"))),
-        ("CHAIN-15", forge_link(child, header=replace(link.header, model=digest("other")))),
-        ("CHAIN-15", forge_link(child, seals=seals[1:])),
-        ("CHAIN-15", forge_link(child, seals=seals[::-1])),
-        ("CHAIN-15", forge_link(child, seals=(liar, *seals[1:]))),
-        ("CHAIN-15", forge_link(child, seals=())),
-        ("CHAIN-15", forge_link(child, approvals=link.approvals[:2])),
-        ("CHAIN-14", forge_link(child, approvals=link.approvals[::-1])),
-        ("CHAIN-14", forge_link(child, removed=(child.trainers[0],))),
-    ):
-        with pytest.raises(VerificationError) as caught:
-            validate_successor(chain.genesis, forged)
-        assert caught.value.rule == rule, str(caught.value)
-
-
-def test_a_genesis_whose_state_is_not_its_parents_is_refused():
-    """CHAIN-16, CHAIN-17: by everybody, with or without the parent at hand."""
-    child = succeed(play())
-    with pytest.raises(UsageError, match="core state in the genesis is not"):
-        build_initial_state(forge_link(child, state=encode(build_initial_state(succeed(Chain())).core)))
-    with pytest.raises(UsageError, match="not the parent's last model"):
-        build_initial_state(replace(child, initial_model=digest("other")))
-
-
-@pytest.mark.parametrize(
-    "changes",
-    [
-        {"norm_bounds": {}},
-        {"height": 2**64 - 1},
-        {"trust": TrustState()},
-        {"trust": TrustState({digest("x"): TrustEntry(-(2**63), -(2**63), 0)}, (Reference(-(2**63), 0, 0),))},
-        {"trainers": {}},
-    ],
-    ids=lambda changes: next(iter(changes)),
-)
-@pytest.mark.parametrize("policy", ["none", "flobc", "flobc_plus"])
-def test_invalid_states_of_a_strangers_genesis_do_no_harm(changes, policy):
-    """CHAIN-16, CHAIN-17: before its approvals are checked it is read, whatever it holds."""
-    child = succeed(play(policy=policy))
-    link = child.parent
-    core = replace(decode_state(link.state, link.header.state), **changes)
-    header = replace(link.header, state=compute_digest(core))
-    state = build_initial_state(forge_link(child, state=encode(core), header=header))
-    assert state.core.trainers.keys() == state.core.trust.entries.keys() == set(child.trainers)
-
-
-def test_who_is_convicted_stays_convicted():
-    """CHAIN-17: a muted validator that goes on has no votes on the successor either."""
-    chain = play(1)
-    chain.close_round()
-    seals = [chain.build_seal(3, digest("lie", index)) for index in range(2)]
-    chain.send(chain.evidence(*seals))
-    chain.commit()
-    chain.play_round()
-    liar = chain.validators[3].public_key
-    assert build_initial_state(succeed(chain, validators=chain.genesis.validators)).core.muted == (liar,)
-    assert build_initial_state(succeed(chain)).core.muted == ()
-
-
-def test_the_plan_can_be_read_back():
-    """CHAIN-13, CHAIN-16."""
-    chain = play()
-    plan = build_plan(chain.genesis, removed=(chain.trainers[0].public_key,))
-    assert get_plan(build(chain, plan, approve_all(chain, plan))) == plan
-    with pytest.raises(UsageError, match="names no parent"):
-        get_plan(chain.genesis)
-
-
-def test_starts_are_found_in_a_log_that_lost_its_beginning():
-    """CHAIN-15, CHAIN-20."""
-    chain = play(rounds=4)
-    build_locked(chain)
+def test_every_checkpoint_leads_to_the_same_state(replaced: ChangingChain) -> None:
+    """CHAIN-20: also that of a block that reconfigures. Without its reconfigurations, it proves nothing."""
     keeper = CheckpointKeeper()
-    for offset, step in enumerate(fold_log(build_initial_state(chain.genesis), chain.log), 1):
+    checkpoints = {}
+    for offset, step in enumerate(fold_log(build_initial_state(replaced.genesis), replaced.log), 1):
         keeper.take(step, offset)
-    rest, beginning = chain.log[keeper.newest.offset :], resume(chain.genesis, keeper.newest)
-    starts = find_starts(chain.genesis, chain.log)
-    assert [start.header.height for start in starts] == [4, 5]
-    assert find_starts(chain.genesis, rest, beginning) == starts
-
-
-def test_a_start_without_its_state_is_not_taken():
-    """CHAIN-15: what proves a header is a quorum's word on it; the state is known by its digest."""
-    chain = play()
-    (start,) = find_starts(chain.genesis, chain.log)
-    assert is_proved(chain.genesis, start)
-    assert decode_state(start.state, start.header.state).height == 2
-    assert compute_header_digest(start.header) == chain.state.head_digest
-    assert not is_proved(chain.genesis, replace(start, readys=(start.seals[0],)))
-    other = build_seal(get_chain_id(chain.genesis), chain.validators[3], replace(start.header, step=7))
-    plan = build_plan(chain.genesis)
-    assert allows(approve(plan, chain.validators[3], other), start)
-    assert not allows(approve(plan, chain.validators[3], other), replace(start, seals=()))
+        if keeper.last is not None:
+            checkpoints[keeper.last.height] = keeper.last
+    assert len(checkpoints) == 6
+    for checkpoint in checkpoints.values():
+        *_, last = fold_log(resume(replaced.genesis, checkpoint), replaced.log[checkpoint.offset :])
+        assert last.after == replaced.state
+    with pytest.raises(VerificationError, match="CHAIN-17"):
+        resume(replaced.genesis, replace(checkpoints[6], reconfigurations=checkpoints[6].reconfigurations[1:]))

@@ -9,6 +9,7 @@ from flobc.protocol.consensus.state import ChainState, build_initial_state
 from flobc.protocol.consensus.state_machine import TRANSITIONS, Phase, take_record
 from flobc.protocol.messages import Seal, decode_record, sign
 from tests.support.dialogue import Chain, build_params, digest
+from tests.support.reconfiguration import ChangingChain
 
 Move = tuple[type, Phase, Phase]
 
@@ -68,6 +69,24 @@ def end_a_pass_without_one(*, is_convicted: bool) -> Chain:
     return chain
 
 
+def repair_by_a_plan() -> Chain:
+    """CHAIN-16: a round that has no updates at its deadline closes when a plan is confirmed."""
+    chain = ChangingChain()
+    chain.expire()
+    chain.confirm(chain.build_plan(round_timeout_ms=1))
+    return chain
+
+
+def continue_on_a_new_log() -> Chain:
+    """CHAIN-21"""
+    chain = ChangingChain()
+    chain.close_round()
+    locked = chain.lock()
+    chain.lose_log()
+    chain.recover(chain.validators[0], locked)
+    return chain
+
+
 STORIES: tuple[Callable[[], Chain], ...] = (
     *(
         partial(summary, scoring)
@@ -76,6 +95,8 @@ STORIES: tuple[Callable[[], Chain], ...] = (
     ),
     partial(end_a_pass_without_one, is_convicted=False),
     partial(end_a_pass_without_one, is_convicted=True),
+    repair_by_a_plan,
+    continue_on_a_new_log,
 )
 
 

@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import pytest
 
-from flobc.protocol.consensus.state import carry_updates
 from flobc.protocol.params import PrivacyParams
 from flobc.protocol.roles import trainer as rules
 from flobc.protocol.roles.duty_types import Train
@@ -67,12 +66,3 @@ def test_a_private_trainer_publishes_one_update_per_base():
     open_chain, private = build_chain(), build_chain(noise=1_000_000)
     assert [duty.k for duty in owed(open_chain, open_chain.update(0))] == [1]
     assert owed(private, private.update(0)) == []
-
-
-@pytest.mark.parametrize(
-    ("old", "new", "expected"), [(2, 2, 30), (2, 4, 120), (4, 2, 8), (1, 10**6, 2**32 - 1), (0, 2, 0), (2, 0, 0)]
-)
-def test_a_successor_continues_the_count_in_its_own_noise(old, new, expected):
-    """PRIV-16. Epsilon follows from sqrt(updates) / noise, so it stays the same or grows by rounding."""
-    params = (PrivacyParams(noise=each * 10**6) for each in (old, new))
-    assert carry_updates(30, *params) == expected

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from pathlib import Path
 
 import numpy as np
 import pytest
 
 from examples.numpy_task import task
-from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.genesis_builder import build_federation, read_training, state_budget
-from flobc.chain.privacy_budget import read_spending
 from flobc.config.run_settings import RunSettings
 from flobc.errors import UsageError
-from flobc.learning.privacy.accountant import compute_epsilon, count_updates
+from flobc.learning.privacy.accountant import count_updates
 from flobc.learning.privacy.secret_seed import get_public_seed
 from flobc.learning.task import DataSource
 from flobc.node.chain_followers import Environment, Follower
@@ -31,10 +28,7 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import ChainParams, PrivacyParams
 from flobc.runtime.settings import TrainerSettings
 from flobc_trainer.task_setup import build_learning, load_task
-from flobc_trainer.update_spool import count_earlier
 from tests.support.dialogue import Chain, build_genesis, build_params
-from tests.support.empty_reader import EmptyReader
-from tests.support.reconfiguration import succeed
 
 
 def build_private_params(noise: int = 4) -> ChainParams:
@@ -87,7 +81,7 @@ def test_a_trainer_without_a_budget_uses_that_of_the_chain(own: float, chosen: f
 
 @pytest.mark.parametrize(("own", "stated"), [(3.0, 0.0), (0.0, 8.0)])
 def test_invalid_budgets_on_a_chain_without_noise(own: float, stated: float) -> None:
-    """PRIV-17: a quorum of validators could otherwise end the protection by a successor."""
+    """PRIV-17: a trainer that expects protection must not train without it."""
     genesis = state_budget(replace(build_genesis(), training="{}"), stated)
     with pytest.raises(UsageError, match="without differential privacy"):
         build_learning(build_engine(genesis), build_settings(dp_epsilon=own))
@@ -108,24 +102,6 @@ def publish_one(genesis: Genesis, member: TrainerSpec) -> Payload:
     learning = build_learning(build_engine(genesis), build_settings())
     TrainerNode(environment, learning, member, published.append, joint=train).step()
     return published[0]
-
-
-def test_a_successor_counts_updates_that_its_parent_never_saw(tmp_path: Path) -> None:
-    """PRIV-16: the parent ended before the trainer's last update was in its log."""
-    chain = Chain(params=build_private_params(noise=2))
-    chain.play_round()
-    unseen, trainer = chain.update(0, updates=2), chain.trainers[0]
-    FileLastHeader(tmp_path / "signed", chain.state.chain, trainer.public_key).save(unseen)
-    genesis = succeed(chain, params=build_private_params(noise=4))
-    assert build_initial_state(genesis).core.trainers[trainer.public_key].updates == 4
-    reader = EmptyReader("successor", genesis, 0)
-    spent = read_spending(reader)
-    assert spent == dict.fromkeys(genesis.trainers, compute_epsilon(4, 4.0, 1e-5)), "before its first block"
-    earlier = count_earlier(tmp_path, genesis, trainer.public_key)
-    member = TrainerSpec(0, trainer, task.load(DataSource()).train, earlier=earlier)
-    assert publish_one(genesis, member).header.updates == 9
-    assert count_earlier(tmp_path, genesis, chain.trainers[1].public_key) == 0
-    assert count_earlier(tmp_path, chain.genesis, trainer.public_key) == 0
 
 
 def test_the_seed_of_a_tasks_own_noise_needs_the_trainers_key() -> None:

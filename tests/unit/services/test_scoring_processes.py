@@ -48,7 +48,7 @@ def test_a_worker_finds_what_this_process_finds_and_a_killed_one_is_replaced(
     processes: ScoringProcesses, tmp_path: Path
 ) -> None:
     engine = LearningEngine(TASK, FEDERATION.genesis, FileModels(tmp_path / "models"), lambda _: None)
-    expected = LocalScorer(engine, build_shards(RUN, TASK).validators[1], FEDERATION.genesis).evaluate(DUTY)
+    expected = LocalScorer(engine, build_shards(RUN, TASK).validators[1]).evaluate(DUTY)
     processes.prepare()
     assert processes.evaluate(DUTY) == expected
     for worker in map(psutil.Process, processes.list_workers()):

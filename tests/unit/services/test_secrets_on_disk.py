@@ -57,20 +57,17 @@ def test_an_incomplete_secret_is_forgotten_too(tmp_path: Path) -> None:
     assert path.read_bytes().strip() == b""
 
 
-def test_a_request_reaches_updates_on_the_parent_chain(tmp_path: Path) -> None:
-    """PRIV-9: a trainer means all that it published, and nobody can ask the validators of the parent any more."""
-    parent, child = bytes(32), b"\1" * 32
-    payloads, old, new = FilePayloads(tmp_path), FileSecrets(tmp_path, parent), FileSecrets(tmp_path, child)
+def test_a_request_reaches_secrets_and_payloads(tmp_path: Path) -> None:
+    """PRIV-9: those of the trainer that asks, and no others."""
+    payloads, secrets = FilePayloads(tmp_path), FileSecrets(tmp_path, bytes(32))
     published = [build_payload(trainer, base_height=70) for trainer in (0, 1)]
     for payload in published:
         payloads.put(payload.header.update_id, payload)
-        old.put(payload.header, bytes(32))
-    new.put(published[0].header, bytes(32))  # as if it were from block 70 of the successor
+        secrets.put(payload.header, bytes(32))
     asking, other = (payload.header.trainer for payload in published)
-    stores = ReadingStores(FileReadingKeys(tmp_path, child), new, payloads)
-    stores.forget(child, lambda trainer, base: trainer == asking and base < 1)
-    assert [item.trainer for item in old.list_all()] == [other]
-    assert [item.trainer for item in new.list_all()] == [asking]
+    stores = ReadingStores(FileReadingKeys(tmp_path, bytes(32)), secrets, payloads)
+    stores.forget(lambda trainer, base: trainer == asking and base < 71)
+    assert [item.trainer for item in secrets.list_all()] == [other]
     assert [header.trainer for header in payloads.list_headers()] == [other]
 
 

@@ -24,7 +24,7 @@ def simulate_liars(directory, attack, validators=4, share=0.25, more=""):
     """Return a simulation's last state and its blocks; verifying the chain is part of simulating it."""
     text = SIMULATION.format(attack=attack, validators=validators, share=share)
     actual = simulate_text(text + more, directory=directory)
-    blocks = FileBlocks(directory / "blocks", actual.state.genesis.parent)
+    blocks = FileBlocks(directory / "blocks", b"")
     return actual, [blocks.get(height) for height in range(1, actual.state.height + 1)]
 
 

@@ -22,7 +22,7 @@ NUMBERS = {derive_identity(0, "trainer", number).public_key: number for number i
 def flood(directory, admission="open", more="max_joins: 3, max_trainers: 15", attack="sign_flip"):
     """Let twelve newcomers flood a chain of six; return its end and its blocks."""
     actual = simulate_text(SIMULATION.format(admission=admission, more=more, attack=attack), directory=directory)
-    blocks = FileBlocks(directory / "blocks", actual.state.genesis.parent)
+    blocks = FileBlocks(directory / "blocks", b"")
     return actual, [blocks.get(height) for height in range(1, actual.state.height + 1)]
 
 

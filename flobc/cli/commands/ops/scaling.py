@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, fields
 from pathlib import Path
@@ -14,14 +14,12 @@ from flobc.chain.local_system_directory import get_server
 from flobc.cli.click_extensions import argument, bundle, command, flag, option
 from flobc.cli.output import Console, require_packages
 from flobc.cli.run_options import check_settings, complete
-from flobc.cli.shared_options import DIR, NAME, PATH, kafka_option, ledger_option, system_option, timeout_option
+from flobc.cli.shared_options import DIR, NAME, kafka_option, ledger_option, system_option, timeout_option
 from flobc.config.parameters import build_settings
 from flobc.config.value_types import path, text, whole
 from flobc.errors import UsageError
 from flobc.ops.load_test import local_scaler
-from flobc.ops.polling import wait_until
 from flobc.ports.scaler import ScaledRole, Scaler
-from flobc.protocol.genesis import get_chain_id
 from flobc.report.text_formatting import show_count
 
 if TYPE_CHECKING:
@@ -66,28 +64,21 @@ target_options = bundle(
 @command(example="ops scale --trainers 6 --release lab --namespace flobc")
 @option("--trainers", whole(0), "number of trainers (default: unchanged)")
 @option("--validators", whole(0), "number of validators (default: unchanged)")
-@option("--successor", DIR, "with --dir and --validators: directory for the successor chain")
-@option("--chart", PATH, "with --release and --validators: Helm chart for the successor chain")
 @timeout_option(default=300.0)
 @target_options
 def scale(
     trainers: int | None,
     validators: int | None,
-    successor: Path | None,
-    chart: Path | None,
     timeout_s: float,
     target: ScalingTarget,
     console: Console,
 ) -> None:
-    """Set the number of running trainers or validators, and wait until that many run."""
+    """Set the number of trainers or validators while the chain trains, and wait until that many run."""
     counts: dict[ScaledRole, int | None] = {"trainer": trainers, "validator": validators}
     wanted = {role: count for role, count in counts.items() if count is not None}
     if not wanted:
         raise UsageError("flobc ops scale needs a number of nodes; give --trainers N or --validators N.")
-    if successor is not None or chart is not None:
-        succeed(target, wanted, successor, chart, timeout_s, console)
-        return
-    scaler = build_scaler(target, console)
+    scaler = build_scaler(target, timeout_s, console)
     before = {role: scaler.get_replicas(role) for role in wanted}
     local_scaler.scale(scaler, wanted, timeout_s)
     shown = "; ".join(f"{show_running(now, role)}, {before[role]} before" for role, now in wanted.items())
@@ -99,67 +90,12 @@ def show_running(count: int, role: str) -> str:
     return f"{show_count(count, role)} {'runs' if count == 1 else 'run'}"
 
 
-def succeed(
-    target: ScalingTarget,
-    wanted: Mapping[ScaledRole, int],
-    successor: Path | None,
-    chart: Path | None,
-    timeout_s: float,
-    console: Console,
-) -> None:
-    """Start a successor chain with another number of validators, and wait until they run."""
-    if list(wanted) != ["validator"]:
-        raise UsageError("A successor changes only the number of validators; give --validators N without --trainers.")
-    validators = wanted["validator"]
-    if successor is not None:
-        if target.root is None or chart is not None:
-            raise UsageError(
-                "--successor is only for a system on this machine. Use it with --dir and without --chart. "
-                "For a Helm release, use --chart with --release."
-            )
-        from flobc.ops.local.reconfiguration import succeed_system  # noqa: PLC0415 - loads clients of servers
-
-        genesis = succeed_system(target.root, successor, validators, console.say)
-        description: dict[str, object] = {"successor": get_chain_id(genesis).hex(), "directory": str(successor)}
-    else:
-        if chart is None or target.release is None or target.root is not None:
-            raise UsageError(
-                "--chart is only for a release on Kubernetes. Use it with --release and without --dir. "
-                "For a system on this machine, use --successor with --dir."
-            )
-        succeed_release(target, target.release, chart, validators, timeout_s, console)
-        description = {"release": target.release}
-    shown = f"{show_running(validators, 'validator')}; the successor is {' in '.join(map(str, description.values()))}."
-    console.answer({"now": wanted, **description}, shown)
-
-
-def succeed_release(
-    target: ScalingTarget, name: str, chart: Path, validators: int, timeout_s: float, console: Console
-) -> None:
-    """Upgrade a release to a successor chain with this number of validators. **Raises** UsageError, TransientError."""
-    require_packages("flobc ops scale on Kubernetes", "operator", "kubernetes")
-    from flobc.adapters.kubernetes import HelmRelease  # noqa: PLC0415 - an optional package
-
-    scaler = build_scaler(target, console)
-    reached = (target.kubeconfig, target.context)
-    approving = show_count(scaler.get_replicas("validator"), "validator")
-    console.say(f"Running helm upgrade {name}, which waits for the approvals of {approving} ...")
-    release = HelmRelease(str(chart), name, target.namespace, *reached)
-    release.upgrade({"validators.replicas": str(validators)}, timeout_s)
-    console.say(f"The successor exists; starting {show_count(validators, 'validator')} ...")
-    wait_until(
-        lambda: scaler.get_replicas("validator") == validators and scaler.is_ready("validator"),
-        f"{show_count(validators, 'validator')} to come up",
-        timeout_s,
-    )
-
-
-def build_scaler(target: ScalingTarget, console: Console) -> Scaler:
+def build_scaler(target: ScalingTarget, timeout_s: float, console: Console) -> Scaler:
     """Return the object that scales the given system or release. **Raises** UsageError."""
     if target.root is not None:
         target.refuse_cluster_options()
         root = target.root
-        scaler = local_scaler.LocalScaler(root, console.say)
+        scaler = local_scaler.LocalScaler(root, console.say, timeout_s)
         if get_server(root, "kafka").pid is None:
             raise UsageError(f"The system in {root} is not running; start it with: flobc up --dir {target.root}")
         return scaler

@@ -1,0 +1,55 @@
+"""A configuration: the validators and params that are in force. A plan changes it (CHAIN-13).
+
+The genesis has the first configuration. Each later one is in the header of the block after which it is in force.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+
+from flobc.protocol.encoding import U64, Digest, Key
+from flobc.protocol.genesis import Genesis, get_fault_tolerance, get_quorum
+from flobc.protocol.params import ChainParams
+
+MAX_RECONFIGURATIONS = 4096
+"""How often a chain can be reconfigured. A checkpoint contains a certified header for each time (CHAIN-20)."""
+
+
+@dataclasses.dataclass(frozen=True)
+class Configuration:
+    """The validators that certify blocks, in ascending order of key, and the params that they apply."""
+
+    validators: tuple[Key, ...]
+    params: ChainParams
+
+    @property
+    def quorum(self) -> int:
+        """The number of validators that must agree."""
+        return get_quorum(len(self.validators))
+
+    @property
+    def faulty(self) -> int:
+        """The number of validators that may lie or be offline."""
+        return get_fault_tolerance(len(self.validators))
+
+
+@dataclasses.dataclass(frozen=True)
+class Plan:
+    """A change of a chain that a quorum of its validators must approve (CHAIN-13).
+
+    - ``configured_at``: the height of the block that made the configuration to be replaced; 0 for the genesis. So a
+      plan is carried out at most once, and never on top of a change that its approvers did not know.
+    - ``configuration``: the new validators and params.
+    - ``admitted``, ``removed``: trainers, in ascending order of key. All other trainers stay.
+    """
+
+    chain: Digest
+    configured_at: U64
+    configuration: Configuration
+    admitted: tuple[Key, ...] = ()
+    removed: tuple[Key, ...] = ()
+
+
+def get_first_configuration(genesis: Genesis) -> Configuration:
+    """Return the configuration with which a chain begins."""
+    return Configuration(genesis.validators, genesis.params)

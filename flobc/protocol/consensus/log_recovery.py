@@ -1,0 +1,111 @@
+"""Log recovery: a chain continues on a log that has lost its records, or on a new one (CHAIN-21, CHAIN-22).
+
+**Theory of operation.** Before a validator seals a block, it stores the block's round: header, body, core state and the
+readys of a quorum. If it later reads a log that does not lead to this round, it writes the round to that log. A node
+that applies the last piece continues from the moment at which the round closed. The readys follow as ordinary records,
+the validators seal the block, and the next round begins.
+
+*Why no certified block is lost.* A quorum sealed each certified block, and a validator writes its round before any
+other record. Any quorum that makes a block on the new log contains an honest validator that sealed the newest certified
+block. So the new log has reached this block before. Even if it had not, no validator seals two headers at one height.
+
+*Why no approval is needed in the log.* A round proves itself by signatures, and it can only move a log forward. The
+chain continues only if the operators of a quorum have connected their validators to the new log.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from dataclasses import replace
+
+from flobc.errors import RemoteProtocolError, VerificationError
+from flobc.protocol.blocks import Block, Body, CertifiedHeader, Header, Reconfigurations
+from flobc.protocol.certificates import extend, require_chain, require_quorum
+from flobc.protocol.consensus.state import ChainState, build_closed_state, decode_state
+from flobc.protocol.encoding import decode, encode
+from flobc.protocol.messages import Ready, RecoveryPiece
+
+PIECE_BYTES = 255 * 1024
+"""Size of every piece but the last. With its other fields, a piece fits into a record of the log (WIRE-11)."""
+MAX_PIECES = 160
+"""How many pieces a state holds, of all senders together. That is enough for the largest round."""
+
+
+@dataclasses.dataclass(frozen=True)
+class LockedRound:
+    """A round whose header a quorum has agreed on, with everything that proves it from the genesis alone.
+
+    ``body`` and ``core`` are encoded, so that nothing large is decoded before the header is proved.
+    """
+
+    reconfigurations: Reconfigurations
+    parent: CertifiedHeader
+    header: Header
+    readys: tuple[Ready, ...]
+    body: bytes
+    core: bytes
+
+
+def split_round(chain: bytes, validator: bytes, locked: LockedRound) -> list[RecoveryPiece]:
+    """Return the unsigned pieces that carry a round, in the order in which to write them."""
+    data = encode(locked)
+    starts = range(0, len(data), PIECE_BYTES)
+    height = locked.header.height
+    return [
+        RecoveryPiece(chain, validator, height, index, len(starts), data[start : start + PIECE_BYTES])
+        for index, start in enumerate(starts)
+    ]
+
+
+def is_behind(state: ChainState, height: int) -> bool:
+    """Return whether the log has neither certified nor locked a header at this height."""
+    closed = state.closed
+    is_locked = closed is not None and closed.height == height and closed.locked is not None
+    return state.height < height and not is_locked
+
+
+def apply_recovery_piece(state: ChainState, piece: RecoveryPiece) -> ChainState:
+    """Add a piece of a locked round. After the last piece, continue from this round (CHAIN-21).
+
+    The sender may be unknown so far, because a new log does not show who has joined the chain. So pieces are bounded in
+    memory, and the sender is checked when the round is complete.
+
+    **Raises** RemoteProtocolError if the log has reached the round, if the piece is not the sender's next one, or if
+    the round is not proved.
+    """
+    if not is_behind(state, piece.height):
+        raise RemoteProtocolError("CHAIN-21", "a round that the log has not reached", f"height {piece.height}")
+    held = state.recovery.get(piece.validator, ()) if piece.index else ()
+    is_last = piece.index + 1 == piece.count
+    if piece.index != len(held) or not piece.index < piece.count <= MAX_PIECES:
+        raise RemoteProtocolError("CHAIN-21", f"piece {len(held)}", f"piece {piece.index} of {piece.count}")
+    if is_last:
+        try:
+            return _continue_from(state, piece, decode(LockedRound, b"".join((*held, piece.data))))
+        except VerificationError as error:
+            raise RemoteProtocolError("CHAIN-21", "a round that a quorum has locked", str(error)) from error
+    if len(piece.data) != PIECE_BYTES or state.recovery.get(piece.validator) == (*held, piece.data):
+        raise RemoteProtocolError("CHAIN-21", f"a new piece of {PIECE_BYTES} bytes", f"{len(piece.data)} bytes")
+    recovery = {key: pieces for key, pieces in state.recovery.items() if key != piece.validator}
+    recovery[piece.validator] = (*held, piece.data)
+    while sum(map(len, recovery.values())) > MAX_PIECES:
+        del recovery[next(iter(recovery))]  # the sender that has been silent for the longest time
+    return replace(state, recovery=recovery)
+
+
+def _continue_from(state: ChainState, piece: RecoveryPiece, locked: LockedRound) -> ChainState:
+    """Return the state right after the round closed. **Raises** VerificationError, RemoteProtocolError."""
+    header = locked.header
+    genesis = state.genesis
+    # What the log has shown stays known. So validators that have left cannot appoint others.
+    parent = [locked.parent] if header.height > 1 else []
+    known = extend(genesis, state.chain, state.reconfigurations, [*locked.reconfigurations, *parent])
+    require_chain(state.chain, header, header.height)
+    require_quorum(genesis, known, header, locked.readys)
+    if header.height != piece.height or piece.validator not in header.validators:
+        raise RemoteProtocolError("CHAIN-21", f"round {piece.height} from one of its validators", "another")
+    block = Block(header, (), decode(Body, locked.body))
+    recovered = build_closed_state(genesis, known, locked.parent, block, decode_state(locked.core, header.state))
+    if state.closed is not None and recovered.closed is not None and state.closed.template == recovered.closed.template:
+        raise RemoteProtocolError("CHAIN-21", "a round that the log has not reached", "the closed round")
+    return recovered

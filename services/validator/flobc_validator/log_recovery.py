@@ -1,0 +1,107 @@
+"""Keep the round that this validator sealed last, and write it to a log that has lost it (CHAIN-21, CHAIN-22).
+
+Theory of operation: the round is stored durably before its seal. After a start, the validator reads the whole log. If
+the log does not lead to the stored round, Kafka has lost records, or the validator was moved to another Kafka. The
+validator then writes the round to the log, and does nothing else until it has read the round back.
+"""
+
+from __future__ import annotations
+
+import logging
+from concurrent.futures import Future
+from pathlib import Path
+
+from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
+from flobc.errors import DataError, FlobcError, LocalProtocolError, RemoteProtocolError, TransientError
+from flobc.node.chain_followers import Appender, LiveFollower
+from flobc.ports.stores import SealStore
+from flobc.protocol.consensus.log_recovery import MAX_PIECES, PIECE_BYTES, LockedRound, is_behind, split_round
+from flobc.protocol.encoding import decode, encode
+from flobc.protocol.identity import Identity
+from flobc.protocol.messages import Record, Seal, encode_record, sign
+from flobc.protocol.roles.log_checkpoint import LockKeeper
+from flobc.runtime.event_loop import EventLoop
+
+RESEND_MS = 10_000
+"""The round is written again if it was not read back within this time after Kafka's answer."""
+
+logger = logging.getLogger(__name__)
+
+
+class LogRecovery:
+    """A ``SealStore`` that also keeps the sealed round in the file ``path``. The methods run on the loop.
+
+    **Raises** DataError if the file is damaged.
+    """
+
+    def __init__(
+        self, path: Path, seals: SealStore, identity: Identity, follower: LiveFollower, log: Appender, loop: EventLoop
+    ) -> None:
+        self._path = path
+        self._seals = seals
+        self._identity = identity
+        self._follower = follower
+        self._log = log
+        self._loop = loop
+        self._stored = _load_round(path, follower.state.chain)
+        self._keeper = LockKeeper(follower.state)
+        self._is_writing = False
+        follower.on_record.append(self._keeper.take)
+
+    def save(self, seal: Seal) -> None:
+        """Store the locked round, and then its seal. **Raises** OSError, LocalProtocolError."""
+        locked = self._keeper.build(self._follower.state)
+        if locked is None or locked.header.height != seal.height:
+            raise LocalProtocolError("CHAIN-22", "a seal of the locked round", f"one of height {seal.height}")
+        write_atomically(self._path, [encode(locked)])
+        self._seals.save(seal)
+
+    def load(self, validator: bytes) -> Seal | None:
+        """Return the validator's last seal, or None."""
+        return self._seals.load(validator)
+
+    def restore_log(self) -> bool:
+        """Return whether the log leads to the round from before this start. If not, write the round to it.
+
+        The follower must have read the log to its end.
+        """
+        locked = self._stored
+        state = self._follower.state
+        if locked is None or not is_behind(state, locked.header.height):
+            self._stored = None
+            return True
+        if not self._is_writing:
+            self._is_writing = True
+            logger.warning(
+                "The log does not lead to block %d, which this validator has sealed, so Kafka has lost records or is "
+                "another one. Writing that block's round to this log; the chain continues here when a quorum of "
+                "validators uses it.",
+                locked.header.height,
+            )
+            pieces = split_round(state.chain, self._identity.public_key, locked)
+            records: list[Record] = [*(sign(piece, self._identity) for piece in pieces), *locked.readys]
+            answers = [self._log.append(b"", encode_record(record)) for record in records]
+            answers[-1].add_done_callback(self._on_answer)
+        return False
+
+    def _on_answer(self, answer: Future[None]) -> None:
+        """Handle Kafka's answer, on the client's thread."""
+        scheduler = self._loop.scheduler
+        error = answer.exception()
+        if isinstance(error, FlobcError) and not isinstance(error, TransientError):
+            self._loop.fail(error)
+        scheduler.post(lambda: scheduler.call_later(RESEND_MS, self._allow_writing))
+
+    def _allow_writing(self) -> None:
+        self._is_writing = False
+
+
+def _load_round(path: Path, chain: bytes) -> LockedRound | None:
+    data = read_regular(path, MAX_PIECES * PIECE_BYTES)
+    try:
+        locked = None if data is None else decode(LockedRound, data)
+    except RemoteProtocolError as error:
+        raise DataError(
+            f"The file {path} is damaged ({error}); delete it if Kafka still has the chain's log."
+        ) from error
+    return locked if locked is not None and locked.header.chain == chain else None

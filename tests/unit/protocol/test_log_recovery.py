@@ -1,0 +1,136 @@
+"""A chain continues on a log that has lost its records (CHAIN-21, CHAIN-22)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from flobc.protocol.consensus import log_recovery
+from flobc.protocol.consensus.log_recovery import LockedRound, split_round
+from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES, fold_log
+from flobc.protocol.encoding import encode
+from flobc.protocol.messages import RecoveryPiece, encode_record, sign
+from flobc.protocol.roles import validator as rules
+from flobc.protocol.roles.duty_types import Publish
+from tests.support.dialogue import build_joint_params, build_params, digest, identity
+from tests.support.reconfiguration import NEWCOMERS, ChangingChain, list_recovery_records
+
+
+def lock_next(chain: ChangingChain) -> LockedRound:
+    chain.close_round()
+    return chain.lock()
+
+
+@pytest.mark.parametrize("blocks", [0, 2])
+def test_the_chain_continues_with_the_same_block_and_the_same_state(blocks: int) -> None:
+    """CHAIN-21: also if the block was certified on the lost log, there by another quorum."""
+    chain = ChangingChain(params=build_joint_params())
+    for _ in range(blocks):
+        chain.play_round()
+    locked = lock_next(chain)
+    certified = chain.seal_locked()
+    trust = chain.state.core.trust
+    chain.lose_log()
+    chain.recover(chain.validators[1], locked)
+    again = chain.seal_locked([1, 2, 3])
+    assert (again.header, again.body, chain.state.core.trust) == (certified.header, certified.body, trust)
+    assert chain.play_round().height == blocks + 2
+    steps = list(fold_log(build_initial_state(chain.genesis), chain.log))
+    assert [step.is_recovery for step in steps].count(True) == 1
+    assert [step.committed.height for step in steps if step.committed] == [blocks + 1, blocks + 2]
+
+
+def test_a_new_log_learns_who_has_joined() -> None:
+    """CHAIN-17, CHAIN-21: none of the validators is in the genesis."""
+    chain = ChangingChain(params=build_params("bsp"))
+    first = chain.validators[0]
+    chain.carry_out(chain.build_plan(NEWCOMERS))
+    locked = lock_next(chain)
+    chain.lose_log()
+    with chain.refuses("CHAIN-21"):
+        chain.recover(first, locked)
+    with chain.refuses("CHAIN-21"):
+        chain.recover(NEWCOMERS[0], replace(locked, parent=replace(locked.parent, certificate=())))
+    chain.recover(NEWCOMERS[0], locked)
+    assert chain.seal_locked().header == locked.header
+
+
+def test_a_log_moves_only_forward() -> None:
+    """CHAIN-21: a slow validator's older round does no harm before the newest, and is refused after it."""
+    chain = ChangingChain()
+    older = lock_next(chain)
+    chain.seal_locked()
+    newest = lock_next(chain)
+    for locked in (older, newest):
+        with chain.refuses("CHAIN-21"):
+            chain.recover(chain.validators[0], locked)
+    chain.lose_log()
+    chain.recover(chain.validators[3], older)
+    chain.send(list_recovery_records(chain.validators[0], newest)[0])
+    for locked in (older, newest):
+        with chain.refuses("CHAIN-21"):
+            chain.recover(chain.validators[1], locked)
+    for ready in newest.readys:
+        chain.send(ready)
+    assert chain.seal_locked().header == newest.header
+
+
+def test_invalid_round_that_no_quorum_has_locked() -> None:
+    """CHAIN-21"""
+    chain = ChangingChain()
+    chain.play_round()
+    locked = lock_next(chain)
+    core, body = chain.state.core, chain.blocks[0].body
+    chain.lose_log()
+    for forged in (
+        replace(locked, readys=locked.readys[:2]),
+        replace(locked, readys=(*locked.readys[:2], locked.readys[1])),
+        replace(locked, header=replace(locked.header, model=digest("other"))),
+        replace(locked, body=encode(body)),
+        replace(locked, parent=build_initial_state(chain.genesis).head.certified_header),
+    ):
+        with chain.refuses("CHAIN-21"):
+            chain.recover(chain.validators[0], forged)
+    with chain.refuses("CHAIN-8"):
+        chain.recover(chain.validators[0], replace(locked, core=encode(replace(core, muted=(digest("key"),)))))
+
+
+def test_a_large_round_comes_in_pieces_between_those_of_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    """CHAIN-21: a stranger's pieces neither spoil it nor grow the state without limit."""
+    chain = ChangingChain()
+    sender = chain.validators[0]
+    full = RecoveryPiece(chain.state.chain, sender.public_key, 1, 0, 2, bytes(log_recovery.PIECE_BYTES))
+    assert len(encode_record(full)) <= MAX_RECORD_BYTES
+    monkeypatch.setattr(log_recovery, "PIECE_BYTES", 500)
+    monkeypatch.setattr(log_recovery, "MAX_PIECES", 20)
+    locked = lock_next(chain)
+    chain.lose_log()
+
+    def flood(number: int) -> None:
+        stranger = identity("stranger", number)
+        chain.say(RecoveryPiece(chain.state.chain, stranger.public_key, 9, 0, 2, bytes(500)), stranger)
+
+    for number in range(30):
+        flood(number)
+    assert len(chain.state.recovery) == 20
+    pieces = [sign(piece, sender) for piece in split_round(chain.state.chain, sender.public_key, locked)]
+    assert len(pieces) > 3
+    with chain.refuses("CHAIN-21"):
+        chain.send(pieces[1])
+    for number, piece in enumerate(pieces):
+        flood(100 + number)
+        chain.send(piece)
+    assert chain.state.closed is not None
+    assert not chain.state.recovery
+
+
+def test_a_validator_repeats_its_seal_without_the_payloads() -> None:
+    """CHAIN-22: they may have been lost with Kafka."""
+    chain = ChangingChain()
+    locked = lock_next(chain)
+    seal = chain.seal_locked().certificate[0]
+    chain.lose_log()
+    chain.recover(chain.validators[0], locked)
+    assert Publish(seal) in rules.get_first_duties(rules.build_role(chain.genesis, seal.validator, seal), chain.state)
