@@ -100,7 +100,7 @@ def test_the_chain_continues_by_itself_when_all_of_kafkas_data_is_lost(
 ) -> None:
     """CHAIN-21, CHAIN-22: in the middle of a round. Archives and exports verify across the loss."""
     archive = tmp_path / "archive"
-    ask(capsys, "chain", "archive", system.root, "--to", archive)
+    ask(capsys, "chain", "archive", system.root, "--out", archive)
     system.wait_for_blocks(3)
     services = {name: pid for name, pid in system.list_processes().items() if name != "kafka"}
     system.kill("kafka")
@@ -113,7 +113,7 @@ def test_the_chain_continues_by_itself_when_all_of_kafkas_data_is_lost(
     report = ask(capsys, "verify", system.root)
     assert report["first"] == 1
     assert len(certified) - 1 <= report["log_lost"][-1] <= len(certified) + 1
-    ask(capsys, "chain", "archive", system.root, "--to", archive)
+    ask(capsys, "chain", "archive", system.root, "--out", archive)
     archived = ask(capsys, "verify", archive)
     assert archived["height"] > len(certified)
     assert 1 not in archived["log_lost"]
