@@ -61,7 +61,7 @@ soak: $(READY) ## hurt a whole system again and again, and try every model of th
 e2e-cluster: $(READY) ## releases on the cluster of KUBECONFIG, or on a node started here (docs/images.md)
 	@$(BIN)/python -m pytest -s -n 0 -o faulthandler_timeout=1800 -m cluster tests/cluster $(ARGS)
 
-cluster-tools: $(READY) ## build the programs of that node once, about 20 minutes
+cluster-tools: $(READY) ## install the programs of that node from conda-forge, with micromamba
 	@PYTHONPATH=. $(BIN)/python -m tests.support.cluster.binaries
 
 check: $(READY) ## style, types, import rule, spelling, sizes, generated code

@@ -1,13 +1,12 @@
-"""The programs of a one-node Kubernetes and Helm, built from their Go modules once and kept outside the checkout.
+"""The programs of a one-node Kubernetes and Helm, installed from conda-forge once and kept outside the checkout.
 
-Usage: python -m tests.support.cluster.binaries        (prints the folder; about 20 minutes on two cores the first time)
+Usage: python -m tests.support.cluster.binaries        (prints the folder; requires micromamba)
 """
 
 from __future__ import annotations
 
 import fcntl
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -17,14 +16,14 @@ from pathlib import Path
 CACHE_VARIABLE = "FLOBC_CACHE"
 """Names the folder that holds what is made once and used by many checkouts; else it is ~/.cache/flobc."""
 
-TOOLS = Path(__file__).parent / "tools"
+KUBERNETES_VERSION = "1.34.3"
 KUBERNETES_PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy")
-HELM_VERSIONS = {"helm3": "helm.sh/helm/v3/cmd/helm@v3.22.0", "helm4": "helm.sh/helm/v4/cmd/helm@v4.3.1"}
+HELM_VERSIONS = {"helm3": "3.19.0", "helm4": "4.2.0"}
 
 
 @dataclass(frozen=True)
 class Binaries:
-    """Where the programs are; ``missing`` names those that nobody has built yet."""
+    """Where the programs are; ``missing`` names those that are not installed yet."""
 
     folder: Path
 
@@ -42,63 +41,41 @@ def get_cache() -> Path:
     return Path(os.environ.get(CACHE_VARIABLE) or Path.home() / ".cache" / "flobc")
 
 
-def read_version() -> str:
-    """The version of Kubernetes that tools/go.mod asks for."""
-    match = re.search(r"^(?:require)?\s+k8s\.io/kubernetes v(\S+)", (TOOLS / "go.mod").read_text(), re.MULTILINE)
-    if match is None:
-        raise ValueError(f"{TOOLS / 'go.mod'} requires no k8s.io/kubernetes; name its version there.")
-    return match[1]
-
-
 def find_binaries() -> Binaries:
-    """The programs as they are, complete or not; nothing is built."""
-    return Binaries(get_cache() / f"kubernetes-{read_version()}")
+    """The programs as they are, complete or not; nothing is installed."""
+    return Binaries(get_cache() / f"kubernetes-{KUBERNETES_VERSION}")
 
 
-def build_binaries() -> Binaries:
-    """Build what is missing. Two callers at once build it once."""
+def install_binaries() -> Binaries:
+    """Install the missing programs and link them into one folder."""
     binaries = find_binaries()
     binaries.folder.mkdir(parents=True, exist_ok=True)
-    with (binaries.folder / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        for name in binaries.missing:
-            print(f"building {name}", file=sys.stderr, flush=True)
-            if name in HELM_VERSIONS:
-                _build_helm(binaries.folder, name)
-            else:
-                _build_kubernetes(binaries.folder, name)
+    for name in binaries.missing:
+        if name in HELM_VERSIONS:
+            program = install_package("kubernetes-helm", HELM_VERSIONS[name]) / "bin" / "helm"
+        else:
+            program = install_package("kubernetes-server", KUBERNETES_VERSION) / "bin" / name
+        (binaries.folder / name).unlink(missing_ok=True)  # a link whose target was deleted
+        (binaries.folder / name).symlink_to(program)
     return binaries
 
 
-def _build_kubernetes(folder: Path, name: str) -> None:
-    version = read_version()
-    major, minor, _ = version.split(".", 2)
-    # without its version in it, a server says v0.0.0, and every kubeVersion of a chart refuses it
-    facts = {"gitVersion": f"v{version}", "gitMajor": major, "gitMinor": minor, "gitTreeState": "clean"}
-    stamps = " ".join(
-        f"-X k8s.io/{package}.{fact}={value}"
-        for package in ("component-base/version", "client-go/pkg/version")
-        for fact, value in facts.items()
-    )
-    unfinished = folder / f".{name}"
-    flags = ["-trimpath", "-ldflags", f"-s -w {stamps}", "-o", str(unfinished)]
-    _run_go(["build", *flags, f"k8s.io/kubernetes/cmd/{name}"], {})
-    unfinished.rename(folder / name)
-
-
-def _build_helm(folder: Path, name: str) -> None:
-    unfinished = folder / f".{name}"
-    _run_go(["install", "-trimpath", "-ldflags", "-s -w", HELM_VERSIONS[name]], {"GOBIN": str(unfinished)})
-    (unfinished / "helm").rename(folder / name)
-    shutil.rmtree(unfinished)
-
-
-def _run_go(arguments: list[str], more: dict[str, str]) -> None:
-    environment = {**os.environ, "CGO_ENABLED": "0", "GOFLAGS": "-mod=mod -buildvcs=false", **more}
-    if arguments[0] == "build":
-        environment["GOFLAGS"] = "-mod=readonly -buildvcs=false"
-    subprocess.run(["nice", "-n", "19", "go", *arguments], cwd=TOOLS, env=environment, check=True)
+def install_package(name: str, version: str, build: str = "*") -> Path:
+    """Return the prefix of a conda-forge package with its dependencies. Two callers at once install it once."""
+    prefix = get_cache() / "conda" / f"{name}-{version}"
+    prefix.parent.mkdir(parents=True, exist_ok=True)
+    with (prefix.parent / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (prefix / "complete").exists():
+            print(f"installing {name} {version}", file=sys.stderr, flush=True)
+            shutil.rmtree(prefix, ignore_errors=True)
+            options = ["--quiet", "--yes", "--prefix", str(prefix), "--override-channels", "--channel", "conda-forge"]
+            subprocess.run(["micromamba", "create", *options, f"{name}={version}={build}"], check=True)
+            (prefix / "complete").touch()
+    return prefix
 
 
 if __name__ == "__main__":
-    print(build_binaries().folder)
+    if shutil.which("micromamba") is None:
+        sys.exit("There is no micromamba on the PATH; install it to get Kubernetes and Helm from conda-forge.")
+    print(install_binaries().folder)

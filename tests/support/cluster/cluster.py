@@ -1,4 +1,7 @@
-"""The Kubernetes that tests run on: the one of KUBECONFIG, else one node started here, with FLoBC's images in it."""
+"""The Kubernetes that tests run on: the one of KUBECONFIG, else one node started here, with FLoBC's images in it.
+
+Usage: python -m tests.support.cluster.cluster        (starts the node, updates its images, prints its kubeconfig)
+"""
 
 from __future__ import annotations
 
@@ -6,13 +9,14 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from tests.support.cluster.binaries import find_binaries
 from tests.support.cluster.engine import Engine, build_images, find_engine
-from tests.support.cluster.node import Node
+from tests.support.cluster.node import REGISTRY, Node
 
 VALUES_VARIABLE = "FLOBC_TEST_VALUES"
 """Names a values file for every release, such as one that says where the images are; for a cluster of one's own."""
@@ -72,7 +76,7 @@ def start_cluster() -> Cluster:
         raise RuntimeError("No Docker engine answers here and none can be started; set DOCKER_HOST.")
     images = build_images(engine)
     node.start()
-    _load_images(engine, node, images)
+    load_images(engine, node, images)
     engine.stop()  # its memory is worth more to the pods
     return Cluster(node.kubeconfig, find_binaries().helms, node)
 
@@ -83,20 +87,13 @@ def stop_cluster(cluster: Cluster) -> None:
         cluster.node.stop()
 
 
-def _load_images(engine: Engine, node: Node, images: list[str]) -> None:
-    """Bring those images into the node that it does not have in this very form: gigabytes, so not twice."""
-    notes = node.root / "images.json"
-    known: dict[str, str] = json.loads(notes.read_text()) if notes.exists() else {}
-    wanted = {image: engine.get_image_id(image) for image in images}
-    changed = [image for image, number in wanted.items() if known.get(image) != number]
-    if not changed:
-        return
-    # in one archive, so that the layers that images share come once
-    saving = subprocess.Popen([engine.client, "save", *changed], env=engine.environment, stdout=subprocess.PIPE)
-    node.load(saving.stdout)
-    if saving.wait():
-        raise RuntimeError(f"docker save {' '.join(changed)} failed with {saving.returncode}")
-    notes.write_text(json.dumps(wanted))
+def load_images(engine: Engine, node: Node, images: list[str]) -> None:
+    """Copy images into the node under their own names. Its registry transfers only the layers that changed."""
+    for image in images:
+        pushed = f"{REGISTRY}/{image}"
+        engine.run("tag", image, pushed)
+        engine.run("push", "--quiet", pushed)
+        node.pull(pushed, f"docker.io/{image}" if "/" in image else f"docker.io/library/{image}")
 
 
 def _run(command: list[str], timeout_s: float, check: bool) -> str:
@@ -106,3 +103,9 @@ def _run(command: list[str], timeout_s: float, check: bool) -> str:
             f"{' '.join(command)} failed with {done.returncode}: {done.stderr[-3000:]}{done.stdout[-500:]}"
         )
     return done.stdout
+
+
+if __name__ == "__main__":
+    if lack := find_lack():
+        sys.exit(f"A cluster cannot be started here: {lack}.")
+    print(start_cluster().kubeconfig)

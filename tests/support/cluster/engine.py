@@ -12,6 +12,8 @@ import re
 import shutil
 import subprocess
 import tarfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,6 +21,7 @@ from flobc.adapters.detached_processes import DetachedProcess
 from flobc.ops.local.kafka import KAFKA_VERSION, fetch_jars
 from flobc.version import __version__
 from tests.support.cluster.binaries import get_cache
+from tests.support.cluster.cpu_torch import install_torch, serve_index
 from tools.setup import find_cpu_wheel
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -26,6 +29,7 @@ STAND_INS = Path(__file__).with_name("images")
 DEBIAN = "localhost/flobc-test/debian:bookworm"
 BASES = {"python": "python:3.11-slim", "redis": "redis:8.2.2", "kafka": f"apache/kafka:{KAFKA_VERSION}"}
 ROLES = ("ledger", "explorer", "validator", "trainer")
+TORCH_VERSION = (ROOT / "requirements" / "torch.txt").read_text().partition("\ntorch==")[2].split()[0]
 _START_S = 60
 _CERTIFICATES = Path("/etc/ssl/certs/ca-certificates.crt")
 
@@ -88,10 +92,10 @@ def build_images(engine: Engine) -> list[str]:
         if not engine.get_image_id(image) and engine.run("pull", "--quiet", image, check=False).returncode:
             _build_stand_in(engine, name, image)
     names = []
-    # the trainer last: it and the validator share all but their topmost layers, whoever comes first
-    for role in ROLES:
-        names.append(f"flobc-{role}:{__version__}")
-        engine.build(ROOT / "services" / "Dockerfile", names[-1], ROOT, "--target", role, *_choose_torch(role))
+    with _provide_torch() as options:
+        for role in ROLES:
+            names.append(f"flobc-{role}:{__version__}")
+            engine.build(ROOT / "services" / "Dockerfile", names[-1], ROOT, "--target", role, *options)
     return [*names, BASES["redis"], BASES["kafka"]]
 
 
@@ -115,11 +119,14 @@ def _answers(client: str, environment: dict[str, str]) -> bool:
     return subprocess.run(asked, env=environment, capture_output=True, check=False).returncode == 0
 
 
-def _choose_torch(role: str) -> list[str]:
-    if role in ("ledger", "explorer"):
-        return []
-    locked = (ROOT / "requirements" / "torch.txt").read_text().partition("torch==")[2].split()[0]
-    return [] if find_cpu_wheel(locked, []) else ["--build-arg", "TORCH=locked"]
+@contextmanager
+def _provide_torch() -> Iterator[list[str]]:
+    """Yield the build options with which the images get torch for CPUs."""
+    if find_cpu_wheel(TORCH_VERSION, []):
+        yield []
+    else:
+        with serve_index(TORCH_VERSION) as index:
+            yield ["--network", "host", "--build-arg", f"TORCH_INDEX={index}"]
 
 
 def _build_stand_in(engine: Engine, name: str, image: str) -> None:
@@ -129,6 +136,7 @@ def _build_stand_in(engine: Engine, name: str, image: str) -> None:
         _build_debian(engine, folder.parent / "debian")
     if name == "python":
         shutil.copy(_CERTIFICATES, folder / _CERTIFICATES.name)
+        shutil.copy(install_torch(TORCH_VERSION) / "lib" / "libstdc++.so.6", folder)
     if name == "kafka":
         shutil.copytree(fetch_jars(), folder / "libs", dirs_exist_ok=True)
     engine.build(STAND_INS / f"{name}.Dockerfile", image, folder)

@@ -2,8 +2,8 @@
 
 Usage: python -m tests.support.cluster.node up|down|load ARCHIVE...
 
-The packages are etcd-server containerd runc containernetworking-plugins iptables conntrack iproute2 gcc openssl; the
-Kubernetes programs come from ``binaries.py``.
+The packages are etcd-server containerd runc containernetworking-plugins iptables conntrack iproute2 gcc openssl
+docker-registry; the Kubernetes programs come from ``binaries.py``.
 """
 
 from __future__ import annotations
@@ -27,7 +27,9 @@ from tests.support.cluster.binaries import KUBERNETES_PROGRAMS, Binaries, find_b
 from tests.support.cluster.node_files import ADDRESS, NAME, PAUSE_IMAGE, PODS, SERVICES, write_files
 
 STATE = Path("/var/tmp/flobc-kubernetes")
-PROGRAMS = ("etcd", "containerd", "runc", "iptables", "conntrack", "ip", "gcc", "openssl", "kubectl")
+PROGRAMS = ("etcd", "containerd", "runc", "iptables", "conntrack", "ip", "gcc", "openssl", "kubectl", "docker-registry")
+REGISTRY = "localhost:15000"
+"""The node's image registry. Docker and containerd speak plain HTTP with ``localhost``."""
 _START_S = 180
 _STOP_S = 30
 _ETCD = "http://127.0.0.1:12379"
@@ -68,6 +70,7 @@ class Node:
         for table, *rule in _FENCE:
             if not _succeeds(["iptables", "-t", table, "-C", *rule]):
                 subprocess.run(["iptables", "-t", table, "-I", *rule], check=True)
+        self._start_registry()
         self._start_control_plane()
         self._start("containerd", "containerd", "-c", f"{self.root}/containerd.toml")
         self._get("containerd").wait_until(self._serves_pods, _START_S)
@@ -82,7 +85,7 @@ class Node:
         """End everything that belongs to the node, pods first; images stay for the next time."""
         everything = ["deploy,sts,ds,job,pod", "--all", "--all-namespaces", "--grace-period=1", "--timeout=60s"]
         _succeeds([*self._kubectl(), "delete", *everything], 90)
-        for name in ("storage", "names", "proxy", "kubelet"):
+        for name in ("registry", "storage", "names", "proxy", "kubelet"):
             self._get(name).stop(_STOP_S)
         proxy = self.binaries.folder / "kube-proxy"
         if proxy.exists():
@@ -106,6 +109,11 @@ class Node:
         """Make the images of an archive (``docker save``) known to the node."""
         subprocess.run([*self.containerd, "images", "import", "-"], stdin=archive, check=True, capture_output=True)
 
+    def pull(self, image: str, name: str) -> None:
+        """Fetch an image from the node's registry, and give it a second name."""
+        for command in (["pull", "--plain-http", image], ["tag", "--force", image, name]):
+            subprocess.run([*self.containerd, "images", *command], check=True, stdout=subprocess.DEVNULL)
+
     def _kubectl(self) -> list[str]:
         return ["kubectl", "--kubeconfig", str(self.kubeconfig)]
 
@@ -117,6 +125,12 @@ class Node:
         if process.pid is None:
             built = self.binaries.folder / program
             process.start([str(built) if built.exists() else program, *arguments])
+
+    def _start_registry(self) -> None:
+        storage = {"filesystem": {"rootdirectory": str(self.root / "registry")}}
+        settings = {"version": "0.1", "storage": storage, "http": {"addr": REGISTRY}}
+        (self.root / "registry.yaml").write_text(json.dumps(settings))
+        self._start("registry", "docker-registry", "serve", str(self.root / "registry.yaml"))
 
     def _start_control_plane(self) -> None:
         pki = self.root / "pki"

@@ -1,0 +1,77 @@
+"""A package index with torch for CPUs, for machines that cannot reach PyTorch's own index.
+
+The ordinary wheel brings 4 GB of CUDA libraries, and copying those takes most of the time of a cluster test.
+conda-forge builds the same version for CPUs. This module packs that build as a wheel, so that ``services/Dockerfile``
+installs it with its default commands.
+"""
+
+from __future__ import annotations
+
+import functools
+import http.server
+import os
+import re
+import subprocess
+import threading
+import zipfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.support.cluster.binaries import get_cache, install_package
+
+# A fixed port, because the address is part of the key under which Docker caches the layer.
+_ADDRESS = ("127.0.0.1", 15001)
+_TAG = "cp311-cp311-linux_x86_64"
+
+
+def install_torch(version: str) -> Path:
+    """Return the prefix of conda-forge's torch for the images' Python."""
+    return install_package("pytorch", version, "cpu_generic_py311*")
+
+
+@contextmanager
+def serve_index(version: str) -> Iterator[str]:
+    """Serve the wheel on this machine, and yield the address of the index."""
+    index = get_cache() / "torch-index"
+    wheel = index / "torch" / f"torch-{version}+cpu-{_TAG}.whl"
+    if not wheel.exists():
+        _pack_wheel(install_torch(version), version, wheel)
+    handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=str(index))
+    with http.server.ThreadingHTTPServer(_ADDRESS, handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield "http://{}:{}".format(*_ADDRESS)
+        finally:
+            server.shutdown()
+
+
+def _pack_wheel(prefix: Path, version: str, wheel: Path) -> None:
+    packages = prefix / "lib" / "python3.11" / "site-packages"
+    files = {
+        str(path.relative_to(packages)): path
+        for name in ("torch", "torchgen", "functorch")
+        for path in (packages / name).rglob("*")
+        if path.is_file() and "__pycache__" not in path.parts
+    }
+    # torch's libraries look for their dependencies in their own folder
+    files |= {f"torch/lib/{path.name}": path for path in _list_libraries(prefix)}
+    metadata = (packages / f"torch-{version}.dist-info" / "METADATA").read_text()
+    information = f"torch-{version}+cpu.dist-info"
+    wheel.parent.mkdir(parents=True, exist_ok=True)
+    unfinished = wheel.with_suffix(".part")
+    with zipfile.ZipFile(unfinished, "w", strict_timestamps=False) as archive:
+        for name, path in files.items():
+            archive.write(path, name)
+        archive.writestr(f"{information}/METADATA", metadata.replace(f"Version: {version}", f"Version: {version}+cpu"))
+        archive.writestr(f"{information}/WHEEL", f"Wheel-Version: 1.0\nRoot-Is-Purelib: false\nTag: {_TAG}\n")
+        archive.writestr(f"{information}/RECORD", "")
+    unfinished.rename(wheel)
+
+
+def _list_libraries(prefix: Path) -> list[Path]:
+    """The shared libraries of the prefix that torch loads."""
+    roots = [str(prefix / "lib" / name) for name in ("libtorch_python.so", "libtorch_global_deps.so")]
+    environment = {**os.environ, "LD_LIBRARY_PATH": str(prefix / "lib")}
+    listed = subprocess.run(["ldd", *roots], env=environment, capture_output=True, text=True, check=True).stdout
+    return sorted({Path(path) for path in re.findall(r"=> (\S+)", listed) if path.startswith(str(prefix))})
