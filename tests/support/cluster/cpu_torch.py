@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import functools
 import http.server
-import os
 import re
 import subprocess
 import threading
@@ -21,7 +20,7 @@ from pathlib import Path
 from tests.support.cluster.binaries import get_cache, install_package
 
 # A fixed port, because the address is part of the key under which Docker caches the layer.
-_ADDRESS = ("127.0.0.1", 15001)
+_ADDRESS = ("127.0.0.1", 15002)
 _TAG = "cp311-cp311-linux_x86_64"
 
 
@@ -70,8 +69,13 @@ def _pack_wheel(prefix: Path, version: str, wheel: Path) -> None:
 
 
 def _list_libraries(prefix: Path) -> list[Path]:
-    """The shared libraries of the prefix that torch loads."""
-    roots = [str(prefix / "lib" / name) for name in ("libtorch_python.so", "libtorch_global_deps.so")]
-    environment = {**os.environ, "LD_LIBRARY_PATH": str(prefix / "lib")}
-    listed = subprocess.run(["ldd", *roots], env=environment, capture_output=True, text=True, check=True).stdout
-    return sorted({Path(path) for path in re.findall(r"=> (\S+)", listed) if path.startswith(str(prefix))})
+    """The shared libraries of the prefix that torch loads, under each name by which it asks for them."""
+    found: set[Path] = set()
+    waiting = ["libtorch_python.so", "libtorch_global_deps.so"]
+    while waiting:
+        library = prefix / "lib" / waiting.pop()
+        if library.exists() and library not in found:
+            found.add(library)
+            headers = subprocess.run(["objdump", "-p", library], capture_output=True, text=True, check=True).stdout
+            waiting += re.findall(r"NEEDED\s+(\S+)", headers)
+    return sorted(found)
