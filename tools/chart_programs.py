@@ -74,11 +74,11 @@ def build_option() -> Schema:
 
 
 def build_task() -> Schema:
-    """Return the schema of ``chain.task``. Other names with a colon are the user's own data or code."""
+    """Return the schema of ``chain.task``. Other names with a colon or ``.py`` are the user's own data or code."""
     names = sorted(shipped_names())
     options = "|".join(field.name for field in dataclasses.fields(SyntheticOptions))
     rules = [
-        build_rule("^[^:]*$", {"enum": names}),
+        build_rule(r"^([^:]{0,2}|[^:]*([^:y]|[^:p]y|[^:.]py))$", {"enum": names}),  # no colon, and no ending .py
         build_rule("^synthetic:", {"pattern": f"^synthetic:(({options})=[0-9]+(,|$))+$"}),
     ]
     for name in names:

@@ -54,6 +54,9 @@ data:
   partition: iid
   # A PersistentVolumeClaim with data sets, mounted read-only by all trainers and validators; "" if the task needs none.
   existingClaim: ""
+  # Parties with data of their own, each {name, volume, nodeSelector}; `volume` is a volume of a pod without its name. Each
+  # party runs one trainer and one validator, and only these mount its volume. They use all of it, whatever `shards` is.
+  parties: []
 
 # The chain's genesis and keys.
 genesis:
@@ -77,6 +80,8 @@ genesis:
     untilHeight: 1000000000
     # The Secret with an invitation in `invitation`; "" to let the Job create one.
     existingSecret: ""
+  # The size of the Job's /tmp, which is in memory and holds the first model.
+  tmpSize: 256Mi
   # Resource requests and limits of the Job.
   resources:
     requests: {cpu: 100m, memory: 512Mi}
@@ -100,7 +105,7 @@ reconfiguration:
 
 # Trainers train the model, each on its own shard of the data.
 trainers:
-  # The number of pods; null means 6, or the trainers' part of `nodes`.
+  # The number of pods; null means 6, the number of `data.parties`, or the trainers' part of `nodes`.
   replicas: null
   # The initial number of pods with `scaling: external`; null means `replicas` or the part by `ratio`.
   initialReplicas: null
@@ -116,6 +121,8 @@ trainers:
   storageClassName: ""
   # The size of a separate volume with data sets for each pod, mounted read-only; "" for none. Requires `data.shards: 1`.
   dataStorage: ""
+  # The size of each pod's /tmp.
+  tmpSize: 1Gi
   # Resource requests and limits of a pod. To train on a GPU, add a limit such as nvidia.com/gpu: 1.
   resources:
     requests: {cpu: 100m, memory: 512Mi}
@@ -143,7 +150,7 @@ trainers:
 
 # Validators score updates and seal blocks. Their number is fixed for a chain; changing it needs a successor (`reconfiguration`).
 validators:
-  # The number of validators; null means 4, or the validators' part of `nodes`. Below 4, the chain tolerates no failure.
+  # The number of validators; null means 4, the number of `data.parties`, or the validators' part of `nodes`. Below 4, the chain tolerates no failure.
   replicas: null
   # The index of the first validator, if other releases of the same chain use the lower ones.
   firstIndex: 0
@@ -163,6 +170,8 @@ validators:
   storageClassName: ""
   # The size of a separate volume with data sets for each validator, mounted read-only; "" for none.
   dataStorage: ""
+  # The size of each pod's /tmp.
+  tmpSize: 1Gi
   # Resource requests and limits of a pod.
   resources:
     requests: {cpu: 100m, memory: 512Mi}

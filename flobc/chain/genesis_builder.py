@@ -15,6 +15,7 @@ from flobc.learning.model_digest import compute_model_digest
 from flobc.learning.model_spec import build_layout, build_model_spec
 from flobc.learning.privacy.dp_sgd import require_gradients
 from flobc.learning.task import DataDependentTask, Task, TrainSettings, Vector
+from flobc.learning.task_code import compute_code_digest
 from flobc.learning.task_uri import ENCODING
 from flobc.node.seeds import derive_seed
 from flobc.numerics.flat_vectors import check_model
@@ -91,6 +92,7 @@ def build_genesis(
         validators=tuple(sorted(validators)),
         trainers=tuple(sorted(trainers)),
         params=settings.params,
+        code=compute_code_digest(settings.task),
     )
     return genesis, initial
 

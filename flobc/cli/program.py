@@ -37,6 +37,7 @@ SECTIONS = {
     "Run the services": (
         LazyCommand("up", "flobc.cli.commands.up_down:up", "Start Kafka, Redis and every service on this machine"),
         LazyCommand("down", "flobc.cli.commands.up_down:down", "Stop them"),
+        LazyCommand("image", "flobc.cli.commands.image:image", "build"),
         LazyCommand(
             "doctor", "flobc.cli.commands.doctor:doctor", "Find faults of a chain's servers, and say how to fix them"
         ),

@@ -25,6 +25,7 @@ from flobc.chain.run_directory import (
 )
 from flobc.config.run_settings import RunSettings, validate_settings
 from flobc.errors import DataError, RemoteProtocolError, UsageError
+from flobc.learning.task_code import validate_same_code
 from flobc.learning.tasks import get_task
 from flobc.protocol.genesis import (
     Genesis,
@@ -44,13 +45,14 @@ class Draft:
     """The contents of a draft, on which all parties agree. Keys are sorted.
 
     ``initial_model`` is the digest of the first model on the machine that created the draft. A machine that seals the
-    draft must compute the same digest.
+    draft must compute the same digest. The same holds for ``code``, the digest of the task's code.
     """
 
     settings: RunSettings
     initial_model: bytes
     validators: tuple[bytes, ...] = ()
     trainers: tuple[bytes, ...] = ()
+    code: bytes = b""
 
     @property
     def operator(self) -> bytes | None:
@@ -62,7 +64,7 @@ def build_draft(settings: RunSettings) -> Draft:
     """Return a draft without members. **Raises** UsageError for invalid settings or params."""
     validate_settings(settings)
     genesis, _ = build_genesis(settings, get_task(settings.task), (), ())
-    return Draft(settings, genesis.initial_model)
+    return Draft(settings, genesis.initial_model, code=genesis.code)
 
 
 def add_member(draft: Draft, role: Role, key: bytes) -> Draft:
@@ -107,6 +109,7 @@ def seal_draft(draft: Draft, root: Path) -> Genesis:
     if root.exists() and not (root / "nodes").exists():
         validate_room(root)
     genesis, initial = build_genesis(draft.settings, get_task(draft.settings.task), draft.trainers, draft.validators)
+    validate_same_code(dataclasses.replace(genesis, code=draft.code))
     if genesis.initial_model != draft.initial_model:
         raise UsageError(
             f"This machine computes the first model {genesis.initial_model.hex()[:12]}, but the draft was created with "
@@ -178,7 +181,7 @@ _DRAFTS = TypeAdapter(list[Draft], config=ConfigDict(strict=True, extra="forbid"
 
 def _read_draft(data: dict[str, Any]) -> Draft:
     settings = {**data["settings"], "params": data["params"]}
-    members = {name: data[name] for name in ("initial_model", "validators", "trainers")}
+    members = {name: data[name] for name in ("initial_model", "validators", "trainers", "code")}
     try:
         (draft,) = _DRAFTS.validate_json(json.dumps([{"settings": settings, **members}]))
     except ValidationError as error:

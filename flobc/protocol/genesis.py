@@ -157,6 +157,8 @@ class Genesis:
     trainers: tuple[Key, ...]
     params: ChainParams
     parent: Parent | None = None
+    code: bytes = b""
+    """The digest of the task's code and requirements; empty for a task that is part of FLoBC (CHAIN-30)."""
 
 
 def get_chain_id(genesis: Genesis) -> bytes:
@@ -183,6 +185,10 @@ def validate_genesis(genesis: Genesis) -> None:
         raise UsageError(
             f"This genesis has protocol version {genesis.version}, but this program supports version "
             f"{PROTOCOL_VERSION}; use the release that made the genesis."
+        )
+    if len(genesis.code) not in (0, 32):
+        raise UsageError(
+            f"The digest of the task's code has {len(genesis.code)} bytes, but needs 32 or none; create a new genesis."
         )
     _validate_model(genesis.model)
     _validate_members(genesis)

@@ -43,6 +43,7 @@ from flobc.errors import UsageError
 from flobc.learning.batched_task import SerialTask
 from flobc.learning.pytorch.device import set_device
 from flobc.learning.task import Task
+from flobc.learning.task_code import validate_same_code
 from flobc.learning.tasks import get_task
 from flobc.node.task_workers import TaskInProcesses
 from flobc.protocol.consensus.state import ChainState
@@ -238,6 +239,8 @@ def validate_same_run(root: Path, federation: Federation) -> None:
     genesis = load_genesis(root)
     if genesis != federation.genesis:
         validate_same_model(federation.task, genesis)
+        if genesis.task == federation.genesis.task:
+            validate_same_code(genesis)
         raise UsageError(
             f"The run in {root} was started with other settings, seed or model; "
             "resume it with its own settings, start a new run with --new, or choose another --dir."

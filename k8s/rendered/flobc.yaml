@@ -941,6 +941,7 @@ spec:
       - name: trainer
         image: flobc-trainer:0.1.0
         imagePullPolicy: IfNotPresent
+        command: [python, -m, flobc_trainer]
         env:
         - name: FLOBC_INDEX
           valueFrom:
@@ -1088,6 +1089,7 @@ spec:
       - name: validator
         image: flobc-validator:0.1.0
         imagePullPolicy: IfNotPresent
+        command: [python, -m, flobc_validator]
         env:
         - name: FLOBC_INDEX
           valueFrom:

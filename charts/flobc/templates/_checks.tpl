@@ -2,6 +2,7 @@
      Helm may render other templates first, so those must render every value that the schema accepts. */}}
 {{- define "flobc.check" -}}
 {{- include "flobc.checkTask" . -}}
+{{- include "flobc.checkParties" . -}}
 {{- include "flobc.checkOptions" . -}}
 {{- include "flobc.checkImages" . -}}
 {{- include "flobc.checkPods" . -}}
@@ -19,13 +20,13 @@
 {{- define "flobc.checkTask" -}}
 {{- $values := .Values -}}
 {{- $task := splitList ":" $values.chain.task | first -}}
-{{- if and (eq $task "data") (not $values.data.existingClaim) -}}
+{{- if and (eq $task "data") (not (or $values.data.existingClaim $values.data.parties)) -}}
 {{- fail (printf "chain.task is %s, but the pods have no volume with your data; set data.existingClaim to a volume claim that contains it (docs/kubernetes.md)." $values.chain.task) -}}
 {{- end -}}
 {{- range $role, $count := dict "trainers" (include "flobc.trainers" .) "validators" (include "flobc.validators" .) -}}
 {{- $own := get $values $role -}}
 {{- $image := get $values.image.references (trimSuffix "s" $role) -}}
-{{- $hasData := or $values.data.existingClaim $own.dataStorage $image -}}
+{{- $hasData := or $values.data.existingClaim $values.data.parties $own.dataStorage $image -}}
 {{- range $own.extraEnv -}}
 {{- if eq .name "FLOBC_DATA_SETS" -}}{{- $hasData = true -}}{{- end -}}
 {{- end -}}
@@ -33,7 +34,7 @@
 {{- fail (printf "chain.task is %s, but the images do not contain its data set; set data.existingClaim to a volume claim with it (or %s.dataStorage), use images of your own with the data (image.references), or use the task digits." $values.chain.task $role) -}}
 {{- end -}}
 {{- if not (or (has $task (list "data" "digits" "fashion-mnist" "mnist" "synthetic")) $image $own.extraVolumeMounts) -}}
-{{- fail (printf "chain.task is %s, but the images of this chart do not contain your module; set image.references.%s to an image that does (docs/kubernetes.md)." $values.chain.task (trimSuffix "s" $role)) -}}
+{{- fail (printf "chain.task is %s, but the images of this chart do not contain your module; set image.references.%s to an image that does, such as one of flobc image build (docs/own-task.md)." $values.chain.task (trimSuffix "s" $role)) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

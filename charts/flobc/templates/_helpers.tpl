@@ -13,11 +13,14 @@
 {{- end -}}
 {{- end -}}
 
-{{/* Labels for selectors, which must never change. Takes root and role. */}}
+{{/* Labels for selectors, which must never change. Takes root, role, and party if the pods belong to one. */}}
 {{- define "flobc.selector" -}}
 app.kubernetes.io/name: flobc
 app.kubernetes.io/instance: {{ .root.Release.Name | quote }}
 app.kubernetes.io/component: {{ .role }}
+{{- with .party }}
+flobc/party: {{ .name | quote }}
+{{- end }}
 {{- end -}}
 
 {{/* Labels of every object. Takes root and role. */}}
@@ -44,7 +47,11 @@ flobc-{{ .role }}:{{ $image.tag | default .root.Chart.AppVersion }}
 {{- $values := .root.Values -}}
 {{- $all := dict "trainer" $values.trainers "validator" $values.validators "ledger" $values.ledgers -}}
 {{- $all = merge $all (dict "explorer" $values.explorer "kafka" $values.kafka.bundled "redis" $values.redis.bundled) -}}
-{{- get $all .role | default dict | toYaml -}}
+{{- $options := get $all .role | default dict -}}
+{{- with (.party).nodeSelector -}}
+{{- $options = mergeOverwrite (deepCopy $options) (dict "nodeSelector" .) -}}
+{{- end -}}
+{{- toYaml $options -}}
 {{- end -}}
 
 {{/* The number of trainer pods: replicas, their part by the ratio, or the default. */}}
@@ -52,7 +59,7 @@ flobc-{{ .role }}:{{ $image.tag | default .root.Chart.AppVersion }}
 {{- if .Values.nodes -}}
 {{- $parts := splitList ":" (.Values.ratio | default "0:1") -}}
 {{- div (mul (int .Values.nodes) (index $parts 0 | int)) (max 1 (add (index $parts 0 | int) (index $parts 1 | int))) -}}
-{{- else if kindIs "invalid" .Values.trainers.replicas -}}6
+{{- else if kindIs "invalid" .Values.trainers.replicas -}}{{ len .Values.data.parties | default 6 }}
 {{- else -}}{{ int .Values.trainers.replicas }}
 {{- end -}}
 {{- end -}}
@@ -70,7 +77,7 @@ flobc-{{ .role }}:{{ $image.tag | default .root.Chart.AppVersion }}
 {{- define "flobc.validators" -}}
 {{- if .Values.nodes -}}
 {{- sub (int .Values.nodes) (include "flobc.trainers" . | int) -}}
-{{- else if kindIs "invalid" .Values.validators.replicas -}}4
+{{- else if kindIs "invalid" .Values.validators.replicas -}}{{ len .Values.data.parties | default 4 }}
 {{- else -}}{{ int .Values.validators.replicas }}
 {{- end -}}
 {{- end -}}
@@ -110,10 +117,11 @@ replicas: {{ $live.spec.replicas }}
 {{/* Addresses of all validators, in this release (by their stable names) and elsewhere. */}}
 {{- define "flobc.validatorAddresses" -}}
 {{- $name := printf "%s-validator" (include "flobc.name" .) -}}
-{{- $first := int .Values.validators.firstIndex -}}
 {{- $addresses := list -}}
-{{- range until (include "flobc.validators" . | int) -}}
-{{- $addresses = append $addresses (printf "%s-%d.%s.%s.svc:7000" $name (add $first .) $name $.Release.Namespace) -}}
+{{- range $set := include "flobc.statefulSets" (dict "root" . "role" "validator") | fromYamlArray -}}
+{{- range until (int $set.count) -}}
+{{- $addresses = append $addresses (printf "%s-%d.%s.%s.svc:7000" $set.name (add $set.first .) $name $.Release.Namespace) -}}
+{{- end -}}
 {{- end -}}
 {{- concat $addresses .Values.validators.peers | join "," -}}
 {{- end -}}

@@ -1,4 +1,4 @@
-{{/* Templates for both trainers and validators. All take root and role. */}}
+{{/* Templates for both trainers and validators. All take root, role and party. */}}
 
 {{/* The GPUs in a role's resources: names of whole GPUs, shared ones, and parts of one (MIG). Nothing if there are none. */}}
 {{- define "flobc.gpus" -}}
@@ -24,8 +24,12 @@
 {{- if and (include "flobc.gpus" $options.resources) (not (has "FLOBC_DEVICE" $given)) }}
 - {name: FLOBC_DEVICE, value: cuda}
 {{- end }}
-{{- if and (or .root.Values.data.existingClaim $options.dataStorage) (not (has "FLOBC_DATA_SETS" $given)) }}
+{{- if and (include "flobc.hasData" .) (not (has "FLOBC_DATA_SETS" $given)) }}
 - {name: FLOBC_DATA_SETS, value: /data-sets}
+{{- end }}
+{{- /* A party's validator scores on all of its validation data. A Flower app selects its data itself. */}}
+{{- if and .party (eq .role "validator") (not (hasPrefix "flower:" .root.Values.chain.task)) (not (has "FLOBC_VALIDATOR_PARTITION" $given)) }}
+- {name: FLOBC_VALIDATOR_PARTITION, value: shared}
 {{- end }}
 {{- with $options.extraEnv }}
 {{ toYaml . }}
@@ -47,6 +51,9 @@
     {{- if eq .role "validator" }}
     - {name: SEED, value: {{ .root.Values.chain.seed | int64 | quote }}}
     - {name: OMP_NUM_THREADS, value: "1"}
+    {{- if include "flobc.hasData" . }}
+    - {name: FLOBC_DATA_DIR, value: /data-sets}
+    {{- end }}
     {{- end }}
   securityContext: {{- include "flobc.container" . | nindent 4 }}
   resources:
@@ -58,6 +65,8 @@
     - {name: keys, mountPath: /keys, readOnly: true}
     {{- if eq .role "trainer" }}
     - {name: invitation, mountPath: /invitation, readOnly: true}
+    {{- else if include "flobc.hasData" . }}
+    - {name: data-sets, mountPath: /data-sets, readOnly: true} # some tasks need examples to build their model
     {{- end }}
     - {name: scripts, mountPath: /scripts, readOnly: true}
     - {name: tmp, mountPath: /tmp}
@@ -67,7 +76,7 @@
 {{- $options := include "flobc.options" . | fromYaml -}}
 - {name: data, mountPath: /data}
 - {name: tmp, mountPath: /tmp}
-{{- if or .root.Values.data.existingClaim $options.dataStorage }}
+{{- if include "flobc.hasData" . }}
 - {name: data-sets, mountPath: /data-sets, readOnly: true}
 {{- end }}
 {{- include "flobc.accessMounts" . }}
@@ -98,10 +107,9 @@
 - name: scripts
   configMap: {name: {{ include "flobc.name" .root }}-scripts}
 - name: tmp
-  emptyDir: {sizeLimit: 1Gi}
-{{- with .root.Values.data.existingClaim }}
-- name: data-sets
-  persistentVolumeClaim: {claimName: {{ . | quote }}, readOnly: true}
+  emptyDir: {sizeLimit: {{ $options.tmpSize }}}
+{{- with include "flobc.dataVolume" . }}
+{{ . }}
 {{- end }}
 {{- include "flobc.accessVolumes" . }}
 {{- include "flobc.codeVolume" . }}

@@ -16,6 +16,10 @@
 {{- $provided = concat $provided (list .Values.genesis.operator.existingSecret .Values.genesis.invitation.existingSecret) -}}
 {{- $creates = true -}}
 {{- end -}}
+{{- /* Some tasks need examples to build their model. Once the chain exists, a running pod may hold the volume. */ -}}
+{{- $party := first .Values.data.parties -}}
+{{- $data := include "flobc.dataVolume" (dict "root" . "party" $party) -}}
+{{- if and $party (lookup "v1" "ConfigMap" .Release.Namespace $chain) -}}{{- $data = "" -}}{{- end -}}
 {{- $early := merge (dict "helm.sh/hook-weight" "-10") $hook -}}
 {{- $late := merge (dict "helm.sh/hook-weight" "-5") $hook -}}
 apiVersion: v1
@@ -71,7 +75,7 @@ spec:
   template:
     metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
     spec:
-      {{- include "flobc.pod" (dict "root" . "role" "genesis" "user" 10001 "token" true) | nindent 6 }}
+      {{- include "flobc.pod" (dict "root" . "role" "genesis" "party" $party "user" 10001 "token" true) | nindent 6 }}
       restartPolicy: Never
       containers:
         - name: genesis
@@ -100,21 +104,20 @@ spec:
             - {name: NAMESPACE, value: {{ .Release.Namespace | quote }}}
             - {name: INSTANCE, value: {{ .Release.Name | quote }}}
             - {name: OMP_NUM_THREADS, value: "1"}
-            {{- if .Values.data.existingClaim }}
+            {{- if $data }}
             - {name: FLOBC_DATA_DIR, value: /data-sets}
             {{- end }}
           securityContext: {{- include "flobc.container" . | nindent 12 }}
           resources: {{- toYaml .Values.genesis.resources | nindent 12 }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
-            {{- if .Values.data.existingClaim }}
+            {{- if $data }}
             - {name: data-sets, mountPath: /data-sets, readOnly: true}
             {{- end }}
       volumes:
         - name: tmp
-          emptyDir: {medium: Memory, sizeLimit: 256Mi} # keeps secret keys off the disk
-        {{- with .Values.data.existingClaim }}
-        - name: data-sets
-          persistentVolumeClaim: {claimName: {{ . | quote }}, readOnly: true}
+          emptyDir: {medium: Memory, sizeLimit: {{ .Values.genesis.tmpSize }}} # keeps secret keys off the disk
+        {{- with $data }}
+        {{- . | nindent 8 }}
         {{- end }}
 {{- end }}

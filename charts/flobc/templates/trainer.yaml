@@ -12,18 +12,21 @@ spec:
   selector: {{- include "flobc.selector" $ids | nindent 4 }}
   ports:
     - {name: metrics, port: 9100, targetPort: metrics}
+{{- range $set := include "flobc.statefulSets" $ids | fromYamlArray }}
+{{- $ids := dict "root" $ "role" "trainer" "party" $set.party }}
+{{- with $ }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name | quote }}
+  name: {{ $set.name | quote }}
   labels: {{- include "flobc.labels" $ids | nindent 4 }}
 spec:
   serviceName: {{ $name | quote }}
-  {{- with include "flobc.replicas" (dict "root" . "kind" "StatefulSet" "name" $name "count" $count "keep" (eq .Values.scaling "external")) }}
+  {{- with include "flobc.replicas" (dict "root" . "kind" "StatefulSet" "name" $set.name "count" (int $set.count) "keep" (eq .Values.scaling "external")) }}
   {{ . }}
   {{- end }}
-  {{- with .Values.trainers.firstIndex }}
+  {{- with int $set.first }}
   ordinals: {start: {{ . }}}
   {{- end }}
   podManagementPolicy: Parallel
@@ -33,8 +36,8 @@ spec:
   template:
     metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
     spec:
-      {{- include "flobc.pod" (dict "root" . "role" "trainer" "user" 10001) | nindent 6 }}
-      {{- include "flobc.spread" $ids | nindent 6 }}
+      {{- include "flobc.pod" (dict "root" . "role" "trainer" "party" $set.party "user" 10001) | nindent 6 }}
+      {{- include "flobc.spread" (omit $ids "party") | nindent 6 }}
       terminationGracePeriodSeconds: 30 # shutdown takes at most 10 s
       initContainers:
         {{- include "flobc.enrol" $ids | nindent 8 }}
@@ -43,8 +46,9 @@ spec:
         - name: trainer
           image: {{ include "flobc.image" $ids | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: [python, -m, flobc_trainer] # a task's image contains both programs
           env:
-            {{- include "flobc.learnerSettings" (dict "root" . "role" "trainer" "count" .Values.data.shards) | nindent 12 }}
+            {{- include "flobc.learnerSettings" (dict "root" . "role" "trainer" "party" $set.party "count" (empty $set.party | ternary .Values.data.shards 1)) | nindent 12 }}
             - {name: FLOBC_REUSE_SHARDS, value: "true"}
             - {name: FLOBC_KEY, value: "/data/keys/trainer-{index}"}
             - {name: FLOBC_TRAINERS_PER_PROCESS, value: {{ .Values.trainers.perPod | quote }}}
@@ -73,4 +77,6 @@ spec:
           volumeMounts: {{- include "flobc.learnerMounts" $ids | nindent 12 }}
       volumes: {{- include "flobc.learnerVolumes" $ids | nindent 8 }}
   volumeClaimTemplates: {{- include "flobc.learnerClaims" $ids | nindent 4 }}
+{{- end }}
+{{- end }}
 {{- end }}

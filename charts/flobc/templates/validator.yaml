@@ -14,16 +14,19 @@ spec:
   ports:
     - {name: grpc, port: 7000, targetPort: grpc}
     - {name: metrics, port: 9100, targetPort: metrics}
+{{- range $set := include "flobc.statefulSets" $ids | fromYamlArray }}
+{{- $ids := dict "root" $ "role" "validator" "party" $set.party }}
+{{- with $ }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name | quote }}
+  name: {{ $set.name | quote }}
   labels: {{- include "flobc.labels" $ids | nindent 4 }}
 spec:
   serviceName: {{ $name | quote }}
-  replicas: {{ $count }}
-  {{- with .Values.validators.firstIndex }}
+  replicas: {{ int $set.count }}
+  {{- with int $set.first }}
   ordinals: {start: {{ . }}}
   {{- end }}
   podManagementPolicy: Parallel
@@ -33,8 +36,8 @@ spec:
   template:
     metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
     spec:
-      {{- include "flobc.pod" (dict "root" . "role" "validator" "user" 10001) | nindent 6 }}
-      {{- include "flobc.spread" $ids | nindent 6 }}
+      {{- include "flobc.pod" (dict "root" . "role" "validator" "party" $set.party "user" 10001) | nindent 6 }}
+      {{- include "flobc.spread" (omit $ids "party") | nindent 6 }}
       terminationGracePeriodSeconds: 30 # shutdown takes at most 10 s
       initContainers:
         {{- include "flobc.enrol" $ids | nindent 8 }}
@@ -43,8 +46,9 @@ spec:
         - name: validator
           image: {{ include "flobc.image" $ids | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: [python, -m, flobc_validator] # a task's image contains both programs
           env:
-            {{- include "flobc.learnerSettings" (dict "root" . "role" "validator" "count" (include "flobc.validatorsOfChain" .)) | nindent 12 }}
+            {{- include "flobc.learnerSettings" (dict "root" . "role" "validator" "party" $set.party "count" (include "flobc.validatorsOfChain" .)) | nindent 12 }}
             - {name: FLOBC_KEY, value: /data/keys/validator-$(FLOBC_INDEX)}
             - {name: FLOBC_VALIDATORS, value: {{ include "flobc.validatorAddresses" . | quote }}}
             - {name: FLOBC_INITIAL_MODEL, value: /data/initial}
@@ -59,4 +63,6 @@ spec:
           volumeMounts: {{- include "flobc.learnerMounts" $ids | nindent 12 }}
       volumes: {{- include "flobc.learnerVolumes" $ids | nindent 8 }}
   volumeClaimTemplates: {{- include "flobc.learnerClaims" $ids | nindent 4 }}
+{{- end }}
+{{- end }}
 {{- end }}

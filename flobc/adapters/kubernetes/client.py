@@ -89,6 +89,18 @@ def in_our_words(what: str) -> Iterator[None]:
         ) from error
 
 
+def require_ledgers(cluster: Cluster, namespace: str, release: str) -> None:
+    """Check that a release with ledgers exists. **Raises** UsageError, TransientError."""
+    with in_our_words(f"list the Deployments of {namespace}"):
+        listed = cluster.apps.list_namespaced_deployment(
+            namespace, label_selector=f"{INSTANCE}={release},{COMPONENT}=ledger", _request_timeout=TIMEOUT_S
+        ).items
+    if not listed:
+        raise UsageError(
+            f"There is no release {release} with ledgers in namespace {namespace}; see: helm list --all-namespaces"
+        )
+
+
 _HOST = "127.0.0.1"
 _PIECE_BYTES = 1 << 16
 _POLL_S = 0.5

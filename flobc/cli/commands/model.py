@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import io
+from contextlib import closing
 from pathlib import Path
 
 import click
@@ -17,13 +18,15 @@ from flobc.chain.verification import require_chain_id
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options, require_height
 from flobc.cli.click_extensions import Group, argument, option
 from flobc.cli.output import Console
+from flobc.cli.release_location import ReleaseLocation, release_options
 from flobc.cli.run_directories import check_parent_folder
-from flobc.cli.shared_options import FILE, PATH, chain_id_option, force_option
+from flobc.cli.shared_options import FILE, PATH, SECONDS, chain_id_option, force_option
 from flobc.config.directories import get_data_directory
 from flobc.config.value_types import whole
-from flobc.errors import UsageError
-from flobc.learning.task import DataDependentTask, DataSource, Task
+from flobc.errors import DataError, TransientError, UsageError
+from flobc.learning.task import DataDependentTask, DataSource, ExplainedTask, ExportableTask, Task
 from flobc.learning.tasks import get_task
+from flobc.ops.polling import wait_until
 from flobc.protocol.genesis import Genesis
 
 
@@ -40,8 +43,12 @@ def model() -> None:
 @chain_id_option
 @option("--sign", FILE, "sign the folder with this EC key (PEM), for model_signing verify")
 @force_option
+@release_options
+@option("--wait", SECONDS, "wait so long for the ledgers to have the block of --height, or a first block", "wait_s")
 def export(
     location: ChainLocation,
+    release: ReleaseLocation,
+    wait_s: float | None,
     out: Path,
     height: int | None,
     key_file: Path | None,
@@ -53,23 +60,44 @@ def export(
 ) -> None:
     """Write a model as safetensors, with a manifest for checking it against the chain.
 
-    PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
+    PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run). For a
+    chain on Kubernetes, give --release instead. Run this in the task's folder, so that it finds the frozen tensors.
     """
     check_parent_folder(out)
     if out.suffix and sign:
         raise UsageError(f"--sign writes a folder, but --out {out.name} names a file; leave out its extension.")
-    reader = load_decryption_keys(location.open(), key_file, secrets)
-    require_chain_id(reader.genesis, chain_id)
-    if height:
-        require_height(height, "--height", reader.height)
-    task = find_task(reader.genesis, read_source(location.path), console)
-    if out.suffix:
-        manifest = export_model(reader, out, height, force=force, task=task)
-    else:
-        manifest = export_folder(reader, out, height, task, key=sign)
+    if wait_s and not (release.name or location.addresses):
+        raise UsageError("--wait works only with a running chain; give --release or the address of a ledger.")
+    with release.forward(location, wait_s or 0.0) as location:  # noqa: PLR1704 - the same chain, at a local address
+        if wait_s:
+            wait_for_block(location, height, wait_s, console)
+        reader = load_decryption_keys(location.open(), key_file, secrets)
+        require_chain_id(reader.genesis, chain_id)
+        if height:
+            require_height(height, "--height", reader.height)
+        task = find_task(reader.genesis, read_source(location.path), console)
+        if out.suffix:
+            manifest = export_model(reader, out, height, force=force, task=task)
+        else:
+            manifest = export_folder(reader, out, height, task, key=sign)
     size = sum(path.stat().st_size for path in ([out] if out.suffix else out.iterdir()))
     fields = (("written", out), ("height", manifest["height"]), ("bytes", size))
     console.answer({"out": str(out), **manifest}, fields)
+
+
+def wait_for_block(location: ChainLocation, height: int | None, wait_s: float, console: Console) -> None:
+    """Wait until the ledgers have the block of this height (default: 1). **Raises** TransientError after ``wait_s``."""
+    wanted = 1 if height is None else height
+    console.say(f"Waiting for block {wanted} ...")
+
+    def has_block() -> bool:
+        with closing(location.open()) as reader:
+            reached = reader.height
+        if reached < wanted:
+            raise TransientError(f"the chain is at block {reached}; wait longer, or check it with flobc doctor.", 0.0)
+        return True
+
+    wait_until(has_block, f"block {wanted}", wait_s)
 
 
 def read_source(path: Path | None) -> DataSource:
@@ -90,7 +118,7 @@ def find_task(genesis: Genesis, source: DataSource, console: Console) -> Task | 
         if isinstance(task, DataDependentTask):
             task.describe_with(source)
         if task.name == genesis.name:
-            task.model_info()
+            _describe_model(task)
             return task
         why = f"the task {genesis.task} is called {task.name} here, but {genesis.name} on the chain"
     except (UsageError, ImportError) as error:
@@ -100,6 +128,16 @@ def find_task(genesis: Genesis, source: DataSource, console: Console) -> Task | 
             f"The file lacks the model's frozen tensors, because the chain's task is not available here: {why}"
         )
     return None
+
+
+def _describe_model(task: Task) -> None:
+    """Check that the task can provide its tensors. **Raises** UsageError."""
+    try:
+        task.model_info()
+    except DataError:
+        # Such a task takes the kinds of its tensors from the genesis, so it needs no party's data.
+        if isinstance(task, ExplainedTask) or not isinstance(task, ExportableTask):
+            raise
 
 
 @model.command(example="model predict churn.safetensors customers.csv --out predicted.csv")

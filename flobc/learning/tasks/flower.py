@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from flobc.learning.integrations.flower.app import FlowerApp
     from flobc.learning.integrations.flower.strategy_adapter import Arrays, ServerPlan
 
-_TEXT = re.compile(r"(?P<path>.*?)(?P<overrides>(\s+[\w.-]+=.*)?)", re.DOTALL)
 _PARTITIONS = re.compile(r"(?<!\S)num-partitions=(\d+)(?!\S)")
 _AT_CLIENT = 0
 _AT_SERVER = 1
@@ -49,16 +48,14 @@ _COUNT = "examples"
 """Patterns for a word in the name of a metric, such as ``test_logloss``, ``eval_acc`` or ``num-examples``."""
 
 
-def build_flower_task(text: str) -> FlowerTask:
-    """Return the task for ``PATH`` or ``PATH key=value key=value``.
+def build_flower_task(path: str, overrides: str) -> FlowerTask:
+    """Return the task for the app in a folder. ``overrides`` is empty or ``key=value key=value``.
 
     The values change the app's configuration. Only ``num-partitions`` is for FLoBC: the number of partitions, by
     default one per trainer.
 
     **Raises** UsageError if there is no usable app.
     """
-    match = _TEXT.fullmatch(text)
-    path, overrides = (match["path"].rstrip(), match["overrides"].strip()) if match else (text, "")
     folder = Path(path).expanduser()
     if not path or not (folder / "pyproject.toml").is_file():
         raise UsageError(

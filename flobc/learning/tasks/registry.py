@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import importlib
 import inspect
+import re
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import fields
@@ -19,6 +20,7 @@ from flobc.learning.task_uri import PREFIX, parse_data_name
 from flobc.learning.tasks.synthetic import SyntheticOptions, build_synthetic_task
 
 _METHODS = ("model_info", "initial_vector", "load", "train", "evaluate")
+_FLOWER_NAME = re.compile(r"(?P<path>.*?)(?P<overrides>(\s+[\w.-]+=.*)?)", re.DOTALL)
 
 
 def _build_images(name: str, model: str) -> Task:
@@ -32,10 +34,16 @@ def _build_synthetic(options: str) -> Task:
     return build_synthetic_task(_parse_synthetic(options), name)
 
 
+def split_flower_name(text: str) -> tuple[str, str]:
+    """Return the folder and the changes to the configuration in ``PATH key=value key=value``."""
+    match = _FLOWER_NAME.fullmatch(text)
+    return (match["path"].rstrip(), match["overrides"].strip()) if match else (text, "")
+
+
 def _build_flower(text: str) -> Task:
     from flobc.learning.tasks.flower import build_flower_task  # noqa: PLC0415 - loads torch
 
-    return build_flower_task(text)
+    return build_flower_task(*split_flower_name(text))
 
 
 def _build_own(options: str) -> Task:

@@ -16,11 +16,15 @@ from pathlib import Path
 
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileModels
+from flobc.chain.data_shards import find_source
 from flobc.chain.genesis_builder import compute_first_model
 from flobc.chain.invitations import create_invitation, load_invitation
 from flobc.chain.run_directory import load_genesis, load_genesis_file
+from flobc.config.directories import get_data_directory
 from flobc.errors import RemoteProtocolError, TransientError, UsageError
 from flobc.learning.model_digest import compute_model_digest
+from flobc.learning.task import DataDependentTask
+from flobc.learning.task_code import validate_same_code
 from flobc.learning.tasks import get_task
 from flobc.ops.k8s_jobs.api_client import RETRY_S, NamespaceClient, has_room
 from flobc.protocol.encoding import decode
@@ -50,6 +54,7 @@ def publish_genesis(options: Sequence[str]) -> None:
     if config_map is not None:
         _require_same(chain, config_map.annotations.get(OPTIONS), options)
         _require_supported(client, os.environ.get("NEWEST", chain))
+        validate_same_code(decode(Genesis, config_map.entries["genesis"]))  # before any pod is replaced
         print("the chain exists already")
         return
     _require_provided(client)
@@ -109,7 +114,11 @@ def build_first_model(arguments: Sequence[str]) -> None:
     models = FileModels(Path(arguments[1]))
     if models.get(genesis.initial_model) is not None:
         return
-    first = compute_first_model(get_task(genesis.task), genesis.model, int(arguments[2]))
+    task = get_task(genesis.task)
+    validate_same_code(genesis)
+    if isinstance(task, DataDependentTask):
+        task.describe_with(find_source(get_data_directory(), int(arguments[2])))
+    first = compute_first_model(task, genesis.model, int(arguments[2]))
     if compute_model_digest(first, genesis.model.chunk_size) != genesis.initial_model:
         raise UsageError(
             f"With the seed {arguments[2]}, this machine computes another first model than the chain's; correct "

@@ -13,6 +13,7 @@ from flobc.learning.batched_task import prefers_many
 from flobc.learning.privacy.dp_sgd import require_gradients
 from flobc.learning.pytorch.device import set_device
 from flobc.learning.task import Examples, Task
+from flobc.learning.task_code import validate_same_code
 from flobc.learning.tasks import get_task
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.learning_engine import LearningEngine
@@ -29,7 +30,7 @@ KEPT_MODELS = 3
 def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> tuple[Task, list[Examples]]:
     """Return the chain's task and the shards of ``count`` trainers.
 
-    **Raises** UsageError if the task's model differs from the chain's model. If the chain needs differential privacy,
+    **Raises** UsageError if the task's code or model differs from the chain's. If the chain needs differential privacy,
     the error is also raised if the task cannot train with it, or if trainers share examples (PRIV-15).
     """
     # A single shard is the data of one organisation, so only trainers of the same process share it.
@@ -42,6 +43,7 @@ def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> tuple[
         )
     set_device(settings.device)
     task = get_task(genesis.task)
+    validate_same_code(genesis)
     # The data is loaded before the models are compared, because some tasks need examples to build their model.
     shards = load_training_shards(task, settings.get_shard_assignment(), count)
     validate_same_model(task, genesis)

@@ -24,6 +24,7 @@ from flobc.chain.data_shards import find_nonfinite_validation_value, load_valida
 from flobc.chain.genesis_builder import validate_same_model
 from flobc.errors import DataError, FlobcError, TransientError, UsageError, describe_origin
 from flobc.learning.pytorch.device import set_device
+from flobc.learning.task_code import validate_same_code
 from flobc.learning.tasks import get_task
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.payload_encryption import PayloadReader, ReadingStores
@@ -232,6 +233,7 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
     try:
         set_device(settings.device)
         task = get_task(genesis.task)
+        validate_same_code(genesis)
         prepare_worker()  # after the task has loaded its library
         peers = split_addresses(settings.validators)
         client = BlobClient(peers, settings.build_tls()) if peers else None

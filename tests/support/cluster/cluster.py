@@ -21,6 +21,9 @@ from tests.support.cluster.node import REGISTRY, Node
 VALUES_VARIABLE = "FLOBC_TEST_VALUES"
 """Names a values file for every release, such as one that says where the images are; for a cluster of one's own."""
 
+REGISTRY_VARIABLE = "FLOBC_TEST_REGISTRY"
+"""Names a registry to which tests push the images of tasks; for a cluster of one's own."""
+
 KEEP_VARIABLE = "FLOBC_TEST_KEEP"
 """When set, the node that the tests started is left running."""
 

@@ -44,9 +44,9 @@ class Release:
         self._helm = helm
         self._in = ("--namespace", namespace)
 
-    def install(self, folder: Path, values: dict[str, Any]) -> None:
+    def install(self, folder: Path, values: dict[str, Any], *options: str) -> None:
         """Install and return when Helm does, which waits for nothing."""
-        self._run_helm(folder, values, "install", "--create-namespace")
+        self._run_helm(folder, values, "install", "--create-namespace", *options)
 
     def upgrade(self, folder: Path, values: dict[str, Any], *options: str) -> None:
         self._run_helm(folder, values, "upgrade", *options)

@@ -1764,6 +1764,7 @@ spec:
       - name: trainer
         image: registry.example.org/flobc/flobc-trainer:1.2.3
         imagePullPolicy: Always
+        command: [python, -m, flobc_trainer]
         env:
         - name: FLOBC_INDEX
           valueFrom:
@@ -1919,6 +1920,7 @@ spec:
         - {name: PER_POD, value: '1'}
         - {name: SEED, value: '0'}
         - {name: OMP_NUM_THREADS, value: '1'}
+        - {name: FLOBC_DATA_DIR, value: /data-sets}
         securityContext:
           allowPrivilegeEscalation: false
           readOnlyRootFilesystem: true
@@ -1931,12 +1933,14 @@ spec:
         - {name: data, mountPath: /data}
         - {name: chain, mountPath: /chain, readOnly: true}
         - {name: keys, mountPath: /keys, readOnly: true}
+        - {name: data-sets, mountPath: /data-sets, readOnly: true}
         - {name: scripts, mountPath: /scripts, readOnly: true}
         - {name: tmp, mountPath: /tmp}
       containers:
       - name: validator
         image: registry.example.org/flobc/flobc-validator:1.2.3
         imagePullPolicy: Always
+        command: [python, -m, flobc_validator]
         env:
         - name: FLOBC_INDEX
           valueFrom:

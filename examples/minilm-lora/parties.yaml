@@ -1,0 +1,9 @@
+# Three parties. Each runs a trainer and a validator, and only these two pods mount its volume.
+data:
+  parties:
+    - {name: north, volume: {persistentVolumeClaim: {claimName: north}}}
+    - {name: south, volume: {persistentVolumeClaim: {claimName: south}}}
+    - {name: west, volume: {persistentVolumeClaim: {claimName: west}}}
+genesis:
+  founders: 3
+rounds: 5

@@ -1,0 +1,105 @@
+"""``flobc image``: build the container image of a task."""
+
+from __future__ import annotations
+
+import dataclasses
+from pathlib import Path
+
+import click
+import yaml
+
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.cli.click_extensions import Group, argument, bundle, flag, option
+from flobc.cli.output import Console
+from flobc.cli.run_directories import check_parent_folder
+from flobc.cli.shared_options import DIR, FILE, NAME
+from flobc.config.run_settings import get_preset
+from flobc.config.value_types import path, text, whole
+from flobc.errors import UsageError
+from flobc.ops.task_image.builder import Recipe, build_task_image
+from flobc.ops.task_image.values import build_values
+from flobc.version import __version__
+
+_HEADING = "# Written by flobc image build, which overwrites it; keep your own values in another file.\n"
+_IMAGE = text("the name of an image", metavar="IMAGE")
+_BASES = "FLoBC's images, on which the image is built"
+
+
+@click.group(cls=Group)
+def image() -> None:
+    """Build the container image of a task."""
+
+
+def build_recipe(
+    *,
+    folder: Path,
+    name: str | None,
+    trainer_image: str,
+    validator_image: str | None,
+    **others: object,
+) -> Recipe:
+    """Return the options as a recipe, with their defaults. **Raises** UsageError."""
+    if others["push"] and "/" not in (name or ""):
+        raise UsageError("--push needs a registry; give it with --tag, such as registry.example.org/team/mine.")
+    if validator_image is None:
+        if "flobc-trainer" not in trainer_image or "@" in trainer_image:
+            raise UsageError(f"The validator's image does not follow from {trainer_image}; give --validator-image.")
+        validator_image = "flobc-validator".join(trainer_image.rsplit("flobc-trainer", 1))
+    name = name or folder.resolve().name.lower()
+    return Recipe(folder, name, trainer_image, validator_image, **others)  # type: ignore[arg-type]
+
+
+recipe_options = bundle(
+    "recipe",
+    build_recipe,
+    [item.name for item in dataclasses.fields(Recipe)],
+    argument("folder", path("FOLDER")),
+    option("--task", NAME, "the task's name within FOLDER (default: task.py, or the Flower app)"),
+    option("--data-dir", DIR, "one party's data, to try the task with; it is not copied into the image", "data"),
+    option("--include", text("a pattern", metavar="GLOB"), "also copy these files; repeatable", multiple=True),
+    option("--tag", _IMAGE, "the image's name (default: that of FOLDER); its version defaults to its id", "name"),
+    flag("--push", "push the image to the registry in its name"),
+    option("--trainer-image", _IMAGE, "a trainer's image", default=f"flobc-trainer:{__version__}", section=_BASES),
+    option("--validator-image", _IMAGE, "a validator's image (default: beside the trainer's)", section=_BASES),
+)
+
+
+@image.command(example="image build . --data-dir sample --tag registry.example.org/team/mine --push")
+@recipe_options
+@option("--values", FILE, "the file for the Helm values (default: FOLDER/image-values.yaml)", "values_file")
+@option("--trainers", whole(1), "the number of trainers for which validators are sized", default=10)
+def build(recipe: Recipe, values_file: Path | None, trainers: int, console: Console) -> None:
+    """Build one image with a task's code, packages and weights, and write the Helm values for it.
+
+    FOLDER holds a task with its requirements.txt, or a Flower app. The command requires Docker.
+    """
+    values_file = values_file or recipe.folder / "image-values.yaml"
+    if recipe.folder.is_dir():
+        check_parent_folder(values_file)
+    if values_file.exists() and not (values_file.is_file() and values_file.read_bytes().startswith(_HEADING.encode())):
+        raise UsageError(f"{values_file} exists, and this command did not write it; choose another name with --values.")
+    built = build_task_image(recipe, console.say)
+    measured = built.measured
+    values = build_values(built.task, built.reference, measured, trainers)
+    write_atomically(values_file, [(_HEADING + yaml.safe_dump(values, sort_keys=False)).encode()])
+    values_file.chmod(0o644)
+    timeout_s = get_preset("default").params.sync.round_timeout_ms / 1000
+    if 2 * measured.training_s > timeout_s:
+        console.warn(
+            f"One round of training took {measured.training_s:.0f} s, and rounds end after {timeout_s:.0f} s by "
+            f'default; set chain.options to ["--round-timeout", "{3 * measured.training_s:.0f}s"] in your values.'
+        )
+    limits = (
+        f"{role} {values[role]['resources']['limits']['memory']}" for role in ("trainers", "validators", "genesis")
+    )
+    fields = (
+        ("image", built.reference),
+        ("task", f"{built.task}, code {measured.code[:12]}"),
+        ("parameters", f"{measured.parameters:,} trained, {measured.frozen:,} frozen"),
+        ("weights", f"{built.weights_bytes / 1e6:,.0f} MB"),
+        ("memory limits", ", ".join(limits)),
+        ("values", values_file),
+    )
+    data = {"image": built.reference, "task": built.task, "values": str(values_file), **dataclasses.asdict(measured)}
+    hint = f"Install it with: helm install NAME CHART -f {values_file} -f YOUR-VALUES (docs/own-task.md)"
+    console.answer({**data, "weights_bytes": built.weights_bytes}, fields, hint=hint)

@@ -1,0 +1,185 @@
+"""Builds a task's image with Docker.
+
+**Theory of operation.** Only the task knows which weights it loads, so the builder runs it twice. The first trial has a
+network, and fills the caches of Hugging Face and torch. These caches become a layer of the image. The second trial runs
+the finished image as a pod does: without a network, and with a read-only file system. It shows that the image is
+complete, and measures the memory. Data is only mounted for the trials, so it never enters the image. The image gets its
+name after the second trial has passed.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import tempfile
+import uuid
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from flobc.errors import TransientError, UsageError
+from flobc.ops.task_image.context import find_code, list_files, make_readable, write_context
+from flobc.ops.task_image.trial import Measurement
+
+Say = Callable[[str], None]
+_DATA = "/data-sets"
+_KILLED = 137
+_RETRY_S = 5.0
+_INDEXES = ("PIP_INDEX_URL", "PIP_EXTRA_INDEX_URL")
+_HUB_SETTING = re.compile(r"HF_(TOKEN|ENDPOINT|HUB_\w+_TIMEOUT|HUB_DISABLE_XET)|(?i:(https?|no)_proxy)")
+_NAME_PART = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"
+_NAME = re.compile(rf"(?P<repository>(?:[\w.-]+(?::\d+)?/)?{_NAME_PART}(?:/{_NAME_PART})*)(?::(?P<tag>\w[\w.-]*))?")
+
+
+@dataclass(frozen=True)
+class Recipe:
+    """What to build. ``name`` is the image's name; without a tag, the image's id becomes the tag."""
+
+    folder: Path
+    name: str
+    trainer_image: str
+    validator_image: str
+    task: str | None = None
+    data: Path | None = None
+    include: Sequence[str] = ()
+    push: bool = False
+
+
+@dataclass(frozen=True)
+class TaskImage:
+    """A finished image: its reference for Kubernetes, the task's name in it, and the task's needs."""
+
+    reference: str
+    task: str
+    weights_bytes: int
+    measured: Measurement
+
+
+def build_task_image(recipe: Recipe, say: Say) -> TaskImage:
+    """Build and try the image, and push it if the recipe says so.
+
+    **Raises** UsageError if the recipe, the requirements or the task are wrong, or if there is no Docker engine.
+    **Raises** TransientError if the push fails.
+    """
+    repository, tag = _split_name(recipe.name)
+    task, code = find_code(recipe.folder, recipe.task)
+    if recipe.data is not None and not recipe.data.is_dir():
+        raise UsageError(f"There is no folder {recipe.data}; give --data-dir with the data of one party.")
+    files = list_files(recipe.folder, code, recipe.include, recipe.data)
+    with tempfile.TemporaryDirectory(prefix="flobc-image-") as temporary:
+        context = Path(temporary, "context")
+        write_context(context, recipe.folder, code, files)
+        _require_bases(recipe)
+        say("Installing the requirements ...")
+        packages = _build(recipe, context, "packages")
+        say(f"Trying {task}, and downloading its weights ...")
+        weights_bytes = _download_weights(recipe, context, packages, task)
+        image = _build(recipe, context, "task")
+    say("Trying the image without a network, and measuring its memory ...")
+    advice = "It worked with a network, so it downloads something other than weights of Hugging Face or torch.hub"
+    measured = _run_trial(recipe, image, task, ["--network", "none"], f"{advice}; add that file with --include.")
+    if measured.code != code.compute_digest().hex():
+        raise UsageError(f"The code in {recipe.folder} changed during the build; repeat the command.")
+    reference = f"{repository}:{tag or image.removeprefix('sha256:')[:12]}"
+    _require(_run_docker("tag", image, reference), f"Docker cannot name the image {reference}")
+    if recipe.push:
+        say(f"Pushing {reference} ...")
+        reference = _push(reference)
+    return TaskImage(reference, task, weights_bytes, measured)
+
+
+def _split_name(name: str) -> tuple[str, str | None]:
+    match = _NAME.fullmatch(name)
+    if match is None or match["tag"] == "latest":
+        raise UsageError(
+            f"{name!r} cannot be the image's name; give --tag with lower-case letters and a version other than latest, "
+            "such as registry.example.org/team/mine:1."
+        )
+    return match["repository"], match["tag"]
+
+
+def _require_bases(recipe: Recipe) -> None:
+    if shutil.which("docker") is None:
+        raise UsageError("There is no docker on the PATH, but it builds the image; install Docker.")
+    _require(_run_docker("version"), "No Docker engine answers", "Start it, or set DOCKER_HOST.")
+    advice = "Build it with make images, or name a released one with --trainer-image (docs/own-task.md)."
+    for base in (recipe.trainer_image, recipe.validator_image):
+        # A name without a registry would be pulled from whichever account has that name on Docker's default registry.
+        if _run_docker("image", "inspect", base).returncode:
+            if "/" not in base:
+                raise UsageError(f"Docker does not have FLoBC's image {base}. {advice}")
+            _require(_run_docker("pull", "--quiet", base), f"Docker cannot pull FLoBC's image {base}", advice)
+
+
+def _build(recipe: Recipe, context: Path, target: str) -> str:
+    """Build a stage of the Dockerfile, and return the image's id."""
+    arguments = [f"TRAINER={recipe.trainer_image}", f"VALIDATOR={recipe.validator_image}"]
+    arguments += [name for name in _INDEXES if name in os.environ]  # Docker takes the values from the environment
+    id_file = context.parent / "image-id"
+    options = ["--target", target, "--iidfile", str(id_file), *(f"--build-arg={each}" for each in arguments)]
+    done = _run_docker("build", *options, str(context))
+    refusals = dict.fromkeys(re.findall(r"(?m)^(?:#\d+ [\d.]+ |\x1b\[91m)*ERROR: (.*)$", done.stdout + done.stderr))
+    if done.returncode and refusals:
+        raise UsageError(f"The image cannot be built: {' '.join(refusals)[:600]} Check the task's requirements.")
+    _require(done, "The image cannot be built")
+    return id_file.read_text().strip()
+
+
+def _download_weights(recipe: Recipe, context: Path, image: str, task: str) -> int:
+    """Run the task with a network, keep its weights in the context, and return their size."""
+    weights = context / "weights"
+    options = ["--volume", f"{weights}:/weights", "--volume", f"{context / 'task'}:/task:ro"]
+    options += [f"--env={name}" for name in os.environ if _HUB_SETTING.fullmatch(name)]
+    advice = "The image holds only Python files and those of --include, and data only comes from --data-dir."
+    _run_trial(recipe, image, task, options, advice)
+    # Data sets may be private. Locks and logs differ in each build, so Docker could not reuse the layer.
+    for entry in weights.glob("huggingface/*"):
+        if entry.is_dir() and entry.name.startswith(("datasets--", ".locks")):
+            shutil.rmtree(entry)
+    make_readable(weights)
+    return sum(path.lstat().st_size for path in weights.rglob("*") if path.is_file())
+
+
+def _run_trial(recipe: Recipe, image: str, task: str, options: Sequence[str], advice: str) -> Measurement:
+    name = f"flobc-trial-{uuid.uuid4().hex[:12]}"
+    as_in_pod = ["--read-only", "--tmpfs", "/tmp:exec", "--cap-drop", "ALL", "--env", "OMP_NUM_THREADS=1"]
+    # This user can read the data and delete the downloads. torch asks for a user's name, which the image lacks.
+    user = ["--user", f"{os.getuid()}:{os.getgid()}", "--env", "USER=flobc"]
+    data = [] if recipe.data is None else ["--volume", f"{recipe.data.resolve()}:{_DATA}:ro"]
+    program = ["--entrypoint", "python", image, "-m", "flobc.ops.task_image.trial", task, *([_DATA] if data else [])]
+    try:
+        done = _run_docker("run", "--name", name, *as_in_pod, *user, *data, *options, *program)
+    finally:
+        _run_docker("rm", "--force", name)  # also after Ctrl-C, which ends only Docker's client
+    if done.returncode == _KILLED:
+        raise UsageError(f"The task {task} was killed, probably for lack of memory; give Docker more.")
+    _require(done, f"The task {task} fails in its image", advice)
+    return Measurement(**json.loads(done.stdout.splitlines()[-1]))
+
+
+def _push(reference: str) -> str:
+    """Push an image, and return its reference with the digest, so that all nodes pull the same image."""
+    done = _run_docker("push", reference)
+    if done.returncode:
+        raise TransientError(
+            f"Docker cannot push {reference} ({_get_last_line(done)}); check the name and docker login.", _RETRY_S
+        )
+    digest = re.search(r"digest: (sha256:[0-9a-f]{64})", done.stdout)
+    return f"{reference}@{digest[1]}" if digest else reference
+
+
+def _run_docker(*arguments: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(["docker", *arguments], capture_output=True, text=True, errors="replace", check=False)
+
+
+def _require(done: subprocess.CompletedProcess[str], problem: str, advice: str = "") -> None:
+    if done.returncode:
+        raise UsageError(f"{problem}: {_get_last_line(done)}. {advice}".strip())
+
+
+def _get_last_line(done: subprocess.CompletedProcess[str]) -> str:
+    lines = (done.stderr.strip() or done.stdout.strip()).splitlines()
+    return lines[-1].rstrip(".") if lines else f"exit code {done.returncode}"

@@ -1,0 +1,134 @@
+"""Chooses what goes into a task's image: its name, its files and its requirements.
+
+Files are copied only if they are code or if the user names them. A task's folder often holds private data too, and
+every party gets the image.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+from collections.abc import Iterator, Sequence
+from importlib import metadata
+from pathlib import Path
+
+from flobc.did_you_mean import suggest
+from flobc.errors import UsageError
+from flobc.learning.task_code import PROJECT, TaskCode, find_task_code, read_requirements
+
+_OWN_REQUIREMENT = re.compile(r"flobc(?![\w.-])\s*(?:\[(?P<extras>[^\]]*)\])?", re.IGNORECASE)
+_EXTRA = re.compile(r"""(?P<requirement>[^;]*);\s*extra == ["'](?P<extra>[^"']+)["']""")
+_LOCAL_REQUIREMENT = re.compile(r"-e|--editable|-c|--constraint|[./~]|file:")
+_SERVICE_EXTRAS = ("", "tracing")
+"""The packages that trainers and validators import; "" stands for those that FLoBC always requires."""
+
+
+def find_code(folder: Path, task: str | None) -> tuple[str, TaskCode]:
+    """Return the name and the code of the task in a folder. By default, this is ``task.py`` or the Flower app.
+
+    **Raises** UsageError if the folder does not contain the task.
+    """
+    if not folder.is_dir():
+        raise UsageError(f"There is no folder {folder}; give the folder with the task and its requirements.")
+    if task is None:
+        # Flower's templates have a task.py too, but inside their package.
+        is_flower = (folder / PROJECT).is_file() and b"[tool.flwr" in (folder / PROJECT).read_bytes()
+        task = "flower:." if is_flower else "task.py"
+    code = find_task_code(task, folder)
+    is_absolute = task.removeprefix("flower:").startswith(("/", "~"))
+    if code is None or is_absolute or not code.folder.resolve().is_relative_to(folder.resolve()):
+        raise UsageError(
+            f"The folder {folder} does not contain the task {task}; give --task with a name relative to this folder, "
+            "such as mine.py, package.module:object or flower:app."
+        )
+    return task, code
+
+
+def list_requirements(code: TaskCode) -> list[str]:
+    """Return what pip installs: the task's requirements and FLoBC's, so that pip finds versions that suit both.
+
+    The image contains FLoBC already, so a line such as ``flobc[huggingface]`` stands only for that extra's packages.
+
+    **Raises** UsageError for a requirement that names a local file.
+    """
+    own: dict[str, list[str]] = {}
+    for line in metadata.requires("flobc") or ():
+        match = _EXTRA.fullmatch(line)
+        own.setdefault(match["extra"] if match else "", []).append(match["requirement"].strip() if match else line)
+    lines = []
+    extras = list(_SERVICE_EXTRAS)
+    for line in code.requirements:
+        if _LOCAL_REQUIREMENT.match(line):
+            raise UsageError(
+                f"The requirement {line!r} names a local file, which other parties do not have; name a package and "
+                "its version, or put the code into the task's folder."
+            )
+        if match := _OWN_REQUIREMENT.match(line):
+            extras += (match["extras"] or "").replace(",", " ").split()
+        else:
+            lines.append(line)
+    for extra in extras:
+        if extra not in own:
+            raise UsageError(f"FLoBC has no extra {extra!r}{suggest(extra, own)} Correct the task's requirements.")
+    if any("--hash" in line for line in lines):  # pip then refuses lines without a hash
+        return lines
+    return list(dict.fromkeys([*lines, *(line for extra in extras for line in own[extra])]))
+
+
+def list_files(folder: Path, code: TaskCode, patterns: Sequence[str], data: Path | None) -> list[Path]:
+    """Return the files for the image, relative to the folder: all code, and the files that match ``patterns``.
+
+    **Raises** UsageError if a pattern matches nothing, or a file in ``data``.
+    """
+    files = {*code.files, *_walk(folder, data)}
+    for pattern in patterns:
+        is_inside = bool(Path(pattern).parts) and not Path(pattern).is_absolute() and ".." not in Path(pattern).parts
+        matches = list(folder.glob(pattern)) if is_inside else []
+        found = [file for match in matches for file in (match, *match.rglob("*")) if file.is_file()]
+        if not found:
+            raise UsageError(f"--include {pattern} matches no file in {folder}; give a pattern relative to it.")
+        if data is not None and any(file.resolve().is_relative_to(data.resolve()) for file in found):
+            raise UsageError(
+                f"--include {pattern} matches data in {data}, which every party could read in the image; use a "
+                "narrower pattern."
+            )
+        files.update(found)
+    return sorted({Path(os.path.relpath(file, folder)) for file in files})
+
+
+def _walk(folder: Path, data: Path | None) -> Iterator[Path]:
+    """Yield Python files, also those that are imported by a computed name, and the files that describe a project."""
+    for path in folder.iterdir():
+        if path.name.startswith(".") or (data is not None and path.resolve() == data.resolve()):
+            continue
+        if path.is_file():
+            if path.suffix == ".py" or path.name == PROJECT or path.name.startswith("LICENSE"):
+                yield path
+        elif path.is_dir() and not (path.is_symlink() or _is_environment(path)):
+            yield from _walk(path, data)
+
+
+def _is_environment(folder: Path) -> bool:
+    return (folder / "pyvenv.cfg").exists() or (folder / "conda-meta").exists()
+
+
+def write_context(context: Path, folder: Path, code: TaskCode, files: Sequence[Path]) -> None:
+    """Write Docker's build context, with an empty folder for the weights. **Raises** UsageError."""
+    (context / "weights").mkdir(parents=True)
+    shutil.copyfile(Path(__file__).with_name("Dockerfile"), context / "Dockerfile")
+    (context / "requirements.txt").write_text("".join(f"{line}\n" for line in list_requirements(code)), "utf-8")
+    for file in files:
+        (context / "task" / file).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(folder / file, context / "task" / file)
+    # One file instead of all that it includes; nodes compute the same digest from it.
+    beside = context / "task" / os.path.relpath(code.folder, folder) / "requirements.txt"
+    beside.write_text("".join(f"{line}\n" for line in read_requirements(code.folder)), "utf-8")
+    make_readable(context)
+
+
+def make_readable(folder: Path) -> None:
+    """Let the containers' user read everything in a folder, whatever the umask is."""
+    for path in folder.rglob("*"):
+        if not path.is_symlink():
+            path.chmod(0o755 if path.is_dir() else 0o644)

@@ -1,0 +1,107 @@
+"""Runs inside a task's image: does once what the genesis Job, a validator and a trainer do, and measures it.
+
+Usage: python -m flobc.ops.task_image.trial TASK [DATA-DIRECTORY]
+
+The last line on stdout is a :class:`Measurement` as JSON. After an error, the exit code is 2, and the last line on
+stderr says what is wrong.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import importlib
+import json
+import resource
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from contextlib import redirect_stdout, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from flobc.chain.data_shards import ShardAssignment, load_training_shards, load_validation_shard
+from flobc.chain.genesis_builder import build_genesis
+from flobc.config.parameters import build_settings
+from flobc.errors import FlobcError, describe_origin
+from flobc.learning.tasks import get_task
+
+_SERVICES = ("flobc_trainer.service", "flobc_validator.service")
+
+
+@dataclass(frozen=True)
+class Measurement:
+    """What a task needs with one party's data. The memory figures are peaks of the process's resident memory.
+
+    ``parameters`` counts the values that updates contain, and ``frozen`` the others. ``code`` is the digest in hex.
+    """
+
+    code: str
+    parameters: int
+    frozen: int
+    services_bytes: int
+    genesis_bytes: int
+    scoring_bytes: int
+    training_bytes: int
+    tmp_bytes: int
+    training_s: float
+
+
+def measure_task(name: str, data: Path | None) -> Measurement:
+    """Create a genesis, score the first model, and train it for one round. **Raises** what the task raises.
+
+    The steps run in the order of their usual need for memory, because the peak of a process never falls.
+    """
+    for service in _SERVICES:  # fails if the task's packages broke a service
+        importlib.import_module(service)
+    services_bytes = _read_peak_bytes()
+    task = get_task(name)
+    settings = dataclasses.replace(build_settings({"task": name}), data_directory=data)
+    genesis, first = build_genesis(settings, task, (), ())
+    genesis_bytes = _read_peak_bytes()
+    everything = ShardAssignment(0, 1, "iid", settings.seed, data)
+    task.evaluate(first, load_validation_shard(task, everything, 1))
+    scoring_bytes = _read_peak_bytes()
+    (shard,) = load_training_shards(task, everything, 1)
+    start_s = time.monotonic()
+    task.train(first, shard, task.default_settings, settings.seed)
+    return Measurement(
+        code=genesis.code.hex(),
+        parameters=genesis.model.size,
+        frozen=genesis.model.count("frozen"),
+        services_bytes=services_bytes,
+        genesis_bytes=genesis_bytes,
+        scoring_bytes=scoring_bytes,
+        training_bytes=_read_peak_bytes(),
+        training_s=time.monotonic() - start_s,
+        tmp_bytes=_count_bytes(Path(tempfile.gettempdir())),
+    )
+
+
+def _read_peak_bytes() -> int:
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024  # Linux reports KiB
+
+
+def _count_bytes(folder: Path) -> int:
+    size_bytes = 0
+    for path in folder.rglob("*"):
+        with suppress(FileNotFoundError):  # a library's thread has deleted it
+            size_bytes += path.lstat().st_size
+    return size_bytes
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Print the measurement, and return the exit code."""
+    try:
+        with redirect_stdout(sys.stderr):
+            measurement = measure_task(arguments[0], Path(arguments[1]) if arguments[1:] else None)
+    except Exception as error:  # a user's task may raise any exception
+        sentence = str(error) if isinstance(error, FlobcError) else describe_origin(error)
+        print("\n" + " ".join(sentence.split()), file=sys.stderr)
+        return 2
+    print("\n" + json.dumps(dataclasses.asdict(measurement)))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,66 @@
+"""Computes the Helm values for a task's image from a measurement of the task.
+
+The measurement covers the task's library, data and activations. The copies of the model that the services hold besides
+are added by the formulas of docs/sizing.md.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+from flobc.ops.task_image.trial import Measurement
+
+MIB = 1 << 20
+GIB = 1 << 30
+HEADROOM = 1.5
+"""The ratio of a memory limit to the request. Allocators fragment memory, and batches differ in size."""
+_STEP_BYTES = 64 * MIB
+_STORED_MODELS = 33
+"""Redis holds the first model, and 16 models with one moment each."""
+_BLOCKS_BYTES = 192 * MIB
+"""What the chart's 20,000 kept blocks take in Redis with about 14 nodes."""
+
+
+def build_values(task: str, image: str, measured: Measurement, trainers: int) -> dict[str, Any]:
+    """Return the values for a chain with up to ``trainers`` trainers. No volume is smaller than its default."""
+    model_bytes = 4 * measured.parameters
+    tmp = _show(max(2 * measured.tmp_bytes, GIB))
+    # The genesis Job's /tmp is memory, and holds the first model.
+    genesis_tmp_bytes = max(2 * (measured.tmp_bytes + model_bytes), 256 * MIB)
+    # The Job and a validator are two processes each, of which only one loads the task.
+    genesis_bytes = measured.services_bytes + measured.genesis_bytes + measured.tmp_bytes + 2 * model_bytes
+    validator_bytes = measured.services_bytes + measured.scoring_bytes + (18 + 2 * trainers) * model_bytes
+    redis_bytes = max(4 * (_BLOCKS_BYTES + _STORED_MODELS * model_bytes), GIB)
+    return {
+        "image": {"references": {"trainer": image, "validator": image}},
+        "chain": {"task": task},
+        "genesis": {"resources": _build_resources(genesis_bytes), "tmpSize": _show(genesis_tmp_bytes)},
+        "trainers": {
+            "resources": _build_resources(measured.training_bytes + 10 * model_bytes),
+            "tmpSize": tmp,
+            "storage": _show(max(2 * model_bytes, GIB)),
+        },
+        "validators": {
+            "resources": _build_resources(validator_bytes),
+            "tmpSize": tmp,
+            "storage": _show(max((14 + 3 * trainers) * model_bytes, 2 * GIB)),
+        },
+        "ledgers": {"resources": _build_resources(320 * MIB + 2 * model_bytes)},
+        "redis": {
+            "bundled": {
+                "resources": {"limits": {"memory": _show(redis_bytes)}},
+                "storage": _show(max(1.5 * redis_bytes, 5 * GIB)),
+            }
+        },
+    }
+
+
+def _build_resources(needed_bytes: float) -> dict[str, dict[str, str]]:
+    return {"requests": {"memory": _show(needed_bytes)}, "limits": {"memory": _show(HEADROOM * needed_bytes)}}
+
+
+def _show(size_bytes: float) -> str:
+    """Return a quantity of Kubernetes, rounded up, so that small changes of a measurement do not change the values."""
+    rounded = math.ceil(size_bytes / _STEP_BYTES) * _STEP_BYTES
+    return f"{rounded // GIB}Gi" if rounded % GIB == 0 else f"{rounded // MIB}Mi"
