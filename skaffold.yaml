@@ -67,6 +67,31 @@ profiles:
       - {op: add, path: /build/artifacts/1/sync, value: *sync}
       - {op: add, path: /build/artifacts/2/sync, value: *sync}
       - {op: add, path: /build/artifacts/3/sync, value: *sync}
+  # One image with a task, for trainers and validators (docs/own-task.md). For your own task, change the folder.
+  - name: task
+    patches:
+      - op: add
+        path: /build/artifacts/-
+        value:
+          image: flobc-task
+          context: examples/minilm-lora
+          requires:
+            - {image: flobc-trainer, alias: TRAINER}
+            - {image: flobc-validator, alias: VALIDATOR}
+          custom:
+            buildCommand: >-
+              flobc image build . --data-dir data/north --tag "$IMAGE" --trainer-image "$TRAINER"
+              --validator-image "$VALIDATOR" $([ "$PUSH_IMAGE" = true ] && echo --push)
+            dependencies: {paths: [.], ignore: [image-values.yaml]}
+      - op: add
+        path: /deploy/helm/releases/0/valuesFiles
+        value: [examples/minilm-lora/image-values.yaml, examples/minilm-lora/parties.yaml]
+      - op: add
+        path: /deploy/helm/releases/0/setValueTemplates/image.references.trainer
+        value: "{{.IMAGE_FULLY_QUALIFIED_flobc_task}}"
+      - op: add
+        path: /deploy/helm/releases/0/setValueTemplates/image.references.validator
+        value: "{{.IMAGE_FULLY_QUALIFIED_flobc_task}}"
   # Somebody else sets how many there are: flobc ops load-test examples/load/ratio.yaml --release flobc -n flobc --out load
   - name: loadtest
     patches:

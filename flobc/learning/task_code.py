@@ -74,10 +74,15 @@ def validate_same_code(genesis: Genesis) -> None:
     **Raises** UsageError.
     """
     own = compute_code_digest(genesis.task) if genesis.code else b""
+    if genesis.code and not own:
+        raise UsageError(
+            f"The code of the chain's task {genesis.task} is not in {Path.cwd()}; start in the task's folder, or use "
+            "the task's image."
+        )
     if own != genesis.code:
         raise UsageError(
             f"The code or the requirements of the task {genesis.task} differ from the chain's (digest "
-            f"{own.hex()[:12] or 'none'} here, {genesis.code.hex()[:12]} in the genesis); use the image or the files "
+            f"{own.hex()[:12]} here, {genesis.code.hex()[:12]} in the genesis); use the image or the files "
             "with which the chain was created."
         )
 

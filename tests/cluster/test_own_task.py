@@ -55,7 +55,8 @@ class Project:
 
     def flobc(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         command = [sys.executable, "-m", "flobc.cli.main", *arguments, "--json"]
-        environment = self.engine.environment | {"KUBECONFIG": str(self.release.cluster.kubeconfig)}
+        path = os.pathsep.join((str(Path(self.engine.client).parent), os.environ["PATH"]))
+        environment = self.engine.environment | {"KUBECONFIG": str(self.release.cluster.kubeconfig), "PATH": path}
         return subprocess.run(command, cwd=self.folder, env=environment, capture_output=True, text=True, check=False)
 
     def build(self) -> dict[str, Any]:

@@ -31,6 +31,7 @@ class KubeApi:
     """
 
     sets: Objects = field(default_factory=dict)
+    deployments: Objects = field(default_factory=dict)
     autoscalers: Objects = field(default_factory=dict)
     pods: Objects = field(default_factory=dict)
     summary: dict[str, Any] = field(default_factory=dict)
@@ -99,6 +100,7 @@ class KubeApi:
                 return status, {"kind": "Status", "code": status, "message": "no"}
         kinds = {
             f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets": self.sets,
+            f"/apis/apps/v1/namespaces/{NAMESPACE}/deployments": self.deployments,
             f"/apis/autoscaling/v2/namespaces/{NAMESPACE}/horizontalpodautoscalers": self.autoscalers,
             f"/api/v1/namespaces/{NAMESPACE}/pods": self.pods,
         }

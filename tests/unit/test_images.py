@@ -87,7 +87,12 @@ def test_hadolint_has_nothing_to_say() -> None:
     linter = shutil.which("hadolint", path=str(Path(sys.executable).parent))
     if linter is None:
         pytest.skip("hadolint is not installed; make setup does it")
-    run = subprocess.run([linter, str(DOCKERFILE)], capture_output=True, text=True, check=False)
+    run = subprocess.run(
+        [linter, str(DOCKERFILE), str(ROOT / "flobc/ops/task_image/Dockerfile")],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     assert (run.returncode, run.stdout) == (0, "")
 
 
@@ -104,7 +109,9 @@ def test_the_wheel_installs_only_packages_with_the_project_s_name(tmp_path: Path
         names = archive.namelist()
     packages = {name.partition("/")[0] for name in names if name.endswith(".py")}
     assert packages == {"flobc", *(f"flobc_{role}" for role in ROLES)}
-    assert {"flobc/ops/local/pom.xml", "flobc/explorer/templates/base.html"} <= set(names)
+    assert {"flobc/ops/local/pom.xml", "flobc/ops/task_image/Dockerfile", "flobc/explorer/templates/base.html"} <= set(
+        names
+    )
 
 
 @pytest.fixture(scope="module")

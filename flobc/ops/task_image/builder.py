@@ -121,9 +121,10 @@ def _build(recipe: Recipe, context: Path, target: str) -> str:
     id_file = context.parent / "image-id"
     options = ["--target", target, "--iidfile", str(id_file), *(f"--build-arg={each}" for each in arguments)]
     done = _run_docker("build", *options, str(context))
+    # pip's reasons, which Docker's own last line does not repeat
     refusals = dict.fromkeys(re.findall(r"(?m)^(?:#\d+ [\d.]+ |\x1b\[91m)*ERROR: (.*)$", done.stdout + done.stderr))
     if done.returncode and refusals:
-        raise UsageError(f"The image cannot be built: {' '.join(refusals)[:600]} Check the task's requirements.")
+        raise UsageError(f"The image cannot be built: {'; '.join(refusals)[:600]}")
     _require(done, "The image cannot be built")
     return id_file.read_text().strip()
 

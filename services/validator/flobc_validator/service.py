@@ -26,6 +26,7 @@ from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals
 from flobc.adapters.grpc import BlobClient, BlobServer
 from flobc.chain.run_directory import load_genesis_file
 from flobc.errors import UsageError
+from flobc.learning.task_code import validate_same_code
 from flobc.node.aggregation import is_genuine
 from flobc.node.chain_followers import Environment, LiveFollower
 from flobc.node.payload_encryption import ReadingStores
@@ -65,6 +66,7 @@ logger = logging.getLogger(__name__)
 def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
     """Run a validator until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
     genesis = load_genesis_file(settings.genesis)
+    validate_same_code(genesis)  # now, because the scoring processes start after the first messages are sent
     loop.metrics.set("flobc_ready", 0)
     identity = load_identity(settings, genesis)
     lock = lock_data_directory(settings.data, loop)

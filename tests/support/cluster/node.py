@@ -112,7 +112,9 @@ class Node:
     def pull(self, image: str, name: str) -> None:
         """Fetch an image from the node's registry, and give it a second name."""
         for command in (["pull", "--plain-http", image], ["tag", "--force", image, name]):
-            subprocess.run([*self.containerd, "images", *command], check=True, stdout=subprocess.DEVNULL)
+            done = subprocess.run([*self.containerd, "images", *command], capture_output=True, text=True, check=False)
+            if done.returncode:
+                raise RuntimeError(f"ctr images {' '.join(command)} failed: {done.stderr[-2000:]}")
 
     def _kubectl(self) -> list[str]:
         return ["kubectl", "--kubeconfig", str(self.kubeconfig)]

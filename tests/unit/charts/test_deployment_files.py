@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.chart import CHART, ROOT, find, list_names, list_pods, render, render_example, yaml
+from tests.support.command_line import parse
 
 SCHEMAS = ROOT / "tests" / "schemas"
 """Schemas of other projects."""
@@ -29,7 +30,10 @@ def patch(config: dict[str, Any], profile: dict[str, Any]) -> dict[str, Any]:
         for key in path:
             place = place[int(key)] if isinstance(place, list) else place[key]
         assert change["op"] == "add"
-        place[last] = change["value"]
+        if last == "-":
+            place.append(change["value"])
+        else:
+            place[last] = change["value"]
     return patched
 
 
@@ -50,7 +54,7 @@ def test_skaffold_s_file_is_valid_under_every_profile() -> None:
 
 def test_skaffold_builds_what_the_chart_runs_and_sets_values_that_there_are() -> None:
     config = load_skaffold()
-    assert {profile["name"] for profile in config["profiles"]} == {"kind", "dev", "loadtest"}
+    assert {profile["name"] for profile in config["profiles"]} == {"kind", "dev", "task", "loadtest"}
     roles = {name.removeprefix("flobc-") for name in (each["image"] for each in config["build"]["artifacts"])}
     assert roles == set(yaml.safe_load((CHART / "values.yaml").read_text())["image"]["references"])
     for artifact in config["build"]["artifacts"]:
@@ -63,8 +67,25 @@ def test_skaffold_builds_what_the_chart_runs_and_sets_values_that_there_are() ->
             for part in key.split("."):
                 place = place["properties"][part]
         for path in (release["chartPath"], *release.get("valuesFiles", [])):
-            assert (ROOT / path).exists()
+            assert (ROOT / path).exists() or path == "examples/minilm-lora/image-values.yaml"  # the build writes it
         render(release.get("setValues", {}))
+
+
+@pytest.mark.parametrize("push", ["true", "false"])
+def test_skaffold_s_task_profile_gives_the_command_what_skaffold_provides(push: str) -> None:
+    config = load_skaffold()
+    patched = patch(config, next(profile for profile in config["profiles"] if profile["name"] == "task"))
+    artifact = patched["build"]["artifacts"][-1]
+    variables = {each["alias"]: f"{each['image']}:abc" for each in artifact["requires"]}
+    variables |= {"IMAGE": "example.org/flobc-task:def", "PUSH_IMAGE": push}
+    script = f"printf '%s\\n' {artifact['custom']['buildCommand']}"
+    words = subprocess.run(["/bin/sh", "-c", script], env=variables, capture_output=True, text=True, check=True).stdout
+    given = parse(words.split()[1:])
+    assert (given["name"], given["push"]) == (variables["IMAGE"], push == "true")
+    assert (given["trainer_image"], given["validator_image"]) == ("flobc-trainer:abc", "flobc-validator:abc")
+    (release,) = patched["deploy"]["helm"]["releases"]
+    assert release["valuesFiles"][0] == f"{artifact['context']}/image-values.yaml"
+    assert (ROOT / artifact["context"] / "task.py").exists()
 
 
 def test_what_skaffold_verifies_by_may_ask_the_ledgers_and_is_restricted() -> None:

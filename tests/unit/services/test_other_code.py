@@ -1,0 +1,75 @@
+"""CHAIN-30: nodes with other code than the chain's say so and do not take part; a verifier needs no code."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from flobc.adapters.filesystem.key_files import create_key_file
+from tests.support.chart import ROOT
+
+pytestmark = pytest.mark.slow
+
+SENTENCE = "The code or the requirements of the task task.py differ from the chain's"
+
+
+def run(folder: Path, module: str, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", module, *arguments]
+    return subprocess.run(
+        command, cwd=folder, env=os.environ | variables, capture_output=True, text=True, check=False, timeout=200
+    )
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A chain, a run and a draft of a task, whose requirements changed afterwards."""
+    folder = tmp_path_factory.mktemp("task")
+    shutil.copy(ROOT / "examples" / "numpy_task.py", folder / "task.py")
+    keys = {role: create_key_file(folder / role).public_key.hex() for role in ("trainer", "validator")}
+    for line in (
+        "genesis new --task task.py --dir chain --trainers 1 --validators 1",
+        "run task.py --dir run --rounds 2 --trainers 2",
+        "genesis new --task task.py --draft draft.json",
+        f"genesis add draft.json --trainer {keys['trainer']} --validator {keys['validator']}",
+    ):
+        done = run(folder, "flobc.cli.main", *line.split())
+        assert done.returncode == 0, done.stderr
+    (folder / "requirements.txt").write_text("numpy==2.1.0\n")
+    return folder
+
+
+@pytest.mark.parametrize("role", ["trainer", "validator"])
+def test_invalid_code_of_a_service(folder: Path, role: str) -> None:
+    settings = {
+        "FLOBC_GENESIS": "chain/genesis",
+        "FLOBC_DATA": f"chain/nodes/{role}-0",
+        "FLOBC_KEY": f"chain/nodes/{role}-0/key",
+        "FLOBC_INDEX": "0",
+        "FLOBC_SHARDS": "1",
+        "FLOBC_KAFKA": "127.0.0.1:1",
+    }
+    own = {"FLOBC_LEDGERS": "127.0.0.1:1"} if role == "trainer" else {"FLOBC_INITIAL_MODEL": "chain/initial"}
+    done = run(folder, f"flobc_{role}", **settings, **own)
+    assert done.returncode == 2
+    assert SENTENCE in (done.stdout + done.stderr).splitlines()[-1]
+    assert "Traceback" not in done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(
+    "line", ["genesis seal draft.json --dir sealed", "run task.py --dir run --rounds 3 --trainers 2"]
+)
+def test_invalid_code_of_a_command(folder: Path, line: str) -> None:
+    done = run(folder, "flobc.cli.main", *line.split())
+    assert done.returncode == 2
+    assert SENTENCE in done.stderr
+    assert not (folder / "sealed").exists()
+
+
+def test_full_verification_needs_no_code(folder: Path, tmp_path: Path) -> None:
+    done = run(tmp_path, "flobc.cli.main", "verify", str(folder / "run"), "--full")
+    assert done.returncode == 0, done.stderr
