@@ -15,7 +15,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -209,3 +209,39 @@ def test_invalid_release_is_named_at_once(project: Project) -> None:
     assert done.returncode == 2
     assert f"There is no release nobody with ledgers in namespace {NAMESPACE}" in done.stderr
     assert not (project.folder / "none").exists()
+
+
+@pytest.mark.parametrize(
+    ("name", "line", "words"),
+    [
+        ("requirements.txt", "numpy==0.0.0", "numpy==0.0.0"),
+        ("task.py", "import socket; socket.gethostbyname(socket.gethostname())", "It worked with a network"),
+    ],
+)
+def test_invalid_task_leaves_no_image_and_no_values(
+    project: Project, tmp_path: Path, name: str, line: str, words: str
+) -> None:
+    shutil.copy(ROOT / "examples" / "numpy_task.py", tmp_path / "task.py")
+    with (tmp_path / name).open("a") as file:
+        print(line, file=file)
+    done = replace(project, folder=tmp_path).flobc("image", "build", ".", "--tag", "flobc-invalid:1", "--quiet")
+    assert done.returncode == 2
+    (sentence,) = done.stderr.splitlines()
+    report("refused", sentence)
+    assert words in sentence
+    assert not project.engine.get_image_id("flobc-invalid:1")
+    assert not (tmp_path / "image-values.yaml").exists()
+
+
+def test_a_flower_app_trains_from_its_image(project: Project, tmp_path: Path) -> None:
+    """flwr needs an older protobuf than FLoBC's images have, so this also tests that the services still work."""
+    folder = shutil.copytree(ROOT / "examples" / "flower" / "digits-app", tmp_path / "app")
+    app = replace(project, folder=folder, release=Release(project.release.cluster, NAMESPACE, "flower"))
+    start_s = time.monotonic()
+    done = app.flobc("image", "build", ".", "--tag", f"{project.registry}-flower", "--push")
+    assert done.returncode == 0, done.stderr
+    report("flobc image build of a Flower app", f"{time.monotonic() - start_s:.0f} s")
+    counts = "trainers.replicas=1,validators.replicas=1,data.shards=1,explorer.enabled=false,rounds=2"
+    app.release.install(tmp_path, app.read_values(), "--set", counts)
+    app.release.wait_until("block 2", lambda: app.release.read_height() >= 2)
+    assert len(app.release.list_trainers(2)) == 1

@@ -17,6 +17,8 @@ from flobc.errors import TransientError, UsageError
 from flobc.ports.scaler import ScaledRole, Usage
 from flobc.protocol.genesis import get_quorum
 
+_PARTY = "flobc/party"
+
 
 class KubernetesScaler:
     """Scales a release through ``/scale``, as ``kubectl scale`` does, unless an autoscaler manages it.
@@ -95,6 +97,11 @@ class KubernetesScaler:
                 label_selector=f"{INSTANCE}={self._release},{COMPONENT}={role}",
                 _request_timeout=TIMEOUT_S,
             ).items
+        if any(_PARTY in each.metadata.labels for each in listed):
+            raise UsageError(
+                f"Each {role} of release {self._release} has the data of a party, so the number cannot be scaled; "
+                "change data.parties with helm upgrade."
+            )
         if len(listed) != 1:
             raise UsageError(
                 f"There is no release {self._release} with {role}s in namespace {self._namespace}; see: helm list "

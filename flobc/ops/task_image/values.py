@@ -16,6 +16,8 @@ GIB = 1 << 30
 HEADROOM = 1.5
 """The ratio of a memory limit to the request. Allocators fragment memory, and batches differ in size."""
 _STEP_BYTES = 64 * MIB
+_RUNNING_BYTES = 128 * MIB
+"""What a running service holds beyond the trial, such as connections and compiled kernels; measured: 90 MiB."""
 _STORED_MODELS = 33
 """Redis holds the first model, and 16 models with one moment each."""
 _BLOCKS_BYTES = 192 * MIB
@@ -37,12 +39,12 @@ def build_values(task: str, image: str, measured: Measurement, trainers: int) ->
         "chain": {"task": task},
         "genesis": {"resources": _build_resources(genesis_bytes), "tmpSize": _show(genesis_tmp_bytes)},
         "trainers": {
-            "resources": _build_resources(measured.training_bytes + 10 * model_bytes),
+            "resources": _build_resources(measured.training_bytes + _RUNNING_BYTES + 10 * model_bytes),
             "tmpSize": tmp,
             "storage": _show(max(2 * model_bytes, GIB)),
         },
         "validators": {
-            "resources": _build_resources(validator_bytes),
+            "resources": _build_resources(validator_bytes + _RUNNING_BYTES),
             "tmpSize": tmp,
             "storage": _show(max((14 + 3 * trainers) * model_bytes, 2 * GIB)),
         },

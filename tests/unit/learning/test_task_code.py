@@ -111,7 +111,7 @@ def test_invalid_code_that_differs_or_is_missing(folder: Path) -> None:
     with pytest.raises(UsageError, match=f"task.py differ from the chain's .* {genesis.code.hex()[:12]} in the"):
         validate_same_code(genesis)
     (folder / "task.py").unlink()
-    with pytest.raises(UsageError, match="task task.py is not in .*mine; start in"):
+    with pytest.raises(UsageError, match=r"task task\.py is not in .*mine; start in"):
         validate_same_code(genesis)
 
 

@@ -247,3 +247,10 @@ def test_a_way_to_a_pod_needs_one_that_is_ready(api: KubeApi, cluster: Cluster) 
     api.add_pod("ledger", 0, ready=False)
     with pytest.raises(TransientError, match="No ledger of release lab is ready"):
         PodForward(cluster, NAMESPACE, RELEASE, "ledger", 7000).__enter__()
+
+
+def test_invalid_scaling_of_parties(api: KubeApi, cluster: Cluster) -> None:
+    api.sets[f"{RELEASE}-trainer"]["metadata"]["labels"]["flobc/party"] = "north"
+    with pytest.raises(UsageError, match=r"change data\.parties"):
+        KubernetesScaler(cluster, NAMESPACE, RELEASE).set_replicas("trainer", 2)
+    assert not api.patches
