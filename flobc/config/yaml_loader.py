@@ -155,6 +155,11 @@ def nest(path: str, node: Node) -> Node:
     return node
 
 
+def write_data(data: Any) -> str:
+    """Return JSON-like data as the text of a file, with the keys in their order."""
+    return yaml.safe_dump(data, sort_keys=False, allow_unicode=True, width=_WIDTH)
+
+
 def write_node(node: Node) -> str:
     """Return a node as the text of a file."""
     return str(yaml.serialize(node, Dumper=yaml.SafeDumper, allow_unicode=True, width=_WIDTH))

@@ -6,7 +6,6 @@ import dataclasses
 from pathlib import Path
 
 import click
-import yaml
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.cli.click_extensions import Group, argument, bundle, flag, option
@@ -15,6 +14,7 @@ from flobc.cli.run_directories import check_parent_folder
 from flobc.cli.shared_options import DIR, FILE, NAME
 from flobc.config.run_settings import get_preset
 from flobc.config.value_types import path, text, whole
+from flobc.config.yaml_loader import write_data
 from flobc.errors import UsageError
 from flobc.ops.task_image.builder import Recipe, build_task_image
 from flobc.ops.task_image.values import build_values
@@ -81,7 +81,7 @@ def build(recipe: Recipe, values_file: Path | None, trainers: int, console: Cons
     built = build_task_image(recipe, console.say)
     measured = built.measured
     values = build_values(built.task, built.reference, measured, trainers)
-    write_atomically(values_file, [(_HEADING + yaml.safe_dump(values, sort_keys=False)).encode()])
+    write_atomically(values_file, [(_HEADING + write_data(values)).encode()])
     values_file.chmod(0o644)
     timeout_s = get_preset("default").params.sync.round_timeout_ms / 1000
     if 2 * measured.training_s > timeout_s:
