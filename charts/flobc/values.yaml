@@ -316,14 +316,17 @@ development: false
 
 # Kafka, which holds the ordered log and the updates.
 kafka:
-  # bundled (one broker in this release, without authentication) or external.
+  # bundled (brokers in this release, without authentication) or external.
   mode: bundled
   # Keep all updates forever, so that `flobc verify --full` can recompute every model. The volume then needs space for all of
   # them. If false, Kafka deletes an update when no block can use it any more. On an existing chain, also change the topic
   # (UPGRADING.md).
   keepUpdates: false
-  # A single broker (KRaft) with its own volume.
+  # Brokers (KRaft), each with its own volume.
   bundled:
+    # The number of brokers, 1 or 3; it cannot change after the installation. Three brokers keep three copies of each record,
+    # prefer different nodes unless `affinity` is set, and survive the loss of one (docs/production.md).
+    replicas: 1
     # An image with Java, and with Kafka's jars in /opt/kafka/libs.
     image: apache/kafka:4.1.1
     # The size of its volume. The log needs 10 kB per kept block (`ledgers.keepBlocks`) with ten nodes.
@@ -412,8 +415,16 @@ redis:
     priorityClassName: ""
   # An existing Redis; docs/security.md lists the rights that its user needs.
   external:
-    # The address, HOST:PORT.
+    # The address, HOST:PORT. With `sentinel.master`, the addresses of the Sentinels, with commas between them.
     address: ""
+    # Failover with Redis Sentinel.
+    sentinel:
+      # The name under which the Sentinels watch the master; "" means that there are no Sentinels.
+      master: ""
+      # The port of the master and its replicas, for the network policies.
+      serverPort: 6379
+      # Whether the Sentinels require a password, which the Secret contains as `sentinel-password`.
+      password: false
     # Connect with TLS.
     tls: false
     # The user name of the ledgers; "" means the default user.
@@ -444,6 +455,8 @@ networkPolicy:
   enabled: true
   # The ports of the Kubernetes API, for the chart's Jobs and the bundled Prometheus.
   kubernetesPorts: [443, 6443]
+  # The ports of an HTTP proxy that trainers use (FLOBC_HTTP_PROXY in `trainers.extraEnv`).
+  proxyPorts: []
   # Other clients of validators, ledgers and the bundled Kafka, such as other parties' pods; as `from` in a NetworkPolicy.
   peers: []
   # Other clients of ledgers, as `from` in a NetworkPolicy.

@@ -49,8 +49,14 @@ class TopicReader:
         self._room = threading.Semaphore(MAX_WAITING_BATCHES)
         self._stopping = threading.Event()
         self._pass = 0
+        self._reads = 0
+        self._is_reading = False
         self._choose: Callable[[], Mapping[int, int]] = dict
         self._thread = threading.Thread(target=self._run, name="flobc-reader", daemon=True)
+
+    def get_progress(self) -> int | None:
+        """Return the number of the running attempt to read, or None between two attempts. Any thread may call this."""
+        return self._reads if self._is_reading else None
 
     def start(self, positions: Mapping[int, int], on_ends: Callable[[Mapping[int, int]], None] | None = None) -> None:
         """Start to read at these offsets.
@@ -87,7 +93,7 @@ class TopicReader:
                     wanted = self._pass
                     self._topic.seek(self._choose())
                     current = wanted
-                entries = self._topic.read(POLL_S)
+                entries = self._read()
             except TransientError as error:
                 logger.warning("%s", error)
                 self._stopping.wait(error.delay_s)
@@ -99,6 +105,14 @@ class TopicReader:
                 self._room.acquire()
                 self._scheduler.post(partial(self._give, current, entries))
                 self._stopping.wait(self._pause_s)
+
+    def _read(self) -> list[Entry]:
+        self._reads += 1
+        self._is_reading = True
+        try:
+            return self._topic.read(POLL_S)
+        finally:
+            self._is_reading = False
 
     def _give(self, number: int, entries: list[Entry]) -> None:
         self._room.release()
@@ -173,7 +187,7 @@ def find_last_headers(
     headers: dict[bytes, UpdateHeader] = {}
     while left and not stopping.is_set():
         entries = updates.read(READ_S)
-        if not entries:  # either the link is slow, or the records were deleted meanwhile
+        if not entries and not updates.is_receiving:  # the records may have been deleted meanwhile
             deleted = {number for number, start in updates.starts().items() if number in left and start >= ends[number]}
             if deleted:
                 logger.warning("the newest records in partitions %s of the updates topic were deleted", sorted(deleted))

@@ -36,7 +36,8 @@ logger = logging.getLogger(__name__)
 class Upload:
     """The records of one update or request that the topic has not acknowledged yet, in order.
 
-    Only the first record contains ``trace``, but the trace applies to all records.
+    Only the first record contains ``trace``, but the trace applies to all records. ``is_cut_short`` tells whether
+    ``cancel`` has kept a record from being sent.
     """
 
     def __init__(self, key: bytes, records: Iterable[bytes], trace: str = "") -> None:
@@ -44,10 +45,18 @@ class Upload:
         traces = itertools.chain([(trace,)], itertools.repeat(()))
         self._unsent = zip(records, traces, strict=False)
         self._returned: deque[tuple[bytes, tuple[str, ...]]] = deque()
+        self._is_cancelled = False
+        self.is_cut_short = False
+
+    def cancel(self) -> None:
+        """Send no further records, so that the link is free for the next update. Any thread may call this."""
+        self._is_cancelled = True
 
     def take(self) -> tuple[bytes, tuple[str, ...]] | None:
-        """Return the next record with its traces, or None if there is none."""
-        return self._returned.popleft() if self._returned else next(self._unsent, None)
+        """Return the next record with its traces, or None if there is none or the upload is cancelled."""
+        record = self._returned.popleft() if self._returned else next(self._unsent, None)
+        self.is_cut_short |= self._is_cancelled and record is not None
+        return None if self.is_cut_short else record
 
     def give_back(self, record: tuple[bytes, tuple[str, ...]]) -> None:
         """Make a record the next one again."""
@@ -98,7 +107,8 @@ class UpdateSender:
     def send(self, upload: Upload, done: Callable[[bool], None]) -> None:
         """Send an upload's records in order, then call ``done`` on the loop.
 
-        ``done`` gets True if all records were acknowledged. Otherwise, send the same upload again to continue it.
+        ``done`` gets True if all records were acknowledged. Otherwise, send the same upload again to continue it,
+        unless it was cancelled.
         """
         self._queue.put((upload, done))
 
@@ -145,7 +155,7 @@ class UpdateSender:
         oldest = self._in_flight[0]
         if oldest.record is None or oldest.answer is None:
             self._in_flight.popleft()
-            self._scheduler.post(partial(self._unfinished.pop(oldest.upload), True))
+            self._scheduler.post(partial(self._unfinished.pop(oldest.upload), not oldest.upload.is_cut_short))
         elif wait([oldest.answer], _POLL_S).done:
             oldest.answer.result()
             self._in_flight.popleft()

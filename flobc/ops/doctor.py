@@ -304,7 +304,9 @@ def check_redis(address: str, genesis: Genesis | None, root: Path | None = None)
     try:
         with closing(RedisClient(find_redis(address, "flobc" if genesis is None else get_prefix(genesis)))) as client:
             info = client.get_info()
-            yield CheckResult("ok", "Redis", f"answers at {client.address}, version {info.get('redis_version')}")
+            # Valkey also reports the version of Redis that it is compatible with
+            release = f"Valkey {info['valkey_version']}" if "valkey_version" in info else info.get("redis_version")
+            yield CheckResult("ok", "Redis", f"answers at {client.address}, version {release}")
             yield from check_redis_settings(client)
             yield check_store(measure_redis(info), root)
             seconds, microseconds = client.call("TIME")

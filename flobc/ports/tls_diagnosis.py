@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import ssl
+from collections.abc import Callable
 
 CONNECT_S = 5.0
 ANSWER_S = 3.0
@@ -15,16 +16,23 @@ Other alerts may be temporary errors of the server.
 """
 
 
-def ask_for_refusal(address: str, context: ssl.SSLContext) -> str | None:
+def connect_directly(address: str) -> socket.socket:
+    """Return a connection to ``host:port``. **Raises** OSError, and ValueError if the port is not a number."""
+    host, _, port = address.rpartition(":")
+    return socket.create_connection((host.strip("[]"), int(port)), CONNECT_S)
+
+
+def ask_for_refusal(
+    address: str, context: ssl.SSLContext, connect: Callable[[str], socket.socket] = connect_directly
+) -> str | None:
     """Return why the server at ``address`` (``host:port``) refuses a TLS connection.
 
     Return None if the server accepts the connection or cannot be reached.
     """
-    host, _, port = address.strip().rpartition(":")
-    host = host.strip("[]")
+    host = address.strip().rpartition(":")[0].strip("[]")
     try:
         with (
-            socket.create_connection((host, int(port)), CONNECT_S) as plain,
+            connect(address.strip()) as plain,
             context.wrap_socket(plain, server_hostname=host) as secured,
         ):
             # With TLS 1.3, a server checks our certificate only after our half of the handshake. Its answer would

@@ -43,6 +43,10 @@ class Topic(Protocol):
     def topic_id(self) -> bytes:
         """An id that changes if the topic is deleted and created again with the same name; empty if unknown."""
 
+    @property
+    def is_receiving(self) -> bool:
+        """Whether records were on their way when the last ``read`` returned none, as on a slow link."""
+
     def find_partition(self, key: bytes) -> int:
         """Return the partition that belongs to ``key``."""
 

@@ -10,6 +10,7 @@ from typing import Annotated, Literal
 from pydantic import BaseModel, BeforeValidator, Field, SecretStr
 
 from flobc.adapters.grpc import TlsSettings
+from flobc.adapters.http_proxy import HttpProxy
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.redis.client import RedisSettings
 from flobc.errors import UsageError
@@ -32,7 +33,19 @@ Mechanism = Annotated[
 ]
 
 
-class KafkaAccess(BaseModel):
+class ProxyAccess(BaseModel):
+    """The HTTP proxy of a service that may not connect to Kafka and to other services directly."""
+
+    http_proxy: Secret = Field(
+        default=None, description="HTTP proxy for Kafka and gRPC, http://[USER:PASSWORD@]HOST:PORT; requires mutual TLS"
+    )
+
+    def build_proxy(self) -> HttpProxy | None:
+        """Return the proxy, or None. **Raises** UsageError if its address is wrong."""
+        return None if self.http_proxy is None else HttpProxy.from_url(self.http_proxy.get_secret_value())
+
+
+class KafkaAccess(ProxyAccess):
     """How a service authenticates to Kafka."""
 
     kafka: str = Field(description="Kafka's bootstrap address, HOST:PORT")
@@ -64,16 +77,21 @@ class KafkaAccess(BaseModel):
             tls_ca_file=self.kafka_ca,
             tls_certificate_file=self.kafka_certificate,
             tls_key_file=self.kafka_key,
+            proxy=self.build_proxy(),
         )
 
 
 class RedisAccess(BaseModel):
     """How a service authenticates to Redis."""
 
-    redis: str = Field(description="Redis's address, HOST:PORT or rediss://HOST:PORT with TLS", repr=False)
+    redis: str = Field(
+        description="Redis's address: HOST:PORT, rediss://HOST:PORT with TLS, or redis+sentinel://HOST:PORT,.../MASTER",
+        repr=False,
+    )
     redis_user: Name = Field(default=None, description="this service's user name, unless the address has it")
     redis_password: Secret = Field(default=None, description="the user's password; a file is safer")
     redis_password_file: File = Field(default=None, description="file that contains only the password")
+    redis_sentinel_password_file: File = Field(default=None, description="file with the Sentinels' password, if any")
     redis_ca: File = Field(default=None, description="PEM file of the trusted CAs; default: the system's")
     redis_certificate: File = Field(default=None, description="PEM file of the client certificate")
     redis_key: File = Field(default=None, description="PEM file of that certificate's key")
@@ -89,12 +107,13 @@ class RedisAccess(BaseModel):
             tls_ca=self.redis_ca,
             tls_certificate=self.redis_certificate,
             tls_key=self.redis_key,
+            sentinel_password=_read_secret("REDIS_SENTINEL_PASSWORD", None, self.redis_sentinel_password_file),
         )
         password = self.read_redis_password()
         return configured if password is None else replace(configured, user=self.redis_user, password=password)
 
 
-class GrpcAccess(BaseModel):
+class GrpcAccess(ProxyAccess):
     """The TLS files that a service uses for gRPC, both as a server and as a client. Set all three files, or none."""
 
     grpc_ca: File = Field(default=None, description="PEM file of the CA that signs all services' certificates")
@@ -105,7 +124,7 @@ class GrpcAccess(BaseModel):
         """Return the files, or None if mutual TLS is not configured."""
         if self.grpc_ca is None or self.grpc_certificate is None or self.grpc_key is None:
             return None
-        return TlsSettings(self.grpc_ca, self.grpc_certificate, self.grpc_key)
+        return TlsSettings(self.grpc_ca, self.grpc_certificate, self.grpc_key, self.build_proxy())
 
 
 ACCESS_FIELDS = frozenset(
@@ -122,6 +141,11 @@ def validate_access(settings: BaseModel) -> None:
         _validate_redis(settings, settings.redis)
     if isinstance(settings, GrpcAccess):
         _require_together(settings, "grpc_ca", "grpc_certificate", "grpc_key")
+        if settings.build_proxy() is not None and settings.grpc_ca is None:
+            raise UsageError(
+                "FLOBC_HTTP_PROXY is set without mutual TLS, so the proxy could read every model; also set "
+                "FLOBC_GRPC_CA, FLOBC_GRPC_CERTIFICATE and FLOBC_GRPC_KEY."
+            )
 
 
 def _validate_kafka(settings: KafkaAccess) -> None:
@@ -140,7 +164,10 @@ def _validate_kafka(settings: KafkaAccess) -> None:
 
 
 def _validate_redis(settings: RedisAccess, address: str) -> None:
-    if not address.startswith("rediss://"):
+    if "+sentinel://" not in address:
+        why = "is set, but FLOBC_REDIS names no Sentinels; write the address as redis+sentinel://HOST:PORT,.../MASTER."
+        _refuse(settings, ("redis_sentinel_password_file",), why)
+    if not address.startswith(("rediss://", "rediss+sentinel://")):
         why = "is set, but FLOBC_REDIS does not use TLS; write the address as rediss://HOST:PORT."
         _refuse(settings, ("redis_ca", "redis_certificate", "redis_key"), why)
     password = settings.read_redis_password()

@@ -23,6 +23,7 @@ from flobc.numerics.thread_pool import available_cores
 from flobc.ports.telemetry import NO_TRACES, Tracer
 from flobc.ports.topics import Topic, get_topic_names
 from flobc.protocol.genesis import Genesis
+from flobc.runtime.watchdog import Watchdog
 
 UPDATE_PARTITIONS = 8
 WATCH_MS = 5_000
@@ -43,6 +44,7 @@ class EventLoop:
     - ``on_stop``: functions that are called when the loop has ended. They must release blocked workers, because the
       service then waits for all workers to finish.
     - ``failure``: the first error that was passed to ``fail``.
+    - ``watchdog``: makes the loop fail if a thread hangs. It watches the loop itself; services add their readers.
     - ``metrics``, ``tracer``: record what the service does.
     """
 
@@ -56,11 +58,15 @@ class EventLoop:
         self.scheduler.on_job = self._on_job
         self.on_stop: list[Callable[[], None]] = []
         self.failure: FlobcError | None = None
+        self._turns = 0
+        self.watchdog = Watchdog(self.stopping, self.fail)
+        self.watchdog.watch("The event loop", lambda: self._turns)
 
     def run(self) -> None:
         """Handle events. **Raises** the FlobcError that was passed to ``fail``, and any exception in a job."""
         gc.collect()
         gc.freeze()  # loaded modules are never freed, so garbage collections can skip them
+        self.watchdog.start()
         try:
             self.scheduler.run_until(self._is_finished)
         finally:
@@ -80,6 +86,7 @@ class EventLoop:
             self.metrics.observe("flobc_job_seconds", duration_s, work=kind)
 
     def _is_finished(self) -> bool:
+        self._turns += 1  # the scheduler asks several times a second, even without events
         if not self.stopping.is_set():
             self.step()
         return self.stopping.is_set()

@@ -248,7 +248,7 @@ class Participation:
         if self._sending_since is not None and self._sending_since <= latest:
             return (
                 f"Kafka has acknowledged none of its updates for at least {rounds} rounds; check Kafka with flobc "
-                "doctor, and the connection to it."
+                "doctor, and whether the link to it carries an update within a round."
             )
         return (
             f"it published nothing in {span} rounds, because rounds close before its trainings end; give it a "

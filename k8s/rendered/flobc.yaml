@@ -274,13 +274,9 @@ metadata:
     app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
 data: {server.properties: 'process.roles=broker,controller
 
-    node.id=1
-
     controller.quorum.bootstrap.servers=localhost:9093
 
     listeners=PLAINTEXT://0.0.0.0:9092,CONTROLLER://localhost:9093
-
-    advertised.listeners=PLAINTEXT://flobc-kafka-0.flobc-kafka.flobc.svc:9092,CONTROLLER://localhost:9093
 
     controller.listener.names=CONTROLLER
 
@@ -289,6 +285,8 @@ data: {server.properties: 'process.roles=broker,controller
     log.dirs=/var/lib/kafka/data
 
     default.replication.factor=1
+
+    min.insync.replicas=1
 
     offsets.topic.replication.factor=1
 
@@ -322,10 +320,15 @@ data: {server.properties: 'process.roles=broker,controller
 
     appender.console.layout.pattern = %d %p %c{1}: %m%n
 
-    ', start.sh: "set -eu\nif [ ! -e /var/lib/kafka/data/meta.properties ]; then\n    java -cp '/opt/kafka/libs/*' kafka.tools.StorageTool\
-    \ format --standalone --ignore-formatted \\\n        -t 0f60d3123e878cc93c536A -c /config/server.properties\nfi\nexec\
-    \ java -Xms512m -Xmx512m -XX:+UseSerialGC -XX:+ExitOnOutOfMemoryError \\\n    -Dlog4j2.configurationFile=/config/log4j2.properties\
-    \ \\\n    -cp '/opt/kafka/libs/*' kafka.Kafka /config/server.properties\n"}
+    ', start.sh: "set -eu\nhost=flobc-kafka-$FLOBC_INDEX.flobc-kafka.flobc.svc\n{\n    cat /config/server.properties\n   \
+    \ echo \"node.id=$((FLOBC_INDEX + 1))\"\n    echo \"advertised.listeners=PLAINTEXT://$host:9092,CONTROLLER://localhost:9093\"\
+    \n} >/tmp/server.properties\nif [ ! -e /var/lib/kafka/data/meta.properties ]; then\n    echo 1 >/var/lib/kafka/replicas\n\
+    \    java -cp '/opt/kafka/libs/*' kafka.tools.StorageTool format --standalone --ignore-formatted \\\n        -t 0f60d3123e878cc93c536A\
+    \ -c /tmp/server.properties\nfi\n# Volumes outlive a release. With another number of brokers, this one would form a second\
+    \ Kafka beside the others.\nreplicas=$(cat /var/lib/kafka/replicas 2>/dev/null || echo 1)\nif [ \"$replicas\" != 1 ];\
+    \ then\n    echo \"This volume belongs to a Kafka with kafka.bundled.replicas=$replicas; restore that value.\" >&2\n \
+    \   exit 2\nfi\nexec java -Xms512m -Xmx512m -XX:+UseSerialGC -XX:+ExitOnOutOfMemoryError \\\n    -Dlog4j2.configurationFile=/config/log4j2.properties\
+    \ \\\n    -cp '/opt/kafka/libs/*' kafka.Kafka /tmp/server.properties\n"}
 ---
 apiVersion: v1
 kind: Service
@@ -371,12 +374,16 @@ spec:
       - name: kafka
         image: apache/kafka:4.1.1
         command: [sh, /config/start.sh]
+        env:
+        - name: FLOBC_INDEX
+          valueFrom:
+            fieldRef: {fieldPath: 'metadata.labels[''apps.kubernetes.io/pod-index'']'}
         ports:
         - {name: kafka, containerPort: 9092}
         startupProbe:
           tcpSocket: {port: kafka}
           periodSeconds: 5
-          failureThreshold: 60
+          failureThreshold: 360
         livenessProbe:
           tcpSocket: {port: kafka}
           periodSeconds: 10

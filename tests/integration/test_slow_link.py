@@ -1,20 +1,21 @@
-"""An update arrives over a link on which it needs far longer than any timeout, also if the link is cut."""
+"""Transfers arrive over a link on which they need far longer than any timeout, also if the link is cut."""
 
 from __future__ import annotations
 
-import socket
-import threading
 import time
-from contextlib import closing, suppress
+import uuid
+from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic
-from flobc.errors import UsageError
+from flobc.chain.readers.kafka_log_and_payloads import read_topic
 from flobc.node.update_sender import UpdateSender, Upload
-from flobc.ops.local.kafka import start_kafka
+from tests.support.external_system import external_system
 from tests.support.hand_scheduler import HandScheduler
+from tests.support.slow_link import SlowLink, far_kafka
 from tests.support.topics import keep_trying, read_entries
 
 pytestmark = pytest.mark.slow
@@ -22,74 +23,120 @@ RECORD_BYTES = 260_000
 """About one chunk of an update."""
 
 
-class SlowLink:
-    """Forwards connections to a broker, at ``rate`` bytes per second towards it. They break at the bytes ``cuts``."""
+@pytest.fixture(scope="module")
+def kafka(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, SlowLink]]:
+    with far_kafka(tmp_path_factory.mktemp("kafka")) as running:
+        yield running
 
-    def __init__(self) -> None:
-        self.listener = socket.create_server(("127.0.0.1", 0))
-        self.listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32_768)
-        self.port = self.listener.getsockname()[1]
-        self.rate = 1e9
-        self.cuts: list[int] = []
-        self.sent_bytes = 0
 
-    def serve(self, port: int) -> None:
-        with suppress(OSError):
-            while True:
-                near, _ = self.listener.accept()
-                far = socket.create_connection(("127.0.0.1", port))
-                for ends in ((near, far, True), (far, near, False)):
-                    threading.Thread(target=self._carry, args=ends, daemon=True).start()
+@pytest.fixture
+def link(kafka: tuple[str, SlowLink]) -> SlowLink:
+    """The link to the broker, at full speed."""
+    _, link = kafka
+    link.upload_rate = link.download_rate = 1e9
+    link.sent_bytes = link.received_bytes = 0
+    link.cuts = []
+    return link
 
-    def _carry(self, source: socket.socket, target: socket.socket, is_limited: bool) -> None:
-        with suppress(OSError):
-            while data := source.recv(16_384):
-                if is_limited:
-                    self.sent_bytes += len(data)
-                    if self.cuts and self.sent_bytes > self.cuts[0]:
-                        self.cuts.pop(0)
-                        break
-                    time.sleep(len(data) / self.rate)  # this is the link's speed, not a wait for something
-                target.sendall(data)
-        for end in (source, target):
-            with suppress(OSError):
-                end.shutdown(socket.SHUT_RDWR)
+
+@pytest.fixture
+def name(kafka: tuple[str, SlowLink]) -> str:
+    """The name of a new topic."""
+    name = uuid.uuid4().hex
+    keep_trying(lambda: ensure_topic(KafkaSettings(kafka[0]), name, 1, None))
+    return name
+
+
+@pytest.fixture
+def closing() -> Iterator[ExitStack]:
+    with ExitStack() as stack:
+        yield stack
+
+
+def open_topic(address: str, name: str, timeout_s: float, closing: ExitStack) -> KafkaTopic:
+    settings = KafkaSettings(address, request_timeout_s=timeout_s, delivery_timeout_s=1.5 * timeout_s)
+    topic = keep_trying(lambda: KafkaTopic(settings, name))
+    closing.callback(topic.close, 1)
+    return topic
+
+
+def build_records(count: int) -> list[bytes]:
+    return [bytes([number]) * RECORD_BYTES for number in range(1, count + 1)]
 
 
 @pytest.mark.parametrize(
-    ("count", "rate", "timeout_s"),
+    "case",
     [(24, 300_000, 6.0), (2, 100_000, 1.0)],
     ids=["the update outlasts all timeouts", "even one record does"],
 )
-def test_a_slow_upload_arrives(count: int, rate: int, timeout_s: float, tmp_path: Path) -> None:
-    link = SlowLink()
-    advertised = f"PLAINTEXT://127.0.0.1:{link.port},CONTROLLER://{{host}}:{{controller_port}}"
-    try:
-        kafka = start_kafka(tmp_path, more={"advertised.listeners": advertised})
-    except UsageError as error:
-        pytest.skip(str(error))
-    threading.Thread(target=link.serve, args=(int(kafka.address.rpartition(":")[2]),), daemon=True).start()
-    try:
-        keep_trying(lambda: ensure_topic(KafkaSettings(kafka.address), "updates", 1, None))
-        settings = KafkaSettings(kafka.address, request_timeout_s=timeout_s, delivery_timeout_s=1.5 * timeout_s)
-        topic = keep_trying(lambda: KafkaTopic(settings, "updates"))
-        records = [bytes([number]) * RECORD_BYTES for number in range(1, count + 1)]
-        total_bytes = count * RECORD_BYTES
-        link.rate, link.cuts = rate, [total_bytes // 3, 2 * total_bytes // 3]
-        with closing(link.listener):
-            upload_all(topic, Upload(b"trainer", records))
-            assert not link.cuts
-            if count > 2:
-                assert link.sent_bytes < 1.8 * total_bytes, "it did not begin again"
-            arrived: list[bytes] = []
-            while records[-1] not in arrived:
-                entries = read_entries(topic, 1)
-                assert entries
-                arrived += [entry.value for entry in entries]
-            assert list(dict.fromkeys(arrived)) == records
-            topic.close(1)
-    finally:
-        kafka.stop(0)
+def test_a_slow_upload_arrives(case: tuple[int, int, float], link: SlowLink, name: str, closing: ExitStack) -> None:
+    count, link.upload_rate, timeout_s = case
+    topic = open_topic(link.address, name, timeout_s, closing)
+    records = build_records(count)
+    total_bytes = count * RECORD_BYTES
+    link.cuts = [total_bytes // 3, 2 * total_bytes // 3]
+    upload_all(topic, Upload(b"trainer", records))
+    assert not link.cuts
+    if count > 2:
+        assert link.sent_bytes < 1.8 * total_bytes, "it did not begin again"
+    arrived: list[bytes] = []
+    while records[-1] not in arrived:
+        entries = read_entries(topic, 1)
+        assert entries
+        arrived += [entry.value for entry in entries]
+    assert list(dict.fromkeys(arrived)) == records
+
+
+def test_a_writer_notices_failures_quickly_again_when_its_link_is_fast(
+    link: SlowLink, name: str, closing: ExitStack
+) -> None:
+    topic = open_topic(link.address, name, 1.0, closing)
+    link.upload_rate = 100_000
+    upload_all(topic, Upload(b"trainer", build_records(1)))  # needs 2.6 s, so the timeouts grow fourfold
+    link.upload_rate = 1e9
+    for record in build_records(40):
+        keep_trying(lambda record=record: topic.append(b"trainer", record).result())
+    link.upload_rate = 10_000
+    start_s = time.monotonic()
+    assert topic.append(b"trainer", bytes(RECORD_BYTES)).exception() is not None
+    assert time.monotonic() - start_s < 5.5, "with fourfold timeouts, a record fails after 6 s"
+
+
+def test_a_slow_download_arrives(kafka: tuple[str, SlowLink], link: SlowLink, name: str, closing: ExitStack) -> None:
+    """One answer of the usual size would need 10 s here, and even a small one needs more than the timeout."""
+    records = build_records(16)
+    upload_all(open_topic(kafka[0], name, 10.0, closing), Upload(b"trainer", records))
+    link.download_rate = 400_000
+    topic = open_topic(link.address, name, 1.5, closing)
+    assert list(read_topic(topic, 0, len(records))) == records
+    assert link.received_bytes < 2 * len(records) * RECORD_BYTES
+
+
+@pytest.mark.soak
+def test_an_update_that_needs_ten_minutes_arrives_although_the_link_is_cut_twice(
+    kafka: tuple[str, SlowLink], link: SlowLink, redis_address: str, tmp_path: Path
+) -> None:
+    """A real trainer with the default timeouts sends 11 million parameters over 280 kbit/s."""
+    update_bytes = 22_000_000
+    link.upload_rate = 35_000
+    link.cuts = [update_bytes // 3, 2 * update_bytes // 3]
+    link.outage_s = 45
+    options = ("--task", "synthetic:parameters=11000000", "--trainers", "1", "--validators", "1")
+    with external_system(tmp_path, (*options, "--round-timeout", "30min"), kafka[0], redis_address) as system:
+        system.start("ledger", "validator")
+        system.start("trainer", kafka=link.address)
+        started = system.list_service_ids()
+        system.wait_until("the start of the upload", lambda: link.sent_bytes > 100_000, 600)
+        log = system.get_process("ledger-0").log
+        took_s = system.wait_until("block 1", lambda: "block 1 is certified" in log.read_text(), 1_500)
+        print(f"slow link: block 1 after {took_s:.0f} s; {link.sent_bytes} bytes sent for {update_bytes}")
+        assert took_s > 600
+        assert not link.cuts
+        assert link.sent_bytes < 1.2 * update_bytes, "it did not begin again"
+        assert system.list_service_ids() == started
+        system.wait_for_height(1)
+        assert system.read_state().head.header.num_decisions == 1
+        assert system.check().complete
 
 
 def upload_all(topic: KafkaTopic, upload: Upload) -> None:

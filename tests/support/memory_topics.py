@@ -104,6 +104,11 @@ class MemoryTopic:
         """An id that changes if the topic is deleted and created again with the same name."""
         return self._log.topic_id
 
+    @property
+    def is_receiving(self) -> bool:
+        """False, because ``read`` returns all records that exist at once."""
+        return False
+
     def find_partition(self, key: bytes) -> int:
         """Return the partition that belongs to ``key``."""
         return zlib.crc32(key) % self.partitions

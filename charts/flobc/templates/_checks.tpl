@@ -133,6 +133,12 @@
 {{- include "flobc.checkSize" (list "explorer.indexSize" $values.explorer.indexSize "16Mi" "for the index of the chain") -}}
 {{- if eq $values.kafka.mode "bundled" -}}
 {{- $kafka := $values.kafka.bundled -}}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-kafka" (include "flobc.name" .)) -}}
+{{- /* Only three brokers start in parallel. The number of pods would be wrong while they are scaled to 0. */ -}}
+{{- $had := eq (dig "spec" "podManagementPolicy" "" (default dict $live)) "Parallel" | ternary 3 1 -}}
+{{- if and $live (ne $had (int $kafka.replicas)) -}}
+{{- fail (printf "kafka.bundled.replicas is %d, but this release's Kafka was created with %d, which cannot change; restore it, or move the chain to another Kafka (docs/production.md)." (int $kafka.replicas) $had) -}}
+{{- end -}}
 {{- $heapMi := div (include "flobc.amount" ($kafka.heap | replace "m" "Mi" | replace "g" "Gi") | float64) 1048576 -}}
 {{- $limit := dig "limits" "memory" "" $kafka.resources -}}
 {{- $purpose := printf "because Java uses a quarter of it besides kafka.bundled.heap, which is %s" $kafka.heap -}}
@@ -256,7 +262,7 @@
 {{- if and (eq $values.redis.mode "external") (not $values.redis.external.address) (include "flobc.hasLedgers" .) -}}
 {{- fail "redis.external.address is missing, but redis.mode is external; set it to HOST:PORT." -}}
 {{- end -}}
-{{- if and (eq $values.redis.mode "bundled") (or $values.redis.external.address $values.redis.external.tls $values.redis.external.existingSecret) -}}
+{{- if and (eq $values.redis.mode "bundled") (or $values.redis.external.address $values.redis.external.tls $values.redis.external.existingSecret $values.redis.external.sentinel.master) -}}
 {{- fail "redis.external is set, but redis.mode is bundled; set redis.mode to external, or omit redis.external." -}}
 {{- end -}}
 {{- if and (or (include "flobc.trainers" . | int) (eq $values.scaling "external")) (not (include "flobc.ledgerAddresses" .)) -}}
@@ -314,6 +320,12 @@
 {{- $redis := $values.redis.external -}}
 {{- if and $redis.user (not (and $redis.existingSecret $redis.password)) -}}
 {{- fail "redis.external.user needs a password; set redis.external.existingSecret to a Secret with the key password." -}}
+{{- end -}}
+{{- if and (contains "," $redis.address) (not $redis.sentinel.master) -}}
+{{- fail "redis.external.address has several addresses, which only Sentinels may have; set redis.external.sentinel.master, or give one address." -}}
+{{- end -}}
+{{- if and $redis.sentinel.password (not (and $redis.sentinel.master $redis.existingSecret)) -}}
+{{- fail "redis.external.sentinel.password needs redis.external.sentinel.master and redis.external.existingSecret with sentinel-password; set them." -}}
 {{- end -}}
 {{- if and $redis.clientCertificate (not (and $redis.tls $redis.existingSecret)) -}}
 {{- fail "redis.external.clientCertificate needs redis.external.tls and redis.external.existingSecret with tls.crt and tls.key; set them." -}}

@@ -58,6 +58,11 @@
 - {from: genesis, to: kubernetes}
 - {from: scale, to: kubernetes}
 - {from: prometheus, to: kubernetes}
+- {from: trainer, to: proxy}
+{{- if include "flobc.hasSeveralBrokers" . }}
+- {from: kafka, to: kafka, port: 9092}
+- {from: kafka, to: kafka, port: 9093}
+{{- end }}
 {{- end -}}
 
 {{/* Addresses of a role outside this release. Takes root and role. */}}
@@ -67,7 +72,10 @@
 {{- if and (eq .role "kafka") (eq $values.kafka.mode "external") -}}
 {{- $found = splitList "," $values.kafka.external.address -}}
 {{- else if and (eq .role "redis") (eq $values.redis.mode "external") -}}
-{{- $found = list $values.redis.external.address -}}
+{{- $found = splitList "," $values.redis.external.address -}}
+{{- if $values.redis.external.sentinel.master -}}
+{{- $found = append $found (printf "the master:%d" (int $values.redis.external.sentinel.serverPort)) -}}
+{{- end -}}
 {{- else if eq .role "ledger" -}}
 {{- $found = $values.ledgers.external -}}
 {{- else if eq .role "validator" -}}
@@ -84,6 +92,8 @@
 {{- end -}}
 {{- if eq .role "kubernetes" -}}
 {{- $ports = $values.networkPolicy.kubernetesPorts -}}
+{{- else if eq .role "proxy" -}}
+{{- $ports = $values.networkPolicy.proxyPorts -}}
 {{- end -}}
 {{- uniq $ports | toYaml -}}
 {{- end -}}

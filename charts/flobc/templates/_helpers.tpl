@@ -138,8 +138,18 @@ replicas: {{ $live.spec.replicas }}
 {{- if or $learners (include "flobc.hasLedgers" .) (eq .Values.scaling "external") -}}yes{{- end -}}
 {{- end -}}
 
+{{/* Whether this release has a replicated Kafka of its own. "yes" or nothing. */}}
+{{- define "flobc.hasSeveralBrokers" -}}
+{{- if and (eq .Values.kafka.mode "bundled") (gt (int .Values.kafka.bundled.replicas) 1) -}}yes{{- end -}}
+{{- end -}}
+
 {{- define "flobc.kafkaAddress" -}}
-{{- if eq .Values.kafka.mode "bundled" -}}
+{{- if include "flobc.hasSeveralBrokers" . -}}
+{{- $name := printf "%s-kafka" (include "flobc.name" .) -}}
+{{- range until (int .Values.kafka.bundled.replicas) -}}
+{{- if . }},{{ end }}{{ printf "%s-%d.%s.%s.svc:9092" $name . $name $.Release.Namespace -}}
+{{- end -}}
+{{- else if eq .Values.kafka.mode "bundled" -}}
 {{- printf "%s-kafka.%s.svc:9092" (include "flobc.name" .) .Release.Namespace -}}
 {{- else -}}
 {{- .Values.kafka.external.address -}}
@@ -149,6 +159,9 @@ replicas: {{ $live.spec.replicas }}
 {{- define "flobc.redisAddress" -}}
 {{- if eq .Values.redis.mode "bundled" -}}
 {{- printf "%s-redis.%s.svc:6379" (include "flobc.name" .) .Release.Namespace -}}
+{{- else if .Values.redis.external.sentinel.master -}}
+{{- $redis := .Values.redis.external -}}
+{{- printf "%s+sentinel://%s/%s" (ternary "rediss" "redis" $redis.tls) $redis.address $redis.sentinel.master -}}
 {{- else -}}
 {{- printf "%s%s" (ternary "rediss://" "" .Values.redis.external.tls) .Values.redis.external.address -}}
 {{- end -}}

@@ -142,6 +142,9 @@ rules:
 {{- if $redis.password }}
 - {name: FLOBC_REDIS_PASSWORD_FILE, value: /secrets/redis/password}
 {{- end }}
+{{- if $redis.sentinel.password }}
+- {name: FLOBC_REDIS_SENTINEL_PASSWORD_FILE, value: /secrets/redis/sentinel-password}
+{{- end }}
 {{- if $redis.tls }}
 - {name: FLOBC_REDIS_CA, value: /secrets/redis/ca.crt}
 {{- if $redis.clientCertificate }}

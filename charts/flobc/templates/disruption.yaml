@@ -22,6 +22,9 @@ spec:
 {{- if and .Values.explorer.enabled (gt (int .Values.explorer.replicas) 1) }}
 {{- $several = append $several "explorer" }}
 {{- end }}
+{{- if include "flobc.hasSeveralBrokers" . }}
+{{- $several = append $several "kafka" }}
+{{- end }}
 {{- range $role := $several }}
 {{- $ids := dict "root" $ "role" $role }}
 ---

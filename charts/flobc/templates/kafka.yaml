@@ -1,6 +1,12 @@
 {{- if eq .Values.kafka.mode "bundled" -}}
 {{- $name := printf "%s-kafka" (include "flobc.name" .) -}}
 {{- $ids := dict "root" . "role" "kafka" -}}
+{{- $replicas := int .Values.kafka.bundled.replicas -}}
+{{- $isReplicated := gt $replicas 1 -}}
+{{- $inSync := ternary 2 1 $isReplicated -}}
+{{- $domain := printf "%s.%s.svc" $name .Release.Namespace -}}
+{{- $voters := list -}}
+{{- range until $replicas }}{{ $voters = append $voters (printf "%d@%s-%d.%s:9093" (add1 .) $name . $domain) }}{{ end -}}
 {{- /* Kafka's cluster id, 22 characters of base64. It must stay the same for the life of a release. */ -}}
 {{- $cluster := printf "%sA" (printf "%s/%s" .Release.Namespace .Release.Name | sha256sum | trunc 21) -}}
 {{- $checksum := list $cluster .Values.kafka.bundled.heap (include "flobc.name" .) | join "/" | sha256sum -}}
@@ -12,19 +18,23 @@ metadata:
 data:
   server.properties: |
     process.roles=broker,controller
-    node.id=1
+    {{- if $isReplicated }}
+    controller.quorum.voters={{ join "," $voters }}
+    listeners=PLAINTEXT://0.0.0.0:9092,CONTROLLER://0.0.0.0:9093
+    {{- else }}
     controller.quorum.bootstrap.servers=localhost:9093
     listeners=PLAINTEXT://0.0.0.0:9092,CONTROLLER://localhost:9093
-    advertised.listeners=PLAINTEXT://{{ $name }}-0.{{ $name }}.{{ .Release.Namespace }}.svc:9092,CONTROLLER://localhost:9093
+    {{- end }}
     controller.listener.names=CONTROLLER
     listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
     log.dirs=/var/lib/kafka/data
-    default.replication.factor=1
-    offsets.topic.replication.factor=1
-    transaction.state.log.replication.factor=1
-    transaction.state.log.min.isr=1
-    share.coordinator.state.topic.replication.factor=1
-    share.coordinator.state.topic.min.isr=1
+    default.replication.factor={{ $replicas }}
+    min.insync.replicas={{ $inSync }}
+    offsets.topic.replication.factor={{ $replicas }}
+    transaction.state.log.replication.factor={{ $replicas }}
+    transaction.state.log.min.isr={{ $inSync }}
+    share.coordinator.state.topic.replication.factor={{ $replicas }}
+    share.coordinator.state.topic.min.isr={{ $inSync }}
     group.initial.rebalance.delay.ms=0
     socket.send.buffer.bytes=-1
     socket.receive.buffer.bytes=-1
@@ -39,13 +49,26 @@ data:
     appender.console.layout.pattern = %d %p %c{1}: %m%n
   start.sh: |
     set -eu
+    host={{ $name }}-$FLOBC_INDEX.{{ $domain }}
+    {
+        cat /config/server.properties
+        echo "node.id=$((FLOBC_INDEX + 1))"
+        echo "advertised.listeners=PLAINTEXT://$host:9092,CONTROLLER://{{ ternary "$host" "localhost" $isReplicated }}:9093"
+    } >/tmp/server.properties
     if [ ! -e /var/lib/kafka/data/meta.properties ]; then
-        java -cp '/opt/kafka/libs/*' kafka.tools.StorageTool format --standalone --ignore-formatted \
-            -t {{ $cluster }} -c /config/server.properties
+        echo {{ $replicas }} >/var/lib/kafka/replicas
+        java -cp '/opt/kafka/libs/*' kafka.tools.StorageTool format {{ if not $isReplicated }}--standalone {{ end }}--ignore-formatted \
+            -t {{ $cluster }} -c /tmp/server.properties
+    fi
+    # Volumes outlive a release. With another number of brokers, this one would form a second Kafka beside the others.
+    replicas=$(cat /var/lib/kafka/replicas 2>/dev/null || echo 1)
+    if [ "$replicas" != {{ $replicas }} ]; then
+        echo "This volume belongs to a Kafka with kafka.bundled.replicas=$replicas; restore that value." >&2
+        exit 2
     fi
     exec java -Xms{{ .Values.kafka.bundled.heap }} -Xmx{{ .Values.kafka.bundled.heap }} -XX:+UseSerialGC -XX:+ExitOnOutOfMemoryError \
         -Dlog4j2.configurationFile=/config/log4j2.properties \
-        -cp '/opt/kafka/libs/*' kafka.Kafka /config/server.properties
+        -cp '/opt/kafka/libs/*' kafka.Kafka /tmp/server.properties
 ---
 apiVersion: v1
 kind: Service
@@ -54,7 +77,7 @@ metadata:
   labels: {{- include "flobc.labels" $ids | nindent 4 }}
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true # the broker connects to itself by this name before it is ready
+  publishNotReadyAddresses: true # brokers connect to themselves and to each other by name before they are ready
   selector: {{- include "flobc.selector" $ids | nindent 4 }}
   ports:
     - {name: kafka, port: 9092, targetPort: kafka}
@@ -66,25 +89,46 @@ metadata:
   labels: {{- include "flobc.labels" $ids | nindent 4 }}
 spec:
   serviceName: {{ $name | quote }}
-  replicas: 1
+  replicas: {{ $replicas }}
+  {{- if $isReplicated }}
+  podManagementPolicy: Parallel # no broker is ready before a second one runs
+  minReadySeconds: 30 # in an upgrade, a broker catches up before the next one stops
+  {{- end }}
   selector:
     matchLabels: {{- include "flobc.selector" $ids | nindent 6 }}
   template:
     metadata: {{- include "flobc.podMetadata" (merge (dict "annotations" (dict "checksum/config" $checksum)) $ids) | nindent 6 }}
     spec:
       {{- include "flobc.pod" (dict "root" . "role" "kafka" "user" 1000) | nindent 6 }}
+      {{- if $isReplicated }}
+      {{- include "flobc.spread" $ids | nindent 6 }}
+      {{- if not .Values.kafka.bundled.affinity }}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {{- include "flobc.selector" $ids | nindent 20 }}
+      {{- end }}
+      {{- end }}
       terminationGracePeriodSeconds: 60
       containers:
         - name: kafka
           image: {{ .Values.kafka.bundled.image | quote }}
           # Bypass the image's start script, so that any image with Java and Kafka's jars works.
           command: [sh, /config/start.sh]
+          env: {{- include "flobc.indexVariable" . | nindent 12 }}
           ports:
             - {name: kafka, containerPort: 9092}
+            {{- if $isReplicated }}
+            - {name: controller, containerPort: 9093}
+            {{- end }}
           startupProbe:
             tcpSocket: {port: kafka}
             periodSeconds: 5
-            failureThreshold: 60
+            failureThreshold: 360 # after a crash, a broker first checks its newest log segments
           livenessProbe:
             tcpSocket: {port: kafka}
             periodSeconds: 10

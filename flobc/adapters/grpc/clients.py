@@ -15,7 +15,7 @@ import grpc
 
 from flobc.adapters.grpc.connections import Connections, Failures, Timeouts, TlsSettings
 from flobc.adapters.grpc.generated import blobs_pb2, ledger_pb2
-from flobc.adapters.grpc.resumable_downloads import ModelDownload, PayloadDownload, decode_answer, read_pieces
+from flobc.adapters.grpc.resumable_downloads import ModelDownload, PayloadDownload, decode_answer, download_object
 from flobc.adapters.grpc.streaming import DIGEST_BYTES, MAX_BLOCK_BYTES, MAX_HEIGHT
 from flobc.adapters.grpc.stubs import BlobsStub, LedgerStub
 from flobc.errors import DataError, UsageError
@@ -164,7 +164,7 @@ class LedgerClient:
         request = ledger_pb2.GetBlockRequest(height=height)
 
         def attempt(stub: LedgerStub) -> Block:
-            data = read_pieces(stub.GetBlock(request, timeout=self._stream_s), MAX_BLOCK_BYTES)
+            data = download_object(partial(stub.GetBlock, request), self._stream_s, MAX_BLOCK_BYTES)
             require_block_layout(data)
             return _require_height(decode_answer(Block, data), height)
 
@@ -226,7 +226,7 @@ class LedgerClient:
         request = ledger_pb2.GetStateRequest(digest=digest)
 
         def attempt(stub: LedgerStub) -> bytes:
-            state = read_pieces(stub.GetState(request, timeout=self._stream_s))
+            state = download_object(partial(stub.GetState, request), self._stream_s)
             if compute_state_digest(state) != digest:
                 raise DataError("it has another digest")
             return state
@@ -264,7 +264,7 @@ class LedgerClient:
         request = ledger_pb2.GetGenesisRequest()
 
         def attempt(stub: LedgerStub) -> Genesis:
-            return decode_answer(Genesis, read_pieces(stub.GetGenesis(request, timeout=self._stream_s)))
+            return decode_answer(Genesis, download_object(partial(stub.GetGenesis, request), self._stream_s))
 
         return self._servers.ask("the genesis", attempt)
 
@@ -272,7 +272,7 @@ class LedgerClient:
         """Return the checkpoint from which to read a server's chain, or None. The caller must check it."""
         request = ledger_pb2.GetCheckpointRequest()
         return self._servers.ask(
-            "a checkpoint", lambda stub: _read_checkpoint(stub.GetCheckpoint(request, timeout=self._stream_s))
+            "a checkpoint", lambda stub: _download_checkpoint(partial(stub.GetCheckpoint, request), self._stream_s)
         )
 
     def close(self) -> None:
@@ -329,7 +329,7 @@ class BlobClient:
         """Return a recent checkpoint of any validator, or None. The caller must check it."""
         request = blobs_pb2.BlobsGetCheckpointRequest()
         return self._servers.ask(
-            "a checkpoint", lambda stub: _read_checkpoint(stub.GetCheckpoint(request, timeout=self._stream_s))
+            "a checkpoint", lambda stub: _download_checkpoint(partial(stub.GetCheckpoint, request), self._stream_s)
         )
 
     def distrust(self) -> None:
@@ -345,8 +345,8 @@ MAX_CHECKPOINT_BYTES = 1 << 24
 """Longest checkpoint that is decoded. With ten thousand trainers, one has about half this size."""
 
 
-def _read_checkpoint(responses: Iterable[Any]) -> Checkpoint:
-    data = read_pieces(responses, MAX_CHECKPOINT_BYTES)
+def _download_checkpoint(start: Callable[..., Iterable[Any]], timeout_s: float) -> Checkpoint:
+    data = download_object(start, timeout_s, MAX_CHECKPOINT_BYTES)
     require_block_layout(data)  # a checkpoint starts with its block
     return decode_answer(Checkpoint, data)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import random
+import re
 import ssl
 import threading
 import time
@@ -21,6 +22,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from flobc.adapters.grpc.interceptors import TracePropagator
 from flobc.adapters.grpc.streaming import CLIENT_OPTIONS
+from flobc.adapters.http_proxy import HttpProxy
 from flobc.errors import DataError, FlobcError, TransientError, UsageError
 
 logger = logging.getLogger(__name__)
@@ -28,11 +30,15 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class TlsSettings:
-    """PEM files: the authority's certificate, the node's own certificate, and its private key."""
+    """PEM files: the authority's certificate, the node's own certificate, and its private key.
+
+    ``proxy``: the HTTP proxy through which a client tunnels its TLS connections, if any.
+    """
 
     ca: Path
     certificate: Path
     key: Path
+    proxy: HttpProxy | None = None
 
 
 class TlsFiles:
@@ -40,6 +46,7 @@ class TlsFiles:
 
     def __init__(self, tls: TlsSettings) -> None:
         self._tls = tls
+        self.proxy = tls.proxy
         self._lock = threading.Lock()
         self._refusal = ""
         self._contents = self._read()
@@ -163,6 +170,8 @@ def _describe_absence(error: grpc.RpcError) -> str:
     """Return why a server did not answer: the status code, and hints if TLS seems to be the reason."""
     code = str(error.code().name)
     details = str(error.details())
+    if refusal := re.search(r"HTTP proxy returned response code \d+", details):
+        return f"{code}, the {refusal[0]}; check its user and password, and whether it allows this host and port"
     if "handshake failed" in details:
         reason = details.partition("OPENSSL_internal:")[2].removesuffix(": OK") or "handshake failed"
         return f"{code}, no TLS connection: {reason}; check CA and address, and whether the server uses TLS"
@@ -307,7 +316,10 @@ def _open_channel(address: str, files: TlsFiles | None) -> Any:
     if files is None:
         channel = grpc.insecure_channel(address, options=CLIENT_OPTIONS)
     else:
-        channel = grpc.secure_channel(address, files.build_client_credentials(), options=CLIENT_OPTIONS)
+        options: dict[str, int | str] = dict(CLIENT_OPTIONS)
+        if files.proxy is not None:
+            options |= {"grpc.enable_http_proxy": 1, "grpc.http_proxy": files.proxy.url}
+        channel = grpc.secure_channel(address, files.build_client_credentials(), options=list(options.items()))
     return grpc.intercept_channel(channel, TracePropagator())
 
 

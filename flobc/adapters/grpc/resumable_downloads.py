@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, TypeVar
 
+import grpc
 import numpy as np
 
 from flobc.adapters.grpc.generated import pieces_pb2
@@ -147,6 +148,29 @@ class PayloadDownload:
         header = self._header
         if header is None or self._size_bytes > header.size_bytes or len(self._chunks) > header.num_chunks:
             raise DataError("there are more chunks than the header says")
+
+
+def download_object(start: Callable[..., Iterable[Any]], timeout_s: float, max_bytes: int = MAX_OBJECT_BYTES) -> bytes:
+    """Return an object that cannot be continued in the middle. ``start(timeout=...)`` opens its stream.
+
+    A stream that reaches its deadline starts again with twice the time, as long as each attempt gets further than the
+    one before. **Raises** the errors of ``read_pieces`` and of the stream.
+    """
+    pieces = [0]  # how many full pieces each attempt received
+
+    def count(responses: Iterable[Any]) -> Iterator[Any]:
+        for response in responses:
+            pieces[-1] += len(response.piece) == PIECE_BYTES
+            yield response
+
+    while True:
+        pieces.append(0)
+        try:
+            return read_pieces(count(start(timeout=timeout_s)), max_bytes)
+        except grpc.RpcError as error:
+            if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED or pieces[-1] <= pieces[-2]:
+                raise
+        timeout_s *= 2
 
 
 def read_pieces(responses: Iterable[Any], max_bytes: int = MAX_OBJECT_BYTES) -> bytes:

@@ -14,9 +14,10 @@ from kafka import errors  # type: ignore[import-untyped]
 from kafka.net.compat import KafkaNetClient  # type: ignore[import-untyped]
 from kafka.partitioner import murmur2  # type: ignore[import-untyped]
 
+from flobc.adapters.http_proxy import HttpProxy
 from flobc.adapters.kafka.patches import LOGIN_REFUSED, prepare_library, raise_refusals, stop_network_thread
 from flobc.errors import DataError, FlobcError, TransientError, UsageError
-from flobc.ports.tls_diagnosis import ask_for_refusal
+from flobc.ports.tls_diagnosis import ask_for_refusal, connect_directly
 
 RECORD_OVERHEAD_BYTES = 256
 """Space for the metadata that Kafka adds: 61 bytes per batch, at most 26 per record, and a margin."""
@@ -47,6 +48,7 @@ class KafkaSettings:
       at least ``request_timeout_s``.
     - ``append_timeout_s``: how long ``append`` may block while ``max_waiting_bytes`` wait for acknowledgement.
     - ``max_waiting_bytes``: most bytes that may wait for acknowledgement.
+    - ``proxy``: the HTTP proxy through which all connections go, if any.
     """
 
     address: str
@@ -63,6 +65,7 @@ class KafkaSettings:
     tls_ca_file: Path | None = None
     tls_certificate_file: Path | None = None
     tls_key_file: Path | None = None
+    proxy: HttpProxy | None = None
 
     def build_options(self) -> dict[str, Any]:
         """Return the options that every kind of client takes."""
@@ -73,6 +76,7 @@ class KafkaSettings:
             "request_timeout_ms": to_ms(self.request_timeout_s),
             "reconnect_backoff_max_ms": 1000,  # the default of 30 s would delay a node after an outage
             "selector": SocketSelector,
+            "proxy_url": self.proxy and self.proxy.url,
             "security_protocol": self.security_protocol,
             "sasl_mechanism": self.sasl_mechanism,
             "sasl_plain_username": self.sasl_username,
@@ -116,7 +120,9 @@ def find_refusal(settings: KafkaSettings) -> str | None:
     **Raises** UsageError if a file is invalid.
     """
     context = build_context(settings)
-    return next(filter(None, (ask_for_refusal(address, context) for address in settings.address.split(","))), None)
+    connect = connect_directly if settings.proxy is None else settings.proxy.connect
+    refusals = (ask_for_refusal(address, context, connect) for address in settings.address.split(","))
+    return next(filter(None, refusals), None)
 
 
 Client = TypeVar("Client")
@@ -145,13 +151,15 @@ def open_client(kind: Callable[..., Client], settings: KafkaSettings, **options:
     **Raises** TransientError if Kafka does not answer, UsageError if it refuses the connection.
     """
     prepare_library()
-    if not settings.security_protocol.endswith("SSL"):
-        return _open_client(kind, settings, options)
-    build_context(settings)
+    has_tls = settings.security_protocol.endswith("SSL")
+    if has_tls:
+        build_context(settings)
     try:
         return _open_client(kind, settings, options)
     except TransientError as error:
-        refusal = find_refusal(settings)
+        if settings.proxy is not None:
+            settings.proxy.require_tunnel(settings.address.split(","))
+        refusal = find_refusal(settings) if has_tls else None
         if refusal is None:
             raise
         raise UsageError(
@@ -169,7 +177,7 @@ def _open_client(kind: Callable[..., Client], settings: KafkaSettings, options: 
 
     with in_our_words(settings, "connect"):
         try:
-            return kind(kafka_client=open_connections, **settings.build_options(), **options)
+            return kind(kafka_client=open_connections, **{**settings.build_options(), **options})
         except BaseException:
             # A constructor that fails leaves its thread and sockets open, which would add up while Kafka is away.
             for client in opened:

@@ -74,6 +74,11 @@ class StoredTopic:
         """The topic's number of partitions."""
         return len(self._folders)
 
+    @property
+    def is_receiving(self) -> bool:
+        """False, because ``read`` returns all records that exist at once."""
+        return False
+
     def find_partition(self, key: bytes) -> int:
         """Return the partition that belongs to ``key``."""
         return find_partition(key, self.partitions)

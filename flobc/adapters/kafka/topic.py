@@ -1,4 +1,10 @@
-"""A topic in Kafka. Readers keep their positions themselves, without a consumer group."""
+"""A topic in Kafka. Readers keep their positions themselves, without a consumer group.
+
+The library gives up an answer that is not complete within its timeout, and then requests the same records again. On a
+slow link it would do so for ever. So if bytes arrive for a whole timeout but no records do, the reader opens a consumer
+that requests less at a time and waits twice as long. Timeouts stay short on fast links, where they are needed to notice
+a broker that hangs.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +13,7 @@ import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
+from dataclasses import replace
 from typing import Any
 
 from kafka import KafkaConsumer, TopicPartition  # type: ignore[import-untyped]
@@ -21,6 +28,7 @@ from flobc.adapters.kafka.clients import (
     open_client,
     to_ms,
 )
+from flobc.adapters.kafka.download_progress import DownloadProgress
 from flobc.adapters.kafka.patches import get_topic_id, read_traces, write_traces
 from flobc.adapters.kafka.writer import RecordWriter
 from flobc.errors import DataError, FlobcError, TransientError
@@ -29,6 +37,12 @@ from flobc.ports.topics import Entry, require_entry, require_same_topic
 
 _PARTITION_FETCH_BYTES = 4 * MAX_RECORD_BYTES
 _FETCH_BYTES = 16 * MAX_RECORD_BYTES
+_SLOW_FETCH_BYTES = MAX_RECORD_BYTES // 2
+"""Size of an answer on a slow link. A broker sends one batch of records even if the batch is larger."""
+_MAX_STRETCH = 32
+"""Largest factor for a reader's timeout. With the defaults, the largest batch then needs 4 kB/s."""
+_STRETCHED_S = 600.0
+"""After this time a reader halves its stretched timeout, to find out whether the link has become faster."""
 _FETCH_WAIT_MS = 500
 _MISSING_TOPIC_DELAY_S = 1.0
 _CLOSE_MS = 1_000
@@ -64,7 +78,10 @@ class KafkaTopic:
         self._settings = settings
         self._topic = name
         self._forgets = forgets
-        self._consumer = _open_consumer(settings)
+        self._stretch = 1
+        self._opened_s = time.monotonic()
+        self._download = DownloadProgress()
+        self._consumer = _open_consumer(settings, self._download)
         try:
             self._partitions = [TopicPartition(name, number) for number in range(self._count_partitions())]
         except BaseException:
@@ -75,6 +92,7 @@ class KafkaTopic:
         self._heard_s = self._polled_s = time.monotonic()
         self._waiting_since_s: float | None = None
         self._exchanges = 0
+        self._is_receiving = False
         self._newest_ms = 0
         self._next: dict[int, int] = {}
         self.seek({})
@@ -84,6 +102,11 @@ class KafkaTopic:
     def partitions(self) -> int:
         """The topic's number of partitions."""
         return len(self._partitions)
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether records were on their way when the last ``read`` returned none."""
+        return self._is_receiving
 
     def find_partition(self, key: bytes) -> int:
         """Return the partition that belongs to ``key``."""
@@ -128,8 +151,12 @@ class KafkaTopic:
         return entries
 
     def _read(self, timeout_s: float) -> list[Entry]:
+        if self._stretch > 1 and not self._is_receiving and time.monotonic() - self._opened_s > _STRETCHED_S:
+            self._reopen(self._stretch // 2)
         with in_our_words(self._settings, f"read {self._topic}"):
             entries = self._poll(timeout_s)
+        self._download.on_poll(has_records=bool(entries))
+        self._is_receiving = self._download.is_receiving
         if not self._is_same_topic():
             return []
         if entries:
@@ -140,6 +167,10 @@ class KafkaTopic:
                 topic_partition.partition: records[-1].offset + 1 for topic_partition, records in entries.items()
             }
             self._newest_ms = max(records[-1].timestamp for records in entries.values())
+        elif self._is_receiving:
+            self._heard_s = time.monotonic()
+            self._waiting_since_s = None
+            self._adapt_to_link()
         elif time.monotonic() - self._heard_s > _SILENCE_S:
             self._watch()  # the library does not distinguish an empty topic from an unreachable Kafka
         # a record without a value is not ours; the caller rejects it as empty
@@ -184,6 +215,39 @@ class KafkaTopic:
         self.topic_id = topic_id
         return False
 
+    def _adapt_to_link(self) -> None:
+        """Wait longer for smaller answers, if the one that is arriving has missed its timeout.
+
+        **Raises** FlobcError if even the longest timeout is too short. Also **raises** TransientError and UsageError.
+        """
+        timeout_s = self._stretch * self._settings.request_timeout_s
+        if self._download.duration_s < timeout_s:
+            return
+        if self._stretch >= _MAX_STRETCH:
+            raise FlobcError(
+                f"For {timeout_s:.0f} s, bytes of {self._topic} have arrived from Kafka at {self._settings.address}, "
+                "but no complete record; check the speed of the link, and restart the process."
+            )
+        logger.warning(
+            "The link from Kafka is slow; reading %s in smaller parts, with %.0f s for each.",
+            self._topic,
+            2 * timeout_s,
+        )
+        self._reopen(2 * self._stretch)
+
+    def _reopen(self, stretch: int) -> None:
+        """Continue with a new consumer, whose timeout is ``stretch`` times the usual one."""
+        old = self._consumer
+        download = DownloadProgress()
+        self._consumer = _open_consumer(self._settings, download, stretch)
+        self._download = download
+        self._stretch = stretch
+        self._opened_s = self._heard_s = time.monotonic()
+        self._consumer.assign(self._partitions)
+        self.seek(self._next)
+        with contextlib.suppress(Exception):  # it may be broken, and is no longer needed
+            old.close(autocommit=False, timeout_ms=_CLOSE_MS)
+
     def _watch(self) -> None:
         """Replace a consumer that receives nothing although the topic has unread records.
 
@@ -211,12 +275,7 @@ class KafkaTopic:
         logger.warning("The waiting records of %s do not arrive; opening another consumer.", self._topic)
         self._exchanges = 1
         self._waiting_since_s = None
-        deaf = self._consumer
-        self._consumer = _open_consumer(self._settings)
-        self._consumer.assign(self._partitions)
-        self.seek(self._next)
-        with contextlib.suppress(Exception):  # it is broken and no longer needed
-            deaf.close(autocommit=False, timeout_ms=_CLOSE_MS)
+        self._reopen(self._stretch)
 
     def measure_lag(self) -> tuple[int, float]:
         """Return the number of records that wait to be read, and the age in seconds of the last record that was read.
@@ -298,7 +357,10 @@ def read_newest(settings: KafkaSettings, name: str, count: int) -> list[tuple[fl
     """
     partition = TopicPartition(name, 0)
     timeout_ms = to_ms(settings.request_timeout_s)
-    with contextlib.closing(_open_consumer(settings)) as consumer, in_our_words(settings, f"read {name}"):
+    with (
+        contextlib.closing(_open_consumer(settings, DownloadProgress())) as consumer,
+        in_our_words(settings, f"read {name}"),
+    ):
         consumer.assign([partition])
         end = consumer.end_offsets([partition], timeout_ms)[partition]
         position = max(end - count, consumer.beginning_offsets([partition], timeout_ms)[partition])
@@ -313,15 +375,16 @@ def read_newest(settings: KafkaSettings, name: str, count: int) -> list[tuple[fl
         return newest
 
 
-def _open_consumer(settings: KafkaSettings) -> KafkaConsumer:
+def _open_consumer(settings: KafkaSettings, download: DownloadProgress, stretch: int = 1) -> KafkaConsumer:
     return open_client(
         KafkaConsumer,
-        settings,
+        replace(settings, request_timeout_s=stretch * settings.request_timeout_s),
+        selector=lambda: download.selector,
         group_id=None,
         enable_auto_commit=False,
         auto_offset_reset="none",
         fetch_max_wait_ms=_FETCH_WAIT_MS,
-        fetch_max_bytes=_FETCH_BYTES,
+        fetch_max_bytes=_FETCH_BYTES if stretch == 1 else _SLOW_FETCH_BYTES,
         max_partition_fetch_bytes=_PARTITION_FETCH_BYTES,
         allow_auto_create_topics=False,
         metrics_enabled=False,

@@ -32,6 +32,8 @@ _LARGE_BYTES = 50_000
 _MAX_STRETCH = 8
 """A record above ``_LARGE_BYTES`` that fails may only need more time, on a slow link. So each such failure doubles the
 timeouts of the next producer, up to this factor. With the defaults, the largest record then needs 13 kB/s."""
+_QUICK_RECORDS = 8
+"""The timeouts are halved again after this many large records in a row needed less than a quarter of their timeout."""
 _TOO_LARGE = (MessageSizeTooLargeError, RecordListTooLargeError)
 
 
@@ -40,6 +42,7 @@ class _Waiting:
     """A record that Kafka has not acknowledged yet."""
 
     size_bytes: int
+    since_s: float
     until_s: float
 
 
@@ -65,6 +68,7 @@ class RecordWriter:
         self._too_large_bytes: int | None = None
         self._closed = False
         self._stretch = 1
+        self._quick_records = 0
         self._has_lost_large = False
         self._producer: KafkaProducer | None = None
         self._watchdog: threading.Thread | None = None
@@ -118,6 +122,7 @@ class RecordWriter:
             raise self._build_failure("the topic is closed here")
         if self._failure is not None:
             self._give_up()
+        self._shorten_timeouts()
         if self._producer is None:
             self._producer = open_client(
                 KafkaProducer,
@@ -137,6 +142,23 @@ class RecordWriter:
             self._watchdog.start()
         return self._producer
 
+    def _shorten_timeouts(self) -> None:
+        """Close an idle producer whose timeouts are longer than the link needs. The caller must hold ``_sending``.
+
+        With long timeouts, a broker that hangs is noticed late.
+        """
+        with self._changed:
+            if self._stretch == 1 or self._quick_records < _QUICK_RECORDS or self._waiting:
+                return
+            self._stretch //= 2
+            self._quick_records = 0
+        self._close_producer()
+
+    def _close_producer(self) -> None:
+        if self._producer is not None:
+            close_producer_at_once(self._producer, self._settings.request_timeout_s)
+            self._producer = None
+
     def _add(self, future: Future[None], size_bytes: int, until_s: float) -> None:
         """Wait until there is room for a record, then add the record to the waiting ones."""
         with self._changed:
@@ -149,8 +171,9 @@ class RecordWriter:
                 raise self._failure
             if not has_room:
                 raise self._build_failure(f"{self._waiting_bytes} bytes already wait for acknowledgement")
-            given_up_s = time.monotonic() + self._stretch * self._settings.delivery_timeout_s + _GRACE_S
-            self._waiting[future] = _Waiting(size_bytes, given_up_s)
+            now_s = time.monotonic()
+            given_up_s = now_s + self._stretch * self._settings.delivery_timeout_s + _GRACE_S
+            self._waiting[future] = _Waiting(size_bytes, now_s, given_up_s)
             self._waiting_bytes += size_bytes
             if len(self._waiting) == 1:
                 self._changed.notify_all()  # tell the watching thread about the new deadline
@@ -175,7 +198,10 @@ class RecordWriter:
             if waiting is None:
                 return
             self._waiting_bytes -= waiting.size_bytes
-            self._has_lost_large |= isinstance(failure, TransientError) and waiting.size_bytes > _LARGE_BYTES
+            if waiting.size_bytes > _LARGE_BYTES:
+                self._has_lost_large |= isinstance(failure, TransientError)
+                is_quick = time.monotonic() - waiting.since_s < self._stretch * self._settings.request_timeout_s / 4
+                self._quick_records = self._quick_records + 1 if is_quick else 0
             if failure is not None and self._too_large_bytes is not None:
                 self._failure = self._failure or self._build_failure("it waited behind a record that is too large")
             self._failure = self._failure or failure
@@ -202,15 +228,14 @@ class RecordWriter:
 
     def _give_up(self) -> None:
         """Close the producer and fail its waiting records. The caller must hold ``_sending``."""
-        if self._producer is not None:
-            close_producer_at_once(self._producer, self._settings.request_timeout_s)
-            self._producer = None
+        self._close_producer()
         with self._changed:
             failure = self._failure
             self._failure = None
             self._too_large_bytes = None
             self._stretch = min(_MAX_STRETCH, 2 * self._stretch) if self._has_lost_large else 1
             self._has_lost_large = False
+            self._quick_records = 0
             lost = self._waiting
             self._waiting = {}
             self._waiting_bytes = 0

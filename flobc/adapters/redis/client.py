@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import ssl
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -14,13 +15,19 @@ from urllib.parse import unquote, urlsplit
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
+from redis.sentinel import MasterNotFoundError
 
 from flobc.errors import FlobcError, StoreFullError, TransientError, UsageError
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.ports.tls_diagnosis import ask_for_refusal
 
 DEFAULT_PORT = 6379
-_SCHEMES = ("redis", "rediss")
+SENTINEL_PORT = 26379
+_URL = re.compile(
+    r"redis(?P<tls>s)?(?P<sentinel>\+sentinel)?://(?:(?P<login>[^/?#]*)@)?(?P<hosts>[^/?#]+)(?P<path>[^?#]*)"
+)
+_SERVER_FORM = "redis[s]://[user:password@]host[:port][/database]"
+_SENTINEL_FORM = "redis[s]+sentinel://[user:password@]host[:port],host[:port].../master[/database]"
 
 
 @dataclass(frozen=True)
@@ -31,6 +38,8 @@ class RedisSettings:
     - ``tls_ca``: file with trusted authorities; None uses the system's.
     - ``tls_certificate``, ``tls_key``: the client's own certificate.
     - ``timeout_s``: how long a command waits for the server to send or accept data.
+    - ``sentinels``, ``master``: hosts and ports of Sentinels, and the name under which they watch the server. With
+      them, ``host`` and ``port`` are not used: each new connection asks the Sentinels for the current master.
     """
 
     prefix: str
@@ -45,6 +54,9 @@ class RedisSettings:
     tls_key: Path | None = None
     connect_timeout_s: float = 2.0
     timeout_s: float = 5.0
+    sentinels: tuple[tuple[str, int], ...] = ()
+    master: str = ""
+    sentinel_password: str | None = field(default=None, repr=False)
 
     def __post_init__(self) -> None:
         if not self.prefix:
@@ -55,35 +67,61 @@ class RedisSettings:
 
     @property
     def address(self) -> str:
-        """Host and port, for messages."""
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        """Host and port, or those of the Sentinels and the master's name, for messages."""
+        if self.sentinels:
+            return f"{','.join(_show_address(*sentinel) for sentinel in self.sentinels)}/{self.master}"
+        return _show_address(self.host, self.port)
 
     @classmethod
     def from_url(cls, url: str, prefix: str) -> RedisSettings:
-        """Return the settings of ``redis[s]://[user:password@]host[:port][/database]`` or plain ``host[:port]``.
+        """Return the settings of an address in one of these forms. ``rediss`` instead of ``redis`` means TLS.
+
+        - ``host[:port]``
+        - ``redis://[user:password@]host[:port][/database]``
+        - ``redis+sentinel://[user:password@]host[:port],host[:port].../master[/database]``
 
         **Raises** UsageError. Its message does not contain the URL, because that may include a password.
         """
         try:
-            parts = urlsplit(url if "://" in url else f"redis://{url}")
-            port = parts.port
-            database = parts.path.strip("/") or "0"
-            usable = parts.scheme in _SCHEMES and bool(parts.hostname) and database.isdecimal() and not parts.query
+            return cls._parse(url if "://" in url else f"redis://{url}", prefix)
         except ValueError:
-            usable = False
-        if not usable:
-            raise UsageError(
-                "The address of Redis is not of the form redis[s]://[user:password@]host[:port][/database]; correct it."
-            )
-        return cls(
+            form = _SENTINEL_FORM if "+sentinel://" in url else _SERVER_FORM
+            raise UsageError(f"The address of Redis is not of the form {form}; correct it.") from None
+
+    @classmethod
+    def _parse(cls, url: str, prefix: str) -> RedisSettings:
+        match = _URL.fullmatch(url)
+        if match is None:
+            raise ValueError("no URL of Redis")
+        user, _, password = (match["login"] or "").partition(":")
+        path = match["path"].strip("/")
+        master, _, database = path.partition("/") if match["sentinel"] else ("", "", path)
+        if not (database or "0").isdecimal() or (match["sentinel"] and not master):
+            raise ValueError("a wrong path")
+        settings = cls(
             prefix=prefix,
-            host=parts.hostname or "",
-            port=port or DEFAULT_PORT,
-            user=unquote(parts.username or "") or None,
-            password=unquote(parts.password or "") or None,
-            database=int(database),
-            tls=parts.scheme == "rediss",
+            user=unquote(user) or None,
+            password=unquote(password) or None,
+            database=int(database or 0),
+            tls=bool(match["tls"]),
         )
+        if match["sentinel"]:
+            sentinels = tuple(_parse_address(each, SENTINEL_PORT) for each in match["hosts"].split(","))
+            return replace(settings, sentinels=sentinels, master=unquote(master))
+        host, port = _parse_address(match["hosts"], DEFAULT_PORT)
+        return replace(settings, host=host, port=port)
+
+
+def _parse_address(address: str, default_port: int) -> tuple[str, int]:
+    """Return host and port. **Raises** ValueError."""
+    parts = urlsplit(f"//{address.strip()}")
+    if not parts.hostname or "," in address:
+        raise ValueError("no single host")
+    return parts.hostname, parts.port or default_port
+
+
+def _show_address(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def find_refusal(settings: RedisSettings) -> str | None:
@@ -94,7 +132,27 @@ def find_refusal(settings: RedisSettings) -> str | None:
             context.load_cert_chain(settings.tls_certificate, settings.tls_key, "")  # do not ask for one
     except OSError as error:
         return str(error)
-    return ask_for_refusal(settings.address, context)
+    servers = settings.sentinels or ((settings.host, settings.port),)
+    return next(filter(None, (ask_for_refusal(_show_address(*server), context) for server in servers)), None)
+
+
+def _build_transport_options(settings: RedisSettings) -> dict[str, Any]:
+    """Return the library's options that apply to servers and to Sentinels."""
+    tls = {
+        "ssl": True,
+        "ssl_ca_certs": _name_file(settings.tls_ca),
+        "ssl_certfile": _name_file(settings.tls_certificate),
+        "ssl_keyfile": _name_file(settings.tls_key),
+    }
+    return {
+        **(tls if settings.tls else {}),
+        "socket_connect_timeout": settings.connect_timeout_s,
+        "socket_timeout": settings.timeout_s,
+        "socket_read_size": _READ_SIZE_BYTES,
+        # No automatic retries: a repeated compare-and-set would report that another client was faster.
+        "retry": Retry(NoBackoff(), 0),
+        "protocol": 2,
+    }
 
 
 def _name_file(path: Path | None) -> str | None:
@@ -107,7 +165,7 @@ _SCANNED_KEYS = 1_000
 _OLDEST_VERSION = (6, 2)
 _OTHER_MODES = {
     "cluster": "runs in cluster mode, which cannot write a block and its state together; use a server without it.",
-    "sentinel": "is a Sentinel, which stores nothing; give an address that always leads to the master.",
+    "sentinel": "is a Sentinel, which stores nothing; give it as redis+sentinel://HOST:PORT,HOST:PORT/MASTER.",
 }
 _OUT_OF_MEMORY = "command not allowed when used memory"
 """The server's error contains this text if a write exceeds maxmemory, also in transactions and scripts."""
@@ -126,23 +184,16 @@ class RedisClient:
         self.address = settings.address
         self.prefix = settings.prefix
         self._user = settings.user or "default"
-        self._redis: Any = redis.Redis(  # Any, because the library's type annotations are incomplete
-            host=settings.host,
-            port=settings.port,
-            db=settings.database,
-            username=settings.user,
-            password=settings.password,
-            ssl=settings.tls,
-            ssl_ca_certs=_name_file(settings.tls_ca),
-            ssl_certfile=_name_file(settings.tls_certificate),
-            ssl_keyfile=_name_file(settings.tls_key),
-            socket_connect_timeout=settings.connect_timeout_s,
-            socket_timeout=settings.timeout_s,
-            socket_read_size=_READ_SIZE_BYTES,
-            # No automatic retries: a repeated compare-and-set would report that another client was faster.
-            retry=Retry(NoBackoff(), 0),
-            protocol=2,
-        )
+        transport = _build_transport_options(settings)
+        options = {"db": settings.database, "username": settings.user, "password": settings.password, **transport}
+        self._sentinels: list[Any] = []  # Any, because the library's type annotations are incomplete
+        if settings.sentinels:
+            sentinel_options = {"password": settings.sentinel_password, **transport}
+            sentinel: Any = redis.Sentinel(settings.sentinels, sentinel_kwargs=sentinel_options)  # type: ignore[no-untyped-call]
+            self._sentinels = list(sentinel.sentinels)
+            self._redis: Any = sentinel.master_for(settings.master, **options)
+        else:
+            self._redis = redis.Redis(settings.host, settings.port, **options)
 
     def key(self, *parts: object) -> str:
         """Return a key with the chain's prefix."""
@@ -192,7 +243,8 @@ class RedisClient:
 
     def close(self) -> None:
         """Close all connections."""
-        self._redis.close()
+        for client in (self._redis, *self._sentinels):
+            client.close()
 
     @contextmanager
     def _answering(self, command: str) -> Iterator[None]:
@@ -223,6 +275,8 @@ class RedisClient:
                 raise UsageError(
                     f"No TLS connection to Redis at {self.address} ({refusal}); correct CA, certificate and key."
                 ) from error
+            if isinstance(error, MasterNotFoundError):
+                raise self._explain_missing_master() from None  # the library's text may contain passwords
             if _OUT_OF_MEMORY in str(error):
                 raise StoreFullError(
                     f"Redis at {self.address} has no room left: it has reached its maxmemory; raise that setting.",
@@ -231,6 +285,27 @@ class RedisClient:
             raise TransientError(
                 f"Redis at {self.address} cannot be used now ({error}); check that it runs and has room.", RETRY_DELAY_S
             ) from error
+
+    def _explain_missing_master(self) -> FlobcError:
+        """Ask the Sentinels why they name no master, because the library reports all causes alike."""
+        names: set[str] = set()
+        for sentinel in self._sentinels:
+            try:
+                names.update(sentinel.sentinel_masters())
+            except redis.AuthenticationError as error:
+                return UsageError(
+                    f"The Sentinels at {self.address} refuse the login ({error}); correct "
+                    "FLOBC_REDIS_SENTINEL_PASSWORD_FILE."
+                )
+            except redis.RedisError:
+                continue
+        if names and self._settings.master not in names:
+            return UsageError(
+                f"The Sentinels at {self.address} watch no master of this name, only {', '.join(sorted(names))}; "
+                "correct the address."
+            )
+        cause = "its master is down, and no replica has taken over yet" if names else "no Sentinel answers"
+        return TransientError(f"Redis at {self.address} cannot be used now: {cause}; trying again.", RETRY_DELAY_S)
 
 
 def check_server(client: RedisClient) -> None:
@@ -259,7 +334,7 @@ def check_server(client: RedisClient) -> None:
         ),
     ):
         if actual != expected:
-            host, _, port = client.address.rpartition(":")
+            host, _, port = ("MASTER:PORT" if "/" in client.address else client.address).rpartition(":")
             raise UsageError(
                 f"Redis at {client.address} has {setting} {actual} instead of {expected}, so {why}; fix it "
                 f"with: redis-cli -h {host.strip('[]')} -p {port} CONFIG SET {setting} {expected}"
@@ -270,7 +345,7 @@ def _build_replica_error(address: str) -> TransientError:
     """Return the error for a server that takes no writes. It is transient, because a failover may be under way."""
     return TransientError(
         f"Redis at {address} is a read-only replica, so ledgers cannot write; give them an address that always leads "
-        "to the master, such as a proxy that follows a failover.",
+        "to the master, such as redis+sentinel://HOST:PORT,HOST:PORT/MASTER.",
         RETRY_DELAY_S,
     )
 

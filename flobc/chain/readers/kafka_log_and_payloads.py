@@ -88,10 +88,9 @@ class TopicPayloads:
 
 
 def _read(topic: Topic, where: str) -> list[Entry]:
-    entries = topic.read(READ_S)
-    if not entries:
-        raise TransientError(
-            f"Kafka sent no records for {READ_S:.0f} s at {where}; run the same command again.",
-            RETRY_S,
-        )
+    while not (entries := topic.read(READ_S)):
+        if not topic.is_receiving:
+            raise TransientError(
+                f"Kafka sent no records for {READ_S:.0f} s at {where}; run the same command again.", RETRY_S
+            )
     return entries

@@ -124,6 +124,7 @@ class LedgerService:
         self._follower.on_closed.append(self._on_closed)
         self._follower.on_commit.append(self._on_commit)
         self._log = TopicReader(log, loop.scheduler, self._on_log, loop.fail)
+        loop.watchdog.watch("The reader of the log", self._log.get_progress)
         self._progress = ChainMetrics(loop.metrics, self._start.state)
         self._traces = LedgerTraces(loop.tracer)
         self._follower.on_record.append(self._progress.on_record)

@@ -234,7 +234,7 @@ class TrainerService:
         self._follower = host.follower
         self._loop = host.loop
         self._is_asking = False
-        self._sending: set[bytes] = set()
+        self._sending: dict[UpdateHeader, Upload] = {}
         self._training: Span = NO_SPAN
         self.key = keep.signed.trainer
         host.add(self)
@@ -303,8 +303,11 @@ class TrainerService:
         self._participation.on_fetch(came)
 
     def on_block(self, state: ChainState) -> None:
-        """Delete updates that are too old from the spool. Check whether the trainer takes part in the chain."""
+        """Cancel and delete updates that are too old. Check whether the trainer takes part in the chain."""
         self._participation.on_block(state)
+        for header, upload in self._sending.items():
+            if not self._is_of_use(header):
+                upload.cancel()
         old = [header for header in self._keep.spool.list_headers() if not self._is_of_use(header)]
         self._keep.spool.drop([compute_update_id(header) for header in old])
 
@@ -312,7 +315,7 @@ class TrainerService:
         """Send the updates in the spool that may still be decided, except those that are being sent."""
         for header in self._keep.spool.list_headers():
             update = compute_update_id(header)
-            if update in self._sending or not self._is_own(header) or not self._is_of_use(header):
+            if header in self._sending or not self._is_own(header) or not self._is_of_use(header):
                 continue
             payload = self._keep.spool.get(update)
             if payload is not None:
@@ -342,11 +345,10 @@ class TrainerService:
 
         ``trace`` is the trace of the update's training, or "" after a restart.
         """
-        identity = compute_update_id(payload.header)
-        update = identity.hex()
-        self._sending.add(identity)
+        update = compute_update_id(payload.header).hex()
         span = self._loop.tracer.start("publish", trace, update=update, trainer=self.key.hex())
         upload = Upload(self.key, build_records(payload), span.trace)
+        self._sending[payload.header] = upload
 
         def finish(sent: bool) -> None:
             header = payload.header
@@ -363,7 +365,8 @@ class TrainerService:
                 return
             else:
                 span.end(error="not taken")
-            self._sending.discard(identity)
+                logger.warning("gave up sending an update from base %d, because it is too old now", header.base_height)
+            self._sending.pop(header, None)
 
         self._host.sender.send(upload, finish)
 

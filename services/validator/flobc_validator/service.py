@@ -269,6 +269,8 @@ class ValidatorService:
         self._updates = TopicReader(
             parts.topics.updates, loop.scheduler, self._receiver.take, loop.fail, pause_s=_UPDATES_PAUSE_S
         )
+        loop.watchdog.watch("The reader of the log", self._log.get_progress)
+        loop.watchdog.watch("The reader of updates", self._updates.get_progress)
         self._progress = ChainMetrics(loop.metrics, self._from.state)
         self._stop_height = StopHeight(loop.metrics, parts.rounds)
         self._follower.on_record.append(self._progress.on_record)

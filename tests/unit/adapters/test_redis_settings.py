@@ -21,6 +21,8 @@ from flobc.errors import UsageError
         ("redis://:p%40ss@h:1/2", "h:1", None, "p@ss", 2, False),
         ("rediss://ledger:secret@h:1/", "h:1", "ledger", "secret", 0, True),
         ("redis://[::1]:7000", "[::1]:7000", None, None, 0, False),
+        ("redis+sentinel://a,b:1/main", "a:26379,b:1/main", None, None, 0, False),
+        ("rediss+sentinel://ledger:p@ss@[::1]:1,[::2]/main/3", "[::1]:1,[::2]:26379/main", "ledger", "p@ss", 3, True),
     ],
 )
 def test_forms_of_an_address(
@@ -32,7 +34,18 @@ def test_forms_of_an_address(
 
 
 @pytest.mark.parametrize(
-    "url", ["", "http://:secret@h", "redis://:secret@h:port", "redis://:secret@h/x", "redis://:secret@[h"]
+    "url",
+    [
+        "",
+        "http://:secret@h",
+        "redis://:secret@h:port",
+        "redis://:secret@h/x",
+        "redis://:secret@[h",
+        "redis://:secret@a,b",
+        "redis+sentinel://:secret@a,b",
+        "redis+sentinel://:secret@a,/main",
+        "redis+sentinel://:secret@a/main/x",
+    ],
 )
 def test_invalid_address_is_not_repeated(url: str) -> None:
     """A password may be in it, and messages end in logs."""

@@ -26,8 +26,8 @@ NEEDED = {
     ("test", "redis", 6379),
     ("test", "ledger", 7000),
 }
-PORTS = {"trainer": {9100}, "validator": {7000, 9100}, "ledger": {7000, 9100}, "kafka": {9092}, "redis": {6379}}
-PORTS |= {"explorer": {8080, 9100}, "prometheus": {9090}}
+PORTS = {"trainer": {9100}, "validator": {7000, 9100}, "ledger": {7000, 9100}, "kafka": {9092, 9093}}
+PORTS |= {"redis": {6379}, "explorer": {8080, 9100}, "prometheus": {9090}}
 
 
 def list_policies(items: list[Item]) -> list[Item]:
@@ -75,6 +75,8 @@ def test_both_ends_allow_exactly_what_is_needed(example: str) -> None:
     if "genesis" in there:
         there.add("reconfiguration")  # the policies are there before its Jobs, which an upgrade alone has
     wanted = {flow for flow in NEEDED if {flow[0], flow[1]} <= there}
+    if example == "replicated":
+        wanted |= {("kafka", "kafka", 9092), ("kafka", "kafka", 9093)}
     assert list_flows(items, "ingress") == wanted
     assert list_flows(items, "egress") == wanted
 
@@ -100,6 +102,9 @@ def test_what_is_outside_is_reached_at_its_ports_alone() -> None:
     items = render_example("external")
     assert list_outside(items, "trainer") == {53, 9092, 19092}
     assert list_outside(items, "ledger") == {53, 9092, 19092, 6379}
+    assert list_outside(render_example("replicated"), "ledger") == {53, 26379, 6379}
+    behind_proxy = render({"networkPolicy": {"proxyPorts": [3128]}})
+    assert (list_outside(behind_proxy, "trainer"), list_outside(behind_proxy, "validator")) == ({53, 3128}, {53})
     organisation = render_example("organisation")
     assert list_outside(organisation, "validator") == {53, 9092, 7000}
     assert list_outside(organisation, "trainer") == {53, 9092, 7000}

@@ -106,6 +106,10 @@
         ledger: {existingSecret: c}
 - {names: kafka.external.saslMechanism, values: {kafka: {mode: external, external: {address: "k:9092", saslMechanism: PLAIN}}}}
 - {names: redis.external.address, values: {redis: {mode: external}}}
+- {names: redis.external.sentinel.master, values: {redis: {mode: external, external: {address: "a:26379,b:26379"}}}}
+- names: redis.external.sentinel.password
+  values: {redis: {mode: external, external: {address: "a:26379", sentinel: {master: flobc, password: true}}}}
+- {names: kafka.bundled.replicas, values: {kafka: {bundled: {replicas: 2}}}}
 - {names: redis.external is set, values: {redis: {external: {address: "redis:6379"}}}}
 - {names: redis.external.user, values: {redis: {mode: external, external: {address: "r:6379", user: ledger}}}}
 - {names: redis.external.clientCertificate, values: {redis: {mode: external, external: {address: "r:6379", clientCertificate: true}}}}

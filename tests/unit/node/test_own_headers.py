@@ -68,6 +68,7 @@ class DeletedRecords:
     """A topic whose only record does not arrive, and is deleted after many reads."""
 
     partitions = 1
+    is_receiving = False
 
     def __init__(self) -> None:
         self.reads = 0

@@ -23,7 +23,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} of the nodes of {{ $labels.job }} {{ $labels.instance }} cannot take part."
-          description: "Its data lacks a value, its training always comes too late, or the chain does not let it in."
+          description: "Its data lacks a value, its updates come too late or are never decided, or the chain does not let it in."
           runbook: docs/runbooks/NodeHindered.md
       - alert: ServiceRestarting
         # Kubernetes waits up to five minutes between two restarts.

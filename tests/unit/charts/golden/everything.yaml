@@ -428,13 +428,9 @@ metadata:
     app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
 data: {server.properties: 'process.roles=broker,controller
 
-    node.id=1
-
     controller.quorum.bootstrap.servers=localhost:9093
 
     listeners=PLAINTEXT://0.0.0.0:9092,CONTROLLER://localhost:9093
-
-    advertised.listeners=PLAINTEXT://r1-flobc-kafka-0.r1-flobc-kafka.prod.svc:9092,CONTROLLER://localhost:9093
 
     controller.listener.names=CONTROLLER
 
@@ -443,6 +439,8 @@ data: {server.properties: 'process.roles=broker,controller
     log.dirs=/var/lib/kafka/data
 
     default.replication.factor=1
+
+    min.insync.replicas=1
 
     offsets.topic.replication.factor=1
 
@@ -476,10 +474,15 @@ data: {server.properties: 'process.roles=broker,controller
 
     appender.console.layout.pattern = %d %p %c{1}: %m%n
 
-    ', start.sh: "set -eu\nif [ ! -e /var/lib/kafka/data/meta.properties ]; then\n    java -cp '/opt/kafka/libs/*' kafka.tools.StorageTool\
-    \ format --standalone --ignore-formatted \\\n        -t 1a62efac2debdb7348686A -c /config/server.properties\nfi\nexec\
-    \ java -Xms512m -Xmx512m -XX:+UseSerialGC -XX:+ExitOnOutOfMemoryError \\\n    -Dlog4j2.configurationFile=/config/log4j2.properties\
-    \ \\\n    -cp '/opt/kafka/libs/*' kafka.Kafka /config/server.properties\n"}
+    ', start.sh: "set -eu\nhost=r1-flobc-kafka-$FLOBC_INDEX.r1-flobc-kafka.prod.svc\n{\n    cat /config/server.properties\n\
+    \    echo \"node.id=$((FLOBC_INDEX + 1))\"\n    echo \"advertised.listeners=PLAINTEXT://$host:9092,CONTROLLER://localhost:9093\"\
+    \n} >/tmp/server.properties\nif [ ! -e /var/lib/kafka/data/meta.properties ]; then\n    echo 1 >/var/lib/kafka/replicas\n\
+    \    java -cp '/opt/kafka/libs/*' kafka.tools.StorageTool format --standalone --ignore-formatted \\\n        -t 1a62efac2debdb7348686A\
+    \ -c /tmp/server.properties\nfi\n# Volumes outlive a release. With another number of brokers, this one would form a second\
+    \ Kafka beside the others.\nreplicas=$(cat /var/lib/kafka/replicas 2>/dev/null || echo 1)\nif [ \"$replicas\" != 1 ];\
+    \ then\n    echo \"This volume belongs to a Kafka with kafka.bundled.replicas=$replicas; restore that value.\" >&2\n \
+    \   exit 2\nfi\nexec java -Xms512m -Xmx512m -XX:+UseSerialGC -XX:+ExitOnOutOfMemoryError \\\n    -Dlog4j2.configurationFile=/config/log4j2.properties\
+    \ \\\n    -cp '/opt/kafka/libs/*' kafka.Kafka /tmp/server.properties\n"}
 ---
 apiVersion: v1
 kind: Service
@@ -531,12 +534,16 @@ spec:
       - name: kafka
         image: apache/kafka:4.1.1
         command: [sh, /config/start.sh]
+        env:
+        - name: FLOBC_INDEX
+          valueFrom:
+            fieldRef: {fieldPath: 'metadata.labels[''apps.kubernetes.io/pod-index'']'}
         ports:
         - {name: kafka, containerPort: 9092}
         startupProbe:
           tcpSocket: {port: kafka}
           periodSeconds: 5
-          failureThreshold: 60
+          failureThreshold: 360
         livenessProbe:
           tcpSocket: {port: kafka}
           periodSeconds: 10
@@ -919,7 +926,7 @@ spec:
       for: 5m
       labels: {severity: warning}
       annotations: {summary: '{{ $value }} of the nodes of {{ $labels.job }} {{ $labels.instance }} cannot take part.', description: 'Its
-          data lacks a value, its training always comes too late, or the chain does not let it in.', runbook: docs/runbooks/NodeHindered.md}
+          data lacks a value, its updates come too late or are never decided, or the chain does not let it in.', runbook: docs/runbooks/NodeHindered.md}
     - alert: ServiceRestarting
       expr: changes(process_start_time_seconds{job=~"trainer|validator|ledger", release!=""}[30m]) > 3
       labels: {severity: warning}
@@ -1422,7 +1429,7 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: prometheus}
-      annotations: {checksum/rules: 059e99a0306b4fc1abfedc93c6e4ee0e651418b4dcc3343c5b0b833bc7c97554}
+      annotations: {checksum/rules: 3966bf2f4360b780880d839bae92c8d44838fca3f757c0996e407b4729c42970}
     spec:
       enableServiceLinks: false
       serviceAccountName: r1-flobc-prometheus

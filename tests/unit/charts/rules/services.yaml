@@ -47,7 +47,7 @@ tests:
           - exp_labels: {severity: "warning", namespace: "n", release: "r", job: "trainer", instance: "t"}
             exp_annotations:
               summary: "1 of the nodes of trainer t cannot take part."
-              description: "Its data lacks a value, its training always comes too late, or the chain does not let it in."
+              description: "Its data lacks a value, its updates come too late or are never decided, or the chain does not let it in."
               runbook: docs/runbooks/NodeHindered.md
   - name: "NodeHindered: for a moment"
     interval: 1m

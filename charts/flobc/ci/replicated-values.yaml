@@ -1,0 +1,10 @@
+# No single server: three brokers, two ledgers, and a Redis whose Sentinels name the current master.
+ledgers: {replicas: 2}
+kafka:
+  bundled: {replicas: 3}
+redis:
+  mode: external
+  external:
+    address: "sentinel-0.redis:26379,sentinel-1.redis:26379,sentinel-2.redis:26379"
+    existingSecret: redis
+    sentinel: {master: flobc, password: true}
