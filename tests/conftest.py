@@ -7,6 +7,7 @@ import pytest
 from hypothesis import settings
 
 from tests.support.brokers import kafka_address  # noqa: F401  a fixture for every folder
+from tests.support.redis_server import redis_address  # noqa: F401  a fixture for every folder
 from tests.support.skips import pytest_addoption, pytest_configure  # noqa: F401  the option --allowed-skips
 
 MARKED_FOLDERS = ("cluster", "e2e", "integration")

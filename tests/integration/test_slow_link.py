@@ -10,11 +10,15 @@ from pathlib import Path
 
 import pytest
 
+from flobc.adapters.grpc import LedgerClient, LedgerServer, Timeouts
+from flobc.adapters.grpc.streaming import PIECE_BYTES
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic, ensure_topic
-from flobc.chain.readers.kafka_log_and_payloads import read_topic
+from flobc.chain.readers.kafka_log_and_payloads import READ_S, read_topic
 from flobc.node.update_sender import UpdateSender, Upload
+from flobc.protocol.consensus.state import compute_state_digest
 from tests.support.external_system import external_system
 from tests.support.hand_scheduler import HandScheduler
+from tests.support.served_chain import ServedChain
 from tests.support.slow_link import SlowLink, far_kafka
 from tests.support.topics import keep_trying, read_entries
 
@@ -103,13 +107,32 @@ def test_a_writer_notices_failures_quickly_again_when_its_link_is_fast(
 
 
 def test_a_slow_download_arrives(kafka: tuple[str, SlowLink], link: SlowLink, name: str, closing: ExitStack) -> None:
-    """One answer of the usual size would need 10 s here, and even a small one needs more than the timeout."""
-    records = build_records(16)
+    """One answer of the usual size would need 6.5 s here, which is four times the timeout."""
+    records = build_records(10)
     upload_all(open_topic(kafka[0], name, 10.0, closing), Upload(b"trainer", records))
     link.download_rate = 400_000
     topic = open_topic(link.address, name, 1.5, closing)
     assert list(read_topic(topic, 0, len(records))) == records
-    assert link.received_bytes < 2 * len(records) * RECORD_BYTES
+    wasted_s = (link.received_bytes - len(records) * RECORD_BYTES) / link.download_rate
+    assert wasted_s < 2 * READ_S, "it adapts after the first read"
+
+
+def test_a_large_state_arrives_over_grpc() -> None:
+    """Unlike a model, a state cannot be continued in the middle. It needs more than twice the deadline here."""
+    stores = ServedChain()
+    state = bytes(6 * PIECE_BYTES)
+    digest = compute_state_digest(state)
+    stores.states.put(digest, state)
+    server = LedgerServer(stores.genesis, stores.blocks, stores.states, stores.models)
+    link = SlowLink(int(server.start("127.0.0.1:0").rpartition(":")[2]))
+    link.download_rate = 3 * PIECE_BYTES
+    client = LedgerClient((link.address,), None, Timeouts(stream_s=0.9))
+    try:
+        assert client.get_state(digest) == state
+    finally:
+        client.close()
+        link.close()
+        server.stop(0)
 
 
 @pytest.mark.soak

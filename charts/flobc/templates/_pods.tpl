@@ -186,8 +186,8 @@ rules:
 {{- end -}}
 
 {{/* Probes of gRPC services. A service is ready when it has replayed the whole log. That can take long or wait for Kafka,
-     so liveness only tests that the health service answers. Kubernetes' probes cannot present a certificate, so with
-     mutual TLS the readiness probe uses the metrics port. Takes root and role. */}}
+     so liveness only tests that the health service answers; a service that hangs ends by itself. Kubernetes' probes
+     cannot present a certificate, so with mutual TLS the readiness probe uses the metrics port. Takes root and role. */}}
 {{- define "flobc.probes" -}}
 {{- if get .root.Values.grpc.tls .role -}}
 startupProbe:

@@ -53,10 +53,10 @@ class DownloadProgress:
         """For how long bytes have been arriving without a complete answer."""
         return 0.0 if self._since_s is None else time.monotonic() - self._since_s
 
-    def on_poll(self, *, has_records: bool) -> None:
-        """Record the result of a poll."""
+    def on_poll(self, begun_s: float, *, has_records: bool) -> None:
+        """Record the result of a poll that began at ``begun_s``, by ``time.monotonic``."""
         if not has_records and self.selector.received_bytes - self._mark_bytes >= _PROGRESS_BYTES:
-            self._since_s = self._since_s or time.monotonic()
+            self._since_s = self._since_s or begun_s
             self._mark()
         elif has_records or time.monotonic() - self._mark_s > _PROGRESS_S:
             self._since_s = None

@@ -153,9 +153,10 @@ class KafkaTopic:
     def _read(self, timeout_s: float) -> list[Entry]:
         if self._stretch > 1 and not self._is_receiving and time.monotonic() - self._opened_s > _STRETCHED_S:
             self._reopen(self._stretch // 2)
+        begun_s = time.monotonic()
         with in_our_words(self._settings, f"read {self._topic}"):
             entries = self._poll(timeout_s)
-        self._download.on_poll(has_records=bool(entries))
+        self._download.on_poll(begun_s, has_records=bool(entries))
         self._is_receiving = self._download.is_receiving
         if not self._is_same_topic():
             return []

@@ -5,7 +5,8 @@ from __future__ import annotations
 import logging
 import os
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -25,6 +26,7 @@ from flobc.ops.doctor import CheckResult, check_health_issues, compare_members
 from flobc.ports.telemetry import SILENCE
 from flobc.protocol.blocks import Block
 from flobc.protocol.identity import short_id
+from flobc.protocol.messages import UpdateHeader, decode_record
 from flobc.protocol.roles.duty_types import EvaluateBase
 from flobc.runtime.event_loop import Topics
 from flobc.runtime.participation_monitor import FILE_NAME, HealthIssues, Participation, compute_quiet_span
@@ -164,6 +166,44 @@ def test_a_trainer_names_the_service_that_keeps_its_updates_back(
     assert cause in caplog.text
     assert "rounds close before" not in caplog.text
     assert "see its scores" not in caplog.text
+
+
+@pytest.mark.slow
+def test_a_trainer_gives_up_an_upload_that_has_become_too_old(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """On this link each record needs a round. The rest of an old update would only delay the next one."""
+    params = build_params("bsp", round_timeout_ms=100, max_updates_per_round=2, majority_ratio_ppm=1_000_000)
+    simulation = ServiceSimulation(
+        RunSettings(task="examples.numpy_task:task", trainers=3, validators=1, params=params, chunk_size=1), tmp_path
+    )
+    topics = simulation.open_topics()
+    append = topics.updates.append
+    sent: list[object] = []
+
+    def append_slowly(key: bytes, value: bytes, traces: Sequence[str] = ()) -> Future[None]:
+        height = simulation.blocks.height
+        sent.append(decode_record(value))
+        wait_until(lambda: simulation.blocks.height > height or not simulation.others, "the next block")
+        return append(key, value, traces)
+
+    def list_headers() -> list[UpdateHeader]:
+        return [record for record in sent if isinstance(record, UpdateHeader)]
+
+    try:
+        simulation.start_validator(0)
+        simulation.start_ledger()
+        simulation.start_trainers((0, 1))
+        simulation.wait_for_height(1)
+        monkeypatch.setattr(topics.updates, "append", append_slowly)
+        monkeypatch.setattr(simulation, "open_topics", lambda: topics)
+        simulation.start_trainer(ABSENT)
+        wait_until(lambda: len(list_headers()) > 1 and "gave up sending" in caplog.text, "the next update")
+    finally:
+        simulation.stop_ledgers()
+        simulation.stop()
+    first, second, *_ = list_headers()
+    assert sent.index(second) < first.num_chunks
 
 
 def ask_doctor(chain: Chain) -> Iterator[CheckResult]:
