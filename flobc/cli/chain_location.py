@@ -72,9 +72,12 @@ class ChainLocation:
         if len(files) < len(given):
             missing = _TLS_FLAGS[given.index(None)]
             raise UsageError(f"{missing} is missing; TLS with a ledger requires a CA, a certificate and a key.")
-        from flobc.adapters.grpc import TlsSettings  # noqa: PLC0415
+        from flobc.runtime.settings import GrpcCommand, read_settings  # noqa: PLC0415
 
-        return TlsSettings(*files)
+        # the proxy still comes from the environment
+        return read_settings(
+            GrpcCommand, grpc_ca=self.tls_ca, grpc_certificate=self.tls_certificate, grpc_key=self.tls_key
+        ).build_tls()
 
     def open(self) -> ChainReader:
         """Open the chain. **Raises** UsageError, DataError, TransientError."""

@@ -10,10 +10,10 @@ from typing import Annotated, Literal
 from pydantic import BaseModel, BeforeValidator, Field, SecretStr
 
 from flobc.adapters.grpc import TlsSettings
-from flobc.adapters.http_proxy import HttpProxy
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.redis.client import RedisSettings
 from flobc.errors import UsageError
+from flobc.ports.http_proxy import HttpProxy
 
 DEFAULT_MECHANISM = "SCRAM-SHA-512"
 

@@ -41,7 +41,7 @@ def test_the_chain_continues_with_two_brokers_and_the_third_returns_with_an_empt
 
 
 def test_invalid_change_of_the_number_of_brokers(release: Release, tmp_path: Path) -> None:
-    with pytest.raises(AssertionError, match="was created with 3, which cannot change"):
+    with pytest.raises(RuntimeError, match="was created with 3, which cannot change"):
         release.upgrade(tmp_path, SMALL)
     assert release.get_replicas("kafka") == BROKERS
     release.test()

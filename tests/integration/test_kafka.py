@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import threading
 import time
 import uuid
@@ -208,6 +209,15 @@ def test_a_consumer_at_the_end_is_kept(kafka_address: str, name: str) -> None:
         while time.monotonic() < until_s:
             assert topic.read(0.2) == []
         assert topic._consumer is consumer
+
+
+@pytest.mark.slow
+def test_a_broker_that_hangs_keeps_no_client_from_connecting(kafka_address: str) -> None:
+    """The library tries a random address first, so it would fail at least once here in 9 of 10 runs."""
+    with socket.create_server(("127.0.0.1", 0)) as hanging:
+        addresses = [f"127.0.0.1:{hanging.getsockname()[1]}", kafka_address]
+        for order in (addresses, addresses, addresses, addresses[::-1]):
+            assert get_version(KafkaSettings(",".join(order), connect_timeout_s=6))
 
 
 def test_kafka_that_is_not_there_is_no_hang_and_leaves_no_threads(name: str) -> None:

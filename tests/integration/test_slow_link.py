@@ -118,7 +118,7 @@ def test_a_slow_download_arrives(kafka: tuple[str, SlowLink], link: SlowLink, na
 
 
 def test_a_large_state_arrives_over_grpc() -> None:
-    """Unlike a model, a state cannot be continued in the middle. It needs more than twice the deadline here."""
+    """Unlike a model, a state cannot be continued in the middle. It needs a third more than the deadline here."""
     stores = ServedChain()
     state = bytes(6 * PIECE_BYTES)
     digest = compute_state_digest(state)
@@ -126,7 +126,7 @@ def test_a_large_state_arrives_over_grpc() -> None:
     server = LedgerServer(stores.genesis, stores.blocks, stores.states, stores.models)
     link = SlowLink(int(server.start("127.0.0.1:0").rpartition(":")[2]))
     link.download_rate = 3 * PIECE_BYTES
-    client = LedgerClient((link.address,), None, Timeouts(stream_s=0.9))
+    client = LedgerClient((link.address,), None, Timeouts(stream_s=1.5))
     try:
         assert client.get_state(digest) == state
     finally:

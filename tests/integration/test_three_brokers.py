@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -9,14 +10,16 @@ from contextlib import closing, contextmanager
 import pytest
 
 from flobc.adapters.grpc import LedgerClient
-from flobc.adapters.kafka import KafkaSettings, describe_replication
+from flobc.adapters.kafka import KafkaSettings, describe_replication, ensure_topic
 from flobc.chain.run_directory import load_genesis
+from flobc.errors import TransientError
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import compute_header_digest
 from tests.support.chart_brokers import ChartBrokers, chart_brokers
 from tests.support.external_system import ExternalSystem, external_system
 from tests.support.freezing import frozen
 from tests.support.system import OPTIONS
+from tests.support.topics import keep_trying
 
 pytestmark = pytest.mark.slow
 NEW_BLOCKS = 3
@@ -64,32 +67,38 @@ def away(brokers: ChartBrokers, index: int, fault: str) -> Iterator[None]:
     brokers.start(index)
 
 
-def test_both_topics_have_three_copies_of_which_a_write_needs_two(
-    brokers: ChartBrokers, system: ExternalSystem
-) -> None:
-    for name in get_topic_names(load_genesis(system.root)):
-        replication = describe_replication(KafkaSettings(brokers.address), name)
-        assert (replication.brokers, replication.copies, replication.min_in_sync) == (3, 3, 2)
+def check_copies(settings: KafkaSettings, name: str) -> None:
+    replication = keep_trying(lambda: describe_replication(settings, name))
+    assert (replication.copies, replication.min_in_sync) == (3, 2)
 
 
-@pytest.mark.parametrize("index", range(3))
-@pytest.mark.parametrize("fault", ["killed", "frozen", "restarted"])
-def test_the_chain_continues_without_a_broker(
-    brokers: ChartBrokers, system: ExternalSystem, fault: str, index: int
-) -> None:
-    brokers.wait_until_in_sync(*get_topic_names(load_genesis(system.root)))
+def check_new_topic(settings: KafkaSettings) -> None:
+    """A topic that is created while a broker is away gets three copies too."""
+    with pytest.raises(TransientError, match="tells no settings"):
+        describe_replication(settings, "later")  # as from a broker that has not heard of a new topic yet
+    keep_trying(lambda: ensure_topic(settings, "later", 1, None))
+    check_copies(settings, "later")
+
+
+def test_each_broker_is_killed_frozen_and_restarted_in_turn(brokers: ChartBrokers, system: ExternalSystem) -> None:
+    """One test, so that all faults hit the same chain even if tests run in several processes."""
+    settings = KafkaSettings(brokers.address)
+    topics = get_topic_names(load_genesis(system.root))
+    for name in topics:
+        check_copies(settings, name)
     services = system.list_service_ids()
-    height = system.read_height()
-    digest = read_digest(system, height)
-    start_s = time.monotonic()
-    with away(brokers, index, fault):
-        system.wait_for_blocks(NEW_BLOCKS)
-        print(f"broker {index} {fault}: {NEW_BLOCKS} new blocks after {time.monotonic() - start_s:.1f} s")
-    assert read_digest(system, height) == digest
     assert None not in services.values()
-    assert system.list_service_ids() == services
-
-
-def test_the_log_still_proves_every_block_and_model(system: ExternalSystem) -> None:
-    system.wait_for_blocks(NEW_BLOCKS)
+    certified: dict[int, bytes] = {}
+    for fault, index in itertools.product(("killed", "frozen", "restarted"), range(3)):
+        brokers.wait_until_in_sync(*topics)
+        height = system.read_height()
+        certified[height] = read_digest(system, height)
+        start_s = time.monotonic()
+        with away(brokers, index, fault):
+            system.wait_for_blocks(NEW_BLOCKS)
+            print(f"broker {index} {fault}: {NEW_BLOCKS} new blocks after {time.monotonic() - start_s:.1f} s")
+            if (fault, index) == ("restarted", 0):
+                check_new_topic(settings)
+        assert system.list_service_ids() == services, f"after broker {index} was {fault}"
+    assert {height: read_digest(system, height) for height in certified} == certified
     assert system.check().complete

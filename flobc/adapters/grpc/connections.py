@@ -22,8 +22,8 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from flobc.adapters.grpc.interceptors import TracePropagator
 from flobc.adapters.grpc.streaming import CLIENT_OPTIONS
-from flobc.adapters.http_proxy import HttpProxy
 from flobc.errors import DataError, FlobcError, TransientError, UsageError
+from flobc.ports.http_proxy import HttpProxy
 
 logger = logging.getLogger(__name__)
 

@@ -153,10 +153,12 @@ class PayloadDownload:
 def download_object(start: Callable[..., Iterable[Any]], timeout_s: float, max_bytes: int = MAX_OBJECT_BYTES) -> bytes:
     """Return an object that cannot be continued in the middle. ``start(timeout=...)`` opens its stream.
 
-    A stream that reaches its deadline starts again with twice the time, as long as each attempt gets further than the
-    one before. **Raises** the errors of ``read_pieces`` and of the stream.
+    A stream that reaches its deadline starts again with twice the time, as long as one of the last two attempts got
+    further than all before. Two count, because the rest of an ended stream may still fill the link.
+
+    **Raises** the errors of ``read_pieces`` and of the stream.
     """
-    pieces = [0]  # how many full pieces each attempt received
+    pieces: list[int] = []  # how many full pieces each attempt received
 
     def count(responses: Iterable[Any]) -> Iterator[Any]:
         for response in responses:
@@ -168,7 +170,8 @@ def download_object(start: Callable[..., Iterable[Any]], timeout_s: float, max_b
         try:
             return read_pieces(count(start(timeout=timeout_s)), max_bytes)
         except grpc.RpcError as error:
-            if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED or pieces[-1] <= pieces[-2]:
+            has_progress = max(pieces[-2:]) > max(pieces[:-2], default=0)
+            if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED or not has_progress:
                 raise
         timeout_s *= 2
 

@@ -94,11 +94,11 @@ def _create(
 ) -> None:
     """Create a topic with ``COPIES`` copies, or with one on each broker if there are fewer."""
     timeout_ms = to_ms(settings.request_timeout_s)
-    # This fails while fewer brokers run than the cluster's own default needs. They may still be starting, and a topic
-    # that was created now would keep too few copies for ever.
+    # A topic that is created while brokers are away would keep too few copies for ever. So the cluster's own default
+    # counts too: this trial fails until enough brokers have registered, and then tells the default.
     trial = {"num_partitions": partitions, "replication_factor": -1, "configs": dict(configs)}
-    admin.create_topics({name: trial}, timeout_ms=timeout_ms, validate_only=True)
-    copies = min(COPIES, len(admin.describe_cluster()["brokers"]))
+    (answer,) = admin.create_topics({name: trial}, timeout_ms=timeout_ms, validate_only=True)["topics"]
+    copies = min(COPIES, max(answer.get("replication_factor", 1), len(admin.describe_cluster()["brokers"])))
     in_sync = {"min.insync.replicas": str(get_wanted_in_sync(copies))}
     admin.create_topics(
         {name: {"num_partitions": partitions, "replication_factor": copies, "configs": {**configs, **in_sync}}},
@@ -116,7 +116,7 @@ class Replication:
     """How well a topic survives the loss of a broker.
 
     Attributes:
-        brokers: The number of brokers that run.
+        brokers: The number of the cluster's brokers. From Kafka 4 on, this includes those that are away.
         copies: The smallest number of copies of a partition.
         min_in_sync: How many copies must have a record before it is acknowledged.
         in_sync: For each partition, how many copies have all records, or 0 if the partition has no leader.
@@ -132,11 +132,11 @@ def describe_replication(settings: KafkaSettings, name: str) -> Replication:
     """Return the copies of an existing topic. **Raises** TransientError, UsageError."""
     with _asking(settings, f"describe the topic {name}") as admin:
         partitions = admin.describe_topics([name])[0]["partitions"]
-        configs = admin.describe_configs([ConfigResource("topic", name)], config_filter="all")["topic"][name]
+        configs = _read_configs(admin, settings, name)
         return Replication(
             len(admin.describe_cluster()["brokers"]),
             min((len(item["replica_nodes"]) for item in partitions), default=0),
-            int(configs["min.insync.replicas"]["value"]),
+            int(configs["min.insync.replicas"]),
             {item["partition_index"]: len(item["isr_nodes"]) if item["leader_id"] >= 0 else 0 for item in partitions},
         )
 
@@ -228,6 +228,10 @@ def _check(
     admin: KafkaAdminClient, settings: KafkaSettings, name: str, partitions: int, requirements: list[_Requirement]
 ) -> None:
     actual = _count_partitions(admin, name)
+    if actual == 0:  # each request may go to another broker, and they learn of a new topic at different times
+        raise TransientError(
+            f"A broker of Kafka at {settings.address} does not know {name} yet; trying again.", _MISSING_TOPIC_DELAY_S
+        )
     if actual != partitions:
         raise UsageError(
             f"The topic {name} has {actual} partitions, expected {partitions}. This number decides which partition a "
@@ -257,13 +261,24 @@ def _count_partitions(admin: KafkaAdminClient, name: str) -> int:
     return len(description["partitions"]) if description["error_code"] == 0 else 0
 
 
+def _read_configs(admin: KafkaAdminClient, settings: KafkaSettings, name: str) -> dict[str, str]:
+    """Return all settings of a topic. **Raises** TransientError if the broker that answers tells none."""
+    configs = admin.describe_configs([ConfigResource("topic", name)], config_filter="all")["topic"][name]
+    if not configs:  # the library drops the broker's error
+        raise TransientError(
+            f"Kafka at {settings.address} tells no settings of {name}: a broker does not know the topic yet, or this "
+            "user lacks the right DescribeConfigs; trying again.",
+            _MISSING_TOPIC_DELAY_S,
+        )
+    return {setting: str(config["value"]) for setting, config in configs.items()}
+
+
 def _check_requirements(
     admin: KafkaAdminClient, settings: KafkaSettings, name: str, requirements: list[_Requirement]
 ) -> None:
-    described = admin.describe_configs([ConfigResource("topic", name)], config_filter="all")
-    configs = described["topic"][name]
+    configs = _read_configs(admin, settings, name)
     for requirement in requirements:
-        value = str(configs[requirement.name]["value"])
+        value = configs[requirement.name]
         if not requirement.is_met_by(value):
             minimum = "at least " if requirement.is_minimum and requirement.wanted != "-1" else ""
             raise UsageError(

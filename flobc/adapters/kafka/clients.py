@@ -14,9 +14,9 @@ from kafka import errors  # type: ignore[import-untyped]
 from kafka.net.compat import KafkaNetClient  # type: ignore[import-untyped]
 from kafka.partitioner import murmur2  # type: ignore[import-untyped]
 
-from flobc.adapters.http_proxy import HttpProxy
 from flobc.adapters.kafka.patches import LOGIN_REFUSED, prepare_library, raise_refusals, stop_network_thread
 from flobc.errors import DataError, FlobcError, TransientError, UsageError
+from flobc.ports.http_proxy import HttpProxy
 from flobc.ports.tls_diagnosis import ask_for_refusal, connect_directly
 
 RECORD_OVERHEAD_BYTES = 256
@@ -48,6 +48,8 @@ class KafkaSettings:
       at least ``request_timeout_s``.
     - ``append_timeout_s``: how long ``append`` may block while ``max_waiting_bytes`` wait for acknowledgement.
     - ``max_waiting_bytes``: most bytes that may wait for acknowledgement.
+    - ``fetch_wait_s``: how long a broker holds a reader's request while it has no records. After a ``seek``, the reader
+      first waits for this answer.
     - ``proxy``: the HTTP proxy through which all connections go, if any.
     """
 
@@ -65,6 +67,7 @@ class KafkaSettings:
     tls_ca_file: Path | None = None
     tls_certificate_file: Path | None = None
     tls_key_file: Path | None = None
+    fetch_wait_s: float = 0.5
     proxy: HttpProxy | None = None
 
     def build_options(self) -> dict[str, Any]:
@@ -128,6 +131,7 @@ def find_refusal(settings: KafkaSettings) -> str | None:
 Client = TypeVar("Client")
 
 _RETRY_DELAY_S = 1.0
+_MAX_ATTEMPTS = 3
 _REFUSED = (
     errors.AuthorizationError,
     *LOGIN_REFUSED,
@@ -155,7 +159,7 @@ def open_client(kind: Callable[..., Client], settings: KafkaSettings, **options:
     if has_tls:
         build_context(settings)
     try:
-        return _open_client(kind, settings, options)
+        return _open_past_hung_broker(kind, settings, options)
     except TransientError as error:
         if settings.proxy is not None:
             settings.proxy.require_tunnel(settings.address.split(","))
@@ -165,6 +169,29 @@ def open_client(kind: Callable[..., Client], settings: KafkaSettings, **options:
         raise UsageError(
             f"Cannot connect by TLS to Kafka at {settings.address}: {refusal}; correct CA, certificate and key."
         ) from error
+
+
+def _open_past_hung_broker(kind: Callable[..., Client], settings: KafkaSettings, options: Mapping[str, Any]) -> Client:
+    """Open a client, even if one of several brokers accepts connections but never answers.
+
+    The library would spend all its time on that broker. So each attempt leaves out other addresses.
+    """
+    addresses = settings.build_options()["bootstrap_servers"]
+    attempts = min(len(addresses), _MAX_ATTEMPTS)
+    if attempts == 1:
+        return _open_client(kind, settings, options)
+    *earlier, last = (
+        {
+            **options,
+            "bootstrap_servers": [address for at, address in enumerate(addresses) if at % attempts != left_out],
+            "bootstrap_timeout_ms": to_ms(settings.connect_timeout_s / 2),
+        }
+        for left_out in range(attempts)
+    )
+    for attempt in earlier:
+        with contextlib.suppress(TransientError):
+            return _open_client(kind, settings, attempt)
+    return _open_client(kind, settings, last)
 
 
 def _open_client(kind: Callable[..., Client], settings: KafkaSettings, options: Mapping[str, Any]) -> Client:

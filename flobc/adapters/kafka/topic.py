@@ -17,7 +17,7 @@ from dataclasses import replace
 from typing import Any
 
 from kafka import KafkaConsumer, TopicPartition  # type: ignore[import-untyped]
-from kafka.errors import LogTruncationError, OffsetOutOfRangeError  # type: ignore[import-untyped]
+from kafka.errors import LogTruncationError, OffsetOutOfRangeError, RequestTimedOutError  # type: ignore[import-untyped]
 
 from flobc.adapters.kafka.admin import delete_records
 from flobc.adapters.kafka.clients import (
@@ -43,7 +43,6 @@ _MAX_STRETCH = 32
 """Largest factor for a reader's timeout. With the defaults, the largest batch then needs 4 kB/s."""
 _STRETCHED_S = 600.0
 """After this time a reader halves its stretched timeout, to find out whether the link has become faster."""
-_FETCH_WAIT_MS = 500
 _MISSING_TOPIC_DELAY_S = 1.0
 _CLOSE_MS = 1_000
 _PAUSE_S = 5.0
@@ -134,7 +133,7 @@ class KafkaTopic:
     def read(self, timeout_s: float) -> list[Entry]:
         """Return the next records.
 
-        If Kafka is unreachable, this takes up to ``request_timeout_s`` longer than ``timeout_s``, and raises an error.
+        If Kafka is unreachable, this raises an error, at most a few request timeouts after ``timeout_s``.
         """
         try:
             entries = self._read(timeout_s)
@@ -183,7 +182,7 @@ class KafkaTopic:
 
     def _poll(self, timeout_s: float) -> dict[TopicPartition, list[Any]]:
         if time.monotonic() - self._polled_s > _PAUSE_S:
-            self._consumer.topics()  # updates the topic's id, because the topic may have been created again
+            self._update_metadata()
         try:
             polled: dict[TopicPartition, list[Any]] = self._consumer.poll(to_ms(timeout_s))
         except (OffsetOutOfRangeError, LogTruncationError) as error:
@@ -199,6 +198,14 @@ class KafkaTopic:
         finally:
             self._polled_s = time.monotonic()
         return polled
+
+    def _update_metadata(self) -> None:
+        """Ask for the topic's leaders and its id, because the topic may have been created again."""
+        try:
+            self._consumer.topics()
+        except RequestTimedOutError:
+            # The library asks a random broker of those that it knew last, and may choose one that hangs many times.
+            self._reopen(self._stretch)
 
     def _is_same_topic(self) -> bool:
         """Return whether the opened topic still exists.
@@ -384,7 +391,7 @@ def _open_consumer(settings: KafkaSettings, download: DownloadProgress, stretch:
         group_id=None,
         enable_auto_commit=False,
         auto_offset_reset="none",
-        fetch_max_wait_ms=_FETCH_WAIT_MS,
+        fetch_max_wait_ms=to_ms(settings.fetch_wait_s),
         fetch_max_bytes=_FETCH_BYTES if stretch == 1 else _SLOW_FETCH_BYTES,
         max_partition_fetch_bytes=_PARTITION_FETCH_BYTES,
         allow_auto_create_topics=False,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -334,7 +335,8 @@ class RemoteReader(LedgerReader):
         genesis: Genesis | None = None,
     ) -> None:
         super().__init__(addresses, tls, genesis)
-        self._topic_payloads = TopicPayloads(lambda: KafkaTopic(kafka, get_topic_names(self.genesis)[1], forgets=True))
+        quick = replace(kafka, fetch_wait_s=0.01)  # each payload needs a seek
+        self._topic_payloads = TopicPayloads(lambda: KafkaTopic(quick, get_topic_names(self.genesis)[1], forgets=True))
         self._kafka = kafka
         self._log_id: bytes | None = None
         self._model_folders = tuple(models)

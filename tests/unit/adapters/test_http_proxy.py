@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from flobc.adapters.http_proxy import HttpProxy
 from flobc.errors import UsageError
+from flobc.ports.http_proxy import HttpProxy
 from flobc.runtime.settings import find_kafka, find_tls
 
 
