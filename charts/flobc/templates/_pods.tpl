@@ -142,6 +142,9 @@ rules:
 {{- if $redis.password }}
 - {name: FLOBC_REDIS_PASSWORD_FILE, value: /secrets/redis/password}
 {{- end }}
+{{- if $redis.sentinel.password }}
+- {name: FLOBC_REDIS_SENTINEL_PASSWORD_FILE, value: /secrets/redis/sentinel-password}
+{{- end }}
 {{- if $redis.tls }}
 - {name: FLOBC_REDIS_CA, value: /secrets/redis/ca.crt}
 {{- if $redis.clientCertificate }}
@@ -183,8 +186,8 @@ rules:
 {{- end -}}
 
 {{/* Probes of gRPC services. A service is ready when it has replayed the whole log. That can take long or wait for Kafka,
-     so liveness only tests that the health service answers. Kubernetes' probes cannot present a certificate, so with
-     mutual TLS the readiness probe uses the metrics port. Takes root and role. */}}
+     so liveness only tests that the health service answers; a service that hangs ends by itself. Kubernetes' probes
+     cannot present a certificate, so with mutual TLS the readiness probe uses the metrics port. Takes root and role. */}}
 {{- define "flobc.probes" -}}
 {{- if get .root.Values.grpc.tls .role -}}
 startupProbe:

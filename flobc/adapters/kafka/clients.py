@@ -16,7 +16,8 @@ from kafka.partitioner import murmur2  # type: ignore[import-untyped]
 
 from flobc.adapters.kafka.patches import LOGIN_REFUSED, prepare_library, raise_refusals, stop_network_thread
 from flobc.errors import DataError, FlobcError, TransientError, UsageError
-from flobc.ports.tls_diagnosis import ask_for_refusal
+from flobc.ports.http_proxy import HttpProxy
+from flobc.ports.tls_diagnosis import ask_for_refusal, connect_directly
 
 RECORD_OVERHEAD_BYTES = 256
 """Space for the metadata that Kafka adds: 61 bytes per batch, at most 26 per record, and a margin."""
@@ -47,6 +48,9 @@ class KafkaSettings:
       at least ``request_timeout_s``.
     - ``append_timeout_s``: how long ``append`` may block while ``max_waiting_bytes`` wait for acknowledgement.
     - ``max_waiting_bytes``: most bytes that may wait for acknowledgement.
+    - ``fetch_wait_s``: how long a broker holds a reader's request while it has no records. After a ``seek``, the reader
+      first waits for this answer.
+    - ``proxy``: the HTTP proxy through which all connections go, if any.
     """
 
     address: str
@@ -63,6 +67,8 @@ class KafkaSettings:
     tls_ca_file: Path | None = None
     tls_certificate_file: Path | None = None
     tls_key_file: Path | None = None
+    fetch_wait_s: float = 0.5
+    proxy: HttpProxy | None = None
 
     def build_options(self) -> dict[str, Any]:
         """Return the options that every kind of client takes."""
@@ -73,6 +79,7 @@ class KafkaSettings:
             "request_timeout_ms": to_ms(self.request_timeout_s),
             "reconnect_backoff_max_ms": 1000,  # the default of 30 s would delay a node after an outage
             "selector": SocketSelector,
+            "proxy_url": self.proxy and self.proxy.url,
             "security_protocol": self.security_protocol,
             "sasl_mechanism": self.sasl_mechanism,
             "sasl_plain_username": self.sasl_username,
@@ -116,12 +123,15 @@ def find_refusal(settings: KafkaSettings) -> str | None:
     **Raises** UsageError if a file is invalid.
     """
     context = build_context(settings)
-    return next(filter(None, (ask_for_refusal(address, context) for address in settings.address.split(","))), None)
+    connect = connect_directly if settings.proxy is None else settings.proxy.connect
+    refusals = (ask_for_refusal(address, context, connect) for address in settings.address.split(","))
+    return next(filter(None, refusals), None)
 
 
 Client = TypeVar("Client")
 
 _RETRY_DELAY_S = 1.0
+_MAX_ATTEMPTS = 3
 _REFUSED = (
     errors.AuthorizationError,
     *LOGIN_REFUSED,
@@ -145,18 +155,43 @@ def open_client(kind: Callable[..., Client], settings: KafkaSettings, **options:
     **Raises** TransientError if Kafka does not answer, UsageError if it refuses the connection.
     """
     prepare_library()
-    if not settings.security_protocol.endswith("SSL"):
-        return _open_client(kind, settings, options)
-    build_context(settings)
+    has_tls = settings.security_protocol.endswith("SSL")
+    if has_tls:
+        build_context(settings)
     try:
-        return _open_client(kind, settings, options)
+        return _open_past_hung_broker(kind, settings, options)
     except TransientError as error:
-        refusal = find_refusal(settings)
+        if settings.proxy is not None:
+            settings.proxy.require_tunnel(settings.address.split(","))
+        refusal = find_refusal(settings) if has_tls else None
         if refusal is None:
             raise
         raise UsageError(
             f"Cannot connect by TLS to Kafka at {settings.address}: {refusal}; correct CA, certificate and key."
         ) from error
+
+
+def _open_past_hung_broker(kind: Callable[..., Client], settings: KafkaSettings, options: Mapping[str, Any]) -> Client:
+    """Open a client, even if one of several brokers accepts connections but never answers.
+
+    The library would spend all its time on that broker. So each attempt leaves out other addresses.
+    """
+    addresses = settings.build_options()["bootstrap_servers"]
+    attempts = min(len(addresses), _MAX_ATTEMPTS)
+    if attempts == 1:
+        return _open_client(kind, settings, options)
+    *earlier, last = (
+        {
+            **options,
+            "bootstrap_servers": [address for at, address in enumerate(addresses) if at % attempts != left_out],
+            "bootstrap_timeout_ms": to_ms(settings.connect_timeout_s / 2),
+        }
+        for left_out in range(attempts)
+    )
+    for attempt in earlier:
+        with contextlib.suppress(TransientError):
+            return _open_client(kind, settings, attempt)
+    return _open_client(kind, settings, last)
 
 
 def _open_client(kind: Callable[..., Client], settings: KafkaSettings, options: Mapping[str, Any]) -> Client:
@@ -169,7 +204,7 @@ def _open_client(kind: Callable[..., Client], settings: KafkaSettings, options: 
 
     with in_our_words(settings, "connect"):
         try:
-            return kind(kafka_client=open_connections, **settings.build_options(), **options)
+            return kind(kafka_client=open_connections, **{**settings.build_options(), **options})
         except BaseException:
             # A constructor that fails leaves its thread and sockets open, which would add up while Kafka is away.
             for client in opened:

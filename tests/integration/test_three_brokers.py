@@ -1,0 +1,104 @@
+"""A chain on the chart's three brokers continues while any one of them is away."""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+
+import pytest
+
+from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.kafka import KafkaSettings, describe_replication, ensure_topic
+from flobc.chain.run_directory import load_genesis
+from flobc.errors import TransientError
+from flobc.ports.topics import get_topic_names
+from flobc.protocol.blocks import compute_header_digest
+from tests.support.chart_brokers import ChartBrokers, chart_brokers
+from tests.support.external_system import ExternalSystem, external_system
+from tests.support.freezing import frozen
+from tests.support.system import OPTIONS
+from tests.support.topics import keep_trying
+
+pytestmark = pytest.mark.slow
+NEW_BLOCKS = 3
+"""One block may have been certified before a fault, and another begun. The third needs both topics again."""
+
+
+@pytest.fixture(scope="module")
+def brokers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ChartBrokers]:
+    with chart_brokers(tmp_path_factory.mktemp("brokers")) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def system(
+    brokers: ChartBrokers, redis_address: str, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[ExternalSystem]:
+    """Two trainers, four validators and a ledger that make blocks. Nothing restarts a service that ends."""
+    with external_system(tmp_path_factory.mktemp("chain"), OPTIONS, brokers.address, redis_address) as running:
+        running.start("ledger", "validator", "trainer")
+        running.wait_for_height(2)
+        yield running
+
+
+def read_digest(system: ExternalSystem, height: int) -> bytes:
+    with closing(LedgerClient(system.plan.ledgers)) as ledger:
+        block = ledger.get_block(height)
+    assert block is not None
+    return compute_header_digest(block.header)
+
+
+@contextmanager
+def away(brokers: ChartBrokers, index: int, fault: str) -> Iterator[None]:
+    """A broker is away for the length of the block, and runs again afterwards."""
+    node = brokers.nodes[index]
+    assert node.pid is not None
+    if fault == "frozen":
+        with frozen(node.pid):
+            yield
+        return
+    if fault == "killed":
+        node.kill()
+    else:
+        assert node.stop(60), "it stops in an orderly way"
+    yield
+    brokers.start(index)
+
+
+def check_copies(settings: KafkaSettings, name: str) -> None:
+    replication = keep_trying(lambda: describe_replication(settings, name))
+    assert (replication.copies, replication.min_in_sync) == (3, 2)
+
+
+def check_new_topic(settings: KafkaSettings) -> None:
+    """A topic that is created while a broker is away gets three copies too."""
+    with pytest.raises(TransientError, match="tells no settings"):
+        describe_replication(settings, "later")  # as from a broker that has not heard of a new topic yet
+    keep_trying(lambda: ensure_topic(settings, "later", 1, None))
+    check_copies(settings, "later")
+
+
+def test_each_broker_is_killed_frozen_and_restarted_in_turn(brokers: ChartBrokers, system: ExternalSystem) -> None:
+    """One test, so that all faults hit the same chain even if tests run in several processes."""
+    settings = KafkaSettings(brokers.address)
+    topics = get_topic_names(load_genesis(system.root))
+    for name in topics:
+        check_copies(settings, name)
+    services = system.list_service_ids()
+    assert None not in services.values()
+    certified: dict[int, bytes] = {}
+    for fault, index in itertools.product(("killed", "frozen", "restarted"), range(3)):
+        brokers.wait_until_in_sync(*topics)
+        height = system.read_height()
+        certified[height] = read_digest(system, height)
+        start_s = time.monotonic()
+        with away(brokers, index, fault):
+            system.wait_for_blocks(NEW_BLOCKS)
+            print(f"broker {index} {fault}: {NEW_BLOCKS} new blocks after {time.monotonic() - start_s:.1f} s")
+            if (fault, index) == ("restarted", 0):
+                check_new_topic(settings)
+        assert system.list_service_ids() == services, f"after broker {index} was {fault}"
+    assert {height: read_digest(system, height) for height in certified} == certified
+    assert system.check().complete
