@@ -25,9 +25,9 @@ image:
     # The image of the explorer.
     explorer: ""
 
-# The total number of trainer and validator pods, divided by `ratio`; null if both have `replicas`.
+# The total number of trainer and validator pods, which `ratio` divides; null means the sum of its two numbers.
 nodes: null
-# The ratio of trainers to validators, such as "7:3"; requires `nodes`.
+# The ratio of trainers to validators, such as "7:3"; "" if both have `replicas`. It can change while the chain trains.
 ratio: ""
 # What controls the number of trainers and ledgers: `helm`, or `external` for kubectl scale, an HPA or flobc ops scale.
 # With `external`, the first install starts `initialReplicas`, and upgrades and rollbacks do not change the number.
@@ -37,13 +37,13 @@ scaling: helm
 # the training.
 rounds: 0
 
-# The machine learning task. It is fixed for the life of a chain; an upgrade that changes it is refused.
+# The machine learning task. Task and seed are fixed for the life of a chain; an upgrade that changes them is refused.
 chain:
   # The task; digits and synthetic need no external data.
   task: digits
   # The seed for the data shards and the first model.
   seed: 0
-  # Additional options of `flobc genesis new`, such as ["--sync", "ssp", "--codec", "int8"].
+  # Additional options of `flobc genesis new`, such as ["--sync", "ssp", "--codec", "int8"]. Most can change later.
   options: []
 
 # The data for training and validation.
@@ -62,7 +62,7 @@ data:
 genesis:
   # Create genesis and keys in a Job; false for a genesis that several parties created together.
   create: true
-  # The ConfigMap with `genesis` and the first model's file, if `create` is false.
+  # The ConfigMap with the entry `genesis`, if `create` is false.
   existingConfigMap: ""
   # Who may join as a trainer: invite (anyone with an invitation), allowlist (founders only) or open (anyone).
   admission: invite
@@ -82,30 +82,19 @@ genesis:
     existingSecret: ""
   # The size of the Job's /tmp, which is in memory and holds the first model.
   tmpSize: 256Mi
-  # Resource requests and limits of the Job.
+  # Resource requests and limits of the Job, and of those that change the chain.
   resources:
     requests: {cpu: 100m, memory: 512Mi}
     limits: {memory: 1Gi}
 
-# Reconfiguration: a changed `validators.replicas` ends the chain, and a successor continues with the same model.
+# An upgrade that changes the number of validators or `chain.options` changes the running chain.
 reconfiguration:
-  # Let validators approve a successor automatically if only the set of validators changes and the operator signed it.
-  # Use it only if one operator runs all validators. If false, such a change is refused.
-  autoApprove: false
-  # The current state, for rendering without access to the cluster. Helm reads it from the cluster itself.
-  live:
-    # The chain's generation: 1, plus 1 for each reconfiguration; null to read it from the cluster.
-    generation: null
-    # The number of validators of that generation; null to read it from the cluster.
-    validators: null
-  # Resource requests and limits of each of its Jobs.
-  resources:
-    requests: {cpu: 100m, memory: 256Mi}
-    limits: {memory: 1Gi}
+  # Let the release's validators approve such changes; false refuses the upgrade.
+  autoApprove: true
 
 # Trainers train the model, each on its own shard of the data.
 trainers:
-  # The number of pods; null means 6, the number of `data.parties`, or the trainers' part of `nodes`.
+  # The number of pods; null means 6, the number of `data.parties`, or the trainers' part by `ratio`.
   replicas: null
   # The initial number of pods with `scaling: external`; null means `replicas` or the part by `ratio`.
   initialReplicas: null
@@ -148,9 +137,9 @@ trainers:
   # The runtime class of the pods, such as nvidia where it gives containers access to GPUs; "" means the default.
   runtimeClassName: ""
 
-# Validators score updates and seal blocks. Their number is fixed for a chain; changing it needs a successor (`reconfiguration`).
+# Validators score updates and seal blocks. Their number can change while the chain trains (`reconfiguration`).
 validators:
-  # The number of validators; null means 4, the number of `data.parties`, or the validators' part of `nodes`. Below 4, the chain tolerates no failure.
+  # The number of validators; null means 4, the number of `data.parties`, or the validators' part by `ratio`. Below 4, the chain tolerates no failure.
   replicas: null
   # The index of the first validator, if other releases of the same chain use the lower ones.
   firstIndex: 0

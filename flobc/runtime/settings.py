@@ -155,6 +155,9 @@ class TrainerSettings(LearnerSettings):
 class ValidatorSettings(ServerSettings, LearnerSettings):
     """A validator's settings."""
 
+    shards: int = Field(
+        default=0, description="number of shards that the data is split into; 0: the genesis's validators", ge=0
+    )
     initial_model: Path | None = Field(default=None, description="directory with the chain's first model")
     validators: str = Field(default="", description="gRPC addresses of other validators, or file:PATH that lists them")
     scorers: int = Field(default=1, description="number of processes that score updates", ge=1)

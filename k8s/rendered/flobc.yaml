@@ -48,6 +48,14 @@ metadata:
     app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
 automountServiceAccountToken: false
 ---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: flobc-addresses
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: addresses, app.kubernetes.io/version: 0.1.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+data: {validators: 'flobc-validator-0.flobc-validator.flobc.svc:7000,flobc-validator-1.flobc-validator.flobc.svc:7000,flobc-validator-2.flobc-validator.flobc.svc:7000,flobc-validator-3.flobc-validator.flobc.svc:7000'}
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -181,7 +189,7 @@ rules:
   verbs: [create]
 - apiGroups: ['']
   resources: [configmaps]
-  resourceNames: [flobc-chain, flobc-chain-2]
+  resourceNames: [flobc-chain]
   verbs: [get]
 - apiGroups: ['']
   resources: [secrets]
@@ -207,7 +215,7 @@ metadata:
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 0.1.0,
     app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
-    helm.sh/hook-weight: '-5'}
+    helm.sh/hook-output-log-policy: hook-failed, helm.sh/hook-weight: '-5'}
 spec:
   backoffLimit: 6
   podFailurePolicy:
@@ -241,8 +249,6 @@ spec:
         args: [--task, digits, --seed, '0', --trainers, '1', --validators, '4', --admission, invite]
         env:
         - {name: CHAIN, value: flobc-chain}
-        - {name: NEWEST, value: flobc-chain}
-        - {name: SUCCESSOR, value: flobc-chain-2}
         - {name: TRAINER_KEYS, value: flobc-trainer-keys}
         - {name: VALIDATOR_KEYS, value: flobc-validator-keys}
         - {name: OPERATOR_KEY, value: flobc-operator-key}
@@ -477,7 +483,7 @@ spec:
         - {name: FLOBC_GENESIS, value: /chain/genesis}
         - {name: FLOBC_DATA, value: /tmp}
         - {name: FLOBC_KEEP_BLOCKS, value: '20000'}
-        - {name: FLOBC_VALIDATORS, value: 'flobc-validator-0.flobc-validator.flobc.svc:7000,flobc-validator-1.flobc-validator.flobc.svc:7000,flobc-validator-2.flobc-validator.flobc.svc:7000,flobc-validator-3.flobc-validator.flobc.svc:7000'}
+        - {name: FLOBC_VALIDATORS, value: 'file:/addresses/validators'}
         - {name: FLOBC_REDIS, value: 'flobc-redis.flobc.svc:6379'}
         ports:
         - {name: grpc, containerPort: 7000}
@@ -510,6 +516,7 @@ spec:
           requests: {cpu: 50m, memory: 256Mi}
         volumeMounts:
         - {name: chain, mountPath: /chain, readOnly: true}
+        - {name: addresses, mountPath: /addresses, readOnly: true}
         - {name: tmp, mountPath: /tmp}
       volumes:
       - name: chain
@@ -517,6 +524,8 @@ spec:
           name: flobc-chain
           items:
           - {key: genesis, path: genesis}
+      - name: addresses
+        configMap: {name: flobc-addresses}
       - name: tmp
         emptyDir: {sizeLimit: 1Gi}
 ---
@@ -767,6 +776,172 @@ spec:
     - {port: 6443, protocol: TCP}
 ---
 apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: flobc-reconfiguration
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
+    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+  annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
+    helm.sh/hook-weight: '-4'}
+automountServiceAccountToken: false
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: flobc-reconfiguration
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
+    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+  annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
+    helm.sh/hook-weight: '-4'}
+rules:
+- apiGroups: ['']
+  resources: [configmaps]
+  resourceNames: [flobc-chain]
+  verbs: [get, patch]
+- apiGroups: ['']
+  resources: [secrets]
+  resourceNames: [flobc-validator-keys]
+  verbs: [get, patch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: flobc-reconfiguration
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
+    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+  annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
+    helm.sh/hook-weight: '-4'}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: flobc-reconfiguration}
+subjects:
+- {kind: ServiceAccount, name: flobc-reconfiguration, namespace: flobc}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: flobc-approve
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
+    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+  annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
+    helm.sh/hook-output-log-policy: hook-failed, helm.sh/hook-weight: '-3'}
+spec:
+  backoffLimit: 6
+  podFailurePolicy:
+    rules:
+    - action: FailJob
+      onExitCodes:
+        containerName: reconfiguration
+        operator: In
+        values: [2]
+      onPodConditions: []
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration}
+    spec:
+      enableServiceLinks: false
+      serviceAccountName: flobc-reconfiguration
+      automountServiceAccountToken: true
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      restartPolicy: Never
+      containers:
+      - name: reconfiguration
+        image: flobc-validator:0.1.0
+        imagePullPolicy: IfNotPresent
+        command: [python, -m, flobc.ops.k8s_jobs, approve-values]
+        args: [--task, digits, --seed, '0', --trainers, '1', --validators, '4', --admission, invite]
+        env:
+        - {name: CHAIN, value: flobc-chain}
+        - {name: VALIDATOR_KEYS, value: flobc-validator-keys}
+        - {name: AUTO_APPROVE, value: 'true'}
+        - {name: ROUNDS, value: '0'}
+        - {name: LEDGERS, value: 'flobc-ledger.flobc.svc:7000'}
+        - {name: NAMESPACE, value: flobc}
+        - {name: OMP_NUM_THREADS, value: '1'}
+        - {name: FLOBC_INDEX, value: '0'}
+        - {name: FLOBC_KAFKA, value: 'flobc-kafka.flobc.svc:9092'}
+        securityContext:
+          allowPrivilegeEscalation: false
+          readOnlyRootFilesystem: true
+          capabilities:
+            drop: [ALL]
+        resources:
+          limits: {memory: 1Gi}
+          requests: {cpu: 100m, memory: 512Mi}
+        volumeMounts:
+        - {name: tmp, mountPath: /tmp}
+      volumes:
+      - name: tmp
+        emptyDir: {medium: Memory, sizeLimit: 256Mi}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: flobc-await
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
+    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+  annotations: {helm.sh/hook: 'post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
+    helm.sh/hook-output-log-policy: hook-failed, helm.sh/hook-weight: '-3'}
+spec:
+  backoffLimit: 6
+  podFailurePolicy:
+    rules:
+    - action: FailJob
+      onExitCodes:
+        containerName: reconfiguration
+        operator: In
+        values: [2]
+      onPodConditions: []
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration}
+    spec:
+      enableServiceLinks: false
+      serviceAccountName: flobc-reconfiguration
+      automountServiceAccountToken: true
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      restartPolicy: Never
+      containers:
+      - name: reconfiguration
+        image: flobc-validator:0.1.0
+        imagePullPolicy: IfNotPresent
+        command: [python, -m, flobc.ops.k8s_jobs, await-values]
+        args: [--task, digits, --seed, '0', --trainers, '1', --validators, '4', --admission, invite]
+        env:
+        - {name: CHAIN, value: flobc-chain}
+        - {name: VALIDATOR_KEYS, value: flobc-validator-keys}
+        - {name: AUTO_APPROVE, value: 'true'}
+        - {name: ROUNDS, value: '0'}
+        - {name: LEDGERS, value: 'flobc-ledger.flobc.svc:7000'}
+        - {name: NAMESPACE, value: flobc}
+        - {name: OMP_NUM_THREADS, value: '1'}
+        - {name: FLOBC_INDEX, value: '0'}
+        - {name: FLOBC_KAFKA, value: 'flobc-kafka.flobc.svc:9092'}
+        securityContext:
+          allowPrivilegeEscalation: false
+          readOnlyRootFilesystem: true
+          capabilities:
+            drop: [ALL]
+        resources:
+          limits: {memory: 1Gi}
+          requests: {cpu: 100m, memory: 512Mi}
+        volumeMounts:
+        - {name: tmp, mountPath: /tmp}
+      volumes:
+      - name: tmp
+        emptyDir: {medium: Memory, sizeLimit: 256Mi}
+---
+apiVersion: v1
 kind: Service
 metadata:
   name: flobc-redis
@@ -856,22 +1031,18 @@ metadata:
 data: {enrol.sh: "# Usage: enrol.sh ROLE. Puts on a node's volume what its service needs: mounted ConfigMaps and Secrets are\
     \ links, and a\n# store takes no link for a file. A trainer whose key nobody stored makes its own, here, and joins by\
     \ the invitation.\nset -eu\nrole=$1\ndata=${DATA:-/data} chain=${CHAIN:-/chain} keys=${KEYS:-/keys} invitation=${INVITATION:-/invitation}\n\
-    \nis_successor() { # of the chain that the volume was of: that one is among its ancestors, and its own seals stay\n  \
-    \  cmp -s \"$chain/parent\" \"$data/genesis\" && return\n    [ -e \"$chain/ancestors\" ] && grep -qx \"$(sha256sum <\"\
-    $data/genesis\" | cut -c1-64)\" \"$chain/ancestors\"\n}\n\nif [ -e \"$data/genesis\" ] && ! cmp -s \"$chain/genesis\"\
-    \ \"$data/genesis\" && ! is_successor; then\n    echo \"The volume of $role-$FLOBC_INDEX belongs to another chain; delete\
-    \ its claim, or restore that chain's genesis.\" >&2\n    exit 1\nfi\nif [ \"$role\" = validator ] && [ ! -e \"$keys/validator-$FLOBC_INDEX\"\
-    \ ]; then\n    echo \"This chain's genesis enrols no validator-$FLOBC_INDEX, so it waits idle; set validators.replicas\
-    \ for a successor.\" >&2\n    exec sleep \"${IDLE_S:-infinity}\"\nfi\n\numask 077\nplace() { # FROM TO: whole or not at\
-    \ all\n    cp \"$1\" \"$2.new\"\n    mv \"$2.new\" \"$2\"\n}\n\nmkdir -p \"$data/keys\"\nindex=$((FLOBC_INDEX * PER_POD))\n\
-    last=$((index + PER_POD - 1))\nwhile [ \"$index\" -le \"$last\" ]; do\n    own=\"$data/keys/$role-$index\"\n    if [ -e\
-    \ \"$keys/$role-$index\" ]; then\n        place \"$keys/$role-$index\" \"$own\"\n    elif [ ! -e \"$own\" ]; then\n  \
-    \      rm -f \"$own.new\"\n        python -m flobc.cli.main member keygen --quiet \"$own.new\" >/dev/null\n        mv\
-    \ \"$own.new\" \"$own\"\n    fi\n    index=$((index + 1))\ndone\nif [ -e \"$invitation/invitation\" ]; then\n    place\
-    \ \"$invitation/invitation\" \"$data/invitation\"\nfi\nif [ \"$role\" = validator ]; then\n    mkdir -p \"$data/initial\"\
-    \n    if ls \"$chain\"/*.model >/dev/null 2>&1; then\n        cp \"$chain\"/*.model \"$data/initial/\"\n    else # too\
-    \ large for a ConfigMap\n        python -m flobc.ops.k8s_jobs build-first-model \"$chain/genesis\" \"$data/initial\" \"\
-    $SEED\"\n    fi\nfi\nplace \"$chain/genesis\" \"$data/genesis\"\n"}
+    \nif [ -e \"$data/genesis\" ] && ! cmp -s \"$chain/genesis\" \"$data/genesis\"; then\n    echo \"The volume of $role-$FLOBC_INDEX\
+    \ belongs to another chain; delete its claim, or restore that chain's genesis.\" >&2\n    exit 1\nfi\nif [ \"$role\" =\
+    \ validator ] && [ ! -e \"$keys/validator-$FLOBC_INDEX\" ]; then\n    echo \"There is no key validator-$FLOBC_INDEX, so\
+    \ this pod waits; add validators with helm upgrade, not kubectl scale.\" >&2\n    until [ -e \"$keys/validator-$FLOBC_INDEX\"\
+    \ ]; do sleep 1; done\nfi\n\numask 077\nplace() { # FROM TO: whole or not at all\n    cp \"$1\" \"$2.new\"\n    mv \"\
+    $2.new\" \"$2\"\n}\n\nmkdir -p \"$data/keys\"\nindex=$((FLOBC_INDEX * PER_POD))\nlast=$((index + PER_POD - 1))\nwhile\
+    \ [ \"$index\" -le \"$last\" ]; do\n    own=\"$data/keys/$role-$index\"\n    if [ -e \"$keys/$role-$index\" ]; then\n\
+    \        place \"$keys/$role-$index\" \"$own\"\n    elif [ ! -e \"$own\" ]; then\n        rm -f \"$own.new\"\n       \
+    \ python -m flobc.cli.main member keygen --quiet \"$own.new\" >/dev/null\n        mv \"$own.new\" \"$own\"\n    fi\n \
+    \   index=$((index + 1))\ndone\nif [ -e \"$invitation/invitation\" ]; then\n    place \"$invitation/invitation\" \"$data/invitation\"\
+    \nfi\nif [ \"$role\" = validator ]; then\n    mkdir -p \"$data/initial\"\n    python -m flobc.ops.k8s_jobs build-first-model\
+    \ \"$chain/genesis\" \"$data/initial\" \"$SEED\"\nfi\nplace \"$chain/genesis\" \"$data/genesis\"\n"}
 ---
 apiVersion: v1
 kind: Service
@@ -959,12 +1130,12 @@ spec:
         - {name: OMP_NUM_THREADS, value: '1'}
         - {name: FLOBC_GENESIS, value: /data/genesis}
         - {name: FLOBC_DATA, value: /data}
-        - {name: FLOBC_SHARDS, value: '10'}
+        - {name: FLOBC_REUSE_SHARDS, value: 'true'}
         - {name: FLOBC_PARTITION, value: iid}
         - {name: FLOBC_ROUNDS, value: '0'}
         - {name: FLOBC_KEEP_UPDATES, value: 'false'}
         - {name: FLOBC_SEED, value: '0'}
-        - {name: FLOBC_REUSE_SHARDS, value: 'true'}
+        - {name: FLOBC_SHARDS, value: '10'}
         - {name: FLOBC_KEY, value: '/data/keys/trainer-{index}'}
         - {name: FLOBC_TRAINERS_PER_PROCESS, value: '1'}
         - {name: FLOBC_LEDGERS, value: 'flobc-ledger.flobc.svc:7000'}
@@ -1108,13 +1279,13 @@ spec:
         - {name: OMP_NUM_THREADS, value: '1'}
         - {name: FLOBC_GENESIS, value: /data/genesis}
         - {name: FLOBC_DATA, value: /data}
-        - {name: FLOBC_SHARDS, value: '4'}
+        - {name: FLOBC_REUSE_SHARDS, value: 'true'}
         - {name: FLOBC_PARTITION, value: iid}
         - {name: FLOBC_ROUNDS, value: '0'}
         - {name: FLOBC_KEEP_UPDATES, value: 'false'}
         - {name: FLOBC_SEED, value: '0'}
         - {name: FLOBC_KEY, value: /data/keys/validator-$(FLOBC_INDEX)}
-        - {name: FLOBC_VALIDATORS, value: 'flobc-validator-0.flobc-validator.flobc.svc:7000,flobc-validator-1.flobc-validator.flobc.svc:7000,flobc-validator-2.flobc-validator.flobc.svc:7000,flobc-validator-3.flobc-validator.flobc.svc:7000'}
+        - {name: FLOBC_VALIDATORS, value: 'file:/addresses/validators'}
         - {name: FLOBC_INITIAL_MODEL, value: /data/initial}
         - {name: FLOBC_SCORERS, value: '1'}
         - {name: FLOBC_KEEP_PAYLOADS, value: 'false'}
@@ -1146,11 +1317,14 @@ spec:
         volumeMounts:
         - {name: data, mountPath: /data}
         - {name: tmp, mountPath: /tmp}
+        - {name: addresses, mountPath: /addresses, readOnly: true}
       volumes:
       - name: chain
         configMap: {name: flobc-chain}
       - name: keys
         secret: {secretName: flobc-validator-keys, defaultMode: 288}
+      - name: addresses
+        configMap: {name: flobc-addresses}
       - name: scripts
         configMap: {name: flobc-scripts}
       - name: tmp

@@ -4,18 +4,13 @@ set -eu
 role=$1
 data=${DATA:-/data} chain=${CHAIN:-/chain} keys=${KEYS:-/keys} invitation=${INVITATION:-/invitation}
 
-is_successor() { # of the chain that the volume was of: that one is among its ancestors, and its own seals stay
-    cmp -s "$chain/parent" "$data/genesis" && return
-    [ -e "$chain/ancestors" ] && grep -qx "$(sha256sum <"$data/genesis" | cut -c1-64)" "$chain/ancestors"
-}
-
-if [ -e "$data/genesis" ] && ! cmp -s "$chain/genesis" "$data/genesis" && ! is_successor; then
+if [ -e "$data/genesis" ] && ! cmp -s "$chain/genesis" "$data/genesis"; then
     echo "The volume of $role-$FLOBC_INDEX belongs to another chain; delete its claim, or restore that chain's genesis." >&2
     exit 1
 fi
 if [ "$role" = validator ] && [ ! -e "$keys/validator-$FLOBC_INDEX" ]; then
-    echo "This chain's genesis enrols no validator-$FLOBC_INDEX, so it waits idle; set validators.replicas for a successor." >&2
-    exec sleep "${IDLE_S:-infinity}"
+    echo "There is no key validator-$FLOBC_INDEX, so this pod waits; add validators with helm upgrade, not kubectl scale." >&2
+    until [ -e "$keys/validator-$FLOBC_INDEX" ]; do sleep 1; done
 fi
 
 umask 077
@@ -43,10 +38,6 @@ if [ -e "$invitation/invitation" ]; then
 fi
 if [ "$role" = validator ]; then
     mkdir -p "$data/initial"
-    if ls "$chain"/*.model >/dev/null 2>&1; then
-        cp "$chain"/*.model "$data/initial/"
-    else # too large for a ConfigMap
-        python -m flobc.ops.k8s_jobs build-first-model "$chain/genesis" "$data/initial" "$SEED"
-    fi
+    python -m flobc.ops.k8s_jobs build-first-model "$chain/genesis" "$data/initial" "$SEED"
 fi
 place "$chain/genesis" "$data/genesis"

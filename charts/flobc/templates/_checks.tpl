@@ -74,7 +74,7 @@
 {{- define "flobc.checkPods" -}}
 {{- $values := .Values -}}
 {{- $monitoring := $values.monitoring.bundled -}}
-{{- $pods := pick $values "trainers" "validators" "ledgers" "explorer" "genesis" "reconfiguration" "archive" -}}
+{{- $pods := pick $values "trainers" "validators" "ledgers" "explorer" "genesis" "archive" -}}
 {{- $pods = merge $pods (dict "kafka.bundled" $values.kafka.bundled "redis.bundled" $values.redis.bundled) -}}
 {{- $pods = merge $pods (dict "monitoring.bundled.prometheus" $monitoring.prometheus "monitoring.bundled.grafana" $monitoring.grafana) -}}
 {{- range $key, $pod := $pods -}}
@@ -95,8 +95,8 @@
 {{/* Volumes and mounts that contradict each other or the chart's own. */}}
 {{- define "flobc.checkMounts" -}}
 {{- range $role, $pod := pick .Values "trainers" "validators" "ledgers" "explorer" -}}
-{{- $names := list "chain" "code" "data" "data-sets" "invitation" "keys" "scripts" "secret-grpc" "secret-kafka" "secret-redis" "tmp" -}}
-{{- $paths := list "/app" "/chain" "/data" "/data-sets" "/secrets/grpc" "/secrets/kafka" "/secrets/redis" "/tmp" -}}
+{{- $names := list "addresses" "chain" "code" "data" "data-sets" "invitation" "keys" "scripts" "secret-grpc" "secret-kafka" "secret-redis" "tmp" -}}
+{{- $paths := list "/addresses" "/app" "/chain" "/data" "/data-sets" "/secrets/grpc" "/secrets/kafka" "/secrets/redis" "/tmp" -}}
 {{- range $pod.extraVolumes -}}
 {{- if has .name $names -}}
 {{- fail (printf "%s.extraVolumes contains %s, but these pods already have a volume of that name; use another name, such as more-%s." $role .name .name) -}}
@@ -165,10 +165,10 @@
 
 {{- define "flobc.checkCounts" -}}
 {{- $values := .Values -}}
-{{- if ne (empty $values.nodes) (empty $values.ratio) -}}
-{{- fail "nodes and ratio belong together; set both, such as 10 and 7:3, or set trainers.replicas and validators.replicas instead." -}}
+{{- if and $values.nodes (not $values.ratio) -}}
+{{- fail "nodes and ratio belong together; set a ratio, such as 7:3, or set trainers.replicas and validators.replicas instead of nodes." -}}
 {{- end -}}
-{{- if $values.nodes -}}
+{{- if $values.ratio -}}
 {{- range $role := list "trainers" "validators" -}}
 {{- if not (kindIs "invalid" (index $values $role "replicas")) -}}
 {{- fail (printf "%s.replicas and ratio both set the number of pods; omit one of them." $role) -}}
@@ -176,7 +176,7 @@
 {{- end -}}
 {{- $parts := splitList ":" $values.ratio -}}
 {{- $whole := add (index $parts 0 | int) (index $parts 1 | int) | int -}}
-{{- if mod (mul (int $values.nodes) (index $parts 0 | int)) $whole -}}
+{{- if mod (mul (include "flobc.nodes" . | int) (index $parts 0 | int)) $whole -}}
 {{- fail (printf "nodes %d cannot be divided evenly by ratio %s; use a multiple of %d." (int $values.nodes) $values.ratio $whole) -}}
 {{- end -}}
 {{- end -}}
@@ -340,40 +340,20 @@
 {{- end -}}
 {{- end -}}
 
-{{/* The settings of an existing chain cannot change. They are compared with the annotation that the genesis Job wrote.
-     Only the number of validators can change, by a reconfiguration. */}}
+{{/* Compares the values with the options of the existing chain. The Jobs check them again, because tools that only render
+     the chart cannot look them up. */}}
 {{- define "flobc.checkChain" -}}
 {{- if .Values.genesis.create -}}
-{{- include "flobc.checkReconfiguration" . -}}
-{{- $name := printf "%s-chain" (include "flobc.name" .) -}}
+{{- $name := include "flobc.chainMap" . -}}
 {{- $live := lookup "v1" "ConfigMap" .Release.Namespace $name -}}
-{{- $options := dig "metadata" "annotations" "flobc/options" "" (default dict $live) -}}
+{{- $before := dig "metadata" "annotations" "flobc/options" "" (default dict $live) -}}
 {{- $now := include "flobc.genesisOptions" . | fromYamlArray | join " " -}}
-{{- $same := eq (regexReplaceAll "--validators [0-9]+" $options "") (regexReplaceAll "--validators [0-9]+" $now "") -}}
-{{- if and $options (not $same) -}}
-{{- fail (printf "chain, genesis.admission or genesis.founders changed: the chain in ConfigMap %s was created with '%s', which cannot change, but the values now say '%s'; restore them, or install another release for another chain." $name $options $now) -}}
+{{- $changeable := `(--validators \d+ )(--admission \S+).*` -}}
+{{- if and $before (ne (regexReplaceAll $changeable $before "$2") (regexReplaceAll $changeable $now "$2")) -}}
+{{- fail (printf "chain.task, chain.seed, genesis.admission or genesis.founders changed, but they are fixed for the life of a chain: the chain in ConfigMap %s has '%s', and the values say '%s'; restore them, or install another release for another chain." $name $before $now) -}}
 {{- end -}}
-{{- end -}}
-{{- end -}}
-
-{{- define "flobc.checkReconfiguration" -}}
-{{- $live := include "flobc.live" . | fromYaml -}}
-{{- $wanted := include "flobc.validators" . | int -}}
-{{- $given := .Values.reconfiguration.live -}}
-{{- if ne (kindIs "invalid" $given.generation) (kindIs "invalid" $given.validators) -}}
-{{- fail "reconfiguration.live.generation and reconfiguration.live.validators belong together; set both or neither." -}}
-{{- end -}}
-{{- $begun := lookup "v1" "ConfigMap" .Release.Namespace (include "flobc.plan" (dict "root" . "generation" (add1 (int $live.generation)))) -}}
-{{- $planned := dig "metadata" "annotations" "flobc/validators" "" (default dict $begun) -}}
-{{- if and $planned (ne $planned (toString $wanted)) -}}
-{{- fail (printf "validators.replicas is %d, but a reconfiguration to %s validators was started and cannot be undone; set it to %s and upgrade, then change it again." $wanted $planned $planned) -}}
-{{- end -}}
-{{- if include "flobc.succeeds" . -}}
-{{- if not .Values.reconfiguration.autoApprove -}}
-{{- fail (printf "validators.replicas is %d, but the chain has %d validators, and changing the number needs a successor that a quorum approves; set reconfiguration.autoApprove to true if you operate all validators, or restore the number (docs/kubernetes.md explains it for several parties)." $wanted (int $live.validators)) -}}
-{{- end -}}
-{{- if not (include "flobc.hasLedgers" .) -}}
-{{- fail "ledgers.replicas is 0, but a reconfiguration needs ledgers in this release; increase it until the reconfiguration is complete." -}}
+{{- if and $before (ne $before $now) .Release.IsInstall -}}
+{{- fail (printf "The chain in ConfigMap %s has '%s', but the values say '%s', and a chain can change only while it runs; install with its validators.replicas and chain.options, then upgrade." $name $before $now) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -54,11 +54,17 @@ flobc-{{ .role }}:{{ $image.tag | default .root.Chart.AppVersion }}
 {{- toYaml $options -}}
 {{- end -}}
 
+{{/* The number of pods that the ratio divides: nodes, or else the sum of its two numbers. */}}
+{{- define "flobc.nodes" -}}
+{{- $parts := splitList ":" .Values.ratio -}}
+{{- .Values.nodes | default (add (first $parts | int) (last $parts | int)) | int -}}
+{{- end -}}
+
 {{/* The number of trainer pods: replicas, their part by the ratio, or the default. */}}
 {{- define "flobc.trainers" -}}
-{{- if .Values.nodes -}}
-{{- $parts := splitList ":" (.Values.ratio | default "0:1") -}}
-{{- div (mul (int .Values.nodes) (index $parts 0 | int)) (max 1 (add (index $parts 0 | int) (index $parts 1 | int))) -}}
+{{- if .Values.ratio -}}
+{{- $parts := splitList ":" .Values.ratio -}}
+{{- div (mul (include "flobc.nodes" . | int) (first $parts | int)) (add (first $parts | int) (last $parts | int)) -}}
 {{- else if kindIs "invalid" .Values.trainers.replicas -}}{{ len .Values.data.parties | default 6 }}
 {{- else -}}{{ int .Values.trainers.replicas }}
 {{- end -}}
@@ -75,8 +81,8 @@ flobc-{{ .role }}:{{ $image.tag | default .root.Chart.AppVersion }}
 
 {{/* The number of validators in this release. */}}
 {{- define "flobc.validators" -}}
-{{- if .Values.nodes -}}
-{{- sub (int .Values.nodes) (include "flobc.trainers" . | int) -}}
+{{- if .Values.ratio -}}
+{{- sub (include "flobc.nodes" . | int) (include "flobc.trainers" . | int) -}}
 {{- else if kindIs "invalid" .Values.validators.replicas -}}{{ len .Values.data.parties | default 4 }}
 {{- else -}}{{ int .Values.validators.replicas }}
 {{- end -}}
@@ -175,18 +181,9 @@ replicas: {{ $live.spec.replicas }}
 {{- end -}}
 {{- end -}}
 
-{{/* Names of the objects with genesis, keys and invitation. Names of successors end with the generation's number.
-     They are for this revision's generation; those ending with "Of" take root and generation. */}}
+{{/* Names of the objects with genesis, keys and invitation. */}}
 {{- define "flobc.chainMap" -}}
-{{- if .Values.genesis.create -}}
-{{- include "flobc.chainOf" (dict "root" . "generation" (include "flobc.generation" .)) -}}
-{{- else -}}
-{{- .Values.genesis.existingConfigMap -}}
-{{- end -}}
-{{- end -}}
-
-{{- define "flobc.chainOf" -}}
-{{- include "flobc.name" .root }}-chain{{ include "flobc.suffix" .generation -}}
+{{- .Values.genesis.create | ternary (printf "%s-chain" (include "flobc.name" .)) .Values.genesis.existingConfigMap -}}
 {{- end -}}
 
 {{- define "flobc.trainerKeys" -}}
@@ -194,12 +191,7 @@ replicas: {{ $live.spec.replicas }}
 {{- end -}}
 
 {{- define "flobc.validatorKeys" -}}
-{{- include "flobc.validatorKeysOf" (dict "root" . "generation" (include "flobc.generation" .)) -}}
-{{- end -}}
-
-{{- define "flobc.validatorKeysOf" -}}
-{{- $made := printf "%s-validator-keys%s" (include "flobc.name" .root) (include "flobc.suffix" .generation) -}}
-{{- .root.Values.validators.existingKeysSecret | default $made -}}
+{{- .Values.validators.existingKeysSecret | default (printf "%s-validator-keys" (include "flobc.name" .)) -}}
 {{- end -}}
 
 {{- define "flobc.operatorKey" -}}
@@ -207,17 +199,10 @@ replicas: {{ $live.spec.replicas }}
 {{- end -}}
 
 {{- define "flobc.invitation" -}}
-{{- include "flobc.invitationOf" (dict "root" . "generation" (include "flobc.generation" .)) -}}
+{{- .Values.genesis.invitation.existingSecret | default (printf "%s-invitation" (include "flobc.name" .)) -}}
 {{- end -}}
 
-{{/* An invitation is valid for one chain, so each successor gets a new one. */}}
-{{- define "flobc.invitationOf" -}}
-{{- $suffix := include "flobc.suffix" .generation -}}
-{{- $given := .root.Values.genesis.invitation.existingSecret -}}
-{{- if and $given (not $suffix) -}}{{ $given }}{{- else -}}{{ include "flobc.name" .root }}-invitation{{ $suffix }}{{- end -}}
-{{- end -}}
-
-{{/* The options of `flobc genesis new`, as a list; they are fixed for the life of the chain. */}}
+{{/* The options of `flobc genesis new`, as a list. */}}
 {{- define "flobc.genesisOptions" -}}
 {{- $options := list "--task" .Values.chain.task "--seed" (.Values.chain.seed | int64 | toString) -}}
 {{- $options = concat $options (list "--trainers" (.Values.genesis.founders | toString)) -}}

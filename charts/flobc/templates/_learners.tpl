@@ -7,13 +7,13 @@
 {{- end -}}
 {{- end -}}
 
-{{/* Settings. Also takes count, the number of shards. */}}
+{{/* Settings. None depends on a number of pods, so that scaling restarts no pod. */}}
 {{- define "flobc.learnerSettings" -}}
 {{ include "flobc.indexVariable" . }}
 {{ include "flobc.settings" . }}
 - {name: FLOBC_GENESIS, value: /data/genesis}
 - {name: FLOBC_DATA, value: /data}
-- {name: FLOBC_SHARDS, value: {{ .count | quote }}}
+- {name: FLOBC_REUSE_SHARDS, value: "true"}
 - {name: FLOBC_PARTITION, value: {{ .root.Values.data.partition | quote }}}
 - {name: FLOBC_ROUNDS, value: {{ .root.Values.rounds | int64 | quote }}}
 - {name: FLOBC_KEEP_UPDATES, value: {{ .root.Values.kafka.keepUpdates | quote }}}
@@ -58,7 +58,7 @@
   securityContext: {{- include "flobc.container" . | nindent 4 }}
   resources:
     requests: {cpu: 10m, memory: 64Mi}
-    limits: {memory: {{ eq .role "validator" | ternary $memory "512Mi" }}} # to compute a large first model
+    limits: {memory: {{ eq .role "validator" | ternary $memory "512Mi" }}} # to compute the first model
   volumeMounts:
     - {name: data, mountPath: /data}
     - {name: chain, mountPath: /chain, readOnly: true}
@@ -76,6 +76,9 @@
 {{- $options := include "flobc.options" . | fromYaml -}}
 - {name: data, mountPath: /data}
 - {name: tmp, mountPath: /tmp}
+{{- if eq .role "validator" }}
+- {name: addresses, mountPath: /addresses, readOnly: true}
+{{- end }}
 {{- if include "flobc.hasData" . }}
 - {name: data-sets, mountPath: /data-sets, readOnly: true}
 {{- end }}
@@ -103,6 +106,9 @@
     secretName: {{ include "flobc.invitation" .root | quote }}
     defaultMode: 0440
     optional: {{ or (ne .root.Values.genesis.admission "invite") (and (not .root.Values.genesis.create) (not .root.Values.genesis.invitation.existingSecret)) }}
+{{- else }}
+- name: addresses
+  configMap: {name: {{ include "flobc.name" .root }}-addresses}
 {{- end }}
 - name: scripts
   configMap: {name: {{ include "flobc.name" .root }}-scripts}

@@ -3,12 +3,9 @@
 {{- $ids := dict "root" . "role" "genesis" -}}
 {{- /* These hooks run first, because all pods need the genesis. They are deleted on success. */ -}}
 {{- $hook := dict "helm.sh/hook" "pre-install,pre-upgrade,pre-rollback" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" -}}
-{{- $generation := include "flobc.generation" . | int -}}
-{{- $chain := include "flobc.chainOf" (dict "root" . "generation" 1) -}}
-{{- $newest := include "flobc.chainOf" (dict "root" . "generation" (include "flobc.live" . | fromYaml).generation) -}}
-{{- $successor := include "flobc.chainOf" (dict "root" . "generation" (add1 $generation)) -}}
-{{- $keys := include "flobc.validatorKeysOf" (dict "root" . "generation" 1) -}}
-{{- $invitation := include "flobc.invitationOf" (dict "root" . "generation" 1) -}}
+{{- $chain := include "flobc.chainMap" . -}}
+{{- $keys := include "flobc.validatorKeys" . -}}
+{{- $invitation := include "flobc.invitation" . -}}
 {{- /* Secrets that the values name. The Job never creates these. */ -}}
 {{- $provided := list .Values.trainers.existingKeysSecret .Values.validators.existingKeysSecret -}}
 {{- $creates := has "" $provided -}}
@@ -21,7 +18,7 @@
 {{- $data := include "flobc.dataVolume" (dict "root" . "party" $party) -}}
 {{- if and $party (lookup "v1" "ConfigMap" .Release.Namespace $chain) -}}{{- $data = "" -}}{{- end -}}
 {{- $early := merge (dict "helm.sh/hook-weight" "-10") $hook -}}
-{{- $late := merge (dict "helm.sh/hook-weight" "-5") $hook -}}
+{{- $late := merge (dict "helm.sh/hook-weight" "-5" "helm.sh/hook-output-log-policy" "hook-failed") $hook -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -42,7 +39,7 @@ rules:
     verbs: [create] # Kubernetes cannot restrict creation by name
   - apiGroups: [""]
     resources: [configmaps]
-    resourceNames: {{ list $chain $newest $successor | uniq | toJson }}
+    resourceNames: [{{ $chain | quote }}]
     verbs: [get]
   - apiGroups: [""]
     resources: [secrets]
@@ -85,11 +82,6 @@ spec:
           args: {{- include "flobc.genesisOptions" . | nindent 12 }}
           env:
             - {name: CHAIN, value: {{ $chain | quote }}}
-            - {name: NEWEST, value: {{ $newest | quote }}}
-            - {name: SUCCESSOR, value: {{ $successor | quote }}}
-            {{- if gt $generation 1 }}
-            - {name: SUCCEEDED, value: "yes"}
-            {{- end }}
             - {name: TRAINER_KEYS, value: {{ include "flobc.trainerKeys" . | quote }}}
             - {name: VALIDATOR_KEYS, value: {{ $keys | quote }}}
             {{- with compact $provided }}

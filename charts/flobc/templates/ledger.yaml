@@ -45,7 +45,7 @@ spec:
             - {name: FLOBC_GENESIS, value: /chain/genesis}
             - {name: FLOBC_DATA, value: /tmp}
             - {name: FLOBC_KEEP_BLOCKS, value: {{ .Values.ledgers.keepBlocks | int | quote }}}
-            - {name: FLOBC_VALIDATORS, value: {{ include "flobc.validatorAddresses" . | quote }}}
+            - {name: FLOBC_VALIDATORS, value: "file:/addresses/validators"}
             {{- include "flobc.redisAccess" . | nindent 12 }}
             {{- with .Values.ledgers.extraEnv }}
             {{- toYaml . | nindent 12 }}
@@ -60,6 +60,7 @@ spec:
           resources: {{- toYaml .Values.ledgers.resources | nindent 12 }}
           volumeMounts:
             - {name: chain, mountPath: /chain, readOnly: true}
+            - {name: addresses, mountPath: /addresses, readOnly: true}
             - {name: tmp, mountPath: /tmp}
             {{- include "flobc.accessMounts" $ids | nindent 12 }}
             {{- include "flobc.codeMount" $ids | nindent 12 }}
@@ -71,6 +72,8 @@ spec:
           configMap:
             name: {{ include "flobc.chainMap" . | quote }}
             items: [{key: genesis, path: genesis}]
+        - name: addresses
+          configMap: {name: {{ include "flobc.name" . }}-addresses}
         - name: tmp
           emptyDir: {sizeLimit: 1Gi}
         {{- include "flobc.accessVolumes" $ids | nindent 8 }}

@@ -1,20 +1,10 @@
-{{- if include "flobc.succeeds" . -}}
+{{- if .Values.genesis.create -}}
 {{- $name := printf "%s-reconfiguration" (include "flobc.name" .) -}}
-{{- /* Shorter, because the name of a Job may have only 63 characters. */ -}}
-{{- $jobs := printf "%s-reconfig" (include "flobc.name" .) -}}
 {{- $ids := dict "root" . "role" "reconfiguration" -}}
-{{- $live := include "flobc.live" . | fromYaml -}}
-{{- $before := dict "root" . "generation" (int $live.generation) -}}
-{{- $after := dict "root" . "generation" (include "flobc.generation" . | int) -}}
-{{- $plan := include "flobc.plan" $after -}}
-{{- $validator := printf "%s-validator" (include "flobc.name" .) -}}
-{{- $approvals := list -}}
-{{- range until (int $live.validators) -}}
-{{- $approvals = append $approvals (printf "%s-approval-%d" $plan .) -}}
-{{- end -}}
-{{- /* These hooks run in order: store the plan, approve it for each old validator on its volume, create the successor.
-       Helm updates the pods only afterwards. If a Job fails, the next upgrade resumes from there. */ -}}
-{{- $hook := dict "helm.sh/hook" "pre-upgrade" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" -}}
+{{- /* The Jobs write to the chain's log, so they use the credentials of the first validator. */ -}}
+{{- $validator := dict "root" . "role" "validator" -}}
+{{- $data := include "flobc.dataVolume" (dict "root" .) -}}
+{{- $hook := dict "helm.sh/hook" "pre-upgrade,pre-rollback,post-upgrade,post-rollback" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" -}}
 {{- $early := merge (dict "helm.sh/hook-weight" "-4") $hook -}}
 apiVersion: v1
 kind: ServiceAccount
@@ -32,23 +22,13 @@ metadata:
   annotations: {{- toYaml $early | nindent 4 }}
 rules:
   - apiGroups: [""]
-    resources: [configmaps, secrets]
-    verbs: [create] # Kubernetes cannot restrict creation by name
-  - apiGroups: [""]
     resources: [configmaps]
-    resourceNames: {{- concat (list (include "flobc.chainOf" $before) (include "flobc.chainOf" $after) $plan) $approvals | toYaml | nindent 6 }}
-    verbs: [get]
+    resourceNames: [{{ include "flobc.chainMap" . | quote }}]
+    verbs: [get, patch] # only its annotations can change
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: {{- list (include "flobc.validatorKeysOf" $before) (include "flobc.validatorKeysOf" $after) (include "flobc.operatorKey" .) (include "flobc.invitationOf" $after) | uniq | toYaml | nindent 6 }}
-    verbs: [get]
-  - apiGroups: [apps]
-    resources: [statefulsets]
-    resourceNames: [{{ $validator }}]
-    verbs: [delete] # its volumes remain, and Helm creates it again
-  - apiGroups: [""]
-    resources: [pods]
-    verbs: [list]
+    resourceNames: [{{ include "flobc.validatorKeys" . | quote }}]
+    verbs: [get{{ if not .Values.validators.existingKeysSecret }}, patch{{ end }}]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -59,32 +39,63 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name | quote }}}
 subjects:
   - {kind: ServiceAccount, name: {{ $name | quote }}, namespace: {{ .Release.Namespace | quote }}}
-{{- $common := list (dict "name" "NAMESPACE" "value" .Release.Namespace) (dict "name" "INSTANCE" "value" .Release.Name) (dict "name" "OMP_NUM_THREADS" "value" "1") }}
-{{- $named := list (dict "name" "CHAIN" "value" (include "flobc.chainOf" $before)) (dict "name" "NEXT" "value" (include "flobc.chainOf" $after)) (dict "name" "PLAN" "value" $plan) }}
-{{- if eq .Values.genesis.admission "invite" }}
-{{- $named = append $named (dict "name" "OPERATOR_KEY" "value" (include "flobc.operatorKey" .)) }}
+{{- /* Before Helm changes pods, validators approve the values. Afterwards, Helm waits until a block carries them out. */}}
+{{- range $step, $when := dict "approve" "pre-upgrade,pre-rollback" "await" "post-upgrade,post-rollback" }}
+{{- with $ }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ include "flobc.name" . }}-{{ $step }}
+  labels: {{- include "flobc.labels" $ids | nindent 4 }}
+  annotations: {{- merge (dict "helm.sh/hook" $when "helm.sh/hook-weight" "-3" "helm.sh/hook-output-log-policy" "hook-failed") $hook | toYaml | nindent 4 }}
+spec:
+  backoffLimit: 6
+  podFailurePolicy: {{- include "flobc.refusal" "reconfiguration" | nindent 4 }}
+  template:
+    metadata: {{- include "flobc.podMetadata" $ids | nindent 6 }}
+    spec:
+      {{- include "flobc.pod" (dict "root" . "role" "reconfiguration" "user" 10001 "token" true) | nindent 6 }}
+      restartPolicy: Never
+      containers:
+        - name: reconfiguration
+          image: {{ include "flobc.image" $validator | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: [python, -m, flobc.ops.k8s_jobs, {{ $step }}-values]
+          args: {{- include "flobc.genesisOptions" . | nindent 12 }}
+          env:
+            - {name: CHAIN, value: {{ include "flobc.chainMap" . | quote }}}
+            - {name: VALIDATOR_KEYS, value: {{ include "flobc.validatorKeys" . | quote }}}
+            {{- with .Values.validators.existingKeysSecret }}
+            - {name: PROVIDED, value: {{ . | quote }}}
+            {{- end }}
+            - {name: AUTO_APPROVE, value: {{ .Values.reconfiguration.autoApprove | quote }}}
+            - {name: ROUNDS, value: {{ .Values.rounds | int64 | quote }}}
+            - {name: LEDGERS, value: {{ include "flobc.ledgerAddresses" . | quote }}}
+            - {name: NAMESPACE, value: {{ .Release.Namespace | quote }}}
+            - {name: OMP_NUM_THREADS, value: "1"}
+            - {name: FLOBC_INDEX, value: "0"}
+            - {name: FLOBC_KAFKA, value: {{ include "flobc.kafkaAddress" . | quote }}}
+            {{- include "flobc.kafkaAccess" $validator | nindent 12 }}
+            {{- include "flobc.grpcAccess" $validator | nindent 12 }}
+            {{- if $data }}
+            - {name: FLOBC_DATA_DIR, value: /data-sets}
+            {{- end }}
+          securityContext: {{- include "flobc.container" . | nindent 12 }}
+          resources: {{- toYaml .Values.genesis.resources | nindent 12 }}
+          volumeMounts:
+            - {name: tmp, mountPath: /tmp}
+            {{- include "flobc.accessMounts" $validator | nindent 12 }}
+            {{- if $data }}
+            - {name: data-sets, mountPath: /data-sets, readOnly: true}
+            {{- end }}
+      volumes:
+        - name: tmp
+          emptyDir: {medium: Memory, sizeLimit: {{ .Values.genesis.tmpSize }}} # keeps secret keys off the disk
+        {{- include "flobc.accessVolumes" $validator | nindent 8 }}
+        {{- with $data }}
+        {{- . | nindent 8 }}
+        {{- end }}
 {{- end }}
-{{- $begin := list (dict "name" "KEYS" "value" (include "flobc.validatorKeysOf" $before)) (dict "name" "NEXT_KEYS" "value" (include "flobc.validatorKeysOf" $after)) }}
-{{- $begin = append $begin (dict "name" "VALIDATORS" "value" (include "flobc.validators" .)) }}
-{{- $begin = append $begin (dict "name" "STATEFUL_SET" "value" $validator) }}
-{{- $begin = append $begin (dict "name" "SELECTOR" "value" (printf "app.kubernetes.io/instance=%s,app.kubernetes.io/component=validator" .Release.Name)) }}
-{{- $ledger := dict "root" . "role" "ledger" }}
-{{- $access := include "flobc.reconfigurationSettings" $ledger | fromYamlArray }}
-{{- $secrets := dict "volumes" (include "flobc.accessVolumes" $ledger | fromYamlArray) "mounts" (include "flobc.accessMounts" $ledger | fromYamlArray) }}
-{{- $job := dict "root" . "role" "reconfiguration" "job" "begin-reconfiguration" "name" (printf "%s-begin" $jobs) "weight" "-3" }}
-{{ include "flobc.reconfigurationJob" (merge (dict "env" (concat $named $begin $access $common)) $secrets $job) }}
-{{- range $index, $approval := $approvals }}
-{{- $approve := list (dict "name" "APPROVAL" "value" $approval) (dict "name" "INDEX" "value" (toString $index)) }}
-{{- $volumes := list (dict "name" "plan" "configMap" (dict "name" $plan)) (dict "name" "chain" "configMap" (dict "name" (include "flobc.chainOf" $before))) }}
-{{- $volumes = append $volumes (dict "name" "data" "persistentVolumeClaim" (dict "claimName" (printf "data-%s-%d" $validator $index))) }}
-{{- $mounts := list (dict "name" "plan" "mountPath" "/plan" "readOnly" true) (dict "name" "chain" "mountPath" "/chain" "readOnly" true) (dict "name" "data" "mountPath" "/data") }}
-{{- $job := dict "root" $ "role" "reconfiguration" "job" "approve-reconfiguration" "name" (printf "%s-approve-%d" $jobs $index) "weight" "-2" }}
-{{ include "flobc.reconfigurationJob" (merge (dict "env" (concat $approve $common) "volumes" $volumes "mounts" $mounts) $job) }}
 {{- end }}
-{{- $complete := list (dict "name" "APPROVALS" "value" (join "," $approvals)) }}
-{{- $complete = append $complete (dict "name" "INVITATION" "value" (include "flobc.invitationOf" $after)) }}
-{{- $complete = append $complete (dict "name" "MAX_JOINS" "value" (.Values.genesis.invitation.maxJoins | int64 | toString)) }}
-{{- $complete = append $complete (dict "name" "UNTIL_HEIGHT" "value" (.Values.genesis.invitation.untilHeight | int64 | toString)) }}
-{{- $job := dict "root" . "role" "reconfiguration" "job" "complete-reconfiguration" "name" (printf "%s-complete" $jobs) "weight" "-1" }}
-{{ include "flobc.reconfigurationJob" (merge (dict "env" (concat $named $complete $access $common)) $secrets $job) }}
 {{- end }}

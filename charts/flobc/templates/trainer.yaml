@@ -48,8 +48,8 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [python, -m, flobc_trainer] # a task's image contains both programs
           env:
-            {{- include "flobc.learnerSettings" (dict "root" . "role" "trainer" "party" $set.party "count" (empty $set.party | ternary .Values.data.shards 1)) | nindent 12 }}
-            - {name: FLOBC_REUSE_SHARDS, value: "true"}
+            {{- include "flobc.learnerSettings" (dict "root" . "role" "trainer" "party" $set.party) | nindent 12 }}
+            - {name: FLOBC_SHARDS, value: {{ (empty $set.party | ternary .Values.data.shards 1) | quote }}}
             - {name: FLOBC_KEY, value: "/data/keys/trainer-{index}"}
             - {name: FLOBC_TRAINERS_PER_PROCESS, value: {{ .Values.trainers.perPod | quote }}}
             - {name: FLOBC_LEDGERS, value: {{ include "flobc.ledgerAddresses" . | quote }}}

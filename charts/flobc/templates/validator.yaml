@@ -48,9 +48,9 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [python, -m, flobc_validator] # a task's image contains both programs
           env:
-            {{- include "flobc.learnerSettings" (dict "root" . "role" "validator" "party" $set.party "count" (include "flobc.validatorsOfChain" .)) | nindent 12 }}
+            {{- include "flobc.learnerSettings" (dict "root" . "role" "validator" "party" $set.party) | nindent 12 }}
             - {name: FLOBC_KEY, value: /data/keys/validator-$(FLOBC_INDEX)}
-            - {name: FLOBC_VALIDATORS, value: {{ include "flobc.validatorAddresses" . | quote }}}
+            - {name: FLOBC_VALIDATORS, value: "file:/addresses/validators"}
             - {name: FLOBC_INITIAL_MODEL, value: /data/initial}
             - {name: FLOBC_SCORERS, value: {{ .Values.validators.scorers | quote }}}
             - {name: FLOBC_KEEP_PAYLOADS, value: {{ .Values.validators.keepPayloads | quote }}}

@@ -7,7 +7,6 @@ import shutil
 import statistics
 import subprocess
 from collections import defaultdict
-from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
@@ -15,18 +14,20 @@ from typing import Any
 from flobc.adapters.kubernetes.client import COMPONENT, INSTANCE, TIMEOUT_S, Cluster, in_our_words
 from flobc.errors import TransientError, UsageError
 from flobc.ports.scaler import ScaledRole, Usage
-from flobc.protocol.genesis import get_quorum
+from flobc.protocol.genesis import MAX_VALIDATORS
 
 _PARTY = "flobc/party"
 
 
 class KubernetesScaler:
-    """Scales a release through ``/scale``, as ``kubectl scale`` does, unless an autoscaler manages it.
+    """Scales a release's trainers through ``/scale``, as ``kubectl scale`` does, unless an autoscaler manages them.
 
-    The chart's labels identify the StatefulSet of each role.
+    Another number of validators is a change of the chain, which needs ``helm``. The chart's labels identify the
+    StatefulSet of each role.
     """
 
-    def __init__(self, cluster: Cluster, namespace: str, release: str) -> None:
+    def __init__(self, cluster: Cluster, namespace: str, release: str, helm: HelmRelease | None = None) -> None:
+        self._helm = helm
         self._cluster = cluster
         self._namespace = namespace
         self._release = release
@@ -53,29 +54,29 @@ class KubernetesScaler:
                 f"(kubectl -n {self._namespace} delete hpa {autoscaler}), or change its minReplicas and maxReplicas."
             )
         if role == "validator":
-            self._validate_validators(workload, replicas)
+            if not 1 <= replicas <= MAX_VALIDATORS:
+                raise UsageError(f"A chain cannot have {replicas} validators; give 1 to {MAX_VALIDATORS}.")
+            self._require_helm().require_own_chain()
 
-    def _validate_validators(self, workload: Any, replicas: int) -> None:
-        members, own = _count_members(workload)
-        quorum = get_quorum(members)
-        left = members - own + replicas
-        if replicas > own:
+    def _require_helm(self) -> HelmRelease:
+        if self._helm is None:
             raise UsageError(
-                f"Release {self._release} cannot run more than its {own} validators, because a chain's validators are "
-                f"fixed. Only a successor chain can have {replicas}: flobc ops scale --validators {replicas} --release "
-                f"{self._release} --chart CHART (docs/kubernetes.md)."
+                f"The validators of release {self._release} change by helm upgrade, which needs the release's chart; "
+                "give it with --chart."
             )
-        if left < quorum:
-            raise UsageError(
-                f"The chain would stall with {replicas} validators in release {self._release}. Every block needs "
-                f"{quorum} of the chain's {members} validators; keep at least {quorum - members + own} here."
-            )
+        return self._helm
 
     def set_replicas(self, role: ScaledRole, replicas: int) -> None:
-        """Patch the StatefulSet's scale. **Raises** UsageError, TransientError."""
+        """Patch the scale of the trainers, or upgrade the release until the chain has these validators.
+
+        **Raises** UsageError, TransientError.
+        """
         self.validate_replicas(role, replicas)
         workload = self._find(role)
         if replicas == workload.spec.replicas:
+            return
+        if role == "validator":
+            self._require_helm().set_counts(self.get_replicas("trainer"), replicas)
             return
         with in_our_words(f"scale {workload.metadata.name}"):
             self._cluster.apps.patch_namespaced_stateful_set_scale(
@@ -122,24 +123,6 @@ class KubernetesScaler:
             if (target.kind, target.name) == ("StatefulSet", name):
                 return str(each.metadata.name)
         return None
-
-
-def _count_members(workload: Any) -> tuple[int, int]:
-    """Return the number of validators in the chain, and how many of them belong to this release.
-
-    Both numbers come from environment variables that the chart sets. On Kubernetes, a chain has as many validators as
-    shards. A validator belongs to this release if its address starts with the StatefulSet's name.
-    """
-    told = {
-        variable.name: variable.value or ""
-        for container in workload.spec.template.spec.containers
-        for variable in container.env or ()
-    }
-    shards = told.get("FLOBC_SHARDS", "")
-    addresses = told.get("FLOBC_VALIDATORS", "").split(",")
-    members = int(shards) if shards.isdigit() else int(workload.spec.replicas)
-    own = sum(address.startswith(f"{workload.metadata.name}-") for address in addresses)
-    return members, own or members
 
 
 _NANO = 1e-9
@@ -215,30 +198,48 @@ def _get_seconds(part: dict[str, Any]) -> float:
 
 @dataclass(frozen=True)
 class HelmRelease:
-    """A Helm release, with the chart for its upgrades and the access to its cluster."""
+    """A Helm release, with the chart for its upgrades, the time that each may take, and the access to its cluster.
+
+    Every method **raises** UsageError with Helm's own message when Helm fails, or when Helm is not installed.
+    """
 
     chart: str
     release: str
     namespace: str
+    timeout_s: float
     kubeconfig: str | None = None
     context: str | None = None
 
-    def upgrade(self, values: Mapping[str, str], timeout_s: float) -> None:
-        """Run ``helm upgrade`` with changed values, and keep all other values.
+    def require_own_chain(self) -> None:
+        """Check that an upgrade can change the chain's validators."""
+        if not self._read_values()["genesis"]["create"]:
+            raise UsageError(
+                f"Release {self.release} takes part in a chain of several parties, who must approve other validators; "
+                "use flobc reconfigure."
+            )
 
-        The method returns when Helm's pre-upgrade Jobs have finished.
+    def set_counts(self, trainers: int, validators: int) -> None:
+        """Upgrade the release to these numbers of pods, and return when the chain has these validators.
 
-        **Raises** UsageError with Helm's own message when the upgrade fails, or when Helm is not installed.
+        The number of trainers is needed because Helm would otherwise restore the one in its values.
         """
+        counts = f"trainers.replicas={trainers},validators.replicas={validators}"
+        if self._read_values()["ratio"]:
+            counts = f"ratio={trainers}:{validators},nodes=null"
+        options = ("--reset-then-reuse-values", "--timeout", f"{self.timeout_s:.0f}s", "--set", counts)
+        self._run("upgrade", self.release, self.chart, *options)
+
+    def _read_values(self) -> dict[str, Any]:
+        return dict(json.loads(self._run("get", "values", self.release, "--all", "--output", "json")))
+
+    def _run(self, *arguments: str) -> str:
         helm = shutil.which("helm")
         if helm is None:
             raise UsageError("There is no helm on the PATH, but the upgrade needs it; install Helm 3.14 or newer.")
-        command = [helm, "upgrade", self.release, self.chart, "--namespace", self.namespace]
-        command += ["--reset-then-reuse-values", "--timeout", f"{timeout_s:.0f}s"]
+        command = [helm, *arguments, "--namespace", self.namespace]
         for flag, given in (("--kubeconfig", self.kubeconfig), ("--kube-context", self.context)):
             command += [] if given is None else [flag, given]
-        for name, value in values.items():
-            command += ["--set", f"{name}={value}"]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode:
-            raise UsageError(f"helm upgrade {self.release} failed: {done.stderr.strip() or done.stdout.strip()}")
+            raise UsageError(f"helm {arguments[0]} failed: {done.stderr.strip() or done.stdout.strip()}")
+        return done.stdout

@@ -23,6 +23,8 @@ from flobc.errors import FlobcError, TransientError
 JOBS = {
     "publish-genesis": "genesis:publish_genesis",
     "build-first-model": "genesis:build_first_model",
+    "approve-values": "reconfiguration:approve_values",
+    "await-values": "reconfiguration:await_values",
     "set-scale": "api_client:set_scale",
     "try-servers": "helm_tests:try_servers",
     "verify-chain": "helm_tests:verify_served_chain",

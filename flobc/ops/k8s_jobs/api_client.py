@@ -10,7 +10,6 @@ import json
 import os
 import ssl
 import urllib.error
-import urllib.parse
 import urllib.request
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -22,7 +21,6 @@ from flobc.errors import TransientError, UsageError
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 DEFAULT_ADDRESS = "https://kubernetes.default.svc"
 KEEP = {"helm.sh/resource-policy": "keep"}
-MAX_OBJECT_BYTES = 1_000_000
 ANSWER_S = 30
 RETRY_S = 1.0
 
@@ -68,38 +66,41 @@ class NamespaceClient:
         return stored
 
     def create(
-        self, kind: Kind, name: str, entries: Mapping[str, bytes], annotations: Mapping[str, str] | None = None
+        self,
+        kind: Kind,
+        name: str,
+        entries: Mapping[str, bytes],
+        annotations: Mapping[str, str] | None = None,
+        *,
+        immutable: bool = True,
     ) -> None:
-        """Store a new, immutable object that Helm keeps when the release is uninstalled."""
+        """Store a new object that Helm keeps when the release is uninstalled."""
         labels = {"app.kubernetes.io/name": "flobc", "app.kubernetes.io/instance": os.environ["INSTANCE"]}
         body = {
             "apiVersion": "v1",
             "kind": "ConfigMap" if kind == "configmaps" else "Secret",
             "metadata": {"name": name, "labels": labels, "annotations": {**KEEP, **(annotations or {})}},
-            "binaryData" if kind == "configmaps" else "data": {
-                key: base64.b64encode(value).decode() for key, value in entries.items()
-            },
-            "immutable": True,
+            "binaryData" if kind == "configmaps" else "data": _encode(entries),
+            "immutable": immutable,
         }
         self._ask("POST", f"api/v1/namespaces/{self._namespace}/{kind}", body)
         print(f"stored {kind[:-1]} {name}")
+
+    def add_entries(self, secret: str, entries: Mapping[str, bytes]) -> None:
+        """Add entries to a Secret that is not immutable."""
+        self._ask("PATCH", f"api/v1/namespaces/{self._namespace}/secrets/{secret}", {"data": _encode(entries)})
+        print(f"added {', '.join(entries)} to secret {secret}")
+
+    def annotate(self, config_map: str, annotations: Mapping[str, str | None]) -> None:
+        """Set annotations of a ConfigMap, all at once. None removes one."""
+        path = f"api/v1/namespaces/{self._namespace}/configmaps/{config_map}"
+        self._ask("PATCH", path, {"metadata": {"annotations": annotations}})
 
     def set_replicas(self, resource: str, count: int) -> None:
         """Set the number of pods of ``statefulsets/NAME`` or ``deployments/NAME``."""
         path = f"apis/apps/v1/namespaces/{self._namespace}/{resource}/scale?fieldManager=flobc-scale"
         self._ask("PATCH", path, {"spec": {"replicas": count}})
         print(f"{resource} has {count} pods")
-
-    def delete_stateful_set(self, name: str) -> None:
-        """Delete a StatefulSet and its pods, if it exists. The volumes remain."""
-        path = f"apis/apps/v1/namespaces/{self._namespace}/statefulsets/{name}"
-        self._ask("DELETE", path, {"propagationPolicy": "Background"}, may_miss=True)
-
-    def count_pods(self, selector: str) -> int:
-        """Return the number of pods with these labels, including terminating pods."""
-        asked = urllib.parse.urlencode({"labelSelector": selector})
-        pods = self._ask("GET", f"api/v1/namespaces/{self._namespace}/pods?{asked}")
-        return len(pods["items"]) if pods else 0
 
     def _ask(
         self, method: str, path: str, body: Mapping[str, object] | None = None, *, may_miss: bool = False
@@ -122,18 +123,8 @@ class NamespaceClient:
             ) from error
 
 
-def has_room(size_bytes: int) -> bool:
-    """Return whether a ConfigMap can hold this much data."""
-    return size_bytes * 4 // 3 <= MAX_OBJECT_BYTES  # as base64
-
-
-def require_room(size_bytes: int, advice: str) -> None:
-    """Check that a ConfigMap can hold this much data. **Raises** UsageError that contains ``advice``."""
-    if not has_room(size_bytes):
-        raise UsageError(
-            f"Genesis and first model need {size_bytes * 4 // 3} bytes, but a ConfigMap holds at most "
-            f"{MAX_OBJECT_BYTES}; {advice}."
-        )
+def _encode(entries: Mapping[str, bytes]) -> dict[str, str]:
+    return {key: base64.b64encode(value).decode() for key, value in entries.items()}
 
 
 def set_scale(arguments: Sequence[str]) -> None:

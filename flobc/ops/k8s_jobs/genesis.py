@@ -26,7 +26,7 @@ from flobc.learning.model_digest import compute_model_digest
 from flobc.learning.task import DataDependentTask
 from flobc.learning.task_code import validate_same_code
 from flobc.learning.tasks import get_task
-from flobc.ops.k8s_jobs.api_client import RETRY_S, NamespaceClient, has_room
+from flobc.ops.k8s_jobs.api_client import RETRY_S, NamespaceClient
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import decode
 from flobc.protocol.genesis import Genesis, validate_genesis
@@ -34,8 +34,8 @@ from flobc.protocol.identity import Identity
 
 ROLES = ("trainer", "validator")
 OPTIONS = "flobc/options"
-VALIDATORS = "flobc/validators"
-"""Name of the annotation from which the chart reads the number of validators."""
+"""The annotation of the chain's ConfigMap with the options that are in force."""
+_CHANGEABLE = re.compile(r"--validators \d+ (--admission \S+).*")
 
 
 def publish_genesis(options: Sequence[str]) -> None:
@@ -45,16 +45,10 @@ def publish_genesis(options: Sequence[str]) -> None:
     """
     client = NamespaceClient()
     chain = os.environ["CHAIN"]
-    successor = os.environ["SUCCESSOR"]
-    if client.find("configmaps", successor) is not None:
-        raise UsageError(
-            "A rollback to this revision is not possible, because its chain has ended. Its successor is in ConfigMap "
-            f"{successor}. Nothing was changed. Run helm rollback to the newest deployed revision, then helm upgrade."
-        )
     config_map = client.find("configmaps", chain)
     if config_map is not None:
         _require_same(chain, config_map.annotations.get(OPTIONS), options)
-        _require_supported(client, os.environ.get("NEWEST", chain))
+        _require_supported(client, chain)
         validate_same_code(decode(Genesis, config_map.entries["genesis"]))  # before any pod is replaced
         print("the chain exists already")
         return
@@ -63,17 +57,13 @@ def publish_genesis(options: Sequence[str]) -> None:
         root = Path(folder) / "chain"
         missing = [role for role in ROLES if not _lay_out_keys(client, root, role, options)]
         operator = _ensure_operator(client, Path(folder)) if "OPERATOR_KEY" in os.environ else None
-        _create_chain(root, [*options, *([] if operator is None else ["--operator", operator.public_key.hex()])])
-        files = [root / "genesis", *sorted((root / "initial").glob("*.model"))]
-        if not has_room(sum(path.stat().st_size for path in files)):
-            print("the first model does not fit into a ConfigMap, so each validator computes it from the seed")
-            files = files[:1]
-        for role in missing:
-            client.create("secrets", os.environ[f"{role.upper()}_KEYS"], _read_keys(root, role))
+        create_chain(root, [*options, *([] if operator is None else ["--operator", operator.public_key.hex()])])
+        for role in missing:  # an upgrade may add validators
+            keys = _read_keys(root, role)
+            client.create("secrets", os.environ[f"{role.upper()}_KEYS"], keys, immutable=role != "validator")
         if operator is not None:
             keep_invitation(client, load_genesis(root), operator, Path(folder))
-        annotations = {OPTIONS: " ".join(options), VALIDATORS: str(len(_read_keys(root, "validator")))}
-        client.create("configmaps", chain, {path.name: path.read_bytes() for path in files}, annotations)
+        client.create("configmaps", chain, {"genesis": (root / "genesis").read_bytes()}, {OPTIONS: " ".join(options)})
 
 
 def _require_supported(client: NamespaceClient, chain: str) -> None:
@@ -108,7 +98,7 @@ def _require_provided(client: NamespaceClient) -> None:
 def build_first_model(arguments: Sequence[str]) -> None:
     """Compute a chain's first model again, as its creator did. The arguments are GENESIS, FOLDER and SEED.
 
-    Validators do this when the model is too large for the chain's ConfigMap. **Raises** UsageError if this machine
+    Every validator does this, because a model is too large for a ConfigMap. **Raises** UsageError if this machine
     computes another model.
     """
     genesis = load_genesis_file(Path(arguments[0]))
@@ -128,7 +118,7 @@ def build_first_model(arguments: Sequence[str]) -> None:
     models.put(genesis.initial_model, first)
 
 
-def _create_chain(root: Path, options: Sequence[str]) -> None:
+def create_chain(root: Path, options: Sequence[str]) -> None:
     """Run ``flobc genesis new`` as a process; it parses the options and reports errors itself."""
     command = [sys.executable, "-m", "flobc.cli.main", "genesis", "new", "--quiet", "--dir", str(root), *options]
     done = subprocess.run(command, check=False, stdout=subprocess.DEVNULL)
@@ -137,14 +127,12 @@ def _create_chain(root: Path, options: Sequence[str]) -> None:
 
 
 def _require_same(chain: str, before: str | None, options: Sequence[str]) -> None:
-    """Check that the release's Helm values still describe the stored chain. **Raises** UsageError."""
+    """Check that the Helm values still have the chain's task, seed, founders and admission. **Raises** UsageError."""
     now = " ".join(options)
-    if "SUCCEEDED" in os.environ:  # a successor may have a different number of validators
-        now, before = (re.sub(r"--validators \d+", "--validators", text or "") for text in (now, before))
-    if before and before != now:
+    if before and _CHANGEABLE.sub(r"\1", before) != _CHANGEABLE.sub(r"\1", now):
         raise UsageError(
-            f"The values say '{now}', but the chain in ConfigMap {chain} was created with '{before}', which cannot "
-            "change; restore the values, or install another release for a new chain."
+            f"The values say '{now}', but the chain in ConfigMap {chain} has '{before}', and its task, seed, founders "
+            "and admission cannot change; restore the values, or install another release for a new chain."
         )
 
 

@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from flobc.adapters.kubernetes import Cluster, KubernetesScaler, PodForward, PodMeter
+from flobc.adapters.kubernetes import Cluster, HelmRelease, KubernetesScaler, PodForward, PodMeter
 from flobc.chain.local_system_directory import is_system_directory, load_plan
 from flobc.config.run_settings import RunSettings
 from flobc.errors import FlobcError
@@ -148,15 +148,13 @@ def build_local_site(root: Path, say: Say, *, is_new: bool) -> LoadTarget:
 
 LEDGER_PORT = 7000
 """The port of ledgers in the chart."""
-VALIDATORS = "{validators}"
 
 
 class Release:
     """A Helm release. The load test scales its trainers and validators, and restores their original numbers afterwards.
 
-    ``release`` may contain ``{validators}``, because a chain cannot change its number of validators. Each step then
-    runs on the release whose name contains the step's number of validators. ``ledger`` and ``kafka`` are addresses that
-    are reachable without port forwarding.
+    All steps are measured on its one chain. Steps with another number of validators need ``helm``. ``ledger`` and
+    ``kafka`` are addresses that are reachable without port forwarding.
     """
 
     def __init__(
@@ -168,6 +166,7 @@ class Release:
         say: Say,
         ledger: str | None = None,
         kafka: str | None = None,
+        helm: HelmRelease | None = None,
     ) -> None:
         self.name = f"release {release} in namespace {namespace}"
         self._cluster = cluster
@@ -177,34 +176,29 @@ class Release:
         self._say = say
         self._ledger = ledger
         self._kafka = kafka
+        self._scaler = KubernetesScaler(cluster, namespace, release, helm)
 
     def validate(self, steps: Sequence[LoadStep]) -> None:
         """Check that every step is possible. **Raises** UsageError, TransientError."""
         for step in steps:
-            scaler = self._build_scaler(step)
-            scaler.validate_replicas("validator", step.validators)
-            scaler.validate_replicas("trainer", step.trainers)
+            self._scaler.validate_replicas("validator", step.validators)
+            self._scaler.validate_replicas("trainer", step.trainers)
 
     def name_site(self, step: LoadStep) -> str:
-        """Return the name of the step's release."""
-        return self._release.replace(VALIDATORS, str(step.validators))
+        """Return the release's name: all steps share it."""
+        return self._release
 
     @contextmanager
     def open(self, step: LoadStep) -> Iterator[LoadTarget]:
         """Connect to a ledger of the release, and restore the numbers of nodes afterwards."""
-        release = self.name_site(step)
-        scaler = self._build_scaler(step)
         with ExitStack() as closing:
             ledger = self._ledger
             if ledger is None:
-                forward = PodForward(self._cluster, self._namespace, release, "ledger", LEDGER_PORT)
+                forward = PodForward(self._cluster, self._namespace, self._release, "ledger", LEDGER_PORT)
                 ledger = closing.enter_context(forward).address
-            closing.enter_context(restoring(scaler, self._say, self._plan.ready_timeout_s))
-            meter = PodMeter(self._cluster, self._namespace, release)
-            yield LoadTarget(scaler, meter, tuple(ledger.split(",")), self._kafka, is_new=False)
-
-    def _build_scaler(self, step: LoadStep) -> KubernetesScaler:
-        return KubernetesScaler(self._cluster, self._namespace, self.name_site(step))
+            closing.enter_context(restoring(self._scaler, self._say, self._plan.ready_timeout_s))
+            meter = PodMeter(self._cluster, self._namespace, self._release)
+            yield LoadTarget(self._scaler, meter, tuple(ledger.split(",")), self._kafka, is_new=False)
 
 
 Target = OwnSystems | RunningSystem | Release

@@ -71,6 +71,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
     """Run a validator until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
     genesis = load_genesis_file(settings.genesis)
     validate_same_code(genesis)  # now, because the scoring processes start after the first messages are sent
+    settings = settings.model_copy(update={"shards": settings.shards or len(genesis.validators)})
     loop.metrics.set("flobc_ready", 0)
     identity = load_key_file(settings.key)
     lock = lock_data_directory(settings.data, loop)

@@ -87,8 +87,8 @@ def test_a_ledger_that_goes_away_in_between_is_a_problem() -> None:
 
 
 def test_keys_are_examined_and_never_shown(tmp_path: Path) -> None:
-    members = [create_key_file(make(tmp_path, f"validator-{index}")).public_key for index in range(3)]
-    genesis = replace(build_genesis(), validators=tuple(sorted(members[:2])))
+    for index in range(3):
+        create_key_file(make(tmp_path, f"validator-{index}"))
     create_key_file(make(tmp_path, "trainer-0"))
     damaged = make(tmp_path, "trainer-1")
     damaged.write_text("flobc-ed25519-seed:00\n")

@@ -33,7 +33,7 @@ spec:
         {{- end }}
   volumes:
     - name: chain
-      configMap: {name: {{ include "flobc.chainMap" . | quote }}} # contains `parent` if the chain is a successor
+      configMap: {name: {{ include "flobc.chainMap" . | quote }}}
     - name: tmp
       emptyDir: {sizeLimit: 256Mi}
     {{- with .Values.grpc.tls.ledger }}

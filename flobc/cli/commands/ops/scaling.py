@@ -23,6 +23,7 @@ from flobc.ports.scaler import ScaledRole, Scaler
 from flobc.report.text_formatting import show_count
 
 if TYPE_CHECKING:
+    from flobc.adapters.kubernetes import HelmRelease
     from flobc.ops.load_test.plan import LoadPlan
     from flobc.ops.load_test.targets import Target
 
@@ -36,11 +37,20 @@ class ScalingTarget:
     namespace: str
     kubeconfig: str | None
     context: str | None
+    chart: str | None
+
+    def find_helm(self, release: str, timeout_s: float) -> HelmRelease | None:
+        """Return the release for ``helm upgrade``, or None without a chart."""
+        from flobc.adapters.kubernetes import HelmRelease  # noqa: PLC0415 - an optional package
+
+        if self.chart is None:
+            return None
+        return HelmRelease(self.chart, release, self.namespace, timeout_s, self.kubeconfig, self.context)
 
     def refuse_cluster_options(self, **more: str | None) -> None:
         """Check that no option for Kubernetes is given, also none of ``more``. **Raises** UsageError."""
         given = {"namespace": self.namespace, "release": self.release, "kubeconfig": self.kubeconfig}
-        for name, value in (given | {"context": self.context} | more).items():
+        for name, value in (given | {"context": self.context, "chart": self.chart} | more).items():
             if value not in (None, "default"):
                 raise UsageError(
                     f"--{name} is only for a release on Kubernetes; leave it out, or give --release NAME instead of "
@@ -58,6 +68,7 @@ target_options = bundle(
     option("--namespace", NAME, "its namespace", "-n", default="default", section=_TARGET),
     option("--kubeconfig", text("a path", metavar="FILE"), "the kubeconfig file, as for kubectl", section=_TARGET),
     option("--context", NAME, "context in the kubeconfig (default: the current one)", section=_TARGET),
+    option("--chart", text("a chart", metavar="CHART"), "its chart, to change its validators", section=_TARGET),
 )
 
 
@@ -104,7 +115,8 @@ def build_scaler(target: ScalingTarget, timeout_s: float, console: Console) -> S
     require_packages("flobc ops scale on Kubernetes", "operator", "kubernetes")
     from flobc.adapters.kubernetes import KubernetesScaler, connect  # noqa: PLC0415 - an optional package
 
-    return KubernetesScaler(connect(target.kubeconfig, target.context), target.namespace, target.release)
+    cluster = connect(target.kubeconfig, target.context)
+    return KubernetesScaler(cluster, target.namespace, target.release, target.find_helm(target.release, timeout_s))
 
 
 @command("load-test", example="ops load-test examples/load/ratio.yaml --out load-ratio")
@@ -156,7 +168,8 @@ def open_system(
         from flobc.ops.load_test.targets import Release  # noqa: PLC0415
 
         cluster = connect(target.kubeconfig, target.context)
-        yield Release(cluster, target.namespace, target.release, plan, console.say, ledger, kafka)
+        helm = target.find_helm(target.release, plan.ready_timeout_s)
+        yield Release(cluster, target.namespace, target.release, plan, console.say, ledger, kafka, helm)
     else:
         target.refuse_cluster_options(ledger=ledger, kafka=kafka)
         settings = complete(build_settings(plan.given))

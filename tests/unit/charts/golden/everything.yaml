@@ -72,6 +72,14 @@ metadata:
     app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
 automountServiceAccountToken: false
 ---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: r1-flobc-addresses
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: addresses, app.kubernetes.io/version: 0.1.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+data: {validators: 'r1-flobc-validator-0.r1-flobc-validator.prod.svc:7000,r1-flobc-validator-1.r1-flobc-validator.prod.svc:7000,r1-flobc-validator-2.r1-flobc-validator.prod.svc:7000,r1-flobc-validator-3.r1-flobc-validator.prod.svc:7000'}
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -225,7 +233,7 @@ rules:
   verbs: [create]
 - apiGroups: ['']
   resources: [configmaps]
-  resourceNames: [r1-flobc-chain, r1-flobc-chain-2]
+  resourceNames: [r1-flobc-chain]
   verbs: [get]
 - apiGroups: ['']
   resources: [secrets]
@@ -251,7 +259,7 @@ metadata:
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 0.1.0,
     app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
-    helm.sh/hook-weight: '-5'}
+    helm.sh/hook-output-log-policy: hook-failed, helm.sh/hook-weight: '-5'}
 spec:
   backoffLimit: 6
   podFailurePolicy:
@@ -287,8 +295,6 @@ spec:
         args: [--task, digits, --seed, '0', --trainers, '1', --validators, '4', --admission, open]
         env:
         - {name: CHAIN, value: r1-flobc-chain}
-        - {name: NEWEST, value: r1-flobc-chain}
-        - {name: SUCCESSOR, value: r1-flobc-chain-2}
         - {name: TRAINER_KEYS, value: r1-flobc-trainer-keys}
         - {name: VALIDATOR_KEYS, value: r1-flobc-validator-keys}
         - {name: NAMESPACE, value: prod}
@@ -657,7 +663,7 @@ spec:
         - {name: FLOBC_GENESIS, value: /chain/genesis}
         - {name: FLOBC_DATA, value: /tmp}
         - {name: FLOBC_KEEP_BLOCKS, value: '20000'}
-        - {name: FLOBC_VALIDATORS, value: 'r1-flobc-validator-0.r1-flobc-validator.prod.svc:7000,r1-flobc-validator-1.r1-flobc-validator.prod.svc:7000,r1-flobc-validator-2.r1-flobc-validator.prod.svc:7000,r1-flobc-validator-3.r1-flobc-validator.prod.svc:7000'}
+        - {name: FLOBC_VALIDATORS, value: 'file:/addresses/validators'}
         - {name: FLOBC_REDIS, value: 'r1-flobc-redis.prod.svc:6379'}
         - {name: HTTPS_PROXY, value: 'http://proxy.example.org:3128'}
         ports:
@@ -691,6 +697,7 @@ spec:
           requests: {cpu: 50m, memory: 256Mi}
         volumeMounts:
         - {name: chain, mountPath: /chain, readOnly: true}
+        - {name: addresses, mountPath: /addresses, readOnly: true}
         - {name: tmp, mountPath: /tmp}
         - {mountPath: /more, name: more}
       volumes:
@@ -699,6 +706,8 @@ spec:
           name: r1-flobc-chain
           items:
           - {key: genesis, path: genesis}
+      - name: addresses
+        configMap: {name: r1-flobc-addresses}
       - name: tmp
         emptyDir: {sizeLimit: 1Gi}
       - emptyDir: {}
@@ -1479,6 +1488,184 @@ spec:
         emptyDir: {sizeLimit: 2Gi}
 ---
 apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: r1-flobc-reconfiguration
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration, app.kubernetes.io/version: 0.1.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+  annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
+    helm.sh/hook-weight: '-4'}
+automountServiceAccountToken: false
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: r1-flobc-reconfiguration
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration, app.kubernetes.io/version: 0.1.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+  annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
+    helm.sh/hook-weight: '-4'}
+rules:
+- apiGroups: ['']
+  resources: [configmaps]
+  resourceNames: [r1-flobc-chain]
+  verbs: [get, patch]
+- apiGroups: ['']
+  resources: [secrets]
+  resourceNames: [r1-flobc-validator-keys]
+  verbs: [get, patch]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: r1-flobc-reconfiguration
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration, app.kubernetes.io/version: 0.1.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+  annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
+    helm.sh/hook-weight: '-4'}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: r1-flobc-reconfiguration}
+subjects:
+- {kind: ServiceAccount, name: r1-flobc-reconfiguration, namespace: prod}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: r1-flobc-approve
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration, app.kubernetes.io/version: 0.1.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+  annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
+    helm.sh/hook-output-log-policy: hook-failed, helm.sh/hook-weight: '-3'}
+spec:
+  backoffLimit: 6
+  podFailurePolicy:
+    rules:
+    - action: FailJob
+      onExitCodes:
+        containerName: reconfiguration
+        operator: In
+        values: [2]
+      onPodConditions: []
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration}
+    spec:
+      enableServiceLinks: false
+      serviceAccountName: r1-flobc-reconfiguration
+      automountServiceAccountToken: true
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      imagePullSecrets:
+      - {name: registry}
+      restartPolicy: Never
+      containers:
+      - name: reconfiguration
+        image: registry.example.org/flobc/flobc-validator:1.2.3
+        imagePullPolicy: Always
+        command: [python, -m, flobc.ops.k8s_jobs, approve-values]
+        args: [--task, digits, --seed, '0', --trainers, '1', --validators, '4', --admission, open]
+        env:
+        - {name: CHAIN, value: r1-flobc-chain}
+        - {name: VALIDATOR_KEYS, value: r1-flobc-validator-keys}
+        - {name: AUTO_APPROVE, value: 'true'}
+        - {name: ROUNDS, value: '0'}
+        - {name: LEDGERS, value: 'r1-flobc-ledger.prod.svc:7000'}
+        - {name: NAMESPACE, value: prod}
+        - {name: OMP_NUM_THREADS, value: '1'}
+        - {name: FLOBC_INDEX, value: '0'}
+        - {name: FLOBC_KAFKA, value: 'r1-flobc-kafka.prod.svc:9092'}
+        - {name: FLOBC_DATA_DIR, value: /data-sets}
+        securityContext:
+          allowPrivilegeEscalation: false
+          readOnlyRootFilesystem: true
+          capabilities:
+            drop: [ALL]
+        resources:
+          limits: {memory: 1Gi}
+          requests: {cpu: 100m, memory: 512Mi}
+        volumeMounts:
+        - {name: tmp, mountPath: /tmp}
+        - {name: data-sets, mountPath: /data-sets, readOnly: true}
+      volumes:
+      - name: tmp
+        emptyDir: {medium: Memory, sizeLimit: 256Mi}
+      - name: data-sets
+        persistentVolumeClaim: {claimName: data-sets, readOnly: true}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: r1-flobc-await
+  labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration, app.kubernetes.io/version: 0.1.0,
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+  annotations: {helm.sh/hook: 'post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
+    helm.sh/hook-output-log-policy: hook-failed, helm.sh/hook-weight: '-3'}
+spec:
+  backoffLimit: 6
+  podFailurePolicy:
+    rules:
+    - action: FailJob
+      onExitCodes:
+        containerName: reconfiguration
+        operator: In
+        values: [2]
+      onPodConditions: []
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration}
+    spec:
+      enableServiceLinks: false
+      serviceAccountName: r1-flobc-reconfiguration
+      automountServiceAccountToken: true
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      imagePullSecrets:
+      - {name: registry}
+      restartPolicy: Never
+      containers:
+      - name: reconfiguration
+        image: registry.example.org/flobc/flobc-validator:1.2.3
+        imagePullPolicy: Always
+        command: [python, -m, flobc.ops.k8s_jobs, await-values]
+        args: [--task, digits, --seed, '0', --trainers, '1', --validators, '4', --admission, open]
+        env:
+        - {name: CHAIN, value: r1-flobc-chain}
+        - {name: VALIDATOR_KEYS, value: r1-flobc-validator-keys}
+        - {name: AUTO_APPROVE, value: 'true'}
+        - {name: ROUNDS, value: '0'}
+        - {name: LEDGERS, value: 'r1-flobc-ledger.prod.svc:7000'}
+        - {name: NAMESPACE, value: prod}
+        - {name: OMP_NUM_THREADS, value: '1'}
+        - {name: FLOBC_INDEX, value: '0'}
+        - {name: FLOBC_KAFKA, value: 'r1-flobc-kafka.prod.svc:9092'}
+        - {name: FLOBC_DATA_DIR, value: /data-sets}
+        securityContext:
+          allowPrivilegeEscalation: false
+          readOnlyRootFilesystem: true
+          capabilities:
+            drop: [ALL]
+        resources:
+          limits: {memory: 1Gi}
+          requests: {cpu: 100m, memory: 512Mi}
+        volumeMounts:
+        - {name: tmp, mountPath: /tmp}
+        - {name: data-sets, mountPath: /data-sets, readOnly: true}
+      volumes:
+      - name: tmp
+        emptyDir: {medium: Memory, sizeLimit: 256Mi}
+      - name: data-sets
+        persistentVolumeClaim: {claimName: data-sets, readOnly: true}
+---
+apiVersion: v1
 kind: Service
 metadata:
   name: r1-flobc-redis
@@ -1785,14 +1972,14 @@ spec:
         - {name: OTEL_TRACES_SAMPLER_ARG, value: '0.1'}
         - {name: FLOBC_GENESIS, value: /data/genesis}
         - {name: FLOBC_DATA, value: /data}
-        - {name: FLOBC_SHARDS, value: '10'}
+        - {name: FLOBC_REUSE_SHARDS, value: 'true'}
         - {name: FLOBC_PARTITION, value: iid}
         - {name: FLOBC_ROUNDS, value: '0'}
         - {name: FLOBC_KEEP_UPDATES, value: 'false'}
         - {name: FLOBC_SEED, value: '0'}
         - {name: FLOBC_DATA_SETS, value: /data-sets}
         - {name: HTTPS_PROXY, value: 'http://proxy.example.org:3128'}
-        - {name: FLOBC_REUSE_SHARDS, value: 'true'}
+        - {name: FLOBC_SHARDS, value: '10'}
         - {name: FLOBC_KEY, value: '/data/keys/trainer-{index}'}
         - {name: FLOBC_TRAINERS_PER_PROCESS, value: '1'}
         - {name: FLOBC_LEDGERS, value: 'r1-flobc-ledger.prod.svc:7000'}
@@ -1962,7 +2149,7 @@ spec:
         - {name: OTEL_TRACES_SAMPLER_ARG, value: '0.1'}
         - {name: FLOBC_GENESIS, value: /data/genesis}
         - {name: FLOBC_DATA, value: /data}
-        - {name: FLOBC_SHARDS, value: '4'}
+        - {name: FLOBC_REUSE_SHARDS, value: 'true'}
         - {name: FLOBC_PARTITION, value: iid}
         - {name: FLOBC_ROUNDS, value: '0'}
         - {name: FLOBC_KEEP_UPDATES, value: 'false'}
@@ -1970,7 +2157,7 @@ spec:
         - {name: FLOBC_DATA_SETS, value: /data-sets}
         - {name: HTTPS_PROXY, value: 'http://proxy.example.org:3128'}
         - {name: FLOBC_KEY, value: /data/keys/validator-$(FLOBC_INDEX)}
-        - {name: FLOBC_VALIDATORS, value: 'r1-flobc-validator-0.r1-flobc-validator.prod.svc:7000,r1-flobc-validator-1.r1-flobc-validator.prod.svc:7000,r1-flobc-validator-2.r1-flobc-validator.prod.svc:7000,r1-flobc-validator-3.r1-flobc-validator.prod.svc:7000'}
+        - {name: FLOBC_VALIDATORS, value: 'file:/addresses/validators'}
         - {name: FLOBC_INITIAL_MODEL, value: /data/initial}
         - {name: FLOBC_SCORERS, value: '1'}
         - {name: FLOBC_KEEP_PAYLOADS, value: 'false'}
@@ -2002,6 +2189,7 @@ spec:
         volumeMounts:
         - {name: data, mountPath: /data}
         - {name: tmp, mountPath: /tmp}
+        - {name: addresses, mountPath: /addresses, readOnly: true}
         - {name: data-sets, mountPath: /data-sets, readOnly: true}
         - {mountPath: /more, name: more}
       volumes:
@@ -2009,6 +2197,8 @@ spec:
         configMap: {name: r1-flobc-chain}
       - name: keys
         secret: {secretName: r1-flobc-validator-keys, defaultMode: 288}
+      - name: addresses
+        configMap: {name: r1-flobc-addresses}
       - name: scripts
         configMap: {name: r1-flobc-scripts}
       - name: tmp

@@ -1,0 +1,220 @@
+"""Makes a running chain follow a release's values: the number of validators, and the params in ``chain.options``.
+
+``approve_values`` runs before Helm changes any pod, and ``await_values`` afterwards. Annotations of the chain's
+ConfigMap say which options are in force and which change is under way. If the options are the same, neither Job needs a
+server, so an upgrade can repair a release that is down. Changes made with ``flobc reconfigure`` then stay too.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import tempfile
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+
+from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
+from flobc.adapters.grpc import LedgerClient
+from flobc.adapters.kafka import KafkaTopic
+from flobc.chain.block_checks import read_certified_state
+from flobc.chain.reconfiguration import Changes, build_plan, send_approvals, wait_for_plan
+from flobc.chain.run_directory import load_genesis
+from flobc.errors import TransientError, UsageError
+from flobc.ops.k8s_jobs.api_client import NamespaceClient
+from flobc.ops.k8s_jobs.genesis import OPTIONS, create_chain, require_keys, write_private
+from flobc.ops.polling import wait_until
+from flobc.ports.topics import Topic, get_topic_names
+from flobc.protocol.configuration import Plan
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.encoding import decode, encode
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.identity import Identity
+from flobc.protocol.params import ChainParams
+from flobc.runtime.settings import find_kafka, find_tls, split_addresses
+
+NEXT_OPTIONS = "flobc/next-options"
+NEXT_PLAN = "flobc/next-plan"
+"""The annotations of a change that is under way: the options, and the plan in hexadecimal."""
+
+ANSWER_S = 60.0
+SETTLE_S = 30.0
+CLOSE_S = 5.0
+
+
+def approve_values(options: Sequence[str]) -> None:
+    """Let the release's validators approve what ``options`` change. These are the options of ``flobc genesis new``.
+
+    If validators leave, return only when they have left, because Helm deletes their pods next. **Raises** UsageError if
+    the change is not possible; then the chain is as before. **Raises** TransientError.
+    """
+    client = NamespaceClient()
+    chain = client.get("configmaps", os.environ["CHAIN"])
+    earlier = [chain.annotations[name] for name in (OPTIONS, NEXT_OPTIONS) if name in chain.annotations]
+    if all(text == " ".join(options) for text in earlier) and NEXT_PLAN not in chain.annotations:
+        print("the values change nothing of the chain")
+        return
+    if os.environ["AUTO_APPROVE"] != "true":
+        raise UsageError(
+            f"The values change the chain from '{earlier[0]}' to '{' '.join(options)}', but "
+            "reconfiguration.autoApprove is false; set it to true, or restore the values."
+        )
+    genesis = decode(Genesis, chain.entries["genesis"])
+    with tempfile.TemporaryDirectory() as folder, closing(_open_ledger()) as ledger:
+        same = all(_omit_validators(text.split(" ")) == _omit_validators(options) for text in earlier)
+        params = None if same else _build_params(genesis, options, Path(folder) / "chain")
+        state = _read_state(genesis, ledger)
+        count = int(options[options.index("--validators") + 1])
+        keys, created = _load_keys(client, count, Path(folder))
+        log = KafkaTopic(find_kafka(os.environ["FLOBC_KAFKA"], "reconfigure"), get_topic_names(genesis)[0])
+        try:
+            if NEXT_PLAN in chain.annotations:
+                state = _withdraw(genesis, ledger, log, state, list(keys.values()))
+            plan = _build_plan(state, keys, count, params or state.params)
+            if plan is None:
+                _record(client, options)
+                return
+            if created:
+                client.add_entries(os.environ["VALIDATOR_KEYS"], created)
+            client.annotate(os.environ["CHAIN"], {NEXT_OPTIONS: " ".join(options), NEXT_PLAN: encode(plan).hex()})
+            send_approvals(log, state, plan, _list_in_force(state, list(keys.values())))
+        finally:
+            log.close(CLOSE_S)
+        print(f"approved as of block {state.height}: {len(plan.configuration.validators)} validators")
+        # A plan with new validators waits for their pods, which Helm has yet to create.
+        if set(plan.configuration.validators) < set(state.validators):
+            _wait(genesis, ledger, plan)
+
+
+def await_values(options: Sequence[str]) -> None:
+    """Wait until a block has carried out what ``approve_values`` approved. Helm's ``--timeout`` limits the wait.
+
+    **Raises** UsageError if the validators approved another plan meanwhile.
+    """
+    client = NamespaceClient()
+    chain = client.get("configmaps", os.environ["CHAIN"])
+    if NEXT_PLAN in chain.annotations:
+        plan = decode(Plan, bytes.fromhex(chain.annotations[NEXT_PLAN]))
+        with closing(_open_ledger()) as ledger:
+            _wait(decode(Genesis, chain.entries["genesis"]), ledger, plan)
+        _record(client, options)
+
+
+def _record(client: NamespaceClient, options: Sequence[str]) -> None:
+    client.annotate(os.environ["CHAIN"], {OPTIONS: " ".join(options), NEXT_OPTIONS: None, NEXT_PLAN: None})
+    print("the chain is as the values say")
+
+
+def _open_ledger() -> LedgerClient:
+    addresses = split_addresses(os.environ["LEDGERS"])
+    if not addresses:
+        raise UsageError("The chain can change only while a ledger runs; raise ledgers.replicas first.")
+    return LedgerClient(addresses, find_tls())
+
+
+def _read_state(genesis: Genesis, ledger: LedgerClient) -> ChainState:
+    """Return the newest certified state. **Raises** UsageError if no ledger answers, so that the upgrade ends."""
+    states: list[ChainState] = []
+
+    def read() -> bool:
+        states.append(read_certified_state(genesis, ledger))
+        return True
+
+    try:
+        wait_until(read, "a ledger", ANSWER_S)
+    except TransientError as error:
+        raise UsageError(
+            f"The chain can change only while it runs; repair the release first, without this change. {error}"
+        ) from error
+    return states[0]
+
+
+def _omit_validators(options: Sequence[str]) -> str:
+    index = options.index("--validators")
+    return " ".join([*options[:index], *options[index + 2 :]])
+
+
+def _build_params(genesis: Genesis, options: Sequence[str], root: Path) -> ChainParams:
+    """Return the params that a new chain with these options would have. **Raises** UsageError if more differs."""
+    operator = genesis.params.admission.operator
+    create_chain(root, [*options, *(["--operator", operator.hex()] if operator else [])])
+    other = load_genesis(root)
+    for field, what in (("training", "how trainers train"), ("model", "the model"), ("task", "the task")):
+        if getattr(other, field) != getattr(genesis, field):
+            raise UsageError(
+                f"chain.options change {what}, which is fixed for the life of a chain; restore them, or install "
+                "another release for a new chain."
+            )
+    return other.params
+
+
+def _load_keys(client: NamespaceClient, count: int, folder: Path) -> tuple[dict[str, Identity], dict[str, bytes]]:
+    """Return all keys of the release's validators by name, at least ``count``, and the files of those that are new."""
+    name = os.environ["VALIDATOR_KEYS"]
+    stored = client.get("secrets", name).entries
+    wanted = [f"validator-{index}" for index in range(count)]
+    if os.environ.get("PROVIDED") == name:
+        require_keys(name, stored, wanted)
+    for node, key in stored.items():
+        write_private(folder / "keys" / node, key)
+    created = {}
+    for node in wanted:
+        if node not in stored:
+            create_key_file(folder / "keys" / node)
+            created[node] = (folder / "keys" / node).read_bytes()
+    return {path.name: load_key_file(path) for path in (folder / "keys").glob("validator-*")}, created
+
+
+def _list_in_force(state: ChainState, keys: Sequence[Identity]) -> list[Identity]:
+    return [key for key in keys if key.public_key in state.validators]
+
+
+def _build_plan(state: ChainState, keys: Mapping[str, Identity], count: int, params: ChainParams) -> Plan | None:
+    """Return the plan for the first ``count`` keys and these params, or None if that is in force.
+
+    Validators of other parties stay. **Raises** UsageError if the release cannot make this change.
+    """
+    present = {key.public_key for key in _list_in_force(state, list(keys.values()))}
+    wanted = {keys[f"validator-{index}"].public_key for index in range(count)}
+    if wanted == present and params == state.params:
+        return None
+    if len(present) < state.quorum:
+        raise UsageError(
+            f"This release has the keys of {len(present)} of the chain's {len(state.validators)} validators, but "
+            f"{state.quorum} must approve a change; make it with flobc reconfigure first."
+        )
+    if 0 < int(os.environ["ROUNDS"]) <= state.height:
+        raise UsageError(
+            f"Training has ended at block {state.height}, so no block could change the chain; raise rounds first."
+        )
+    return build_plan(state, Changes(wanted - present, present - wanted), params)
+
+
+def _withdraw(
+    genesis: Genesis, ledger: LedgerClient, log: Topic, state: ChainState, keys: Sequence[Identity]
+) -> ChainState:
+    """Withdraw the plan of an upgrade that did not finish, and return a state that shows whether that came in time.
+
+    A block may have closed just before the withdrawal. The one after it cannot carry out the plan. If no blocks come,
+    none has closed.
+    """
+    send_approvals(log, state, None, _list_in_force(state, keys))
+    with suppress(TransientError):
+        wait_until(lambda: read_certified_state(genesis, ledger).height > state.height + 1, "two blocks", SETTLE_S)
+    return _read_state(genesis, ledger)
+
+
+def _wait(genesis: Genesis, ledger: LedgerClient, plan: Plan) -> None:
+    while True:
+        try:
+            state = wait_for_plan(genesis, ledger, plan, math.inf, print)
+            break
+        except TransientError as error:  # the same upgrade may replace the ledgers
+            print(error)
+            time.sleep(1)
+    if state.configuration != plan.configuration:
+        raise UsageError(
+            f"Block {state.configured_at} carried out another plan than that of the values; upgrade again."
+        )
+    print(f"block {state.configured_at} has changed the chain")
