@@ -80,7 +80,7 @@ profiles:
             - {image: flobc-validator, alias: VALIDATOR}
           custom:
             buildCommand: >-
-              flobc image build . --data-dir data/north --tag "$IMAGE" --trainer-image "$TRAINER"
+              flobc ops build-image . --data-dir data/north --tag "$IMAGE" --trainer-image "$TRAINER"
               --validator-image "$VALIDATOR" $([ "$PUSH_IMAGE" = true ] && echo --push)
             dependencies: {paths: [.], ignore: [image-values.yaml]}
       - op: add

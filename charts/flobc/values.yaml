@@ -150,7 +150,8 @@ trainers:
 
 # Validators score updates and seal blocks. Their number is fixed for a chain; changing it needs a successor (`reconfiguration`).
 validators:
-  # The number of validators; null means 4, the number of `data.parties`, or the validators' part of `nodes`. Below 4, the chain tolerates no failure.
+  # The number of validators; null means 4, the number of `data.parties`, or the validators' part of `nodes`.
+  # Below 4, the chain tolerates no failure.
   replicas: null
   # The index of the first validator, if other releases of the same chain use the lower ones.
   firstIndex: 0

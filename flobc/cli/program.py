@@ -37,12 +37,13 @@ SECTIONS = {
     "Run the services": (
         LazyCommand("up", "flobc.cli.commands.up_down:up", "Start Kafka, Redis and every service on this machine"),
         LazyCommand("down", "flobc.cli.commands.up_down:down", "Stop them"),
-        LazyCommand("image", "flobc.cli.commands.image:image", "build"),
         LazyCommand(
             "doctor", "flobc.cli.commands.doctor:doctor", "Find faults of a chain's servers, and say how to fix them"
         ),
         LazyCommand(
-            "ops", "flobc.cli.commands.ops:ops", "scale | load-test | trace | backup | restore | rebuild-ledger"
+            "ops",
+            "flobc.cli.commands.ops:ops",
+            "build-image | scale | load-test | trace | backup | restore | rebuild-ledger",
         ),
     ),
     "Learn with other organisations": (

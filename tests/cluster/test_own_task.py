@@ -60,7 +60,7 @@ class Project:
         return subprocess.run(command, cwd=self.folder, env=environment, capture_output=True, text=True, check=False)
 
     def build(self) -> dict[str, Any]:
-        done = self.flobc("image", "build", ".", "--data-dir", "data/north", "--tag", self.registry, "--push")
+        done = self.flobc("ops", "build-image", ".", "--data-dir", "data/north", "--tag", self.registry, "--push")
         assert done.returncode == 0, done.stderr
         return dict(json.loads(done.stdout))
 
@@ -129,14 +129,14 @@ def trained(project: Project) -> Project:
     release = project.release
     start_s = time.monotonic()
     built = project.build()
-    report("flobc image build", f"{time.monotonic() - start_s:.0f} s, {built}")
+    report("flobc ops build-image", f"{time.monotonic() - start_s:.0f} s, {built}")
     for party in PARTIES:
         fill_volume(release, party, built["image"], project.folder.parent)
     start_s = time.monotonic()
     release.install(project.folder.parent, project.read_values(), "--values", str(project.folder / "parties.yaml"))
     report("helm install", f"{time.monotonic() - start_s:.0f} s")
     start_s = time.monotonic()
-    wanted = ("--height", str(ROUNDS), "--wait", f"{PATIENCE_S:.0f}")
+    wanted = ("--height", str(ROUNDS), "--wait", "--timeout", f"{PATIENCE_S:.0f}")
     done = project.flobc("model", "export", "--release", "lab", "-n", NAMESPACE, *wanted, "--out", "model")
     assert done.returncode == 0, f"{done.stderr}\n{release.describe()}"
     assert "warning" not in done.stderr
@@ -195,7 +195,7 @@ def test_an_upgrade_to_other_code_is_refused_before_any_pod_changes(trained: Pro
     task.write_text(task.read_text().replace("MAX_TOKENS = 24", "MAX_TOKENS = 16"))
     start_s = time.monotonic()
     trained.build()
-    report("flobc image build after a change of the code", f"{time.monotonic() - start_s:.0f} s")
+    report("flobc ops build-image after a change of the code", f"{time.monotonic() - start_s:.0f} s")
     with pytest.raises(RuntimeError, match="genesis"):
         release.upgrade(trained.folder.parent, trained.read_values(), "--values", str(trained.folder / "parties.yaml"))
     (sentence,) = release.kubectl("logs", f"job/{release.name}-genesis").splitlines()
@@ -205,7 +205,7 @@ def test_an_upgrade_to_other_code_is_refused_before_any_pod_changes(trained: Pro
 
 
 def test_invalid_release_is_named_at_once(project: Project) -> None:
-    done = project.flobc("model", "export", "--release", "nobody", "-n", NAMESPACE, "--wait", "600", "--out", "none")
+    done = project.flobc("model", "export", "--release", "nobody", "-n", NAMESPACE, "--wait", "--out", "none")
     assert done.returncode == 2
     assert f"There is no release nobody with ledgers in namespace {NAMESPACE}" in done.stderr
     assert not (project.folder / "none").exists()
@@ -214,7 +214,7 @@ def test_invalid_release_is_named_at_once(project: Project) -> None:
 @pytest.mark.parametrize(
     ("name", "line", "words"),
     [
-        ("requirements.txt", "numpy==0.0.0", "numpy==0.0.0"),
+        ("requirements.txt", "numpy==0.0.0", "(No matching distribution found for numpy==0.0.0)"),
         ("task.py", "import socket; socket.gethostbyname(socket.gethostname())", "It worked with a network"),
     ],
 )
@@ -224,7 +224,7 @@ def test_invalid_task_leaves_no_image_and_no_values(
     shutil.copy(ROOT / "examples" / "numpy_task.py", tmp_path / "task.py")
     with (tmp_path / name).open("a") as file:
         print(line, file=file)
-    done = replace(project, folder=tmp_path).flobc("image", "build", ".", "--tag", "flobc-invalid:1", "--quiet")
+    done = replace(project, folder=tmp_path).flobc("ops", "build-image", ".", "--tag", "flobc-invalid:1", "--quiet")
     assert done.returncode == 2
     (sentence,) = done.stderr.splitlines()
     report("refused", sentence)
@@ -238,9 +238,9 @@ def test_a_flower_app_trains_from_its_image(project: Project, tmp_path: Path) ->
     folder = shutil.copytree(ROOT / "examples" / "flower" / "digits-app", tmp_path / "app")
     app = replace(project, folder=folder, release=Release(project.release.cluster, NAMESPACE, "flower"))
     start_s = time.monotonic()
-    done = app.flobc("image", "build", ".", "--tag", f"{project.registry}-flower", "--push")
+    done = app.flobc("ops", "build-image", ".", "--tag", f"{project.registry}-flower", "--push")
     assert done.returncode == 0, done.stderr
-    report("flobc image build of a Flower app", f"{time.monotonic() - start_s:.0f} s")
+    report("flobc ops build-image of a Flower app", f"{time.monotonic() - start_s:.0f} s")
     counts = "trainers.replicas=1,validators.replicas=1,data.shards=1,explorer.enabled=false,rounds=2"
     app.release.install(tmp_path, app.read_values(), "--set", counts)
     app.release.wait_until("block 2", lambda: app.release.read_height() >= 2)

@@ -34,7 +34,7 @@
 {{- fail (printf "chain.task is %s, but the images do not contain its data set; set data.existingClaim to a volume claim with it (or %s.dataStorage), use images of your own with the data (image.references), or use the task digits." $values.chain.task $role) -}}
 {{- end -}}
 {{- if not (or (has $task (list "data" "digits" "fashion-mnist" "mnist" "synthetic")) $image $own.extraVolumeMounts) -}}
-{{- fail (printf "chain.task is %s, but the images of this chart do not contain your module; set image.references.%s to an image that does, such as one of flobc image build (docs/own-task.md)." $values.chain.task (trimSuffix "s" $role)) -}}
+{{- fail (printf "chain.task is %s, but the images of this chart do not contain your module; set image.references.%s to an image that does, such as one of flobc ops build-image (docs/own-task.md)." $values.chain.task (trimSuffix "s" $role)) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

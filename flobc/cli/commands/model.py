@@ -16,11 +16,11 @@ from flobc.chain.readers.decryption_keys import load_decryption_keys
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
 from flobc.chain.verification import require_chain_id
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options, require_height
-from flobc.cli.click_extensions import Group, argument, option
+from flobc.cli.click_extensions import Group, argument, bundle, flag, option
 from flobc.cli.output import Console
 from flobc.cli.release_location import ReleaseLocation, release_options
 from flobc.cli.run_directories import check_parent_folder
-from flobc.cli.shared_options import FILE, PATH, SECONDS, chain_id_option, force_option
+from flobc.cli.shared_options import FILE, PATH, chain_id_option, force_option, timeout_option
 from flobc.config.directories import get_data_directory
 from flobc.config.value_types import whole
 from flobc.errors import DataError, TransientError, UsageError
@@ -44,11 +44,17 @@ def model() -> None:
 @option("--sign", FILE, "sign the folder with this EC key (PEM), for model_signing verify")
 @force_option
 @release_options
-@option("--wait", SECONDS, "wait so long for the ledgers to have the block of --height, or a first block", "wait_s")
+@bundle(
+    "wait_s",
+    lambda wait, timeout_s: timeout_s if wait else 0.0,
+    ("wait", "timeout_s"),
+    flag("--wait", "wait until the ledgers have the block of --height, or a first block"),
+    timeout_option(default=3600.0),
+)
 def export(
     location: ChainLocation,
     release: ReleaseLocation,
-    wait_s: float | None,
+    wait_s: float,
     out: Path,
     height: int | None,
     key_file: Path | None,
@@ -68,7 +74,7 @@ def export(
         raise UsageError(f"--sign writes a folder, but --out {out.name} names a file; leave out its extension.")
     if wait_s and not (release.name or location.addresses):
         raise UsageError("--wait works only with a running chain; give --release or the address of a ledger.")
-    with release.forward(location, wait_s or 0.0) as location:  # noqa: PLR1704 - the same chain, at a local address
+    with release.forward(location, wait_s) as location:  # noqa: PLR1704 - the same chain, at a local address
         if wait_s:
             wait_for_block(location, height, wait_s, console)
         reader = load_decryption_keys(location.open(), key_file, secrets)

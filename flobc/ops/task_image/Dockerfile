@@ -1,4 +1,4 @@
-# The image of one task, for trainers, validators and the genesis Job. `flobc image build` prepares the context.
+# The image of one task, for trainers, validators and the genesis Job. `flobc ops build-image` prepares the context.
 ARG TRAINER=flobc-trainer:0
 ARG VALIDATOR=flobc-validator:0
 

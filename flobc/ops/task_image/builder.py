@@ -16,8 +16,9 @@ import shutil
 import subprocess
 import tempfile
 import uuid
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from flobc.errors import TransientError, UsageError
@@ -26,10 +27,12 @@ from flobc.ops.task_image.trial import Measurement
 
 Say = Callable[[str], None]
 _DATA = "/data-sets"
+_TRIAL = "flobc.ops.task_image.trial"
 _KILLED = 137
 _RETRY_S = 5.0
 _INDEXES = ("PIP_INDEX_URL", "PIP_EXTRA_INDEX_URL")
 _HUB_SETTING = re.compile(r"HF_(TOKEN|ENDPOINT|HUB_\w+_TIMEOUT|HUB_DISABLE_XET)|(?i:(https?|no)_proxy)")
+_PIP_REFUSAL = re.compile(r"ERROR: (?!Ignored|Could not find a version|failed to)([^\n\x1b]*)")
 _NAME_PART = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"
 _NAME = re.compile(rf"(?P<repository>(?:[\w.-]+(?::\d+)?/)?{_NAME_PART}(?:/{_NAME_PART})*)(?::(?P<tag>\w[\w.-]*))?")
 
@@ -69,10 +72,13 @@ def build_task_image(recipe: Recipe, say: Say) -> TaskImage:
     if recipe.data is not None and not recipe.data.is_dir():
         raise UsageError(f"There is no folder {recipe.data}; give --data-dir with the data of one party.")
     files = list_files(recipe.folder, code, recipe.include, recipe.data)
-    with tempfile.TemporaryDirectory(prefix="flobc-image-") as temporary:
+    with tempfile.TemporaryDirectory(prefix="flobc-image-") as temporary, ExitStack() as stack:
         context = Path(temporary, "context")
         write_context(context, recipe.folder, code, files)
-        _require_bases(recipe)
+        _require_docker()
+        trainer = stack.enter_context(_pin_base(recipe.trainer_image))
+        validator = stack.enter_context(_pin_base(recipe.validator_image))
+        recipe = replace(recipe, trainer_image=trainer, validator_image=validator)
         say("Installing the requirements ...")
         packages = _build(recipe, context, "packages")
         say(f"Trying {task}, and downloading its weights ...")
@@ -101,17 +107,27 @@ def _split_name(name: str) -> tuple[str, str | None]:
     return match["repository"], match["tag"]
 
 
-def _require_bases(recipe: Recipe) -> None:
+def _require_docker() -> None:
     if shutil.which("docker") is None:
         raise UsageError("There is no docker on the PATH, but it builds the image; install Docker.")
     _require(_run_docker("version"), "No Docker engine answers", "Start it, or set DOCKER_HOST.")
+
+
+@contextmanager
+def _pin_base(base: str) -> Iterator[str]:
+    """Context manager: yield a private name for an image, so that both trials use it even if its tag moves."""
     advice = "Build it with make images, or name a released one with --trainer-image (docs/own-task.md)."
-    for base in (recipe.trainer_image, recipe.validator_image):
+    if _run_docker("image", "inspect", base).returncode:
         # A name without a registry would be pulled from whichever account has that name on Docker's default registry.
-        if _run_docker("image", "inspect", base).returncode:
-            if "/" not in base:
-                raise UsageError(f"Docker does not have FLoBC's image {base}. {advice}")
-            _require(_run_docker("pull", "--quiet", base), f"Docker cannot pull FLoBC's image {base}", advice)
+        if "/" not in base:
+            raise UsageError(f"Docker does not have FLoBC's image {base}. {advice}")
+        _require(_run_docker("pull", "--quiet", base), f"Docker cannot pull FLoBC's image {base}", advice)
+    pinned = f"localhost/flobc-base:{uuid.uuid4().hex[:12]}"
+    _require(_run_docker("tag", base, pinned), f"Docker cannot use FLoBC's image {base}")
+    try:
+        yield pinned
+    finally:
+        _run_docker("image", "rm", "--no-prune", pinned)
 
 
 def _build(recipe: Recipe, context: Path, target: str) -> str:
@@ -121,10 +137,9 @@ def _build(recipe: Recipe, context: Path, target: str) -> str:
     id_file = context.parent / "image-id"
     options = ["--target", target, "--iidfile", str(id_file), *(f"--build-arg={each}" for each in arguments)]
     done = _run_docker("build", *options, str(context))
-    # pip's reasons, which Docker's own last line does not repeat
-    refusals = dict.fromkeys(re.findall(r"(?m)^(?:#\d+ [\d.]+ |\x1b\[91m)*ERROR: (.*)$", done.stdout + done.stderr))
-    if done.returncode and refusals:
-        raise UsageError(f"The image cannot be built: {'; '.join(refusals)[:600]}")
+    refusal = _PIP_REFUSAL.search(done.stdout + done.stderr)  # Docker's own last line does not repeat it
+    if done.returncode and refusal:
+        raise UsageError(f"pip cannot install the task's requirements ({refusal[1].rstrip('.')}); correct them.")
     _require(done, "The image cannot be built")
     return id_file.read_text().strip()
 
@@ -150,13 +165,15 @@ def _run_trial(recipe: Recipe, image: str, task: str, options: Sequence[str], ad
     # This user can read the data and delete the downloads. torch asks for a user's name, which the image lacks.
     user = ["--user", f"{os.getuid()}:{os.getgid()}", "--env", "USER=flobc"]
     data = [] if recipe.data is None else ["--volume", f"{recipe.data.resolve()}:{_DATA}:ro"]
-    program = ["--entrypoint", "python", image, "-m", "flobc.ops.task_image.trial", task, *([_DATA] if data else [])]
+    program = ["--entrypoint", "python", image, "-m", _TRIAL, task, *([_DATA] if data else [])]
     try:
         done = _run_docker("run", "--name", name, *as_in_pod, *user, *data, *options, *program)
     finally:
         _run_docker("rm", "--force", name)  # also after Ctrl-C, which ends only Docker's client
     if done.returncode == _KILLED:
         raise UsageError(f"The task {task} was killed, probably for lack of memory; give Docker more.")
+    if done.returncode and f"'{_TRIAL}'" in done.stderr:
+        raise UsageError("The trainer's image has another version of FLoBC than this command; use the same version.")
     _require(done, f"The task {task} fails in its image", advice)
     return Measurement(**json.loads(done.stdout.splitlines()[-1]))
 

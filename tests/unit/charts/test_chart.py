@@ -285,7 +285,7 @@ def test_a_budget_leaves_a_quorum(example: str) -> None:
     budgets = {item["metadata"]["name"]: item["spec"] for item in items if item["kind"] == "PodDisruptionBudget"}
     total = values.get("validators", {}).get("total") or {"ratio": 3, "reconfiguration": 7}.get(example, 4)
     release = values.get("fullnameOverride", "r1-flobc")
-    if total < 4 or f"{release}-validator" not in list_names(items, "StatefulSet"):
+    if total < 4 or not any(name.startswith(f"{release}-validator") for name in list_names(items, "StatefulSet")):
         assert f"{release}-validator" not in budgets
     else:
         assert total - budgets[f"{release}-validator"]["maxUnavailable"] >= 2 * total // 3 + 1

@@ -41,7 +41,7 @@ def stores(api: KubeApi) -> Iterator[ServedChain]:
 
 @pytest.mark.slow
 def test_the_model_of_a_release_is_exported(stores: ServedChain) -> None:
-    assert main([*EXPORT, *OF_RELEASE, "--height", "2", "--wait", "60"]) == 0
+    assert main([*EXPORT, *OF_RELEASE, "--height", "2", "--wait"]) == 0
     assert json.loads(Path("model.json").read_text())["height"] == 2
     assert np.array_equal(np.fromfile("model.vector", "<f4"), stores.chain.models[2])
 
@@ -49,7 +49,7 @@ def test_the_model_of_a_release_is_exported(stores: ServedChain) -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("stores")
 def test_invalid_height_that_does_not_come_in_time(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main([*EXPORT, *OF_RELEASE, "--height", "9", "--wait", "1"]) == EXIT_STOPPED
+    assert main([*EXPORT, *OF_RELEASE, "--height", "9", "--wait", "--timeout", "1"]) == EXIT_STOPPED
     assert "waiting for block 9: the chain is at block 3" in capsys.readouterr().err
     assert not list(Path().glob("model*"))
 
@@ -63,7 +63,7 @@ def test_invalid_height_that_does_not_come_in_time(capsys: pytest.CaptureFixture
         ([*OF_RELEASE, "--release", "other"], EXIT_USAGE, "There is no release other with ledgers in namespace flobc"),
         ([*OF_RELEASE, "chain"], EXIT_USAGE, "both name a chain"),
         (["-n", NAMESPACE], EXIT_USAGE, "give --release NAME too"),
-        (["chain", "--wait", "5"], EXIT_USAGE, "--wait works only with a running chain"),
+        (["chain", "--wait"], EXIT_USAGE, "--wait works only with a running chain"),
     ],
 )
 def test_invalid_release(options: list[str], code: int, words: str, capsys: pytest.CaptureFixture[str]) -> None:

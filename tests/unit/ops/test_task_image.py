@@ -113,7 +113,7 @@ def test_invalid_request(
     patch.setenv("PATH", "")
     (folder / "requirements.txt").write_text(requirement)
     (folder.parent / "outside.py").touch()
-    assert main(["image", "build", ".", *options.split()]) == EXIT_USAGE
+    assert main(["ops", "build-image", ".", *options.split()]) == EXIT_USAGE
     (sentence,) = captured.readouterr().err.splitlines()
     assert words in sentence
     assert not (folder / "image-values.yaml").exists()

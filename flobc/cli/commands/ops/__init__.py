@@ -3,11 +3,12 @@
 import click
 
 from flobc.cli.click_extensions import Group
+from flobc.cli.commands.ops.image import build_image
 from flobc.cli.commands.ops.recovery import backup, rebuild_ledger, restore
 from flobc.cli.commands.ops.scaling import load_test, scale
 from flobc.cli.commands.ops.trace import trace
 
 
-@click.group(cls=Group, commands=[scale, load_test, trace, backup, restore, rebuild_ledger])
+@click.group(cls=Group, commands=[build_image, scale, load_test, trace, backup, restore, rebuild_ledger])
 def ops() -> None:
-    """Scale, measure, save and repair a system."""
+    """Package, scale, measure, save and repair a system."""

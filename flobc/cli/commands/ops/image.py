@@ -1,33 +1,26 @@
-"""``flobc image``: build the container image of a task."""
+"""``flobc ops build-image``: build the container image of a task."""
 
 from __future__ import annotations
 
 import dataclasses
 from pathlib import Path
 
-import click
-
 from flobc.adapters.filesystem.atomic_files import write_atomically
-from flobc.cli.click_extensions import Group, argument, bundle, flag, option
+from flobc.cli.click_extensions import argument, bundle, command, flag, option
 from flobc.cli.output import Console
 from flobc.cli.run_directories import check_parent_folder
-from flobc.cli.shared_options import DIR, FILE, NAME
+from flobc.cli.shared_options import DIR, FILE
 from flobc.config.run_settings import get_preset
 from flobc.config.value_types import path, text, whole
-from flobc.config.yaml_loader import write_data
 from flobc.errors import UsageError
 from flobc.ops.task_image.builder import Recipe, build_task_image
 from flobc.ops.task_image.values import build_values
 from flobc.version import __version__
 
-_HEADING = "# Written by flobc image build, which overwrites it; keep your own values in another file.\n"
+_HEADING = "# Written by flobc ops build-image, which overwrites it; keep your own values in another file.\n"
 _IMAGE = text("the name of an image", metavar="IMAGE")
+_TASK = text("the name of a task", metavar="TASK")
 _BASES = "FLoBC's images, on which the image is built"
-
-
-@click.group(cls=Group)
-def image() -> None:
-    """Build the container image of a task."""
 
 
 def build_recipe(
@@ -54,7 +47,7 @@ recipe_options = bundle(
     build_recipe,
     [item.name for item in dataclasses.fields(Recipe)],
     argument("folder", path("FOLDER")),
-    option("--task", NAME, "the task's name within FOLDER (default: task.py, or the Flower app)"),
+    option("--task", _TASK, "the task's name within FOLDER (default: task.py, or the Flower app)"),
     option("--data-dir", DIR, "one party's data, to try the task with; it is not copied into the image", "data"),
     option("--include", text("a pattern", metavar="GLOB"), "also copy these files; repeatable", multiple=True),
     option("--tag", _IMAGE, "the image's name (default: that of FOLDER); its version defaults to its id", "name"),
@@ -64,15 +57,17 @@ recipe_options = bundle(
 )
 
 
-@image.command(example="image build . --data-dir sample --tag registry.example.org/team/mine --push")
+@command("build-image", example="ops build-image . --data-dir sample --tag registry.example.org/team/mine --push")
 @recipe_options
 @option("--values", FILE, "the file for the Helm values (default: FOLDER/image-values.yaml)", "values_file")
 @option("--trainers", whole(1), "the number of trainers for which validators are sized", default=10)
-def build(recipe: Recipe, values_file: Path | None, trainers: int, console: Console) -> None:
+def build_image(recipe: Recipe, values_file: Path | None, trainers: int, console: Console) -> None:
     """Build one image with a task's code, packages and weights, and write the Helm values for it.
 
     FOLDER holds a task with its requirements.txt, or a Flower app. The command requires Docker.
     """
+    from flobc.config.yaml_loader import write_data  # noqa: PLC0415 - a ledger's image has no yaml
+
     values_file = values_file or recipe.folder / "image-values.yaml"
     if recipe.folder.is_dir():
         check_parent_folder(values_file)
