@@ -188,6 +188,13 @@ def test_the_measured_memory_is_enough_and_not_far_too_much(trained: Project) ->
         assert limit_mib / 3 < peak_mib < limit_mib
 
 
+def test_invalid_order_of_parties_that_would_separate_a_validator_from_its_seal(trained: Project) -> None:
+    parties = yaml.safe_load((trained.folder / "parties.yaml").read_text())
+    parties["data"]["parties"].reverse()
+    with pytest.raises(RuntimeError, match="last seal is on the volume claim data-lab-flobc-validator-north-0"):
+        trained.release.upgrade(trained.folder.parent, parties, "--values", str(trained.folder / "image-values.yaml"))
+
+
 def test_an_upgrade_to_other_code_is_refused_before_any_pod_changes(trained: Project) -> None:
     release = trained.release
     before = {role: release.list_ready(role) for role in ("trainer", "validator")}
