@@ -139,7 +139,8 @@ trainers:
 
 # Validators score updates and seal blocks. Their number can change while the chain trains (`reconfiguration`).
 validators:
-  # The number of validators; null means 4, the number of `data.parties`, or the validators' part by `ratio`. Below 4, the chain tolerates no failure.
+  # The number of validators; null means 4, the number of `data.parties`, or the validators' part by `ratio`.
+  # Below 4, the chain tolerates no failure.
   replicas: null
   # The index of the first validator, if other releases of the same chain use the lower ones.
   firstIndex: 0

@@ -1,8 +1,9 @@
-"""``flobc ops load-test`` against a release: every step through Kubernetes' API, and all as before in the end."""
+"""``flobc ops load-test`` against a release: every ratio on its one chain, and all as before in the end."""
 
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,17 +11,18 @@ import pytest
 
 from flobc.cli.main import main
 from tests.support.cluster.cluster import Cluster
-from tests.support.cluster.release import PATIENCE_S, Release
+from tests.support.cluster.release import CHART, PATIENCE_S, Release
 
 pytest.importorskip("matplotlib", reason="a report needs matplotlib")
 
 NAMESPACE = "flobc-load"
 BEFORE = 1
 PLAN = f"""\
-name: Two mixes on a cluster
+name: Three ratios on a cluster
 steps:
   - {{trainers: 1, validators: 1}}
   - {{trainers: 2, validators: 1}}
+  - {{trainers: 2, validators: 4}}
 repeats: 1
 warm_up: {{rounds: 1}}
 measure: {{rounds: 3}}
@@ -48,21 +50,33 @@ def release(cluster: Cluster, tmp_path: Path) -> Iterator[Release]:
     cluster.kubectl("delete", "namespace", NAMESPACE, "--ignore-not-found", timeout_s=PATIENCE_S)
 
 
-def test_a_plan_is_measured_through_the_api_and_the_release_restored(release: Release, tmp_path: Path) -> None:
+def test_a_plan_is_measured_through_the_api_and_the_release_restored(
+    release: Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    programs = tmp_path / "bin"
+    programs.mkdir()
+    (programs / "helm").symlink_to(release.cluster.helms[max(release.cluster.helms)])
+    monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
+    chain = release.verify()["chain"]
     plan, out = tmp_path / "plan.yaml", tmp_path / "report"
     plan.write_text(PLAN)
     where = ["--release", release.release, "--namespace", NAMESPACE, "--kubeconfig", str(release.cluster.kubeconfig)]
-    assert main(["ops", "load-test", str(plan), "--out", str(out), *where, "--quiet"]) == 0
+    assert main(["ops", "load-test", str(plan), "--out", str(out), *where, "--chart", str(CHART), "--quiet"]) == 0
     actual = [json.loads(line) for line in (out / "measurements.jsonl").read_text().splitlines()]
     steps = [line for line in actual if "trainers" in line]
-    assert [(each["trainers"], each["validators"]) for each in steps] == [(1, 1), (2, 1)]
+    assert [(each["trainers"], each["validators"]) for each in steps] == [(1, 1), (2, 1), (2, 4)]
     for each in steps:
         assert each["decided"] >= 3
         assert "verified" in each["checks"]["chain"]
         print(
-            f"\n  {each['trainers']}:1, {each['decided']} updates in {each['seconds']:.0f} s; {each['checks']}", end=""
+            f"\n  {each['trainers']}:{each['validators']}, {each['decided']} updates in {each['seconds']:.0f} s; "
+            f"{each['checks']}",
+            end="",
         )
     assert (out / "report.md").is_file()
-    assert release.get_replicas("trainer") == BEFORE
+    assert (out / "throughput.png").is_file()
+    verified = release.verify()
+    assert (verified["chain"], len(verified["reconfigurations"])) == (chain, 2)
+    assert (release.get_replicas("trainer"), release.get_replicas("validator")) == (BEFORE, 1)
     release.wait_for_pods("trainer", BEFORE)
     release.wait_for_blocks()

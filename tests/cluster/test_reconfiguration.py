@@ -1,140 +1,201 @@
-"""Another number of validators on a real cluster: the chain ends, its successor goes on, and both hold.
+"""``helm upgrade --set ratio=...`` on a real cluster, while a model of 11 million parameters trains.
 
 What a step costs is printed, not asserted: a busy machine is not a failing test.
 """
 
 from __future__ import annotations
 
-import shutil
+import itertools
+import json
+import re
+import statistics
 import time
 from collections.abc import Iterator
+from contextlib import closing
+from datetime import datetime
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from flobc.chain.run_directory import load_genesis_file
-from flobc.cli.main import main
-from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.adapters.grpc import LedgerClient
+from flobc.chain.readers.remote_ledgers import watch_ledgers
+from flobc.protocol.blocks import Closing, Header
 from tests.support.cluster.cluster import Cluster
-from tests.support.cluster.release import CHART, PATIENCE_S, Release
+from tests.support.cluster.counting import PEERS, Counting
+from tests.support.cluster.release import PATIENCE_S, Release
 
-NAMESPACE = "flobc-heirs"
-FEW, MANY, TRAINERS = 4, 7, 2
-VALUES = {
-    "validators": {"replicas": FEW},
-    "trainers": {"replicas": TRAINERS},
+NAMESPACE = "flobc-ratio"
+ORDINARY_ROUNDS = 6
+SERVERS = (("ledger", 7000), ("kafka", 9092))
+MEMORY = {"resources": {"requests": {"cpu": "50m", "memory": "256Mi"}, "limits": {"memory": "2Gi"}}}
+OPTIONS = ["--round-timeout", "300s"]
+"""No round of this test needs the deadline, so a wait for it would show."""
+VALUES: dict[str, Any] = {
+    "ratio": "3:4",
+    "chain": {"task": "synthetic:parameters=11000000", "options": OPTIONS},
+    "trainers": MEMORY,
+    "validators": {**MEMORY, "storage": "20Gi"},
+    "kafka": {"keepUpdates": True, "bundled": {"storage": "20Gi"}},
     "explorer": {"enabled": False},
-    "reconfiguration": {"autoApprove": True},
-    "chain": {"options": ["--round-timeout", "5s", "--epochs", "4"]},
+    **PEERS,
+}
+SMALL: dict[str, Any] = {
+    "ratio": "2:4",
+    "chain": {"task": "synthetic:parameters=1000,training_ms=500", "options": OPTIONS},
+    "explorer": {"enabled": False},
 }
 
 
+def install(cluster: Cluster, folder: Path, name: str, values: dict[str, Any]) -> Iterator[Release]:
+    release = Release(cluster, f"{NAMESPACE}-{name}", name)
+    start_s = time.monotonic()
+    release.install(folder, values)
+    release.wait_until("the first block", lambda: release.read_height() >= 1)
+    print(f"\n  from helm install to the first block: {time.monotonic() - start_s:.1f} s", end="", flush=True)
+    yield release
+    cluster.kubectl("delete", "namespace", release.namespace, "--ignore-not-found", timeout_s=PATIENCE_S)
+
+
+@pytest.fixture
+def large(cluster: Cluster, tmp_path: Path) -> Iterator[Release]:
+    yield from install(cluster, tmp_path, "large", VALUES)
+
+
 @pytest.fixture(scope="module")
-def release(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Release]:
-    heirs = Release(cluster, NAMESPACE, "heirs")
-    heirs.install(tmp_path_factory.mktemp("heirs"), VALUES)
-    heirs.wait_until("the first block", lambda: heirs.read_height() >= 1)
-    heirs.wait_until(
-        f"updates of {TRAINERS} trainers", lambda: len(heirs.list_trainers(heirs.read_height())) == TRAINERS
-    )
-    yield heirs
-    cluster.kubectl("delete", "namespace", NAMESPACE, "--ignore-not-found", timeout_s=PATIENCE_S)
+def small(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Release]:
+    yield from install(cluster, tmp_path_factory.mktemp("small"), "small", SMALL)
 
 
-def load_generation(release: Release, folder: Path, generation: int) -> Genesis:
-    """A generation's genesis, as it is kept for ever."""
-    name = f"{release.name}-chain" + (f"-{generation}" if generation > 1 else "")
-    path = folder / f"genesis-{generation}"
-    path.write_bytes(release.read_entry(name, "genesis"))
-    return load_genesis_file(path)
+def read_head(release: Release) -> Header:
+    header: Header = release.ask(LedgerClient.get_head).header
+    return header
 
 
-def check_successor(release: Release, folder: Path, generation: int, validators: int, began_s: float) -> None:
-    """The successor has so many validators, goes on from a block of its parent with its trainers, and verifies."""
-    release.wait_for_pods("validator", validators)
-    parent, genesis = (load_generation(release, folder, which) for which in (generation - 1, generation))
-    assert len(genesis.validators) == validators
-    assert genesis.parent is not None
-    assert set(parent.trainers) <= set(genesis.trainers)
-    release.wait_until("a block of the successor", lambda: release.read_height() >= 1)
-    print(f"\n  {len(parent.validators)} to {validators} validators, first block of the successor: ", end="")
-    print(
-        f"{time.monotonic() - began_s:.1f} s; it starts from block {genesis.parent.header.height}", end="", flush=True
-    )
-    release.wait_for_blocks()
-    verified = release.verify("--parent", str(folder / f"genesis-{generation - 1}"))
-    assert verified["chain"] == get_chain_id(genesis).hex()
-    assert verified["parent"] == get_chain_id(parent).hex()
-    assert verified["reconfiguration"] == "verified"
-    assert verified["start"] == genesis.parent.header.height >= 1
+def read_arrivals(release: Release) -> dict[int, float]:
+    """When the ledger certified each block, in seconds, from its log."""
+    said = release.kubectl("logs", f"deployment/{release.name}-ledger", "--timestamps")
+    return {
+        int(match[2]): datetime.fromisoformat(match[1]).timestamp()
+        for match in re.finditer(r"^(\S+) .*block (\d+) is certified", said, re.MULTILINE)
+    }
 
 
-def test_a_changed_number_of_validators_is_a_reconfiguration(release: Release, tmp_path: Path) -> None:
-    """CHAIN-13 to CHAIN-18: 4 validators approve, 7 go on, with keys of which 3 are new."""
-    old = release.read_height()
-    start_s = time.monotonic()
-    release.upgrade(tmp_path, {**VALUES, "validators": {"replicas": MANY}})
-    print(f"\n  helm upgrade from {FEW} to {MANY} validators returned: {time.monotonic() - start_s:.1f} s", end="")
-    check_successor(release, tmp_path, 2, MANY, start_s)
-    genesis = load_generation(release, tmp_path, 2)
-    assert genesis.parent is not None
-    assert genesis.parent.header.height >= old, "no certified block is left behind"
-    assert set(load_generation(release, tmp_path, 1).validators) < set(genesis.validators)
+def watch_ordinary_rounds(release: Release, trainers: int) -> range:
+    """Wait until all trainers take part, and return the heights of some rounds in which nothing else happens."""
+    release.wait_until(f"{trainers} trainers", lambda: len(release.list_trainers(release.read_height())) == trainers)
+    first = release.read_height() + 1
+    release.wait_for_blocks(ORDINARY_ROUNDS + 1)
+    return range(first + 1, first + 1 + ORDINARY_ROUNDS)
 
 
-def test_helm_test_verifies_the_successor_and_whose_it_is(release: Release) -> None:
-    said = release.test()
-    assert said.count("Succeeded") >= 2, said
-    assert "reconfiguration" in said
-    assert "verified" in said
+def run_flobc(release: Release, *arguments: str) -> dict[str, Any]:
+    """Run a command in the first validator's pod, which reaches Kafka and can read the updates."""
+    command = ["exec", f"{release.name}-validator-0", "-c", "validator", "--", "python", "-m", "flobc.cli.main"]
+    answer: dict[str, Any] = json.loads(release.kubectl(*command, *arguments, "--json", timeout_s=3 * PATIENCE_S))
+    return answer
 
 
-def test_there_is_no_way_back_to_the_chain_that_ended(release: Release) -> None:
-    before = release.list_ready("validator")
-    with pytest.raises(RuntimeError, match="rollback"):
-        release.rollback(1)
-    assert release.list_ready("validator") == before
-    release.rollback(2)  # until then Helm takes the other one for unfinished
-    assert release.list_ready("validator") == before
-    release.wait_for_blocks()
+def test_the_ratio_changes_while_a_large_model_trains(large: Release, tmp_path: Path) -> None:
+    """CHAIN-13..CHAIN-18: one chain, no restart of a pod that stays, no wait for a deadline, and no lost update."""
+    counting = Counting(large, tmp_path)
+    chain = read_head(large).chain
+    ordinary = {"3:4": watch_ordinary_rounds(large, 3)}
+    staying = {role: large.list_ready(role) for role in ("trainer", "validator", "ledger")}
+    for trainers, validators in ((3, 7), (6, 4)):
+        ratio = f"{trainers}:{validators}"
+        start_s = time.monotonic()
+        large.set_values(f"ratio={ratio}")
+        print(f"\n  helm upgrade to {ratio} returned: {time.monotonic() - start_s:.1f} s", end="", flush=True)
+        large.wait_for_pods("validator", validators)
+        ordinary[ratio] = watch_ordinary_rounds(large, trainers)
+        assert len(read_head(large).validators) == validators
+    for role, pods in staying.items():
+        assert pods.items() <= large.list_ready(role).items()
+    assert large.count_restarts() == 0
+    counting.check("after both changes")
+
+    arrivals = read_arrivals(large)
+    gaps = {height: arrivals[height] - arrivals[height - 1] for height in arrivals if height - 1 in arrivals}
+    for (before, early), (after, late) in itertools.pairwise(ordinary.items()):
+        rounds_s = [statistics.median(gaps[height] for height in heights) for heights in (early, late)]
+        longest_s = max(gaps[height] for height in range(early.stop, late.stop))
+        print(
+            f"\n  {before} to {after}: ordinary rounds {rounds_s[0]:.1f} and {rounds_s[1]:.1f} s, longest gap "
+            f"{longest_s:.1f} s",
+            end="",
+            flush=True,
+        )
+    height = max(arrivals)
+    with large.forward_ledger() as address, closing(watch_ledgers([address])) as reader:
+        headers = [block.header for number in range(1, height + 1) if (block := reader.read_block(number))]
+    assert len(headers) == height
+    assert Closing.DEADLINE not in {header.closing for header in headers}
+
+    large.scale_trainers(0)  # frees the processors, and the archive ends somewhere
+    ledger, kafka = (f"{large.name}-{role}.{large.namespace}.svc:{port}" for role, port in SERVERS)
+    where = ["--kafka", kafka, "--genesis", "/data/genesis"]
+    run_flobc(large, "chain", "archive", ledger, *where, "--payloads", "--out", "/data/archive")
+    report = run_flobc(large, "verify", "/data/archive", "--full", "--secrets", "/data/secrets")
+    print(f"\n  verify --full: {json.dumps(report)}", end="", flush=True)
+    assert (report["chain"], report["first"], report["complete"]) == (chain.hex(), 1, True)
+    assert report["height"] >= height
+    assert len(report["reconfigurations"]) == 2
 
 
-def test_a_validator_too_many_waits_and_a_missing_one_is_waited_for(release: Release) -> None:
-    release.scale("validator", MANY + 1)
-    pod = f"{release.name}-validator-{MANY}"
-    said = f"enrols no validator-{MANY}, so it waits idle"
-    release.wait_until(f"what {pod} says", lambda: said in release.kubectl("logs", pod, "-c", "enrol", check=False))
-    release.wait_for_blocks()
-    release.scale("validator", MANY - 1)
-    release.wait_for_pods("validator", MANY - 1)
-    release.wait_for_blocks()
-    release.scale("validator", MANY)
-    release.wait_for_pods("validator", MANY)
+def test_params_follow_the_values_and_a_rollback(small: Release) -> None:
+    small.set_values("chain.options={--round-timeout,300s,--aggregator,median}", "ratio=3:5")
+    small.wait_until("the new rule", lambda: read_head(small).rule == "median")
+    assert len(read_head(small).validators) == 5
+    small.rollback(small.read_revision() - 1)
+    small.wait_for_blocks()
+    head = read_head(small)
+    assert (head.rule, len(head.validators)) == ("weighted_mean", 4)
+    assert len(small.verify()["reconfigurations"]) >= 2
 
 
-def test_fewer_validators_by_flobc_scale(release: Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The last ones go, and leave their volumes behind."""
-    programs = tmp_path / "bin"
-    programs.mkdir()
-    (programs / "helm").symlink_to(release.cluster.helms[max(release.cluster.helms)])
-    monkeypatch.setenv("PATH", f"{programs}:{Path(str(shutil.which('kubectl'))).parent}:/usr/bin:/bin")
-    start_s = time.monotonic()
-    where = ["--release", release.release, "--namespace", NAMESPACE, "--kubeconfig", str(release.cluster.kubeconfig)]
-    command = [
-        "ops",
-        "scale",
-        "--validators",
-        str(FEW),
-        *where,
-        "--chart",
-        str(CHART),
-        "--timeout",
-        str(int(PATIENCE_S)),
-    ]
-    assert main(command) == 0
-    check_successor(release, tmp_path, 3, FEW, start_s)
-    assert set(load_generation(release, tmp_path, 3).validators) == set(
-        load_generation(release, tmp_path, 1).validators
-    )
-    claims = {claim["metadata"]["name"] for claim in release.list_objects("pvc")}
-    assert {f"data-{release.name}-validator-{index}" for index in range(MANY)} <= claims
+@pytest.mark.parametrize(
+    ("values", "words"),
+    [
+        (["ratio=2:6", "reconfiguration.autoApprove=false"], "autoApprove is false"),
+        (["chain.options={--round-timeout,300s,--codec,int8}"], "codec"),
+        (["chain.options={--round-timeout,300s,--epochs,3}"], "how trainers train"),
+        (["chain.seed=1"], "fixed for the life of a chain"),
+    ],
+)
+def test_invalid_a_refused_upgrade_changes_nothing(small: Release, values: list[str], words: str) -> None:
+    small.wait_for_pods("validator", 4)
+    before = small.list_ready("validator"), read_head(small).configured_at
+    with pytest.raises(RuntimeError, match=words):
+        small.set_values(*values)
+    small.wait_for_blocks()
+    assert (small.list_ready("validator"), read_head(small).configured_at) == before
+
+
+def test_helm_test_passes_after_refused_upgrades(small: Release) -> None:
+    assert small.test().count("Succeeded") >= 2
+
+
+def test_validators_that_never_start_do_not_stop_the_chain(small: Release) -> None:
+    """CHAIN-15: the plan waits for them, and the next upgrade withdraws it."""
+    configured_at = read_head(small).configured_at
+    small.kubectl("create", "quota", "volumes", f"--hard=persistentvolumeclaims={len(small.list_objects('pvc'))}")
+    with pytest.raises(RuntimeError, match="post-upgrade"):
+        small.set_values("ratio=2:9", timeout_s=45)
+    small.wait_for_blocks()
+    small.set_values("ratio=2:4")
+    small.kubectl("delete", "quota", "volumes")
+    small.wait_for_blocks()
+    assert read_head(small).configured_at == configured_at
+    status = run_flobc(small, "reconfigure", "status", f"{small.name}-ledger:7000")
+    assert (status["scheduled_plan"], any(status["approvals"].values())) == (None, False)
+
+
+def test_kubectl_scale_adds_no_validator(small: Release) -> None:
+    small.scale("validator", 10)
+    pod = f"{small.name}-validator-9"
+    said = "add validators with helm upgrade"
+    small.wait_until(f"what {pod} says", lambda: said in small.kubectl("logs", pod, "-c", "enrol", check=False))
+    small.scale("validator", 4)
+    small.wait_for_blocks()
+    assert len(read_head(small).validators) == 4

@@ -6,7 +6,6 @@ import json
 from pathlib import Path
 from typing import Any
 
-from flobc.version import __version__
 from tests.support.cluster.release import Release
 
 NAME = "deliveries"
@@ -26,7 +25,8 @@ class Counting:
         command = ["python", f"/program/{_PROGRAM.name}", "/chain/genesis"]
         command += [f"{host}-ledger.{zone}:7000", f"{host}-kafka.{zone}:9092"]
         mounts = [{"name": name, "mountPath": f"/{name}"} for name in ("program", "chain")]
-        container = {"name": NAME, "image": f"flobc-ledger:{__version__}", "command": command, "volumeMounts": mounts}
+        image = release.kubectl("get", f"deployment/{host}-ledger", "--output", "jsonpath={..containers[0].image}")
+        container = {"name": NAME, "image": image, "command": command, "volumeMounts": mounts}
         maps = {"program": NAME, "chain": f"{release.name}-chain"}
         volumes = [{"name": name, "configMap": {"name": actual}} for name, actual in maps.items()]
         pod = {

@@ -51,6 +51,19 @@ class Release:
     def upgrade(self, folder: Path, values: dict[str, Any], *options: str) -> None:
         self._run_helm(folder, values, "upgrade", *options)
 
+    def set_values(self, *settings: str, timeout_s: float = PATIENCE_S) -> None:
+        """``helm upgrade --reuse-values --set ...``. **Raises** RuntimeError with what Helm said."""
+        options = ["--reuse-values", f"--timeout={timeout_s:.0f}s", *(f"--set={setting}" for setting in settings)]
+        self.cluster.helm("upgrade", self.release, str(CHART), *self._in, *options, program=self._helm)
+
+    def read_revision(self) -> int:
+        said = self.cluster.helm("status", self.release, *self._in, "--output", "json", program=self._helm)
+        return int(json.loads(said)["version"])
+
+    def count_restarts(self) -> int:
+        pods = self.list_objects("pods")
+        return sum(status["restartCount"] for pod in pods for status in pod["status"].get("containerStatuses", ()))
+
     def rollback(self, revision: int) -> None:
         self.cluster.helm("rollback", self.release, str(revision), *self._in, program=self._helm)
 
