@@ -53,8 +53,8 @@ _LEFT_OUT = {
     "not diverge",
     "duplicate": "they are identical to other updates. Check that it trains on its own data",
     "too_long": "they are much longer than the others. Check its learning rate and the scale of its data",
-    "rule": "the aggregation rule drops updates that differ from the majority. If its data only differs, choose "
-    "another --aggregator for a successor chain",
+    "rule": "the aggregation rule drops updates that differ from the majority. If its data only differs, change "
+    "--aggregator with flobc reconfigure",
 }
 _SMALL = {
     "replay": "they repeat the chain's last step, which lowers its trust. Check that it really trains on its own data",
@@ -62,11 +62,11 @@ _SMALL = {
     "data",
     "stale": "they arrive late and are discounted. Give it a faster machine or fewer training steps",
     "reweighted": "the aggregation rule lowers the weight of updates that differ from the majority. If its data only "
-    "differs, choose another --aggregator for a successor chain",
-    "equal": "this chain gives all trainers the same weight. To change that, choose --weight-by examples for a "
-    "successor chain",
-    "claim": "the chain limits how much the largest claims of examples count. To change that, raise --claims-share for "
-    "a successor chain",
+    "differs, change --aggregator with flobc reconfigure",
+    "equal": "this chain gives all trainers the same weight. To change that, choose --weight-by examples with "
+    "flobc reconfigure",
+    "claim": "the chain limits how much the largest claims of examples count. To change that, raise --claims-share "
+    "with flobc reconfigure",
     "trust": "its trust is low or it is on probation. If this lasts, check its labels, preprocessing and learning rate",
 }
 _LONE_VALIDATOR = {

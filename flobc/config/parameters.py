@@ -80,7 +80,7 @@ class Parameter:
 
     @property
     def is_of_chain(self) -> bool:
-        """Whether this is a consensus parameter: all nodes agree on it, and only a successor chain can change it."""
+        """Whether this is a consensus parameter: all nodes agree on it, and only a reconfiguration can change it."""
         return self.path.startswith("params.")
 
     def get(self, settings: RunSettings) -> Any:

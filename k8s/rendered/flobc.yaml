@@ -5,7 +5,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-trainer
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -13,7 +13,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-validator
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -21,7 +21,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-ledger
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -29,7 +29,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-explorer
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -37,7 +37,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-kafka
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -45,7 +45,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-redis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -53,7 +53,7 @@ kind: ConfigMap
 metadata:
   name: flobc-addresses
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: addresses, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 data: {validators: 'flobc-validator-0.flobc-validator.flobc.svc:7000,flobc-validator-1.flobc-validator.flobc.svc:7000,flobc-validator-2.flobc-validator.flobc.svc:7000,flobc-validator-3.flobc-validator.flobc.svc:7000'}
 ---
 apiVersion: policy/v1
@@ -61,7 +61,7 @@ kind: PodDisruptionBudget
 metadata:
   name: flobc-validator
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   maxUnavailable: 1
   selector:
@@ -72,7 +72,7 @@ kind: Service
 metadata:
   name: flobc-explorer
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   type: ClusterIP
   sessionAffinity: ClientIP
@@ -85,7 +85,7 @@ kind: Deployment
 metadata:
   name: flobc-explorer
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   replicas: 1
   selector:
@@ -170,7 +170,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-genesis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 automountServiceAccountToken: false
@@ -180,7 +180,7 @@ kind: Role
 metadata:
   name: flobc-genesis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 rules:
@@ -201,7 +201,7 @@ kind: RoleBinding
 metadata:
   name: flobc-genesis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: flobc-genesis}
@@ -213,7 +213,7 @@ kind: Job
 metadata:
   name: flobc-genesis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-output-log-policy: hook-failed, helm.sh/hook-weight: '-5'}
 spec:
@@ -277,7 +277,7 @@ kind: ConfigMap
 metadata:
   name: flobc-kafka
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 data: {server.properties: 'process.roles=broker,controller
 
     controller.quorum.bootstrap.servers=localhost:9093
@@ -341,7 +341,7 @@ kind: Service
 metadata:
   name: flobc-kafka
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -354,7 +354,7 @@ kind: StatefulSet
 metadata:
   name: flobc-kafka
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   serviceName: flobc-kafka
   replicas: 1
@@ -432,7 +432,7 @@ kind: Service
 metadata:
   name: flobc-ledger
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   type: ClusterIP
   selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger}
@@ -444,7 +444,7 @@ kind: Deployment
 metadata:
   name: flobc-ledger
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   replicas: 1
   selector:
@@ -534,7 +534,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-trainer
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer}
@@ -560,7 +560,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-validator
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator}
@@ -596,7 +596,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-ledger
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: ledger}
@@ -647,7 +647,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-explorer
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: explorer}
@@ -668,7 +668,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-kafka
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: kafka}
@@ -709,7 +709,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-redis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis}
@@ -732,7 +732,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-genesis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: genesis}
@@ -751,7 +751,7 @@ kind: NetworkPolicy
 metadata:
   name: flobc-reconfiguration
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration}
@@ -780,7 +780,7 @@ kind: ServiceAccount
 metadata:
   name: flobc-reconfiguration
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-4'}
 automountServiceAccountToken: false
@@ -790,7 +790,7 @@ kind: Role
 metadata:
   name: flobc-reconfiguration
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-4'}
 rules:
@@ -808,7 +808,7 @@ kind: RoleBinding
 metadata:
   name: flobc-reconfiguration
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-4'}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: flobc-reconfiguration}
@@ -820,7 +820,7 @@ kind: Job
 metadata:
   name: flobc-approve
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-output-log-policy: hook-failed, helm.sh/hook-weight: '-3'}
 spec:
@@ -883,7 +883,7 @@ kind: Job
 metadata:
   name: flobc-await
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: reconfiguration,
-    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/version: 0.1.0, app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: 'post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-output-log-policy: hook-failed, helm.sh/hook-weight: '-3'}
 spec:
@@ -946,7 +946,7 @@ kind: Service
 metadata:
   name: flobc-redis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   clusterIP: None
   selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis}
@@ -958,7 +958,7 @@ kind: StatefulSet
 metadata:
   name: flobc-redis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: redis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   serviceName: flobc-redis
   replicas: 1
@@ -1027,7 +1027,7 @@ kind: ConfigMap
 metadata:
   name: flobc-scripts
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: scripts, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 data: {enrol.sh: "# Usage: enrol.sh ROLE. Puts on a node's volume what its service needs: mounted ConfigMaps and Secrets are\
     \ links, and a\n# store takes no link for a file. A trainer whose key nobody stored makes its own, here, and joins by\
     \ the invitation.\nset -eu\nrole=$1\ndata=${DATA:-/data} chain=${CHAIN:-/chain} keys=${KEYS:-/keys} invitation=${INVITATION:-/invitation}\n\
@@ -1041,15 +1041,15 @@ data: {enrol.sh: "# Usage: enrol.sh ROLE. Puts on a node's volume what its servi
     \        place \"$keys/$role-$index\" \"$own\"\n    elif [ ! -e \"$own\" ]; then\n        rm -f \"$own.new\"\n       \
     \ python -m flobc.cli.main member keygen --quiet \"$own.new\" >/dev/null\n        mv \"$own.new\" \"$own\"\n    fi\n \
     \   index=$((index + 1))\ndone\nif [ -e \"$invitation/invitation\" ]; then\n    place \"$invitation/invitation\" \"$data/invitation\"\
-    \nfi\nif [ \"$role\" = validator ]; then\n    mkdir -p \"$data/initial\"\n    python -m flobc.ops.k8s_jobs build-first-model\
-    \ \"$chain/genesis\" \"$data/initial\" \"$SEED\"\nfi\nplace \"$chain/genesis\" \"$data/genesis\"\n"}
+    \nfi\nif [ \"$role\" = validator ]; then\n    mkdir -p \"$data/models\"\n    python -m flobc.ops.k8s_jobs build-first-model\
+    \ \"$chain/genesis\" \"$data/models\" \"$SEED\"\nfi\nplace \"$chain/genesis\" \"$data/genesis\"\n"}
 ---
 apiVersion: v1
 kind: Service
 metadata:
   name: flobc-trainer
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   clusterIP: None
   selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer}
@@ -1061,7 +1061,7 @@ kind: StatefulSet
 metadata:
   name: flobc-trainer
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   serviceName: flobc-trainer
   replicas: 6
@@ -1194,7 +1194,7 @@ kind: Service
 metadata:
   name: flobc-validator
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -1208,7 +1208,7 @@ kind: StatefulSet
 metadata:
   name: flobc-validator
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: flobc, app.kubernetes.io/component: validator, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   serviceName: flobc-validator
   replicas: 4
@@ -1286,7 +1286,6 @@ spec:
         - {name: FLOBC_SEED, value: '0'}
         - {name: FLOBC_KEY, value: /data/keys/validator-$(FLOBC_INDEX)}
         - {name: FLOBC_VALIDATORS, value: 'file:/addresses/validators'}
-        - {name: FLOBC_INITIAL_MODEL, value: /data/initial}
         - {name: FLOBC_SCORERS, value: '1'}
         - {name: FLOBC_KEEP_PAYLOADS, value: 'false'}
         ports:

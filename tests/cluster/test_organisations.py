@@ -92,7 +92,7 @@ def parties(cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
     try:
         for party, release in actual.items():
             cluster.kubectl("create", "namespace", release.namespace)
-            files = [f"--from-file={path}" for path in (chain / "genesis", chain / "initial")]
+            files = [f"--from-file={chain / 'genesis'}"]
             release.kubectl("create", "configmap", "shared-chain", *files)
             release.kubectl("create", "secret", "generic", "our-keys", f"--from-file={tmp_path / party}")
             release.install(tmp_path, build_values(party))

@@ -114,7 +114,7 @@ def test_a_killed_pod_comes_back_and_the_chain_goes_on(release: Release, role: s
         return len(ready) == len(before) and before[pod] not in ready.values()
 
     release.wait_until(f"another {pod}", is_replaced)
-    report(f"{role} killed, its successor ready", time.monotonic() - start_s)
+    report(f"{role} killed, its replacement ready", time.monotonic() - start_s)
     release.wait_for_blocks()
     report(f"{role} killed, {MOVING_BLOCKS} blocks after that", time.monotonic() - start_s)
     check(release, height)

@@ -1,4 +1,4 @@
-"""A chain on the chart's three brokers continues while any one of them is away."""
+"""A chain on the chart's three brokers continues while any one of them is away, and after all have lost their data."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import pytest
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.kafka import KafkaSettings, describe_replication, ensure_topic
 from flobc.chain.run_directory import load_genesis
+from flobc.cli.main import main
 from flobc.errors import TransientError
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import compute_header_digest
@@ -102,3 +103,15 @@ def test_each_broker_is_killed_frozen_and_restarted_in_turn(brokers: ChartBroker
         assert system.list_service_ids() == services, f"after broker {index} was {fault}"
     assert {height: read_digest(system, height) for height in certified} == certified
     assert system.check().complete
+
+    # CHAIN-21, CHAIN-22: all three lose their data in the middle of a round.
+    brokers.delete_data()
+    height = system.read_height()
+    certified[height] = read_digest(system, height)
+    brokers.start()
+    print(f"all data deleted: {NEW_BLOCKS} new blocks after {system.wait_for_height(height + 1 + NEW_BLOCKS):.1f} s")
+    assert system.list_service_ids() == services
+    assert {height: read_digest(system, height) for height in certified} == certified
+    for name in topics:
+        check_copies(settings, name)
+    assert main(["verify", str(system.root), "--quiet"]) == 0

@@ -16,14 +16,10 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 ENROL = ROOT / "charts" / "flobc" / "files" / "enrol.sh"
-PODS = "/api/v1/namespaces/prod/pods?"
 
 
 class Api:
-    """Creates and shows ConfigMaps and Secrets as Kubernetes' API does; ``refuses`` names objects it does not take.
-
-    ``sets`` are paths of StatefulSets, ``pods`` how many pods it counts each time that it is asked.
-    """
+    """Creates and shows ConfigMaps and Secrets as Kubernetes' API does; ``refuses`` names objects it does not take."""
 
     def __init__(self) -> None:
         self.objects: dict[str, dict[str, Any]] = {}
@@ -31,16 +27,11 @@ class Api:
         self.patches: dict[str, tuple[str | None, dict[str, Any]]] = {}
         self.half: dict[str, dict[str, Any]] = {}
         self.said = ""
-        self.sets: set[str] = set()
-        self.deleted: list[str] = []
-        self.pods: list[int] = []
         api = self
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self) -> None:
                 actual = api.objects.get(self.path)
-                if self.path.startswith(PODS):
-                    actual = {"items": [{} for _ in range(api.pods.pop(0) if api.pods else 0)]}
                 self._answer(404 if actual is None else 200, actual or {})
 
             def do_POST(self) -> None:
@@ -52,14 +43,11 @@ class Api:
                     api.objects[path] = item
                     self._answer(201, item)
 
-            def do_DELETE(self) -> None:
-                api.deleted.append(self.path)
-                self._answer(200 if self.path in api.sets else 404, {})
-                api.sets.discard(self.path)
-
             def do_PATCH(self) -> None:
                 body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
                 api.patches[self.path.partition("?")[0]] = (self.headers["Content-Type"], body)
+                if self.path in api.objects:
+                    api.objects[self.path] = merge_patch(api.objects[self.path], body)
                 self._answer(200, {})
 
             def _answer(self, code: int, body: dict[str, Any]) -> None:
@@ -79,6 +67,14 @@ class Api:
         item = self.objects[f"/api/v1/namespaces/prod/{kind}/{name}"]
         data = item["binaryData" if kind == "configmaps" else "data"]
         return {key: base64.b64decode(value) for key, value in data.items()}
+
+
+def merge_patch(stored: Any, patch: Any) -> Any:
+    """The result of a JSON merge patch (RFC 7386)."""
+    if not isinstance(patch, dict):
+        return patch
+    merged = (stored or {}) | {key: merge_patch((stored or {}).get(key), value) for key, value in patch.items()}
+    return {key: value for key, value in merged.items() if value is not None}
 
 
 @contextlib.contextmanager
@@ -101,19 +97,27 @@ def run_job(api: Api, job: str, *arguments: str, **variables: str) -> subprocess
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 
-def enrol(folder: Path, role: str, index: int, per_pod: int = 1, seed: int = 0) -> subprocess.CompletedProcess[str]:
+def enrol(
+    folder: Path,
+    role: str,
+    index: int,
+    per_pod: int = 1,
+    seed: int = 0,
+    timeout_s: float | None = None,
+    **variables: str,
+) -> subprocess.CompletedProcess[str]:
     places = {name.upper(): str(folder / name) for name in ("data", "chain", "keys", "invitation")}
     environment = {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         "PYTHONPATH": str(ROOT),
         "FLOBC_INDEX": str(index),
         "PER_POD": str(per_pod),
-        "IDLE_S": "0",
         "SEED": str(seed),
         **places,
+        **variables,
     }
     command = ["sh", str(ENROL), role]
-    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False, timeout=timeout_s)
 
 
 def mount(folder: Path, entries: dict[str, bytes]) -> None:

@@ -37,7 +37,7 @@ if [ -e "$invitation/invitation" ]; then
     place "$invitation/invitation" "$data/invitation"
 fi
 if [ "$role" = validator ]; then
-    mkdir -p "$data/initial"
-    python -m flobc.ops.k8s_jobs build-first-model "$chain/genesis" "$data/initial" "$SEED"
+    mkdir -p "$data/models"
+    python -m flobc.ops.k8s_jobs build-first-model "$chain/genesis" "$data/models" "$SEED"
 fi
 place "$chain/genesis" "$data/genesis"

@@ -51,7 +51,6 @@ spec:
             {{- include "flobc.learnerSettings" (dict "root" . "role" "validator" "party" $set.party) | nindent 12 }}
             - {name: FLOBC_KEY, value: /data/keys/validator-$(FLOBC_INDEX)}
             - {name: FLOBC_VALIDATORS, value: "file:/addresses/validators"}
-            - {name: FLOBC_INITIAL_MODEL, value: /data/initial}
             - {name: FLOBC_SCORERS, value: {{ .Values.validators.scorers | quote }}}
             - {name: FLOBC_KEEP_PAYLOADS, value: {{ .Values.validators.keepPayloads | quote }}}
           ports:

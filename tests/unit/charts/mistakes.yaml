@@ -70,7 +70,6 @@
 - names: kafka.external.saslMechanism
   values: {kafka: {mode: external, external: {address: "kafka:9092", security: ssl, saslMechanism: PLAIN}}}
 - {names: validators.replicas, values: {validators: {replicas: 0}}}
-- {names: reconfiguration.live.validators, values: {reconfiguration: {live: {validators: 4}}}}
 - names: redis.external.user
   values: {redis: {mode: external, external: {address: "r:6379", user: flobc, password: false, existingSecret: s}}}
 - {names: chain.options, values: {chain: {options: [--trainers, "7"]}}}
@@ -191,7 +190,6 @@
 - {names: monitoring.bundled.prometheus.retention, values: {monitoring: {bundled: {prometheus: {retention: 24}}}}}
 - {names: monitoring.podMonitor.labels, values: {monitoring: {podMonitor: {labels: [release]}}}}
 - {names: fullnameOverride, values: {fullnameOverride: 7fed}}
-- {names: reconfiguration.live.generation, values: {reconfiguration: {live: {generation: two}}}}
 - {names: grpc.tls, values: {grpc: {tls: true}}}
 - {names: grpc.tls.ledger, values: {grpc: {tls: {trainer: a, validator: b}}}}
 - {names: trainers.runtimeClassName, values: {trainers: {runtimeClassName: NVIDIA}}}

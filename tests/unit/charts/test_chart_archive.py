@@ -28,12 +28,6 @@ def test_it_has_no_access_to_redis() -> None:
     assert not any("redis" in volume["name"] for volume in pod["volumes"])
 
 
-def test_each_generation_has_its_own_archive() -> None:
-    live = {"reconfiguration": {"live": {"generation": 2, "validators": 4}}}
-    container = get_pod(render({**ARCHIVE, **live}), "r1-flobc-archive")["containers"][0]
-    assert "--out=/archive/r1-flobc-chain-2" in container["args"]
-
-
 ARCHIVE: Item = {"archive": {"enabled": True, "to": "claim"}}
 REDIS: Item = {"redis": {"mode": "external", "external": {"address": "redis:6379", "existingSecret": "redis"}}}
 

@@ -72,8 +72,6 @@ def test_every_pod_is_under_a_policy_that_denies_by_default(example: str) -> Non
 def test_both_ends_allow_exactly_what_is_needed(example: str) -> None:
     items = render_example(example)
     there = {labels["app.kubernetes.io/component"] for _, labels, _ in list_pods(items)}
-    if "genesis" in there:
-        there.add("reconfiguration")  # the policies are there before its Jobs, which an upgrade alone has
     wanted = {flow for flow in NEEDED if {flow[0], flow[1]} <= there}
     if example == "replicated":
         wanted |= {("kafka", "kafka", 9092), ("kafka", "kafka", 9093)}

@@ -1,4 +1,4 @@
-"""An upgrade that ends a chain: which Jobs it has, in which order, and that every pod goes over to the successor."""
+"""An upgrade that changes the running chain: its Jobs, their rights, and that no pod restarts for it."""
 
 from __future__ import annotations
 
@@ -6,104 +6,70 @@ from typing import Any
 
 import pytest
 
-from tests.support.chart import Item, find, get_environment, get_pod, list_names, list_pods, render, render_example
-
-LIVE = {"generation": 3, "validators": 4}
-BEFORE = ("r1-flobc-chain-3", "r1-flobc-validator-keys-3", "r1-flobc-invitation-3")
-AFTER = tuple(f"{name[:-1]}4" for name in BEFORE)
-SERVICES = ("trainer", "validator", "ledger", "explorer")
+from tests.support.chart import Item, find, get_environment, get_pod, list_names, render, render_example
 
 
-def render_upgrade(validators: int, **values: Any) -> list[Item]:
-    reconfiguration = {"autoApprove": True, "live": LIVE}
-    return render({"validators": {"replicas": validators}, "reconfiguration": reconfiguration, **values})
+def list_templates(items: list[Item]) -> dict[str, Any]:
+    kinds = ("StatefulSet", "Deployment")
+    return {item["metadata"]["name"]: item["spec"]["template"] for item in items if item["kind"] in kinds}
 
 
-def list_mounted(items: list[Item]) -> set[str]:
-    """Names of the ConfigMaps and Secrets that the services' pods mount."""
-    actual = set()
-    for _, labels, pod in list_pods(items):
-        if labels["app.kubernetes.io/component"] in SERVICES:
-            for volume in pod["volumes"]:
-                actual.add(volume.get("configMap", {}).get("name"))
-                actual.add(volume.get("secret", {}).get("secretName"))
-    return actual
+@pytest.mark.parametrize("values", [{"ratio": "3:7"}, {"ratio": "6:4"}, {"chain": {"options": ["--sync", "ssp"]}}])
+def test_no_pod_restarts_for_a_change_of_the_chain(values: Item) -> None:
+    assert list_templates(render({"ratio": "3:4"} | values)) == list_templates(render({"ratio": "3:4"}))
 
 
-@pytest.mark.parametrize(("validators", "names"), [(4, BEFORE), (7, AFTER), (3, AFTER)])
-def test_every_pod_is_of_the_newest_generation(validators: int, names: tuple[str, ...]) -> None:
-    mounted = list_mounted(render_upgrade(validators))
-    assert set(names) <= mounted
-    assert not mounted & ({*BEFORE, *AFTER} - set(names))
-    assert "r1-flobc-trainer-keys" in mounted, "founders keep their keys"
+@pytest.mark.parametrize(("values", "counts"), [({"ratio": "3:7"}, (3, 7)), ({"ratio": "3:2", "nodes": 10}, (6, 4))])
+def test_a_ratio_gives_the_numbers_of_pods_and_addresses(values: Item, counts: tuple[int, int]) -> None:
+    items = render(values)
+    sets = [find(items, "StatefulSet", f"r1-flobc-{role}") for role in ("trainer", "validator")]
+    assert tuple(item["spec"]["replicas"] for item in sets) == counts
+    assert len(find(items, "ConfigMap", "r1-flobc-addresses")["data"]["validators"].split(",")) == counts[1]
 
 
-def test_without_another_number_there_is_no_reconfiguration() -> None:
-    for items in (render({}), render_upgrade(4)):
-        assert not any("reconfiguration" in name for name in list_names(items, "Job"))
-        assert "r1-flobc-reconfiguration" not in list_names(items, "Role")
-        assert "r1-flobc-reconfiguration" in list_names(items, "NetworkPolicy"), "it is there before the Jobs are"
+def test_validators_approve_before_pods_change_and_helm_waits_afterwards() -> None:
+    items = render({})
 
+    def read_hook(kind: str, name: str) -> tuple[set[str], int]:
+        annotations = find(items, kind, f"r1-flobc-{name}")["metadata"]["annotations"]
+        return set(annotations["helm.sh/hook"].split(",")), int(annotations["helm.sh/hook-weight"])
 
-def test_the_jobs_run_one_after_the_other_after_their_rights_are_there() -> None:
-    items = render_example("reconfiguration")
-    names = ["begin", *(f"approve-{index}" for index in range(4)), "complete"]
-    jobs = [find(items, "Job", f"r1-flobc-reconfig-{name}") for name in names]
-    weights = [int(job["metadata"]["annotations"]["helm.sh/hook-weight"]) for job in jobs]
-    assert weights == [-3, -2, -2, -2, -2, -1]
+    approve, wait = read_hook("Job", "approve"), read_hook("Job", "await")
+    assert (approve[0], wait[0]) == ({"pre-upgrade", "pre-rollback"}, {"post-upgrade", "post-rollback"})
+    assert read_hook("Job", "genesis")[1] < approve[1], "it refuses another task before anything is approved"
     for kind in ("ServiceAccount", "Role", "RoleBinding"):
-        actual = find(items, kind, "r1-flobc-reconfiguration")["metadata"]["annotations"]
-        assert int(actual["helm.sh/hook-weight"]) < weights[0]
-    assert {job["metadata"]["annotations"]["helm.sh/hook"] for job in jobs} == {"pre-upgrade"}
-    genesis = find(items, "Job", "r1-flobc-genesis")["metadata"]["annotations"]
-    assert int(genesis["helm.sh/hook-weight"]) < weights[0]
+        hooks, weight = read_hook(kind, "reconfiguration")
+        assert hooks == approve[0] | wait[0]
+        assert weight < min(approve[1], wait[1])
 
 
-def test_each_old_validator_approves_on_its_own_volume_and_nobody_else_s() -> None:
-    items = render_upgrade(7)
-    for index in range(4):
-        pod = get_pod(items, f"r1-flobc-reconfig-approve-{index}")
-        claims = [volume["persistentVolumeClaim"] for volume in pod["volumes"] if "persistentVolumeClaim" in volume]
-        assert claims == [{"claimName": f"data-r1-flobc-validator-{index}"}]
-        told = get_environment(pod)
-        assert (told["INDEX"], told["APPROVAL"]) == (str(index), f"r1-flobc-reconfiguration-4-approval-{index}")
-        assert not any("secret" in volume for volume in pod["volumes"])
+def test_the_account_reaches_only_the_chain_and_the_validators_keys() -> None:
+    def read_rights(values: Item) -> dict[str, list[str]]:
+        rules = find(render(values), "Role", "r1-flobc-reconfiguration")["rules"]
+        return {name: rule["verbs"] for rule in rules for name in rule["resourceNames"]}
+
+    assert read_rights({}) == {"r1-flobc-chain": ["get", "patch"], "r1-flobc-validator-keys": ["get", "patch"]}
+    brought = {"validators": {"existingKeysSecret": "committee"}}
+    assert read_rights(brought) == {"r1-flobc-chain": ["get", "patch"], "committee": ["get"]}
 
 
-def test_the_account_reads_what_it_needs_and_changes_nothing_that_is_there() -> None:
-    rules = find(render_upgrade(7), "Role", "r1-flobc-reconfiguration")["rules"]
-    verbs = {verb for rule in rules for verb in rule["verbs"]}
-    assert verbs == {"create", "get", "delete", "list"}
-    for rule in rules:
-        if {"get", "delete"} & set(rule["verbs"]):
-            assert rule["resourceNames"]
-    (deleted,) = [rule for rule in rules if "delete" in rule["verbs"]]
-    assert (deleted["resources"], deleted["resourceNames"]) == (["statefulsets"], ["r1-flobc-validator"])
-    readable = {name for rule in rules if "secrets" in rule["resources"] for name in rule.get("resourceNames", [])}
-    assert readable == {BEFORE[1], AFTER[1], AFTER[2], "r1-flobc-operator-key"}
+def test_approvals_are_sent_with_a_validators_access_to_kafka() -> None:
+    """Ledgers may not write to the log."""
+    items = render_example("secured")
+    job, validator = (get_environment(get_pod(items, f"r1-flobc-{name}")) for name in ("approve", "validator"))
+    access = [name for name in validator if name.startswith(("FLOBC_KAFKA", "FLOBC_GRPC"))]
+    assert "FLOBC_KAFKA_USER" in access
+    assert [job[name] for name in access] == [validator[name] for name in access]
 
 
-def test_keys_that_somebody_brings_stay_where_they_are() -> None:
-    validators = {"replicas": 7, "existingKeysSecret": "committee"}
-    items = render({"validators": validators, "reconfiguration": {"autoApprove": True, "live": LIVE}})
-    told = get_environment(get_pod(items, "r1-flobc-reconfig-begin"))
-    assert (told["KEYS"], told["NEXT_KEYS"]) == ("committee", "committee")
-    assert "committee" in list_mounted(items)
-
-
-def test_a_revision_knows_which_successor_would_bar_the_way_back_to_it() -> None:
-    """The genesis Job runs before a rollback too."""
-    for items, successor in ((render({}), "r1-flobc-chain-2"), (render_upgrade(7), "r1-flobc-chain-5")):
-        job = find(items, "Job", "r1-flobc-genesis")
-        assert "pre-rollback" in job["metadata"]["annotations"]["helm.sh/hook"].split(",")
-        assert get_environment(get_pod(items, "r1-flobc-genesis"))["SUCCESSOR"] == successor
+def test_a_release_of_one_of_several_parties_approves_nothing() -> None:
+    assert not list_names(render_example("organisation"), "Job")
 
 
 def test_a_job_that_refuses_is_not_tried_again() -> None:
-    """It ends with 2, and says what somebody has to change."""
-    items = render_example("reconfiguration")
-    jobs = [item for item in items if item["kind"] == "Job"]
-    assert len(jobs) == 7
+    """It ends with 2, and says what has to change."""
+    jobs = [item for item in render({}) if item["kind"] == "Job"]
+    assert len(jobs) == 3
     for job in jobs:
         (rule,) = job["spec"]["podFailurePolicy"]["rules"]
         pod = job["spec"]["template"]["spec"]
@@ -114,7 +80,4 @@ def test_a_job_that_refuses_is_not_tried_again() -> None:
 
 
 def test_the_names_of_the_jobs_fit_with_the_longest_prefix() -> None:
-    """If only the first Job's name fitted, it would stop the validators, and nothing would start them again."""
-    names = list_names(render_upgrade(7, fullnameOverride="a" * 40), "Job")
-    assert any("approve" in name for name in names)
-    assert max(map(len, names)) <= 63
+    assert max(map(len, list_names(render({"fullnameOverride": "a" * 40}), "Job"))) <= 63

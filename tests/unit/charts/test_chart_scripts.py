@@ -1,7 +1,6 @@
 """What the chart's pods run beside the services: the programs of its Jobs and the script that enrols a node."""
 
 import dataclasses
-import hashlib
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,8 +11,6 @@ from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.chain.invitations import find_join
 from flobc.chain.run_directory import load_genesis_file
-from flobc.errors import UsageError
-from flobc.ops.k8s_jobs import reconfiguration
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
 from tests.support.chart_scripts import Api, enrol, mount, run_job, serve_api, store
@@ -28,7 +25,7 @@ NAMES = {
     "OPERATOR_KEY": "r1-flobc-operator-key",
     "INVITATION": "r1-flobc-invitation",
 }
-LIMITS = {"MAX_JOINS": "20", "UNTIL_HEIGHT": "1000", "SUCCESSOR": "r1-flobc-chain-2"}
+LIMITS = {"MAX_JOINS": "20", "UNTIL_HEIGHT": "1000"}
 
 
 @pytest.fixture
@@ -66,7 +63,8 @@ def test_a_job_that_broke_off_goes_on_with_the_same_keys(published: Api) -> None
 
 
 def test_what_is_stored_is_kept_and_never_said(published: Api) -> None:
-    assert all(item["immutable"] for item in published.objects.values())
+    mutable = [item["metadata"]["name"] for item in published.objects.values() if not item["immutable"]]
+    assert mutable == [NAMES["VALIDATOR_KEYS"]], "an upgrade adds keys"
     kept = [item["metadata"]["annotations"]["helm.sh/resource-policy"] for item in published.objects.values()]
     assert kept == ["keep"] * len(NAMES)
     for kind in ("VALIDATOR_KEYS", "TRAINER_KEYS", "OPERATOR_KEY"):
@@ -77,16 +75,18 @@ def test_what_is_stored_is_kept_and_never_said(published: Api) -> None:
 def test_a_chain_that_is_there_is_left_as_it_is(published: Api) -> None:
     before = dict(published.objects)
     assert publish(published).returncode == 0
-    other = publish(published, *ARGUMENTS, "--sync", "ssp")
+    more = ["7" if item == "4" else item for item in ARGUMENTS]
+    assert publish(published, *more, "--sync", "ssp").returncode == 0, "the next Job changes the running chain"
+    other = publish(published, *["open" if item == "invite" else item for item in ARGUMENTS])
     assert other.returncode == 2
-    assert "which cannot change" in other.stderr
+    assert "and admission cannot change" in other.stderr
     assert published.objects == before
 
 
 def test_invalid_a_version_that_cannot_continue_the_chain_changes_nothing(published: Api, tmp_path: Path) -> None:
     genesis = dataclasses.replace(load_chain(published, tmp_path), version=99)
     store(published, "configmaps", "r1-flobc-chain-3", {"genesis": encode(genesis)})
-    refused = publish(published, NEWEST="r1-flobc-chain-3")
+    refused = publish(published, CHAIN="r1-flobc-chain-3")
     del published.objects["/api/v1/namespaces/prod/configmaps/r1-flobc-chain-3"]
     assert refused.returncode == 2, "so Helm stops before it replaces a pod"
     assert "cannot continue the chain in ConfigMap r1-flobc-chain-3" in refused.stderr
@@ -115,12 +115,12 @@ def test_every_node_can_enrol(published: Api, tmp_path: Path) -> None:
         assert (data / "keys" / f"{role}-{index}").stat().st_mode & 0o077 == 0
         if role == "validator":
             assert identity.public_key in genesis.validators
-            assert FileModels(data / "initial").get(genesis.initial_model) is not None
+            assert FileModels(data / "models").get(genesis.initial_model) is not None
         else:
             assert (find_join(genesis, identity, data / "invitation") is None) is (index == 0)
 
 
-def test_a_first_model_that_fits_into_no_config_map_is_computed_by_each_validator(api: Api, tmp_path: Path) -> None:
+def test_the_first_model_is_computed_by_each_validator(api: Api, tmp_path: Path) -> None:
     done = publish(api, *ARGUMENTS, "--task", "mnist", "--seed", "7")
     assert done.returncode == 0, done.stderr
     assert api.get_entries("configmaps", NAMES["CHAIN"]).keys() == {"genesis"}
@@ -130,9 +130,12 @@ def test_a_first_model_that_fits_into_no_config_map_is_computed_by_each_validato
     wrong = enrol(tmp_path, "validator", 0, seed=8)
     assert wrong.returncode == 2
     assert "correct chain.seed" in wrong.stderr
+    fetching = enrol(tmp_path, "validator", 0, seed=8, HAS_PEERS="yes")
+    assert (fetching.returncode, list((tmp_path / "data" / "models").iterdir())) == (0, [])
+    assert "will fetch it from validators.peers" in fetching.stderr
     assert enrol(tmp_path, "validator", 0, seed=7).returncode == 0
     genesis = load_genesis_file(tmp_path / "data" / "genesis")
-    first = FileModels(tmp_path / "data" / "initial").get(genesis.initial_model)
+    first = FileModels(tmp_path / "data" / "models").get(genesis.initial_model)
     assert first is not None
     assert len(first) == 608_338
 
@@ -176,26 +179,6 @@ def test_secrets_that_the_values_name_are_awaited_and_never_made(api: Api) -> No
     assert not api.objects
 
 
-def test_a_chain_whose_models_fit_into_no_config_map_keeps_its_validators(
-    api: Api, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Their number can only change by hand, so nothing is stopped."""
-    store(api, "configmaps", NAMES["CHAIN"], {"genesis": b"a chain"})
-    address = f"http://127.0.0.1:{api.server.server_port}"
-    names = {
-        "CHAIN": NAMES["CHAIN"],
-        "NEXT": "r1-flobc-chain-2",
-        "PLAN": "r1-flobc-reconfiguration-2",
-        "VALIDATORS": "7",
-    }
-    for name, value in {"KUBERNETES_API": address, "NAMESPACE": "prod", "INSTANCE": "r1", **names}.items():
-        monkeypatch.setenv(name, value)
-    monkeypatch.setattr(reconfiguration, "_require_blocks", lambda: None)
-    with pytest.raises(UsageError, match="the chart cannot replace it; create the successor by hand"):
-        reconfiguration.begin_reconfiguration(())
-    assert not api.deleted
-
-
 def load_chain(api: Api, folder: Path) -> Genesis:
     (folder / "genesis").write_bytes(api.get_entries("configmaps", NAMES["CHAIN"])["genesis"])
     return load_genesis_file(folder / "genesis")
@@ -218,13 +201,13 @@ def test_invalid_options_store_no_chain(api: Api) -> None:
     assert not any("chain" in path for path in api.objects)
 
 
-def test_a_validator_beyond_the_genesis_waits_idle_and_says_so(tmp_path: Path) -> None:
+def test_a_validator_without_a_key_waits_and_says_so(tmp_path: Path) -> None:
     mount(tmp_path / "chain", {"genesis": b"a chain"})
     mount(tmp_path / "keys", {"validator-0": b"a key"})
     (tmp_path / "data").mkdir()
-    idle = enrol(tmp_path, "validator", 6)
-    assert idle.returncode == 0, "it has waited for as long as it was told to"
-    assert "enrols no validator-6, so it waits idle" in idle.stderr
+    with pytest.raises(subprocess.TimeoutExpired) as waiting:
+        enrol(tmp_path, "validator", 6, timeout_s=3)
+    assert b"There is no key validator-6, so this pod waits" in (waiting.value.stderr or b"")
     assert list((tmp_path / "data").iterdir()) == []
 
 
@@ -237,32 +220,3 @@ def test_invalid_a_volume_of_another_chain_is_left_as_it_is(tmp_path: Path) -> N
     assert refused.returncode == 1
     assert "belongs to another chain" in refused.stderr
     assert [path.name for path in (tmp_path / "data").iterdir()] == ["genesis"]
-
-
-def test_invalid_no_way_leads_back_to_a_chain_that_has_a_successor(published: Api) -> None:
-    before = dict(published.objects)
-    store(published, "configmaps", "r1-flobc-chain-2", {"genesis": b"a successor"})
-    refused = publish(published)
-    published.objects = before
-    assert refused.returncode == 2
-    assert "Its successor is in ConfigMap r1-flobc-chain-2" in refused.stderr
-
-
-def test_a_chain_that_was_succeeded_keeps_its_other_options(published: Api) -> None:
-    arguments = ["7" if item == "4" else item for item in ARGUMENTS]
-    assert publish(published, *arguments).returncode == 2, "in the first generation the number is the chain's"
-    assert publish(published, *arguments, SUCCEEDED="yes").returncode == 0
-    assert publish(published, *arguments, "--sync", "ssp", SUCCEEDED="yes").returncode == 2
-
-
-def test_a_volume_goes_on_with_any_later_generation_and_no_other(tmp_path: Path) -> None:
-    first, second = b"the first", b"the second"
-    ancestors = "".join(f"{hashlib.sha256(one).hexdigest()}\n" for one in (first, second)).encode()
-    mount(tmp_path / "chain", {"genesis": b"the third", "ancestors": ancestors, "parent": second})
-    mount(tmp_path / "keys", {"trainer-0": b"a key"})
-    genesis = tmp_path / "data" / "genesis"
-    genesis.parent.mkdir()
-    for before, code in ((first, 0), (second, 0), (b"a stranger", 1)):
-        genesis.write_bytes(before)
-        assert enrol(tmp_path, "trainer", 0).returncode == code
-        assert genesis.read_bytes() == (before if code else b"the third")

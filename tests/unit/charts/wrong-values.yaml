@@ -67,7 +67,7 @@
 - {names: monitoring.podMonitor.interval, values: {monitoring: {podMonitor: {interval: often}}}}
 # What fits the schema and still cannot work:
 - {names: nodes and ratio, values: {nodes: 10}}
-- {names: nodes and ratio, values: {ratio: "7:3"}}
+- {names: validators.replicas and ratio, values: {ratio: "7:3", validators: {replicas: 3}}}
 - {names: trainers.replicas and ratio, values: {nodes: 10, ratio: "7:3", trainers: {replicas: 7}}}
 - {names: validators.replicas and ratio, values: {nodes: 10, ratio: "7:3", validators: {replicas: 3}}}
 - {names: "nodes 10 cannot be divided evenly by ratio 2:1", values: {nodes: 10, ratio: "2:1"}}
@@ -125,14 +125,6 @@
 - {names: explorer.ingress.enabled, values: {explorer: {enabled: false, ingress: {enabled: true}}}}
 - {names: networkPolicy.viewers, values: {explorer: {ingress: {enabled: true}}}}
 - {names: reconfiguration.autoApprove, values: {reconfiguration: {autoApprove: "yes"}}}
-- {names: reconfiguration.live.generation, values: {reconfiguration: {live: {generation: 0, validators: 4}}}}
-- {names: reconfiguration.live.generation, values: {reconfiguration: {live: {generation: 2}}}}
-- {names: reconfiguration.autoApprove, values: {validators: {replicas: 7}, reconfiguration: {live: {generation: 1, validators: 4}}}}
-- names: ledgers.replicas
-  values:
-    validators: {replicas: 7}
-    ledgers: {replicas: 0, external: ["l:7000"]}
-    reconfiguration: {autoApprove: true, live: {generation: 1, validators: 4}}
 # What would be installed and fail later:
 - {names: chain.task, use: digits, values: {chain: {task: mnist}}}
 - {names: trainers.dataStorage, values: {chain: {task: "fashion-mnist:mlp"}, validators: {dataStorage: 1Gi}}}

@@ -5,7 +5,7 @@ kind: ServiceAccount
 metadata:
   name: r1-flobc-trainer
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -13,7 +13,7 @@ kind: ServiceAccount
 metadata:
   name: r1-flobc-validator
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: validator, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -21,7 +21,7 @@ kind: ServiceAccount
 metadata:
   name: r1-flobc-ledger
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -29,7 +29,7 @@ kind: ServiceAccount
 metadata:
   name: r1-flobc-explorer
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -37,7 +37,7 @@ kind: ServiceAccount
 metadata:
   name: r1-flobc-kafka
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -45,7 +45,7 @@ kind: ServiceAccount
 metadata:
   name: r1-flobc-redis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: redis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -53,7 +53,7 @@ kind: ServiceAccount
 metadata:
   name: r1-flobc-prometheus
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: prometheus, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -61,7 +61,7 @@ kind: ServiceAccount
 metadata:
   name: r1-flobc-grafana
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: grafana, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -69,7 +69,7 @@ kind: ServiceAccount
 metadata:
   name: r1-flobc-test
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: test, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -77,7 +77,7 @@ kind: ConfigMap
 metadata:
   name: r1-flobc-addresses
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: addresses, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 data: {validators: 'r1-flobc-validator-0.r1-flobc-validator.prod.svc:7000,r1-flobc-validator-1.r1-flobc-validator.prod.svc:7000,r1-flobc-validator-2.r1-flobc-validator.prod.svc:7000,r1-flobc-validator-3.r1-flobc-validator.prod.svc:7000'}
 ---
 apiVersion: policy/v1
@@ -85,7 +85,7 @@ kind: PodDisruptionBudget
 metadata:
   name: r1-flobc-validator
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: validator, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   maxUnavailable: 1
   selector:
@@ -96,7 +96,7 @@ kind: Service
 metadata:
   name: r1-flobc-explorer
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   type: ClusterIP
   sessionAffinity: ClientIP
@@ -109,7 +109,7 @@ kind: Deployment
 metadata:
   name: r1-flobc-explorer
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   replicas: 1
   selector:
@@ -214,7 +214,7 @@ kind: ServiceAccount
 metadata:
   name: r1-flobc-genesis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 automountServiceAccountToken: false
@@ -224,7 +224,7 @@ kind: Role
 metadata:
   name: r1-flobc-genesis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 rules:
@@ -245,7 +245,7 @@ kind: RoleBinding
 metadata:
   name: r1-flobc-genesis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-10'}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: r1-flobc-genesis}
@@ -257,7 +257,7 @@ kind: Job
 metadata:
   name: r1-flobc-genesis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: 'pre-install,pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-output-log-policy: hook-failed, helm.sh/hook-weight: '-5'}
 spec:
@@ -323,7 +323,7 @@ kind: ConfigMap
 metadata:
   name: r1-flobc-grafana
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: grafana, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 data: {source.yaml: "apiVersion: 1\ndatasources:\n  - name: Prometheus\n    uid: prometheus\n    type: prometheus\n    url:\
     \ http://r1-flobc-prometheus.prod.svc:9090\n    isDefault: true\n", boards.yaml: "apiVersion: 1\nproviders:\n  - {name:\
     \ flobc, type: file, options: {path: /boards}}\n"}
@@ -333,7 +333,7 @@ kind: ConfigMap
 metadata:
   name: r1-flobc-grafana-boards
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: grafana, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 data: {flobc-chain.json: files/dashboards/flobc-chain.json, flobc-scaling.json: files/dashboards/flobc-scaling.json, flobc-servers.json: files/dashboards/flobc-servers.json,
   flobc-services.json: files/dashboards/flobc-services.json, flobc-training.json: files/dashboards/flobc-training.json}
 ---
@@ -342,7 +342,7 @@ kind: Service
 metadata:
   name: r1-flobc-grafana
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: grafana, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: grafana}
   ports:
@@ -353,7 +353,7 @@ kind: Deployment
 metadata:
   name: r1-flobc-grafana
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: grafana, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   replicas: 1
   selector:
@@ -431,7 +431,7 @@ kind: ConfigMap
 metadata:
   name: r1-flobc-kafka
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 data: {server.properties: 'process.roles=broker,controller
 
     controller.quorum.bootstrap.servers=localhost:9093
@@ -495,7 +495,7 @@ kind: Service
 metadata:
   name: r1-flobc-kafka
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -508,7 +508,7 @@ kind: StatefulSet
 metadata:
   name: r1-flobc-kafka
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   serviceName: r1-flobc-kafka
   replicas: 1
@@ -593,7 +593,7 @@ kind: Service
 metadata:
   name: r1-flobc-ledger
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   type: ClusterIP
   selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: ledger}
@@ -605,7 +605,7 @@ kind: Deployment
 metadata:
   name: r1-flobc-ledger
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   replicas: 1
   selector:
@@ -718,7 +718,7 @@ kind: PodMonitor
 metadata:
   name: r1-flobc
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: monitoring, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0, release: prometheus}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0, release: prometheus}
 spec:
   selector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1}
@@ -736,7 +736,7 @@ kind: PrometheusRule
 metadata:
   name: r1-flobc-chain
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: monitoring, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0, release: prometheus}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0, release: prometheus}
 spec:
   groups:
   - name: flobc-chain
@@ -786,7 +786,7 @@ kind: PrometheusRule
 metadata:
   name: r1-flobc-learning
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: monitoring, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0, release: prometheus}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0, release: prometheus}
 spec:
   groups:
   - name: flobc-learning
@@ -829,7 +829,7 @@ kind: PrometheusRule
 metadata:
   name: r1-flobc-recording
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: monitoring, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0, release: prometheus}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0, release: prometheus}
 spec:
   groups:
   - name: flobc-recording
@@ -855,7 +855,7 @@ kind: PrometheusRule
 metadata:
   name: r1-flobc-servers
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: monitoring, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0, release: prometheus}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0, release: prometheus}
 spec:
   groups:
   - name: flobc-servers
@@ -913,7 +913,7 @@ kind: PrometheusRule
 metadata:
   name: r1-flobc-services
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: monitoring, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0, release: prometheus}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0, release: prometheus}
 spec:
   groups:
   - name: flobc-services
@@ -953,7 +953,7 @@ kind: ConfigMap
 metadata:
   name: r1-flobc-dashboard-flobc-chain
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: monitoring, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0, grafana_dashboard: '1'}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0, grafana_dashboard: '1'}
 data: {flobc-chain.json: files/dashboards/flobc-chain.json}
 ---
 apiVersion: v1
@@ -961,7 +961,7 @@ kind: ConfigMap
 metadata:
   name: r1-flobc-dashboard-flobc-scaling
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: monitoring, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0, grafana_dashboard: '1'}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0, grafana_dashboard: '1'}
 data: {flobc-scaling.json: files/dashboards/flobc-scaling.json}
 ---
 apiVersion: v1
@@ -969,7 +969,7 @@ kind: ConfigMap
 metadata:
   name: r1-flobc-dashboard-flobc-servers
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: monitoring, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0, grafana_dashboard: '1'}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0, grafana_dashboard: '1'}
 data: {flobc-servers.json: files/dashboards/flobc-servers.json}
 ---
 apiVersion: v1
@@ -977,7 +977,7 @@ kind: ConfigMap
 metadata:
   name: r1-flobc-dashboard-flobc-services
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: monitoring, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0, grafana_dashboard: '1'}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0, grafana_dashboard: '1'}
 data: {flobc-services.json: files/dashboards/flobc-services.json}
 ---
 apiVersion: v1
@@ -985,7 +985,7 @@ kind: ConfigMap
 metadata:
   name: r1-flobc-dashboard-flobc-training
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: monitoring, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0, grafana_dashboard: '1'}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0, grafana_dashboard: '1'}
 data: {flobc-training.json: files/dashboards/flobc-training.json}
 ---
 apiVersion: networking.k8s.io/v1
@@ -993,7 +993,7 @@ kind: NetworkPolicy
 metadata:
   name: r1-flobc-trainer
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: trainer}
@@ -1031,7 +1031,7 @@ kind: NetworkPolicy
 metadata:
   name: r1-flobc-validator
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: validator, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: validator}
@@ -1079,7 +1079,7 @@ kind: NetworkPolicy
 metadata:
   name: r1-flobc-ledger
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: ledger, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: ledger}
@@ -1142,7 +1142,7 @@ kind: NetworkPolicy
 metadata:
   name: r1-flobc-explorer
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: explorer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: explorer}
@@ -1173,7 +1173,7 @@ kind: NetworkPolicy
 metadata:
   name: r1-flobc-kafka
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: kafka, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: kafka}
@@ -1214,7 +1214,7 @@ kind: NetworkPolicy
 metadata:
   name: r1-flobc-redis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: redis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: redis}
@@ -1237,7 +1237,7 @@ kind: NetworkPolicy
 metadata:
   name: r1-flobc-prometheus
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: prometheus, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: prometheus}
@@ -1281,7 +1281,7 @@ kind: NetworkPolicy
 metadata:
   name: r1-flobc-grafana
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: grafana, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: grafana}
@@ -1302,7 +1302,7 @@ kind: NetworkPolicy
 metadata:
   name: r1-flobc-test
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: test, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: test}
@@ -1333,7 +1333,7 @@ kind: NetworkPolicy
 metadata:
   name: r1-flobc-genesis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: genesis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: genesis}
@@ -1352,7 +1352,7 @@ kind: NetworkPolicy
 metadata:
   name: r1-flobc-reconfiguration
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration}
@@ -1381,7 +1381,7 @@ kind: ConfigMap
 metadata:
   name: r1-flobc-prometheus
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: prometheus, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 data: {prometheus.yml: "global: {scrape_interval: 5s, evaluation_interval: 15s}\nrule_files: [/etc/prometheus/*.rules.yaml]\n\
     scrape_configs:\n  - job_name: pods\n    kubernetes_sd_configs:\n      - role: pod\n        namespaces: {names: [\"prod\"\
     ]}\n        selectors:\n          - {role: pod, label: \"app.kubernetes.io/name=flobc,app.kubernetes.io/instance=r1\"\
@@ -1398,7 +1398,7 @@ kind: Role
 metadata:
   name: r1-flobc-prometheus
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: prometheus, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 rules:
 - apiGroups: ['']
   resources: [pods]
@@ -1409,7 +1409,7 @@ kind: RoleBinding
 metadata:
   name: r1-flobc-prometheus
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: prometheus, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: r1-flobc-prometheus}
 subjects:
 - {kind: ServiceAccount, name: r1-flobc-prometheus, namespace: prod}
@@ -1419,7 +1419,7 @@ kind: Service
 metadata:
   name: r1-flobc-prometheus
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: prometheus, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: prometheus}
   ports:
@@ -1430,7 +1430,7 @@ kind: Deployment
 metadata:
   name: r1-flobc-prometheus
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: prometheus, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   replicas: 1
   selector:
@@ -1492,7 +1492,7 @@ kind: ServiceAccount
 metadata:
   name: r1-flobc-reconfiguration
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-4'}
 automountServiceAccountToken: false
@@ -1502,7 +1502,7 @@ kind: Role
 metadata:
   name: r1-flobc-reconfiguration
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-4'}
 rules:
@@ -1520,7 +1520,7 @@ kind: RoleBinding
 metadata:
   name: r1-flobc-reconfiguration
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback,post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-weight: '-4'}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: r1-flobc-reconfiguration}
@@ -1532,7 +1532,7 @@ kind: Job
 metadata:
   name: r1-flobc-approve
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: 'pre-upgrade,pre-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-output-log-policy: hook-failed, helm.sh/hook-weight: '-3'}
 spec:
@@ -1601,7 +1601,7 @@ kind: Job
 metadata:
   name: r1-flobc-await
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: reconfiguration, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: 'post-upgrade,post-rollback', helm.sh/hook-delete-policy: 'before-hook-creation,hook-succeeded',
     helm.sh/hook-output-log-policy: hook-failed, helm.sh/hook-weight: '-3'}
 spec:
@@ -1670,7 +1670,7 @@ kind: Service
 metadata:
   name: r1-flobc-redis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: redis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   clusterIP: None
   selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: redis}
@@ -1682,7 +1682,7 @@ kind: StatefulSet
 metadata:
   name: r1-flobc-redis
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: redis, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   serviceName: r1-flobc-redis
   replicas: 1
@@ -1759,7 +1759,7 @@ kind: ConfigMap
 metadata:
   name: r1-flobc-scripts
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: scripts, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 data: {enrol.sh: files/enrol.sh}
 ---
 apiVersion: v1
@@ -1767,7 +1767,7 @@ kind: Pod
 metadata:
   name: r1-flobc-test-chain
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: test, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: test, helm.sh/hook-delete-policy: before-hook-creation}
 spec:
   enableServiceLinks: false
@@ -1811,7 +1811,7 @@ kind: Pod
 metadata:
   name: r1-flobc-test-servers
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: test, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
   annotations: {helm.sh/hook: test, helm.sh/hook-delete-policy: before-hook-creation}
 spec:
   enableServiceLinks: false
@@ -1872,7 +1872,7 @@ kind: Service
 metadata:
   name: r1-flobc-trainer
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   clusterIP: None
   selector: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: trainer}
@@ -1884,7 +1884,7 @@ kind: StatefulSet
 metadata:
   name: r1-flobc-trainer
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: trainer, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   serviceName: r1-flobc-trainer
   replicas: 6
@@ -2043,7 +2043,7 @@ kind: Service
 metadata:
   name: r1-flobc-validator
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: validator, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -2057,7 +2057,7 @@ kind: StatefulSet
 metadata:
   name: r1-flobc-validator
   labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: validator, app.kubernetes.io/version: 0.1.0,
-    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.6.0}
+    app.kubernetes.io/managed-by: Helm, helm.sh/chart: flobc-0.7.0}
 spec:
   serviceName: r1-flobc-validator
   replicas: 4
@@ -2158,7 +2158,6 @@ spec:
         - {name: HTTPS_PROXY, value: 'http://proxy.example.org:3128'}
         - {name: FLOBC_KEY, value: /data/keys/validator-$(FLOBC_INDEX)}
         - {name: FLOBC_VALIDATORS, value: 'file:/addresses/validators'}
-        - {name: FLOBC_INITIAL_MODEL, value: /data/initial}
         - {name: FLOBC_SCORERS, value: '1'}
         - {name: FLOBC_KEEP_PAYLOADS, value: 'false'}
         ports:

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from flobc.adapters.grpc import LedgerClient, LedgerServer
-from flobc.adapters.kubernetes import Cluster, KubernetesScaler, PodForward, PodMeter, connect
+from flobc.adapters.kubernetes import Cluster, HelmRelease, KubernetesScaler, PodForward, PodMeter, connect
 from flobc.cli.main import main
 from flobc.errors import TransientError, UsageError
 from flobc.ops.load_test.measurement import compute_cores, compute_machine_share
@@ -19,14 +19,12 @@ from flobc.ops.load_test.targets import Release, restoring
 from tests.support.kube_api import NAMESPACE, NODE, RELEASE, KubeApi, serving_api
 from tests.support.served_chain import ServedChain
 
-OWN = ",".join(f"{RELEASE}-validator-{index}.{RELEASE}-validator:7000" for index in range(4))
-
 
 @pytest.fixture
 def api() -> Iterator[KubeApi]:
     with serving_api() as served:
         served.add_set("trainer", 6)
-        served.add_set("validator", 4, FLOBC_SHARDS="4", FLOBC_VALIDATORS=OWN)
+        served.add_set("validator", 4)
         served.add_set("trainer", 9, release="other")
         yield served
 
@@ -74,28 +72,44 @@ def test_an_autoscaler_is_not_fought(api: KubeApi, scaler: KubernetesScaler) -> 
     with pytest.raises(UsageError, match=r"The autoscaler grow in flobc manages lab-trainer .* delete hpa grow"):
         scaler.set_replicas("trainer", 3)
     assert api.patches == []
-    scaler.validate_replicas("validator", 3)
+    scaler.validate_replicas("validator", 4)
+
+
+def install_helm(folder: Path, monkeypatch: pytest.MonkeyPatch, values: dict[str, object]) -> Path:
+    """Put a helm on the PATH that has these values, and return the file to which it writes an upgrade's arguments."""
+    program = folder / "helm"
+    program.write_text(f"#!/bin/sh\n[ $1 = get ] && echo '{json.dumps(values)}' || echo \"$@\" >{folder}/upgrade\n")
+    program.chmod(0o755)
+    monkeypatch.setenv("PATH", str(folder))
+    return folder / "upgrade"
 
 
 @pytest.mark.parametrize(
-    ("replicas", "words"),
-    [
-        (5, "more than its 4 validators.* flobc ops scale --validators 5 --release lab"),
-        (2, "Every block needs 3 .* keep at least 3"),
-    ],
+    ("ratio", "counts"), [("", "trainers.replicas=6,validators.replicas=7"), ("1:4", "ratio=6:7,nodes=null")]
 )
-def test_validators_only_within_what_the_chain_bears(replicas: int, words: str, scaler: KubernetesScaler) -> None:
-    """CHAIN-5: a quorum of the genesis's validators."""
-    with pytest.raises(UsageError, match=words):
-        scaler.validate_replicas("validator", replicas)
+def test_validators_change_by_an_upgrade_that_keeps_the_running_trainers(
+    ratio: str, counts: str, api: KubeApi, cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    upgrade = install_helm(tmp_path, monkeypatch, {"ratio": ratio, "genesis": {"create": True}})
+    helm = HelmRelease("charts/flobc", RELEASE, NAMESPACE, 60)
+    KubernetesScaler(cluster, NAMESPACE, RELEASE, helm).set_replicas("validator", 7)
+    assert upgrade.read_text().startswith("upgrade lab charts/flobc ")
+    assert f" --set {counts} " in upgrade.read_text()
+    assert api.patches == [], "pods alone would not change the chain"
 
 
-def test_one_of_several_organisations_may_stop_its_validators(api: KubeApi, scaler: KubernetesScaler) -> None:
-    peers = OWN + "," + ",".join(f"east-validator-{index}.east-validator:7000" for index in range(9))
-    api.add_set("validator", 4, FLOBC_SHARDS="13", FLOBC_VALIDATORS=peers)
-    scaler.validate_replicas("validator", 0)
-    with pytest.raises(UsageError, match="more than its 4 validators"):
-        scaler.validate_replicas("validator", 5)
+def test_invalid_changes_of_validators(
+    scaler: KubernetesScaler, cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pytest.raises(UsageError, match="give it with --chart"):
+        scaler.set_replicas("validator", 3)
+    with pytest.raises(UsageError, match="cannot have 0 validators"):
+        scaler.set_replicas("validator", 0)
+    upgrade = install_helm(tmp_path, monkeypatch, {"ratio": "", "genesis": {"create": False}})
+    helm = HelmRelease("charts/flobc", RELEASE, NAMESPACE, 60)
+    with pytest.raises(UsageError, match=r"several parties.*flobc reconfigure"):
+        KubernetesScaler(cluster, NAMESPACE, RELEASE, helm).set_replicas("validator", 3)
+    assert not upgrade.exists()
 
 
 def test_invalid_release(cluster: Cluster) -> None:
