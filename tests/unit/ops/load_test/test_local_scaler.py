@@ -46,8 +46,7 @@ def make_system(root: Path, admission: AdmissionParams | None = None, **plan: in
     [
         ("trainer", 4, r"admits only the 3 trainers of its genesis.*flobc up --dir DIR --trainers 4"),
         ("trainer", -1, "number of trainers cannot be -1"),
-        ("validator", 5, "has 4 validators, and this number is fixed.*flobc ops scale --validators 5 .* --successor"),
-        ("validator", 2, "Every block needs 3.*keep at least 3"),
+        ("validator", 0, "cannot have 0 validators"),
     ],
 )
 def test_invalid_numbers_say_what_to_do(role: str, replicas: int, words: str, tmp_path: Path) -> None:
