@@ -17,7 +17,7 @@ spec:
   storage:
     type: persistent-claim
     size: 10Gi
-    deleteClaim: false # the chain depends on this log
+    deleteClaim: false  # the chain depends on this log
   jvmOptions: {-Xms: 512m, -Xmx: 512m}
   resources:
     requests: {cpu: 200m, memory: 1Gi}
