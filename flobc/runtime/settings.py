@@ -225,7 +225,7 @@ FILE_PREFIX = "file:"
 
 
 def find_validator_addresses(text: str) -> Addresses:
-    """Return the addresses in ``FLOBC_VALIDATORS``: a list, or ``file:PATH`` for a file with one address in each line.
+    """Return the addresses in ``FLOBC_VALIDATORS``: a list, or ``file:PATH`` for a file with a list or lines.
 
     The file is read again for each request. So validators can join and leave without a restart of the other services.
 
@@ -237,7 +237,7 @@ def find_validator_addresses(text: str) -> Addresses:
 
     def read() -> list[str]:
         try:
-            return path.read_text().split()
+            return path.read_text().replace(",", " ").split()
         except (OSError, UnicodeDecodeError):
             return []  # clients keep the last addresses
 

@@ -31,6 +31,7 @@ from flobc.runtime.settings import (
     ServiceSettings,
     TrainerSettings,
     ValidatorSettings,
+    find_validator_addresses,
     load_settings,
     split_addresses,
 )
@@ -410,3 +411,15 @@ def test_a_log_file_keeps_its_newest_half(tmp_path: Path, monkeypatch: pytest.Mo
     lines = path.read_text().splitlines()
     assert lines == [f"line {number:03}" for number in range(201 - len(lines), 201)]
     assert 400 < path.stat().st_size < 600
+
+
+def test_the_validators_addresses_follow_a_file(tmp_path: Path) -> None:
+    path = tmp_path / "validators"
+    with pytest.raises(UsageError, match="unreadable or empty"):
+        find_validator_addresses(f"file:{path}")
+    path.write_text("a:1,b:2")
+    read = find_validator_addresses(f"file:{path}")
+    assert callable(read)
+    assert read() == ["a:1", "b:2"]
+    path.write_text("a:1\nc:3\n")
+    assert read() == ["a:1", "c:3"]
