@@ -46,6 +46,7 @@ from flobc.ports.ledger_client import LedgerPeer, build_light_client
 from flobc.ports.stores import Usage
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import Block, compute_header_digest
+from flobc.protocol.certificates import get_configured_at
 from flobc.protocol.consensus.reconfiguration import list_unconfirmed
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis
@@ -198,7 +199,9 @@ def check_kafka(
         )
         return
     log, updates = get_topic_names(genesis)
-    window_s = compute_updates_window_s(genesis.params.sync)
+    client = client or LightClient(genesis)
+    newest = client.get_configuration(get_configured_at(client.reconfigurations) + 1)
+    window_s = compute_updates_window_s(newest.params.sync)
     for name, partitions, retention_s in ((log, 1, None), (updates, UPDATE_PARTITIONS, window_s)):
         try:
             if not check_topic(settings, name, partitions, retention_s):
@@ -210,7 +213,7 @@ def check_kafka(
             yield copies
             if name == log and copies.level != "problem":
                 records = read_newest(settings, log, NEWEST_RECORDS)
-                yield check_progress(client or LightClient(genesis), records, time.time(), rounds)
+                yield check_progress(client, records, time.time(), rounds)
         except FlobcError as error:
             yield CheckResult("problem", f"topic {name}", str(error))
 

@@ -11,6 +11,7 @@ from which every node continues (CHAIN-21).
 
 from __future__ import annotations
 
+import hashlib
 import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -30,6 +31,7 @@ INTERVAL_MS = 10_000
 """Shortest time between snapshots. After a restart, a service quickly reads ten seconds of the log again."""
 MAX_BYTES = 1 << 28
 RETRY_S = 1.0
+READ_S = 10.0
 
 logger = logging.getLogger(__name__)
 
@@ -61,15 +63,23 @@ Ask = Callable[[], Checkpoint | None]
 """Asks the validators for a recent checkpoint."""
 
 
-def place_in_log(checkpoint: Checkpoint, log_id: bytes, end: int) -> Checkpoint | None:
-    """Return a node's own checkpoint with its offset in the log that has this id and ends at ``end`` now.
+def place_in_log(checkpoint: Checkpoint, log: Topic) -> Checkpoint | None:
+    """Return a node's own checkpoint with its offset in the log as it is now. This moves the log's read position.
 
     After a checkpoint of an earlier log, the whole new log is read. If this log has lost the checkpoint's records,
-    return None.
+    return None. **Raises** TransientError.
     """
-    if not is_same_topic(checkpoint.log_id, log_id):
-        return replace(checkpoint, offset=0, log_id=log_id)
-    return checkpoint if checkpoint.offset <= end else None
+    if not is_same_topic(checkpoint.log_id, log.topic_id):
+        return replace(checkpoint, offset=0, log_id=log.topic_id)
+    if checkpoint.offset > log.ends().get(0, 0):
+        return None
+    if not checkpoint.last_record or checkpoint.offset <= log.starts().get(0, 0):
+        return checkpoint
+    log.seek({0: checkpoint.offset - 1})
+    while not (entries := log.read(READ_S)):
+        if not log.is_receiving:
+            raise TransientError(f"Kafka sent no record of the log for {READ_S:.0f} s; trying again.", RETRY_S)
+    return checkpoint if hashlib.sha256(entries[0].value).digest() == checkpoint.last_record else None
 
 
 def find_start(genesis: Genesis, log: Topic, own: Checkpoint | None, ask: Ask, *, asks_first: bool = False) -> Start:
@@ -80,7 +90,7 @@ def find_start(genesis: Genesis, log: Topic, own: Checkpoint | None, ask: Ask, *
     **Raises** TransientError if the log has lost its beginning and no validator gives a valid checkpoint.
     """
     oldest = log.starts().get(0, 0)
-    placed = None if own is None else place_in_log(own, log.topic_id, log.ends().get(0, 0))
+    placed = None if own is None else place_in_log(own, log)
     if own is not None and placed is not own:
         logger.warning("Kafka no longer has the log that led to block %d; reading the log that it has now.", own.height)
     try:

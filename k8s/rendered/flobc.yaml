@@ -249,6 +249,7 @@ spec:
         args: [--task, digits, --seed, '0', --trainers, '1', --validators, '4', --admission, invite]
         env:
         - {name: CHAIN, value: flobc-chain}
+        - {name: ROUNDS, value: '0'}
         - {name: TRAINER_KEYS, value: flobc-trainer-keys}
         - {name: VALIDATOR_KEYS, value: flobc-validator-keys}
         - {name: OPERATOR_KEY, value: flobc-operator-key}

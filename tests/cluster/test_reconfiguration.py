@@ -144,7 +144,7 @@ def test_the_ratio_changes_while_a_large_model_trains(large: Release, tmp_path: 
 
 
 def test_params_follow_the_values_and_a_rollback(small: Release) -> None:
-    small.set_values("chain.options={--round-timeout,300s,--aggregator,median}", "ratio=3:5")
+    small.set_values("chain.options={--round-timeout,300s,--aggregator,median}", "ratio=2:5")
     small.wait_until("the new rule", lambda: read_head(small).rule == "median")
     assert len(read_head(small).validators) == 5
     small.rollback(small.read_revision() - 1)

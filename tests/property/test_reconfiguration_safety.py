@@ -20,7 +20,7 @@ from flobc.protocol.consensus.state import ChainState, build_initial_state
 from flobc.protocol.consensus.state_machine import Step, take_record
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
-from flobc.protocol.messages import Approve, Seal, Signed, UpdateHeader, encode_record, sign
+from flobc.protocol.messages import Approve, UpdateHeader, encode_record, sign
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import LockKeeper
@@ -60,10 +60,11 @@ class Validator(Replica):
 
     log: Log
     locked: LockedRound | None = None
+    stored = (0, True)
 
     def read_from(self, log: list[bytes]) -> None:
         super().read_from(log)
-        if self.locked is not None and is_behind(self.log.state, self.locked.header.height):
+        if self.locked is not None and is_behind(self.log.state, self.locked):
             for record in list_recovery_records(self.identity, self.locked):
                 log.append(record)
 
@@ -75,11 +76,10 @@ class Validator(Replica):
                 self.role = rules.forget_old(self.role, step.after)
         self.offset = len(self.log)
         self.state = self.log.state
-
-    def _publish(self, message: Signed) -> None:
-        if isinstance(message, Seal):
-            self.locked = self.log.keeper.build(self.state)
-        super()._publish(message)
+        keeper = self.log.keeper
+        if keeper.progress > self.stored and (locked := keeper.build()) is not None:
+            self.stored = locked.progress
+            self.locked = locked if self.identity.public_key in locked.senders else self.locked
 
 
 class History:

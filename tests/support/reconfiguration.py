@@ -61,7 +61,9 @@ class ChangingChain(Chain):
     def approve(self, validator: int | Identity, plan: Plan | None) -> bytes:
         who = self.validators[validator] if isinstance(validator, int) else validator
         last = self.state.core.approvals.get(who.public_key, ApprovalEntry(0, None))
-        return self.say(Approve(self.state.chain, who.public_key, last.number + 1, plan), who)
+        scheduled = self.state.core.scheduled
+        number = scheduled.position if scheduled and who.public_key in self.state.incoming else last.number + 1
+        return self.say(Approve(self.state.chain, who.public_key, number, plan), who)
 
     def schedule(self, plan: Plan) -> None:
         for validator in range(self.state.quorum):
@@ -85,11 +87,15 @@ class ChangingChain(Chain):
         assert self.state.closed is not None
         for validator in range(self.state.quorum):
             self.ready(validator, digest("model", self.state.closed.height))
+        return self.read_stored()
+
+    def read_stored(self) -> LockedRound:
+        """The newest round that a validator has stored."""
         first = build_initial_state(self.genesis)
         keeper = LockKeeper(first)
         for step in fold_log(first, self.log):
             keeper.take(step)
-        locked = keeper.build(self.state)
+        locked = keeper.build()
         assert locked is not None
         return locked
 
@@ -115,4 +121,7 @@ class ChangingChain(Chain):
 def list_recovery_records(sender: Identity, locked: LockedRound) -> list[bytes]:
     """Return what a validator writes to a log that has lost its round."""
     pieces = split_round(locked.header.chain, sender.public_key, locked)
-    return [*(encode_record(sign(piece, sender)) for piece in pieces), *map(encode_record, locked.readys)]
+    return [
+        *(encode_record(sign(piece, sender)) for piece in pieces),
+        *map(encode_record, (*locked.readys, *locked.certificate)),
+    ]

@@ -82,6 +82,7 @@ spec:
           args: {{- include "flobc.genesisOptions" . | nindent 12 }}
           env:
             - {name: CHAIN, value: {{ $chain | quote }}}
+            - {name: ROUNDS, value: {{ .Values.rounds | int64 | quote }}}
             - {name: TRAINER_KEYS, value: {{ include "flobc.trainerKeys" . | quote }}}
             - {name: VALIDATOR_KEYS, value: {{ $keys | quote }}}
             {{- with compact $provided }}

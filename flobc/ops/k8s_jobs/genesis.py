@@ -34,7 +34,8 @@ from flobc.protocol.identity import Identity
 
 ROLES = ("trainer", "validator")
 OPTIONS = "flobc/options"
-"""The annotation of the chain's ConfigMap with the options that are in force."""
+ROUNDS = "flobc/rounds"
+"""Annotations of the chain's ConfigMap: the options that are in force, and the height at which training ends."""
 _CHANGEABLE = re.compile(r"--validators \d+ (--admission \S+).*")
 
 
@@ -63,7 +64,8 @@ def publish_genesis(options: Sequence[str]) -> None:
             client.create("secrets", os.environ[f"{role.upper()}_KEYS"], keys, immutable=role != "validator")
         if operator is not None:
             keep_invitation(client, load_genesis(root), operator, Path(folder))
-        client.create("configmaps", chain, {"genesis": (root / "genesis").read_bytes()}, {OPTIONS: " ".join(options)})
+        annotations = {OPTIONS: " ".join(options), ROUNDS: os.environ.get("ROUNDS", "0")}
+        client.create("configmaps", chain, {"genesis": (root / "genesis").read_bytes()}, annotations)
 
 
 def _require_supported(client: NamespaceClient, chain: str) -> None:

@@ -23,7 +23,7 @@ from flobc.chain.reconfiguration import Changes, build_plan, send_approvals, wai
 from flobc.chain.run_directory import load_genesis
 from flobc.errors import TransientError, UsageError
 from flobc.ops.k8s_jobs.api_client import NamespaceClient
-from flobc.ops.k8s_jobs.genesis import OPTIONS, create_chain, require_keys, write_private
+from flobc.ops.k8s_jobs.genesis import OPTIONS, ROUNDS, create_chain, require_keys, write_private
 from flobc.ops.polling import wait_until
 from flobc.ports.topics import Topic, get_topic_names
 from flobc.protocol.configuration import Plan
@@ -64,17 +64,37 @@ def approve_values(options: Sequence[str]) -> None:
     with tempfile.TemporaryDirectory() as folder, closing(_open_ledger()) as ledger:
         same = all(_omit_validators(text.split(" ")) == _omit_validators(options) for text in earlier)
         params = None if same else _build_params(genesis, options, Path(folder) / "chain")
-        state = _read_state(genesis, ledger)
-        count = int(options[options.index("--validators") + 1])
+        count = _count_validators(" ".join(options))
+        deletes_pods = count < max(map(_count_validators, earlier))
+        try:
+            state = _read_state(genesis, ledger)
+        except TransientError as error:
+            safe = max(reversed(earlier), key=_count_validators)  # these values delete no pod that may be needed
+            if safe == " ".join(options):
+                print("no ledger answers, so the earlier change stays approved; this upgrade may repair the release")
+                return
+            raise UsageError(
+                "The chain can change only while it runs. Repair the release first, with the validators and "
+                f"chain.options of '{safe}'. {error}"
+            ) from error
         keys, created = _load_keys(client, count, Path(folder))
         log = KafkaTopic(find_kafka(os.environ["FLOBC_KAFKA"], "reconfigure"), get_topic_names(genesis)[0])
         try:
             if NEXT_PLAN in chain.annotations:
-                state = _withdraw(genesis, ledger, log, state, list(keys.values()))
+                state = _withdraw(
+                    genesis, ledger, log, state, list(keys.values()), math.inf if deletes_pods else SETTLE_S
+                )
             plan = _build_plan(state, keys, count, params or state.params)
             if plan is None:
                 _record(client, options)
                 return
+            # Until Helm changes the pods, they run with the earlier value.
+            rounds = chain.annotations.get(ROUNDS, "0") if deletes_pods else os.environ["ROUNDS"]
+            if 0 < int(rounds) <= state.height:
+                raise UsageError(
+                    f"Training has ended at block {state.height}, so no block could change the chain; raise rounds in "
+                    "an upgrade of its own first."
+                )
             if created:
                 client.add_entries(os.environ["VALIDATOR_KEYS"], created)
             client.annotate(os.environ["CHAIN"], {NEXT_OPTIONS: " ".join(options), NEXT_PLAN: encode(plan).hex()})
@@ -93,8 +113,9 @@ def await_values(options: Sequence[str]) -> None:
     **Raises** UsageError if the validators approved another plan meanwhile.
     """
     client = NamespaceClient()
+    client.annotate(os.environ["CHAIN"], {ROUNDS: os.environ["ROUNDS"]})
     chain = client.get("configmaps", os.environ["CHAIN"])
-    if NEXT_PLAN in chain.annotations:
+    if chain.annotations.get(NEXT_OPTIONS) == " ".join(options):
         plan = decode(Plan, bytes.fromhex(chain.annotations[NEXT_PLAN]))
         with closing(_open_ledger()) as ledger:
             _wait(decode(Genesis, chain.entries["genesis"]), ledger, plan)
@@ -114,20 +135,19 @@ def _open_ledger() -> LedgerClient:
 
 
 def _read_state(genesis: Genesis, ledger: LedgerClient) -> ChainState:
-    """Return the newest certified state. **Raises** UsageError if no ledger answers, so that the upgrade ends."""
+    """Return the newest certified state. **Raises** TransientError if no ledger answers for a while."""
     states: list[ChainState] = []
 
     def read() -> bool:
         states.append(read_certified_state(genesis, ledger))
         return True
 
-    try:
-        wait_until(read, "a ledger", ANSWER_S)
-    except TransientError as error:
-        raise UsageError(
-            f"The chain can change only while it runs; repair the release first, without this change. {error}"
-        ) from error
+    wait_until(read, "a ledger", ANSWER_S)
     return states[0]
+
+
+def _count_validators(options: str) -> int:
+    return int(options.partition("--validators ")[2].split()[0])
 
 
 def _omit_validators(options: Sequence[str]) -> str:
@@ -184,24 +204,27 @@ def _build_plan(state: ChainState, keys: Mapping[str, Identity], count: int, par
             f"This release has the keys of {len(present)} of the chain's {len(state.validators)} validators, but "
             f"{state.quorum} must approve a change; make it with flobc reconfigure first."
         )
-    if 0 < int(os.environ["ROUNDS"]) <= state.height:
-        raise UsageError(
-            f"Training has ended at block {state.height}, so no block could change the chain; raise rounds first."
-        )
     return build_plan(state, Changes(wanted - present, present - wanted), params)
 
 
 def _withdraw(
-    genesis: Genesis, ledger: LedgerClient, log: Topic, state: ChainState, keys: Sequence[Identity]
+    genesis: Genesis, ledger: LedgerClient, log: Topic, state: ChainState, keys: Sequence[Identity], timeout_s: float
 ) -> ChainState:
     """Withdraw the plan of an upgrade that did not finish, and return a state that shows whether that came in time.
 
-    A block may have closed just before the withdrawal. The one after it cannot carry out the plan. If no blocks come,
-    none has closed.
+    A block may have closed just before the withdrawal, so only the one after it shows this. Without it, the state may
+    be outdated. That is harmless unless pods are deleted: a plan from an outdated state fails, and ``await_values``
+    says so.
     """
     send_approvals(log, state, None, _list_in_force(state, keys))
+    print(f"withdrew the plan of an earlier upgrade; waiting for block {state.height + 2}")
+
+    def is_settled() -> bool:
+        newest = read_certified_state(genesis, ledger)
+        return newest.height > state.height + 1 and newest.core.scheduled is None
+
     with suppress(TransientError):
-        wait_until(lambda: read_certified_state(genesis, ledger).height > state.height + 1, "two blocks", SETTLE_S)
+        wait_until(is_settled, "two blocks", timeout_s)
     return _read_state(genesis, ledger)
 
 

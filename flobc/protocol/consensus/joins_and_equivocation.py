@@ -15,6 +15,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError
+from flobc.protocol.consensus.reconfiguration import can_decide
 from flobc.protocol.consensus.state import ChainState, KnownHeader, TrainerEntry, build_identity_key, is_in_window
 from flobc.protocol.identity import validate_public_key, verify_signature
 from flobc.protocol.messages import (
@@ -144,7 +145,10 @@ def _mute_validator(state: ChainState, validator: bytes, evidence: Evidence) -> 
     if validator not in state.validators or validator in core.muted:
         raise RemoteProtocolError("CHAIN-12", "a validator that was not convicted before", validator.hex()[:12])
     muted = tuple(sorted((*core.muted, validator)))
-    return replace(state, core=replace(core, muted=muted, evidence=(*core.evidence, evidence)))
+    state = replace(state, core=replace(core, muted=muted, evidence=(*core.evidence, evidence)))
+    if core.scheduled is not None and not can_decide(state, core.scheduled.plan):
+        return replace(state, core=replace(state.core, scheduled=None))
+    return state
 
 
 def _convict_trainer(state: ChainState, header: UpdateHeader, evidence: Evidence) -> ChainState:

@@ -1,9 +1,10 @@
 """Log recovery: a chain continues on a log that has lost its records, or on a new one (CHAIN-21, CHAIN-22).
 
 **Theory of operation.** Before a validator seals a block, it stores the block's round: header, body, core state and the
-readys of a quorum. If it later reads a log that does not lead to this round, it writes the round to that log. A node
-that applies the last piece continues from the moment at which the round closed. The readys follow as ordinary records,
-the validators seal the block, and the next round begins.
+readys of a quorum. It adds the certificate when there is one. If it later reads a log that does not lead to this round,
+it writes the round to that log. A node that applies the last piece continues from the moment at which the round closed.
+Readys and seals follow as ordinary records, and the next round begins. So validators that this block removed are not
+needed again.
 
 *Why no certified block is lost.* A quorum sealed each certified block, and a validator writes its round before any
 other record. Any quorum that makes a block on the new log contains an honest validator that sealed the newest certified
@@ -23,7 +24,7 @@ from flobc.protocol.blocks import Block, Body, CertifiedHeader, Header, Reconfig
 from flobc.protocol.certificates import extend, require_chain, require_quorum
 from flobc.protocol.consensus.state import ChainState, build_closed_state, decode_state
 from flobc.protocol.encoding import decode, encode
-from flobc.protocol.messages import Ready, RecoveryPiece
+from flobc.protocol.messages import Ready, RecoveryPiece, Seal
 
 PIECE_BYTES = 255 * 1024
 """Size of every piece but the last. With its other fields, a piece fits into a record of the log (WIRE-11)."""
@@ -35,7 +36,8 @@ MAX_PIECES = 160
 class LockedRound:
     """A round whose header a quorum has agreed on, with everything that proves it from the genesis alone.
 
-    ``body`` and ``core`` are encoded, so that nothing large is decoded before the header is proved.
+    ``body`` and ``core`` are encoded, so that nothing large is decoded before the header is proved. ``certificate`` is
+    empty if the block is not known to be certified.
     """
 
     reconfigurations: Reconfigurations
@@ -44,6 +46,18 @@ class LockedRound:
     readys: tuple[Ready, ...]
     body: bytes
     core: bytes
+    certificate: tuple[Seal, ...] = ()
+
+    @property
+    def progress(self) -> tuple[int, bool]:
+        """A key that sorts rounds by how far they take a log."""
+        return self.header.height, bool(self.certificate)
+
+    @property
+    def senders(self) -> tuple[bytes, ...]:
+        """The validators that may write this round to a log: its own, and those that its certified block appoints."""
+        following = self.header.next_configuration if self.certificate else None
+        return (*self.header.validators, *(() if following is None else following.validators))
 
 
 def split_round(chain: bytes, validator: bytes, locked: LockedRound) -> list[RecoveryPiece]:
@@ -57,11 +71,14 @@ def split_round(chain: bytes, validator: bytes, locked: LockedRound) -> list[Rec
     ]
 
 
-def is_behind(state: ChainState, height: int) -> bool:
-    """Return whether the log has neither certified nor locked a header at this height."""
+def is_behind(state: ChainState, locked: LockedRound) -> bool:
+    """Return whether the log has not come as far as this round.
+
+    Kafka may be lost twice before the next block. The log can then have locked an abandoned header of the same height.
+    """
     closed = state.closed
-    is_locked = closed is not None and closed.height == height and closed.locked is not None
-    return state.height < height and not is_locked
+    is_locked = closed is not None and closed.locked is not None
+    return ((state.height + 1, False) if is_locked else (state.height, True)) < locked.progress
 
 
 def apply_recovery_piece(state: ChainState, piece: RecoveryPiece) -> ChainState:
@@ -73,7 +90,7 @@ def apply_recovery_piece(state: ChainState, piece: RecoveryPiece) -> ChainState:
     **Raises** RemoteProtocolError if the log has reached the round, if the piece is not the sender's next one, or if
     the round is not proved.
     """
-    if not is_behind(state, piece.height):
+    if piece.height <= state.height:
         raise RemoteProtocolError("CHAIN-21", "a round that the log has not reached", f"height {piece.height}")
     held = state.recovery.get(piece.validator, ()) if piece.index else ()
     is_last = piece.index + 1 == piece.count
@@ -102,7 +119,11 @@ def _continue_from(state: ChainState, piece: RecoveryPiece, locked: LockedRound)
     known = extend(genesis, state.chain, state.reconfigurations, [*locked.reconfigurations, *parent])
     require_chain(state.chain, header, header.height)
     require_quorum(genesis, known, header, locked.readys)
-    if header.height != piece.height or piece.validator not in header.validators:
+    if locked.certificate:
+        require_quorum(genesis, known, header, locked.certificate)
+    if not is_behind(state, locked):
+        raise RemoteProtocolError("CHAIN-21", "a round that the log has not reached", f"height {piece.height}")
+    if header.height != piece.height or piece.validator not in locked.senders:
         raise RemoteProtocolError("CHAIN-21", f"round {piece.height} from one of its validators", "another")
     block = Block(header, (), decode(Body, locked.body))
     recovered = build_closed_state(genesis, known, locked.parent, block, decode_state(locked.core, header.state))

@@ -72,8 +72,18 @@ def validate_plan(state: ChainState, plan: Plan) -> None:
             raise UsageError(f"The {name} of a chain cannot change; leave it out of the plan, or start another chain.")
     trainers = _list_trainers(state, plan)
     validate_validators(plan.configuration.validators, trainers, "plan")
+    if not can_decide(state, plan):
+        raise UsageError(
+            "The plan keeps so many convicted validators, whose votes do not count, that the others are no quorum; "
+            "remove them, or add validators."
+        )
     validate_admission(params, len(trainers))
     validate_parameters(params)
+
+
+def can_decide(state: ChainState, plan: Plan) -> bool:
+    """Return whether a plan's validators that are not convicted are a quorum (CHAIN-13)."""
+    return len(set(plan.configuration.validators).difference(state.core.muted)) >= plan.configuration.quorum
 
 
 def _list_trainers(state: ChainState, plan: Plan) -> set[bytes]:
@@ -97,8 +107,10 @@ def apply_approve(state: ChainState, approve: Approve) -> ChainState:
     digest = None if approve.plan is None else compute_digest(approve.plan)
     if approve.number <= last.number or digest == last.plan:
         raise RemoteProtocolError("CHAIN-14", "an approval that is newer than the last one, and differs", "another")
-    is_scheduled = core.scheduled is not None and approve.plan == core.scheduled.plan
-    if approve.validator not in state.validators and not is_scheduled:
+    scheduled = core.scheduled
+    is_scheduled = scheduled is not None and approve.plan == scheduled.plan
+    confirms = is_scheduled and scheduled is not None and approve.number == scheduled.position
+    if approve.validator not in state.validators and not confirms:
         raise RemoteProtocolError("CHAIN-15", "an incoming validator's approval of the scheduled plan", "another")
     if approve.plan is not None and not is_scheduled:
         try:
@@ -128,7 +140,7 @@ def _schedule(state: ChainState, approved: Plan | None) -> ChainState:
         has_quorum = approved is not None and count_approvals(state, approved) >= state.quorum
         core = replace(
             core,
-            scheduled=ScheduledPlan(approved) if approved is not None and has_quorum else None,
+            scheduled=ScheduledPlan(approved, core.position + 1) if approved is not None and has_quorum else None,
             approvals={key: entry for key, entry in core.approvals.items() if key in state.validators},
         )
         state = replace(state, core=core)

@@ -163,10 +163,12 @@ class ScheduledPlan:
     """A plan that a quorum approves.
 
     ``first_base`` is None while the plan waits for incoming validators. Then it is the lowest base height of the
-    updates that all of them can judge (CHAIN-15).
+    updates that all of them can judge (CHAIN-15). ``position`` is that of the record that scheduled the plan. Incoming
+    validators sign it, so that their confirmation cannot be replayed if the same plan is scheduled again.
     """
 
     plan: Plan
+    position: U64
     first_base: U64 | None = None
 
 

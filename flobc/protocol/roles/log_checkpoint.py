@@ -13,8 +13,10 @@ hands out checkpoints whose next block is certified.
 from __future__ import annotations
 
 import dataclasses
+import hashlib
+from collections.abc import Callable
 
-from flobc.protocol.blocks import Block, CertifiedHeader, Header, Reconfigurations, compute_header_digest
+from flobc.protocol.blocks import Block, Body, CertifiedHeader, Header, Reconfigurations, compute_header_digest
 from flobc.protocol.certificates import extend
 from flobc.protocol.consensus.log_recovery import LockedRound
 from flobc.protocol.consensus.state import ChainState, CoreState, build_closed_state
@@ -32,6 +34,8 @@ class Checkpoint:
     - ``offset``: the offset in the log after the record that closed the block's round.
     - ``log_id``: the id of the log's topic, for which the offset is valid; empty for other logs.
     - ``reconfigurations``: all reconfigurations before the block. They prove who certified it.
+    - ``last_record``: the SHA-256 of the record before ``offset``, or empty. It shows whether Kafka has lost the end of
+      the log, and has filled these offsets with other records.
     """
 
     block: Block
@@ -41,6 +45,7 @@ class Checkpoint:
     offset: U64 = 0
     log_id: bytes = b""
     reconfigurations: Reconfigurations = ()
+    last_record: bytes = b""
 
     @property
     def height(self) -> int:
@@ -77,7 +82,7 @@ class CheckpointKeeper:
         self.newest: Checkpoint | None = None
         self.last: Checkpoint | None = None
         self._log_id = log_id
-        self._closed: tuple[ChainState, int] | None = None
+        self._closed: tuple[Step, int] | None = None
 
     def take(self, step: Step, offset: int) -> None:
         """Process a step of the log. ``offset`` is the offset after its record."""
@@ -88,15 +93,17 @@ class CheckpointKeeper:
         if step.is_recovery:
             self.last = None  # the log lacks the records between that checkpoint and the next block
         if step.closed is not None:
-            self._closed = step.after, offset
+            self._closed = step, offset
 
     def _build(self, block: Block) -> Checkpoint | None:
         if self._closed is None:  # reading began after this round had closed
             return None
-        state, offset = self._closed
+        step, offset = self._closed
+        state = step.after
         head = state.head
+        last = hashlib.sha256(step.record).digest()
         return Checkpoint(
-            block, head.header, head.certificate, state.core, offset, self._log_id, state.reconfigurations
+            block, head.header, head.certificate, state.core, offset, self._log_id, state.reconfigurations, last
         )
 
 
@@ -109,26 +116,33 @@ class LockKeeper:
     def __init__(self, state: ChainState) -> None:
         self._closed = state
         self._readys: dict[bytes, Ready] = {}
+        self._newest: Callable[[], LockedRound] | None = None
+        self.progress = (0, True)
+        """The ``progress`` of the newest round."""
 
     def take(self, step: Step) -> None:
-        """Process a step of the log."""
+        """Process a valid step of the log."""
+        if step.committed is not None:
+            self._keep(step.committed.header, step.committed.body, step.committed.certificate)
         if step.closed is not None:
             self._closed = step.after
             self._readys = {}
         elif step.record[0] == get_record_type(Ready) and isinstance(ready := decode_record(step.record), Ready):
             self._readys[ready.validator] = ready
+            if step.after.closed is not None and (locked := step.after.closed.locked) is not None:
+                self._keep(locked.header, locked.body, ())
 
-    def build(self, state: ChainState) -> LockedRound | None:
-        """Return the round that is locked in the newest ``state``, or None if there is none."""
-        locked = None if state.closed is None else state.closed.locked
-        if locked is None:
-            return None
-        digest = compute_header_digest(locked.header)
-        return LockedRound(
-            state.reconfigurations,
-            state.head.certified_header,
-            locked.header,
-            tuple(ready for _, ready in sorted(self._readys.items()) if ready.header == digest),
-            encode(locked.body),
-            encode(self._closed.core),
+    def _keep(self, header: Header, body: Body, certificate: tuple[Seal, ...]) -> None:
+        """Remember a round without encoding it, because a node that catches up needs only the last one."""
+        closed = self._closed
+        digest = compute_header_digest(header)
+        readys = tuple(ready for _, ready in sorted(self._readys.items()) if ready.header == digest)
+        parent = closed.head.certified_header
+        self._newest = lambda: LockedRound(
+            closed.reconfigurations, parent, header, readys, encode(body), encode(closed.core), certificate
         )
+        self.progress = (header.height, bool(certificate))
+
+    def build(self) -> LockedRound | None:
+        """Return the newest round that was locked, with its certificate if it has one. Return None if there is none."""
+        return None if self._newest is None else self._newest()

@@ -376,7 +376,7 @@ def _get_incoming_duties(role: ValidatorRole, state: ChainState) -> list[Duty]:
     duties = [] if role.reading_key is None else get_reading_duties(state, role.key, role.reading_key, role.forgotten)
     # Any recent model will do. If it had to be the newest, a chain with fast rounds would never add a validator.
     if role.bases and role.key not in state.core.approvals:
-        duties.append(Publish(Approve(state.chain, role.key, 1, scheduled.plan)))
+        duties.append(Publish(Approve(state.chain, role.key, scheduled.position, scheduled.plan)))
     return duties
 
 

@@ -100,15 +100,18 @@ class Pruner:
     def _place_checkpoints(self) -> None:
         """Correct or delete the stored checkpoints whose offsets belong to records that Kafka has lost (CHAIN-21)."""
         checkpoints = self._stores.checkpoints
-        end = self._log.ends().get(0, 0)
-        for height in checkpoints.list_heights():
+        is_intact = False
+        for height in reversed(checkpoints.list_heights()):
             with suppress(DataError):
                 stored = checkpoints.get(height)
-                placed = None if stored is None else place_in_log(stored, self._log.topic_id, end)
-                # Another ledger may have stored the checkpoint after ``end`` was read.
-                if placed is None and stored is not None and stored.offset > self._log.ends().get(0, 0):
+                # A log loses its end, so the records before an intact checkpoint need not be read.
+                if stored is None or (is_intact and stored.log_id == self._log.topic_id):
+                    continue
+                placed = place_in_log(stored, self._log)
+                is_intact = is_intact or placed is stored
+                if placed is None:
                     checkpoints.drop(height)
-                elif placed is not None and placed is not stored:
+                elif placed is not stored:
                     checkpoints.put(placed)
 
     def wants(self, height: int) -> bool:

@@ -1,8 +1,9 @@
 """Keep the round that this validator sealed last, and write it to a log that has lost it (CHAIN-21, CHAIN-22).
 
-Theory of operation: the round is stored durably before its seal. After a start, the validator reads the whole log. If
-the log does not lead to the stored round, Kafka has lost records, or the validator was moved to another Kafka. The
-validator then writes the round to the log, and does nothing else until it has read the round back.
+Theory of operation: the round is stored durably before its seal, and again with its certificate. After a start, the
+validator reads the whole log. If the log does not lead to the stored round, Kafka has lost records, or the validator
+was moved to another Kafka. The validator then writes the round to the log, and does nothing else until it has read the
+round back.
 """
 
 from __future__ import annotations
@@ -43,18 +44,25 @@ class LogRecovery:
         self._follower = follower
         self._log = log
         self._loop = loop
-        self._stored = _load_round(path, follower.state.chain)
+        self._to_restore = _load_round(path, follower.state.chain)
+        self._stored = (0, True) if self._to_restore is None else self._to_restore.progress
         self._keeper = LockKeeper(follower.state)
         self._is_writing = False
         follower.on_record.append(self._keeper.take)
 
     def save(self, seal: Seal) -> None:
         """Store the locked round, and then its seal. **Raises** OSError, LocalProtocolError."""
-        locked = self._keeper.build(self._follower.state)
-        if locked is None or locked.header.height != seal.height:
+        if self._keeper.progress[0] != seal.height:
             raise LocalProtocolError("CHAIN-22", "a seal of the locked round", f"one of height {seal.height}")
-        write_atomically(self._path, [encode(locked)])
+        self.store_newest()
         self._seals.save(seal)
+
+    def store_newest(self) -> None:
+        """Store the newest locked round, or its certificate, if that is new. **Raises** OSError."""
+        if self._keeper.progress > self._stored and (locked := self._keeper.build()) is not None:
+            if self._identity.public_key in locked.senders:
+                write_atomically(self._path, [encode(locked)])
+            self._stored = locked.progress
 
     def load(self, validator: bytes) -> Seal | None:
         """Return the validator's last seal, or None."""
@@ -65,21 +73,25 @@ class LogRecovery:
 
         The follower must have read the log to its end.
         """
-        locked = self._stored
+        locked = self._to_restore
         state = self._follower.state
-        if locked is None or not is_behind(state, locked.header.height):
-            self._stored = None
+        if locked is None or not is_behind(state, locked):
+            self._to_restore = None
             return True
         if not self._is_writing:
             self._is_writing = True
             logger.warning(
-                "The log does not lead to block %d, which this validator has sealed, so Kafka has lost records or is "
+                "The log does not lead to block %d, which this validator has stored, so Kafka has lost records or is "
                 "another one. Writing that block's round to this log; the chain continues here when a quorum of "
                 "validators uses it.",
                 locked.header.height,
             )
             pieces = split_round(state.chain, self._identity.public_key, locked)
-            records: list[Record] = [*(sign(piece, self._identity) for piece in pieces), *locked.readys]
+            records: list[Record] = [
+                *(sign(piece, self._identity) for piece in pieces),
+                *locked.readys,
+                *locked.certificate,
+            ]
             answers = [self._log.append(b"", encode_record(record)) for record in records]
             answers[-1].add_done_callback(self._on_answer)
         return False

@@ -18,7 +18,7 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -42,6 +42,7 @@ from flobc.node.topic_threads import Outbox, TopicReader
 from flobc.node.validator import ValidatorNode
 from flobc.ports.stores import PayloadStore, SealStore
 from flobc.ports.telemetry import mark
+from flobc.protocol.consensus.reconfiguration import list_unconfirmed
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import take_record
 from flobc.protocol.genesis import Genesis, get_chain_id
@@ -332,12 +333,15 @@ class ValidatorService:
             self._is_caught_up = True
             self._progress.live = True
             self._loop.scheduler.submit("look over", self._list_intact, 0, self._deliver_all)
-            if self._key not in state.validators and self._key not in state.core.approvals:
+            is_unconfirmed = self._key in list_unconfirmed(state)
+            if is_unconfirmed or not takes_part(state, self._key):
                 # It will judge only updates from after it has confirmed a plan (CHAIN-15).
                 self._updates.rewind(self._updates_topic.ends)
             self._updates.start(self._from.updates)
             self._on_caught_up()
             logger.info("caught up at height %d", state.height)
+        with suppress(OSError):  # the next seal reports a full disk, and is tried again
+            self._recovery.store_newest()
         if takes_part(state, self._key) != self._is_member:
             self._is_member = not self._is_member
             self.on_membership(self._is_member)

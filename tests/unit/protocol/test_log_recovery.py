@@ -14,7 +14,10 @@ from flobc.protocol.encoding import encode
 from flobc.protocol.messages import RecoveryPiece, encode_record, sign
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duty_types import Publish
+from flobc.protocol.roles.log_checkpoint import CheckpointKeeper
+from flobc.runtime.log_start_position import find_start
 from tests.support.dialogue import build_joint_params, build_params, digest, identity
+from tests.support.memory_topics import MemoryBroker
 from tests.support.reconfiguration import NEWCOMERS, ChangingChain, list_recovery_records
 
 
@@ -75,6 +78,67 @@ def test_a_log_moves_only_forward() -> None:
     for ready in newest.readys:
         chain.send(ready)
     assert chain.seal_locked().header == newest.header
+
+
+@pytest.mark.parametrize("replaces_all", [False, True])
+def test_validators_that_the_last_block_removed_are_not_needed(replaces_all: bool) -> None:
+    """CHAIN-21, CHAIN-22: those that remain are no quorum of the old validators."""
+    chain = ChangingChain(7, params=build_params("bsp"))
+    remaining = NEWCOMERS if replaces_all else chain.validators[:4]
+    block = chain.carry_out(chain.build_plan(remaining))
+    stored = chain.read_stored()
+    chain.lose_log()
+    with chain.refuses("CHAIN-21"):
+        chain.recover(remaining[0], replace(stored, certificate=stored.certificate[1:]))
+    chain.recover(remaining[0], stored)
+    assert chain.state.head == block
+    assert chain.play_round().height == block.height + 1
+
+
+def test_a_certified_round_replaces_an_abandoned_one_of_the_same_height() -> None:
+    """CHAIN-21: Kafka is lost twice, and the only validator that stored the first round is away in between."""
+    chain = ChangingChain()
+    chain.play_round()
+    first = chain.read_stored()
+    chain.close_round(0, 1)
+    abandoned = chain.lock()
+    chain.lose_log()
+    chain.recover(chain.validators[1], first)
+    chain.close_round(1, 2)
+    uncertified = chain.lock()
+    block = chain.seal_locked([1, 2, 3])
+    certified = chain.read_stored()
+    chain.lose_log()
+    chain.recover(chain.validators[0], abandoned)
+    with chain.refuses("CHAIN-21"):
+        chain.recover(chain.validators[1], uncertified)
+    assert log_recovery.is_behind(chain.state, certified)
+    chain.recover(chain.validators[1], certified)
+    assert chain.state.head == block
+
+
+@pytest.mark.parametrize("loses_end", [False, True])
+def test_a_checkpoint_is_not_trusted_if_other_records_have_taken_its_offsets(loses_end: bool) -> None:
+    """CHAIN-20, CHAIN-21: the topic keeps its id, and grows again while a node is away."""
+    chain = ChangingChain()
+    for _ in range(5):
+        chain.play_round()
+    keeper = CheckpointKeeper()
+    steps = list(fold_log(build_initial_state(chain.genesis), chain.log))
+    for offset, step in enumerate(steps, 1):
+        keeper.take(step, offset)
+    if loses_end:
+        stored = chain.read_stored()
+        chain.log, chain.state = chain.log[:20], steps[19].after
+        chain.recover(chain.validators[0], stored)
+    for _ in range(6):
+        chain.play_round()
+    log = MemoryBroker().open("log", 1)
+    for record in chain.log:
+        log.append(b"", record)
+    start = find_start(chain.genesis, log, keeper.newest, lambda: None)
+    assert (start.offset == 0) is loses_end
+    assert list(fold_log(start.state, chain.log[start.offset :]))[-1].after.head == chain.state.head
 
 
 def test_invalid_round_that_no_quorum_has_locked() -> None:

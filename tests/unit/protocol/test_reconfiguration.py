@@ -322,7 +322,7 @@ def test_a_node_follows_then_prepares_then_votes() -> None:
     chain.schedule(plan)
     assert get_duties(role, chain.state) == (EvaluateBase(0, chain.genesis.initial_model),)
     role = rules.on_evaluated(role, BaseEvaluation(chain.genesis.initial_model, BaseReport(0, 1, 1)))
-    confirmation = Approve(chain.state.chain, newcomer.public_key, 1, plan)
+    confirmation = Approve(chain.state.chain, newcomer.public_key, 3, plan)  # the third record scheduled it
     assert get_duties(role, chain.state) == (Publish(confirmation),)
     chain.say(confirmation, newcomer)
     assert get_duties(role, chain.state) == ()
@@ -405,3 +405,35 @@ def test_every_checkpoint_leads_to_the_same_state(replaced: ChangingChain) -> No
         assert last.after == replaced.state
     with pytest.raises(VerificationError, match="CHAIN-17"):
         resume(replaced.genesis, replace(checkpoints[6], reconfigurations=checkpoints[6].reconfigurations[1:]))
+
+
+def convict(chain: ChangingChain, index: int) -> None:
+    who = chain.validators[index]
+    chain.send(chain.evidence(*(sign(Seal(chain.state.chain, who.public_key, 1, digest(n)), who) for n in (1, 2))))
+
+
+@pytest.mark.parametrize("is_convicted_later", [False, True])
+def test_invalid_plan_whose_quorum_needs_a_convicted_validator(is_convicted_later: bool) -> None:
+    """CHAIN-13: no update would ever be decided, and no deadline would ever pass."""
+    chain = ChangingChain()
+    chain.play_round()
+    plan = chain.build_plan(chain.validators[:3])
+    if is_convicted_later:
+        chain.confirm(plan)
+    convict(chain, 0)
+    assert chain.state.core.scheduled is None
+    with chain.refuses("CHAIN-13"):
+        chain.approve(3, plan)
+
+
+def test_invalid_confirmation_from_an_earlier_time_when_the_plan_was_scheduled() -> None:
+    """CHAIN-15: the new validator may have been stopped since."""
+    chain = ChangingChain()
+    plan = chain.build_plan([*chain.validators, NEWCOMERS[0]])
+    chain.schedule(plan)
+    confirmation = chain.approve(NEWCOMERS[0], plan)
+    chain.approve(0, None)
+    chain.approve(0, plan)
+    with chain.refuses("CHAIN-15"):
+        chain.send(confirmation)
+    chain.approve(NEWCOMERS[0], plan)

@@ -295,6 +295,7 @@ spec:
         args: [--task, digits, --seed, '0', --trainers, '1', --validators, '4', --admission, open]
         env:
         - {name: CHAIN, value: r1-flobc-chain}
+        - {name: ROUNDS, value: '0'}
         - {name: TRAINER_KEYS, value: r1-flobc-trainer-keys}
         - {name: VALIDATOR_KEYS, value: r1-flobc-validator-keys}
         - {name: NAMESPACE, value: prod}
