@@ -71,14 +71,14 @@ class Deployment:
 
 
 def compute_block_bytes(chain: Deployment) -> int:
-    """A block: 310 bytes, 168 per validator of the quorum, 340 per update, and 41 per vote on an update."""
+    """A block: 325 bytes, 32 per validator, 168 per seal, 340 per update, and 41 per vote on an update."""
     votes = chain.trainers * chain.validators
-    return 310 + 168 * get_quorum(chain.validators) + 340 * chain.trainers + 41 * votes
+    return 325 + 32 * chain.validators + 168 * get_quorum(chain.validators) + 340 * chain.trainers + 41 * votes
 
 
 def compute_state_bytes(chain: Deployment) -> int:
-    """The state after a block: 305 bytes, 126 per trainer, and 175 per update that may still be late."""
-    return 305 + 126 * chain.trainers + 175 * chain.late_rounds * chain.trainers
+    """The state after a block: 420 bytes, 32 per validator, 126 per trainer, 175 per update that may be late."""
+    return 420 + 32 * chain.validators + 126 * chain.trainers + 175 * chain.late_rounds * chain.trainers
 
 
 def compute_log_bytes(chain: Deployment) -> int:

@@ -31,11 +31,13 @@ from flobc.errors import DataError, TransientError, UsageError, VerificationErro
 from flobc.learning.task import Vector
 from flobc.ports.object_store import ObjectStore
 from flobc.ports.stores import Payload
-from flobc.protocol.blocks import Block, compute_header_digest
+from flobc.protocol.blocks import Block, Reconfigurations, compute_header_digest
+from flobc.protocol.certificates import require_quorum
 from flobc.protocol.consensus.state import decode_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import get_chain_id
+from flobc.protocol.messages import Seal
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 
 PART_BLOCKS = 1_000
@@ -193,6 +195,7 @@ class _Part(ChainReader):
         self.lost = range(joint.height + 1, self.first)
         self.height = min(max(self.first - 1, joint.height) + PART_BLOCKS, source.height)
         self._digests: dict[int, bytes] = {}
+        self._certificates: dict[int, tuple[Seal, ...]] = {}
         head = self.block(self.height)
         self._wanted = set() if head is None else set(head.header.vectors)
         if self.first == 1:
@@ -216,7 +219,7 @@ class _Part(ChainReader):
             if step.is_recovery and step.after.height >= self.height:
                 return  # the log of this whole part was lost
             if step.committed is not None:
-                self._require_read(step.committed)
+                self._require_read(step.committed, step.before.reconfigurations)
                 if step.committed.height == self.height:
                     self.end = keeper.last or start
                     return
@@ -225,17 +228,21 @@ class _Part(ChainReader):
             "a source with the whole log."
         )
 
-    def _require_read(self, block: Block) -> None:
+    def _require_read(self, block: Block, known: Reconfigurations) -> None:
         if self._digests.get(block.height) != compute_header_digest(block.header) + compute_digest(block.body):
             raise VerificationError(
                 block.height, "CHAIN-10", f"the block in {self.name} differs from the log; rebuild the ledger's store"
             )
+        certificate = self._certificates[block.height]
+        if certificate != block.certificate:  # a log that was restored may have the seals of another quorum
+            require_quorum(self.genesis, known, block.header, certificate)
 
     def block(self, height: int) -> Block | None:
         """Return the source's block at this height, or None."""
         block = self._source.block(height)
         if block is not None:
             self._digests[height] = compute_header_digest(block.header) + compute_digest(block.body)
+            self._certificates[height] = block.certificate
         elif self.first <= height < self._source.first:
             raise TransientError(f"{self.name} has just deleted block {height}; run the same command again.", 0.0)
         return block

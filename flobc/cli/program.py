@@ -51,7 +51,9 @@ SECTIONS = {
         LazyCommand(
             "member", "flobc.cli.commands.member:member", "keygen | public-key | invite | join | forget | grant-audit"
         ),
-        LazyCommand("reconfigure", "flobc.cli.commands.reconfigure:reconfigure", "propose | approve | assemble"),
+        LazyCommand(
+            "reconfigure", "flobc.cli.commands.reconfigure:reconfigure", "propose | approve | withdraw | status"
+        ),
     ),
 }
 

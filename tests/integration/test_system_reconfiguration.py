@@ -10,12 +10,18 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from playwright.sync_api import expect
 
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.chain.readers import open_chain
 from flobc.cli.main import main
+from flobc.errors import UsageError
+from flobc.ops.k8s_jobs import reconfiguration as jobs
+from flobc.ops.k8s_jobs.api_client import NamespaceClient
 from flobc.protocol.blocks import Block
 from flobc.runtime.participation_monitor import read_health_issues
+from tests.support.browser import open_browser, open_page
+from tests.support.chart_scripts import serve_api, store
 from tests.support.system import OPTIONS, VALIDATORS, WholeSystem, whole_system
 
 pytestmark = pytest.mark.slow
@@ -95,6 +101,43 @@ def test_operators_change_rules_and_remove_a_trainer(system: WholeSystem, tmp_pa
     system.check()
 
 
+def test_the_charts_jobs_make_the_chain_follow_the_values(system: WholeSystem, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also after an upgrade that did not finish, and without blocking one that repairs the ledgers."""
+
+    def build_options(validators: int) -> list[str]:
+        return ["--validators", str(validators), "--admission", "allowlist"]
+
+    def upgrade(validators: int) -> int:
+        jobs.approve_values(build_options(validators))
+        jobs.await_values(build_options(validators))
+        system.wait_for_blocks(1)
+        return len(read_blocks(system)[-1].header.validators)
+
+    nodes = [f"validator-{index}" for index in range(VALIDATORS)]
+    with serve_api() as api:
+        store(api, "secrets", "keys", {node: (system.root / "nodes" / node / "key").read_bytes() for node in nodes})
+        store(api, "configmaps", "chain", {"genesis": (system.root / "genesis").read_bytes()})
+        variables = {"KUBERNETES_API": f"http://127.0.0.1:{api.server.server_port}", "NAMESPACE": "prod", "ROUNDS": "0"}
+        variables |= {"CHAIN": "chain", "VALIDATOR_KEYS": "keys", "AUTO_APPROVE": "true"}
+        for name, value in (variables | {"LEDGERS": system.plan.ledgers[0], "FLOBC_KAFKA": system.plan.kafka}).items():
+            monkeypatch.setenv(name, value)
+        NamespaceClient().annotate("chain", {"flobc/options": " ".join(build_options(VALIDATORS))})
+
+        jobs.approve_values(build_options(VALIDATORS + 2))  # their pods never start
+        assert len(api.get_entries("secrets", "keys")) == VALIDATORS + 2
+        with monkeypatch.context() as broken:
+            broken.setenv("LEDGERS", "127.0.0.1:1")
+            broken.setattr(jobs, "ANSWER_S", 0.0)
+            jobs.approve_values(build_options(VALIDATORS + 2))
+            with pytest.raises(UsageError, match=f"Repair the release first, with .*--validators {VALIDATORS + 2}"):
+                jobs.approve_values(build_options(VALIDATORS))
+        assert [upgrade(count) for count in (VALIDATORS - 1, VALIDATORS)] == [VALIDATORS - 1, VALIDATORS]
+        monkeypatch.setenv("ROUNDS", "1")
+        with pytest.raises(UsageError, match="Training has ended"):
+            upgrade(VALIDATORS + 1)
+    system.check()
+
+
 def test_the_chain_continues_by_itself_when_all_of_kafkas_data_is_lost(
     system: WholeSystem, tmp_path: Path, capsys: Capture
 ) -> None:
@@ -119,3 +162,28 @@ def test_the_chain_continues_by_itself_when_all_of_kafkas_data_is_lost(
     assert 1 not in archived["log_lost"]
     ask(capsys, "chain", "export", system.root, "--out", tmp_path / "chain.zip")
     assert ask(capsys, "verify", tmp_path / "chain.zip")["log_lost"] == report["log_lost"]
+
+
+def test_the_browser_verifies_blocks_across_changes(system: WholeSystem, capsys: Capture) -> None:
+    """CHAIN-17: the explorer's script knows only the genesis."""
+    ask(capsys, "ops", "scale", "--validators", VALIDATORS - 1, "--dir", system.root)
+    system.wait_for_blocks(1)
+    head = read_blocks(system)[-1].header
+    ask(capsys, "ops", "scale", "--validators", VALIDATORS, "--dir", system.root)
+    with open_browser() as browser, open_page(browser, f"http://{system.plan.explorer}") as (page, complaints):
+        for height in (head.configured_at, head.height):
+            page.goto(f"/blocks/{height}")
+            expect(page.locator("#checks.good")).to_contain_text("Verified in your browser", timeout=60_000)
+        for path in (
+            "/",
+            "/validators",
+            f"/validators/{read_key(system, 'validator-0').hex()}",
+            "/trainers",
+            "/verify",
+        ):
+            answer = page.goto(path)
+            assert answer is not None
+            assert answer.ok, path
+        page.get_by_role("button", name="Verify").click()
+        expect(page.locator("#progress")).to_contain_text("Valid.", timeout=120_000)
+        assert not complaints

@@ -86,3 +86,9 @@ def refuse(values: Item) -> str:
     with pytest.raises(helm.HelmError) as refused:
         render(values)
     return str(refused.value)
+
+
+def list_validator_addresses(items: list[Item], name: str = "r1-flobc") -> list[str]:
+    """The addresses that validators and ledgers read from their mounted file."""
+    addresses: str = find(items, "ConfigMap", f"{name}-addresses")["data"]["validators"]
+    return addresses.split(",")

@@ -150,6 +150,16 @@ MEMBERS = Row(
         Query(chain_max(pick("flobc_validators_absent")), "absent"),
     ),
     Panel(
+        "New validators that have not started",
+        "Normally 0. An approved change of the validators waits for them.",
+        Query(chain_max(pick("flobc_validators_unconfirmed")), "unconfirmed"),
+    ),
+    Panel(
+        "Last loss of the log",
+        "Normally empty. Otherwise Kafka has lost the log, and the chain continued from this block.",
+        Query(chain_max(pick("flobc_log_recovered_height")), "block"),
+    ),
+    Panel(
         "Received updates by validator",
         "Complete updates that each validator receives. Normally these are all updates that trainers publish.",
         Query(f"sum by (namespace, release, instance) ({rate('flobc_updates_received_total')})", "{{instance}}"),

@@ -192,12 +192,14 @@ class KafkaTopic:
             polled: dict[TopicPartition, list[Any]] = self._consumer.poll(to_ms(timeout_s))
         except (OffsetOutOfRangeError, LogTruncationError) as error:
             if self._is_same_topic():
+                lost = error.divergent_offsets if isinstance(error, LogTruncationError) else error.args[0]
                 if not self._forgets:
+                    number = next(iter(lost)).partition
                     raise LogLostError(
-                        f"Kafka at {self._settings.address} no longer has the next records of {self._topic}."
+                        f"Kafka at {self._settings.address} no longer has the next records of {self._topic} "
+                        f"(partition {number}, offset {self._next.get(number, 0)})."
                     ) from error
                 logger.info("Kafka deleted unread records of %s; continuing at the oldest one.", self._topic)
-                lost = error.divergent_offsets if isinstance(error, LogTruncationError) else error.args[0]
                 for partition in lost:
                     self._consumer.seek_to_beginning(partition)
                     self._next.pop(partition.partition, None)

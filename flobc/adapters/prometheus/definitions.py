@@ -72,7 +72,7 @@ CHAIN = (
     Metric(
         "flobc_trainers", "Admitted trainers, and active trainers. Rounds wait only for active ones.", ("standing",)
     ),
-    Metric("flobc_validators", "Validators of the genesis."),
+    Metric("flobc_validators", "Validators in force."),
     Metric("flobc_quorum", "How many validators must agree."),
     Metric("flobc_validators_heard", "Validators that sent a vote, ready or seal in the last five rounds."),
     Metric("flobc_validators_absent", "Validators that missed the last pass of scoring. Passes do not wait for them."),

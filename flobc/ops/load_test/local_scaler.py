@@ -13,7 +13,7 @@ from pathlib import Path
 import psutil
 
 from flobc.adapters.grpc import is_serving
-from flobc.chain.local_system_directory import SystemPlan, get_process, list_processes, load_plan, save_plan
+from flobc.chain.local_system_directory import SystemPlan, get_process, get_server, list_processes, load_plan, save_plan
 from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.errors import FlobcError, UsageError
@@ -95,8 +95,10 @@ class LocalScaler:
             )
         if replicas <= members:
             return
-        with closing(open_chain(self._root)) as reader:
-            admission = reader.find_configuration().params.admission
+        admission = load_genesis(self._root).params.admission
+        if get_server(self._root, "kafka").pid is not None:  # a plan may have changed it
+            with closing(open_chain(self._root)) as reader:
+                admission = reader.find_configuration().params.admission
         if admission.mode == "allowlist":
             raise UsageError(
                 f"The chain in {self._root} admits only the {show_count(members, 'trainer')} of its genesis, not "

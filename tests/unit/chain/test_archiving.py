@@ -215,7 +215,7 @@ def test_invalid_a_block_that_differs_from_the_log_is_not_archived(root: Path, t
     assert good is not None
     forged = Block(good.header, good.certificate[:-1], good.body)
     source.block = lambda height: forged if height == 4 else LiveReader.block(source, height)  # type: ignore[method-assign]
-    with pytest.raises(VerificationError, match="height 4 breaks CHAIN-10"):
+    with pytest.raises(VerificationError, match="height 4 breaks CHAIN-6"):
         archive_chain(source, FolderStore(tmp_path))
     assert list(tmp_path.iterdir()) == []
 

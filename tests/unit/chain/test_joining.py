@@ -20,6 +20,7 @@ from flobc.chain.invitations import (
     Invited,
     build_join,
     create_invitation,
+    find_health_issue,
     find_join,
     load_invitation,
     wait_for_admission,
@@ -72,15 +73,21 @@ def test_invalid_who_may_not_ask_is_told_why(tmp_path: Path) -> None:
     path = tmp_path / "invitation"
     invite(path)
     other = build_genesis(params=build_params(mode="invite"), salt="other")
-    for genesis, who, file, sentence in (
-        (build_genesis(), NEWCOMER, None, "this chain admits no other trainers"),
-        (INVITE, NEWCOMER, None, "ask the operator for one"),
-        (INVITE, NEWCOMER, tmp_path / "nothing", "There is no invitation"),
-        (other, NEWCOMER, path, "is for chain"),
-        (replace(INVITE, validators=(NEWCOMER.public_key,)), NEWCOMER, path, "is a validator of this chain"),
+    for genesis, file, sentence in (
+        (INVITE, tmp_path / "nothing", "There is no invitation"),
+        (other, path, "is for chain"),
     ):
         with pytest.raises(UsageError, match=sentence):
-            find_join(genesis, who, file)
+            find_join(genesis, NEWCOMER, file)
+    # A plan may change these, so a trainer reports them and waits.
+    for genesis, sentence in (
+        (build_genesis(), "is not on its allowlist"),
+        (INVITE, "needs an invitation"),
+        (replace(INVITE, validators=(NEWCOMER.public_key,)), "is a validator of this chain"),
+    ):
+        join = find_join(genesis, NEWCOMER, None)
+        assert join is not None
+        assert sentence in (find_health_issue(build_initial_state(genesis), join) or "")
 
 
 @pytest.mark.parametrize("change", ["secret", "invitation", "format", "empty", "cut"])
@@ -132,7 +139,7 @@ def test_the_commands_write_and_check_invitations(tmp_path: Path, capsys: pytest
         (["member", "invite", *common], "needs --until-height"),
         (
             ["member", "join", "--genesis", str(tmp_path), "--key", str(trainer), "--kafka", "x:1"],
-            "ask the operator for one",
+            "needs an invitation of the chain's operator",
         ),
         (
             ["member", "join", "--genesis", str(tmp_path), "--key", str(trainer), "--kafka", "x:1", "--wait"],
@@ -253,8 +260,8 @@ def simulation(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Servi
 @pytest.mark.parametrize("simulation", ["invite", "open"], indirect=True)
 def test_a_trainer_service_joins_by_itself_and_its_work_counts(simulation: ServiceSimulation, tmp_path: Path) -> None:
     """CHAIN-9: nobody but the trainer itself does anything."""
-    path = tmp_path / "invitation"
-    if simulation.genesis.params.admission.mode == "invite":
+    path = tmp_path / "invitation" if simulation.genesis.params.admission.mode == "invite" else None
+    if path is not None:
         create_invitation(path, build_initial_state(simulation.genesis), OPERATOR, 1, 100)
     simulation.start()
     simulation.start_newcomer(NEWCOMER, find_join(simulation.genesis, NEWCOMER, path), shard=1)

@@ -284,6 +284,8 @@ def test_invalid_a_block_that_is_not_what_the_log_leads_to(root: Path, tmp_path:
 class Silent:
     """A topic that stops giving records before its end."""
 
+    is_receiving = False
+
     def seek(self, positions: dict[int, int]) -> None:
         del positions
 

@@ -22,6 +22,7 @@ from tests.support.chart import (
     get_pod,
     helm,
     list_names,
+    list_validator_addresses,
     load_values,
     refuse,
     render,
@@ -131,10 +132,10 @@ def test_counts_reach_genesis_shards_and_addresses_alike() -> None:
         arguments = get_pod(items, "r1-flobc-genesis")["containers"][0]["args"]
         assert arguments[arguments.index("--validators") + 1] == "3"
         assert arguments[arguments.index("--trainers") + 1] == "1", "the founder; the others are invited"
-        assert get_environment(get_pod(items, "r1-flobc-validator"))["FLOBC_SHARDS"] == "3"
+        assert "FLOBC_SHARDS" not in get_environment(get_pod(items, "r1-flobc-validator")), "the genesis tells them"
         trainer = get_environment(get_pod(items, "r1-flobc-trainer"))
         assert (trainer["FLOBC_SHARDS"], trainer["FLOBC_REUSE_SHARDS"]) == ("10", "true")
-        addresses = get_environment(get_pod(items, "r1-flobc-ledger"))["FLOBC_VALIDATORS"].split(",")
+        addresses = list_validator_addresses(items)
         assert addresses == [f"r1-flobc-validator-{index}.r1-flobc-validator.prod.svc:7000" for index in range(3)]
 
 
@@ -202,10 +203,8 @@ def test_an_organisation_has_its_own_part_of_the_shards_and_asks_the_others() ->
     items = render_example("organisation")
     validators = find(items, "StatefulSet", "r1-flobc-validator")["spec"]
     assert (validators["ordinals"]["start"], validators["replicas"]) == (2, 2)
-    environment = get_environment(get_pod(items, "r1-flobc-validator"))
-    assert environment["FLOBC_SHARDS"] == "6"
     own = [f"r1-flobc-validator-{index}.r1-flobc-validator.prod.svc:7000" for index in (2, 3)]
-    assert environment["FLOBC_VALIDATORS"].split(",") == own + load_values("organisation")["validators"]["peers"]
+    assert list_validator_addresses(items) == own + load_values("organisation")["validators"]["peers"]
     assert get_environment(get_pod(items, "r1-flobc-trainer"))["FLOBC_LEDGERS"] == "north-flobc-ledger.north.svc:7000"
     assert not any("genesis" in name for kind in ("Job", "Role", "Secret") for name in list_names(items, kind))
 

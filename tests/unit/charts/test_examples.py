@@ -3,7 +3,17 @@
 from pathlib import PurePath
 from typing import Any
 
-from tests.support.chart import ROOT, Item, find, get_environment, get_pod, load_values, render, yaml
+from tests.support.chart import (
+    ROOT,
+    Item,
+    find,
+    get_environment,
+    get_pod,
+    list_validator_addresses,
+    load_values,
+    render,
+    yaml,
+)
 
 SECRETS = ROOT / "k8s" / "examples" / "external-secrets.yaml"
 CERTIFICATES = ROOT / "k8s" / "examples" / "certificates.yaml"
@@ -44,8 +54,7 @@ def test_the_job_creates_none_of_them() -> None:
 def test_certificates_contain_the_host_names_that_clients_use() -> None:
     spec = {item["metadata"]["name"]: item["spec"] for item in load(CERTIFICATES)}
     items = render(load_values("provided"), "flobc")
-    told = get_environment(get_pod(items, "flobc-ledger"))
-    validators = [address.replace(".prod.", ".flobc.") for address in told["FLOBC_VALIDATORS"].split(",")]
+    validators = [address.replace(".prod.", ".flobc.") for address in list_validator_addresses(items, "flobc")]
     assert len(validators) == 4
     for address in validators:
         _, _, domain = address.removesuffix(":7000").partition(".")

@@ -8,9 +8,9 @@ from tests.support.chart import (
     Item,
     find,
     get_environment,
-    get_pod,
     list_names,
     list_pods,
+    list_validator_addresses,
     load_values,
     refuse,
     render,
@@ -57,7 +57,7 @@ def test_parties_have_distinct_numbers_and_use_all_their_data() -> None:
             assert get_environment(spec["template"]["spec"])[f"FLOBC_{setting}"] == value
             assert spec["template"]["spec"].get("nodeSelector") == (None if index else {"example.org/site": "north"})
         addresses.append(f"r1-flobc-validator-{party}-{index}.r1-flobc-validator.prod.svc:7000")
-    assert get_environment(get_pod(items, "r1-flobc-ledger"))["FLOBC_VALIDATORS"].split(",") == addresses
+    assert list_validator_addresses(items) == addresses
 
 
 def test_with_fewer_validators_the_first_parties_validate() -> None:

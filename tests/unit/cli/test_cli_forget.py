@@ -8,7 +8,9 @@ import pytest
 
 from flobc.cli.commands.status import describe_state
 from flobc.cli.main import main
+from flobc.cli.running_chain import RunningChain
 from flobc.protocol.blocks import Block
+from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS
 from tests.support.dialogue import build_genesis, build_params
@@ -31,12 +33,17 @@ def test_invalid_places(places: list[str], capsys: pytest.CaptureFixture[str]) -
     [({"payloads": "open"}, "are not encrypted"), ({"max_staleness": UNBOUNDED_STALENESS}, "updates of any age")],
 )
 def test_invalid_requests_that_no_validator_could_fulfil(
-    changes: dict[str, object], why: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    changes: dict[str, object],
+    why: str,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """PRIV-7, PRIV-9"""
     genesis = build_genesis(params=build_params(**{"payloads": "encrypted", **changes}))
     (tmp_path / "genesis").write_bytes(encode(genesis))
     places = ["--genesis", str(tmp_path / "genesis"), *PLACES[2:]]
+    monkeypatch.setattr(RunningChain, "read_state", lambda _: build_initial_state(genesis))
     assert main(["member", "forget", *places, "--before", "3"]) == 2
     assert why in capsys.readouterr().err
 

@@ -15,7 +15,7 @@ from tests.support.small_chain import build_chain
 
 KEPT = (
     "nodes/validator-0/key",
-    "nodes/validator-0/seals/aa.seal",
+    "nodes/validator-0/seals/round",
     "nodes/trainer-0/spool/update",
     "kafka/data/log-start-offset-checkpoint",
     "kafka/data/flobc.chain.log-0/00000000000000000000.log",

@@ -95,8 +95,8 @@ def test_keys_are_examined_and_never_shown(tmp_path: Path) -> None:
     loose = tmp_path / "nodes" / "validator-0" / "key"
     os.chmod(loose, 0o640)
     actual = list(check_keys(tmp_path))
-    assert by_level(actual)["problem"] == ["key of trainer-1", "key of validator-0", "key of validator-2"]
-    assert [item.message for item in actual if item.check == "keys"] == ["2 of 5 usable and private"]
+    assert by_level(actual)["problem"] == ["key of trainer-1", "key of validator-0"]
+    assert [item.message for item in actual if item.check == "keys"] == ["3 of 5 usable and private"]
     assert [item.fix for item in actual if item.check == "key of validator-0"] == [f"chmod 600 {loose}"]
 
 

@@ -182,7 +182,7 @@ def test_a_ledger_that_keeps_all_blocks_deletes_none_after_a_gap(
         pruning.Pruner(simulation.genesis, stores, simulation.open_topics().log, simulation.ask).find_start()
 
 
-def test_a_log_that_lost_its_newest_records_is_told(simulation: ServiceSimulation) -> None:
+def test_a_checkpoint_beyond_the_end_of_the_log_is_not_used(simulation: ServiceSimulation) -> None:
     """A validator that went on would act on a state that nobody else has."""
     simulation.start()
     simulation.wait_for_height(KEPT)
@@ -190,5 +190,5 @@ def test_a_log_that_lost_its_newest_records_is_told(simulation: ServiceSimulatio
     assert checkpoint is not None
     log = simulation.broker.open("log")
     beyond = replace(checkpoint, offset=log.ends()[0] + 10_000)
-    with pytest.raises(DataError, match="Kafka has lost its newest records"):
-        log_start_position.find_start(simulation.genesis, log, beyond, simulation.ask)
+    start = log_start_position.find_start(simulation.genesis, log, beyond, simulation.ask)
+    assert start.offset <= log.ends()[0]

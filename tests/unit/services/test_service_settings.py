@@ -53,7 +53,7 @@ REQUIRED = [(kind, name) for kind in KINDS for name, field in kind.model_fields.
 WRONG = [
     ("INDEX", "one"),
     ("INDEX", "-1"),
-    ("SHARDS", "0"),
+    ("SHARDS", "-1"),
     ("SHARDS", "1.5"),
     ("SEED", "s3cret"),
     ("KEEP_PAYLOADS", "?"),

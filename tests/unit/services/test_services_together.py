@@ -11,7 +11,7 @@ import pytest
 
 from flobc.adapters.memory_stores import MemoryLog, MemorySeals
 from flobc.config.run_settings import RunSettings
-from flobc.errors import DataError, FlobcError
+from flobc.errors import FlobcError
 from flobc.node.chain_followers import SharedLog
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import build_initial_state
@@ -173,15 +173,20 @@ def test_updates_that_the_broker_dropped_are_sent_again(
     simulation.wait_for_height(1)
 
 
-def test_a_log_that_was_made_anew_is_told(simulation: ServiceSimulation) -> None:
-    """Its offsets are another log's: a validator that read on would miss the first records of the new one."""
+def test_the_chain_continues_on_a_log_that_was_made_anew(simulation: ServiceSimulation) -> None:
+    """CHAIN-22: the offsets of the validators' snapshots are another log's, so they read the new one from its start."""
     simulation.start()
     simulation.wait_for_height(1)
     wait_until((simulation.directory / "snapshot-3").exists, "the validator's snapshot")
-    simulation.stop_validator(3)
+    simulation.stop_ledgers()
+    for index in range(4):
+        simulation.stop_validator(index)
+    height = simulation.blocks.height
     simulation.broker.delete("log")
-    with pytest.raises(DataError, match="deleted and made again"):
-        simulation.start_validator(3)
+    for index in range(4):
+        simulation.start_validator(index)
+    simulation.start_ledger()
+    simulation.wait_for_height(height + 3)
 
 
 class FullDisk(MemorySeals):

@@ -189,12 +189,6 @@ MISTAKES = {
         "churn.events.1.what",
         "trainer 0, which does not run",
     ),
-    "join of a validator": (
-        "churn:\n  events:\n    - {at: 1s, what: join, validators: [0]}",
-        3,
-        "churn.events.0.what",
-        "use crash and return",
-    ),
     "join of who was there": (
         "churn:\n  events:\n    - {at: 1s, what: crash, trainers: [0]}\n    - {at: 2s, what: join, trainers: [0]}",
         4,

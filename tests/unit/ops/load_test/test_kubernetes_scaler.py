@@ -178,13 +178,8 @@ def test_restoring_goes_on_while_the_api_refuses(api: KubeApi, scaler: Kubernete
 def test_a_plan_is_checked_before_anything_changes(api: KubeApi, cluster: Cluster) -> None:
     steps = (LoadStep(trainers=7, validators=4), LoadStep(trainers=5, validators=5))
     plan = LoadPlan(name="x", steps=steps)
-    with pytest.raises(UsageError, match="more than its 4 validators"):
+    with pytest.raises(UsageError, match="give it with --chart"):
         Release(cluster, NAMESPACE, RELEASE, plan, print).validate(steps)
-    api.add_set("trainer", 5, release="lab-5")
-    api.add_set("validator", 5, release="lab-5", FLOBC_SHARDS="5")
-    api.add_set("trainer", 5, release="lab-4")
-    api.add_set("validator", 4, release="lab-4", FLOBC_SHARDS="4")
-    Release(cluster, NAMESPACE, "lab-{validators}", plan, print).validate(steps)
     assert api.patches == []
 
 
@@ -193,7 +188,7 @@ def test_flobc_scale_on_a_cluster(api: KubeApi, tmp_path: Path, capsys: pytest.C
     assert main(["ops", "scale", "--trainers", "6", *where, "--json"]) == 0
     assert json.loads(capsys.readouterr().out) == {"before": {"trainer": 6}, "now": {"trainer": 6}}
     assert main(["ops", "scale", "--validators", "9", "--trainers", "1", *where]) == 2
-    assert "more than its 4 validators" in capsys.readouterr().err
+    assert "give it with --chart" in capsys.readouterr().err
     assert api.patches == []  # all numbers are checked before the first is set
     assert main(["ops", "scale", "--trainers", "7", "--timeout", "0.1", *where]) == 4
     assert "for 7 trainers to come up" in capsys.readouterr().err

@@ -15,8 +15,6 @@ from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, UsageError
 from flobc.learning.tasks import get_task
 from flobc.ops.load_test.local_scaler import LocalScaler
-from flobc.ops.load_test.plan import LoadPlan, LoadStep
-from flobc.ops.load_test.targets import RunningSystem
 from flobc.ops.local.system import INVITATION
 from flobc.protocol.params import AdmissionParams, ChainParams
 from tests.support.dialogue import OPERATOR, identities
@@ -86,15 +84,6 @@ def test_trainers_that_share_a_process_come_and_go_together(replicas: int, possi
     else:
         with pytest.raises(UsageError, match="runs 2 trainers"):
             scaler.validate_replicas("trainer", replicas)
-
-
-def test_a_plan_with_other_validators_is_refused_for_a_running_system(tmp_path: Path) -> None:
-    make_system(tmp_path / "system")
-    steps = (LoadStep(trainers=2, validators=VALIDATORS), LoadStep(trainers=2, validators=3))
-    target = RunningSystem(tmp_path / "system", LoadPlan(name="x", steps=steps), print)
-    with pytest.raises(UsageError, match=r"step 2:3 needs 3 validators, but .* has 4, which is fixed; omit --dir"):
-        target.validate(steps)
-    target.validate(steps[:1])
 
 
 def test_invalid_place(tmp_path: Path) -> None:
