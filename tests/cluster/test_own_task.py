@@ -85,7 +85,7 @@ def report(what: str, text: str) -> None:
 
 def fill_volume(release: Release, party: str, image: str, folder: Path) -> None:
     """Create a party's volume claim with its files. A real party has this volume already."""
-    release.kubectl("create", "configmap", party, f"--from-file={EXAMPLE / 'data' / party}")
+    release.kubectl("create", "configmap", party, f"--from-file={folder / 'data' / party}")
     claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     mounts = [{"name": "from", "mountPath": "/from"}, {"name": "to", "mountPath": "/to"}]
     pod = {
@@ -131,7 +131,7 @@ def trained(project: Project) -> Project:
     built = project.build()
     report("flobc ops build-image", f"{time.monotonic() - start_s:.0f} s, {built}")
     for party in PARTIES:
-        fill_volume(release, party, built["image"], project.folder.parent)
+        fill_volume(release, party, built["image"], project.folder)
     start_s = time.monotonic()
     release.install(project.folder.parent, project.read_values(), "--values", str(project.folder / "parties.yaml"))
     report("helm install", f"{time.monotonic() - start_s:.0f} s")
@@ -198,17 +198,45 @@ def test_invalid_order_of_parties_that_would_separate_a_validator_from_its_seal(
 def test_an_upgrade_to_other_code_is_refused_before_any_pod_changes(trained: Project) -> None:
     release = trained.release
     before = {role: release.list_ready(role) for role in ("trainer", "validator")}
-    task = trained.folder / "task.py"
+    changed = replace(trained, folder=shutil.copytree(trained.folder, trained.folder.with_name("changed")))
+    task = changed.folder / "task.py"
     task.write_text(task.read_text().replace("MAX_TOKENS = 24", "MAX_TOKENS = 16"))
     start_s = time.monotonic()
-    trained.build()
+    changed.build()
     report("flobc ops build-image after a change of the code", f"{time.monotonic() - start_s:.0f} s")
     with pytest.raises(RuntimeError, match="genesis"):
-        release.upgrade(trained.folder.parent, trained.read_values(), "--values", str(trained.folder / "parties.yaml"))
+        release.upgrade(trained.folder.parent, changed.read_values(), "--values", str(trained.folder / "parties.yaml"))
     (sentence,) = release.kubectl("logs", f"job/{release.name}-genesis").splitlines()
     assert sentence.startswith("The code or the requirements of the task task.py differ from the chain's")
     assert {role: release.list_ready(role) for role in before} == before
     assert "Succeeded" in release.test()
+
+
+def test_a_fourth_party_joins_the_same_chain(trained: Project) -> None:
+    release = trained.release
+    chain = release.verify()["chain"]
+    image = trained.read_values()["image"]["references"]["trainer"]
+    shutil.copytree(trained.folder / "data" / "west", trained.folder / "data" / "east")
+    fill_volume(release, "east", image, trained.folder)
+    file = trained.folder / "parties.yaml"
+    values = yaml.safe_load(file.read_text()) | {"rounds": 0}
+    values["data"]["parties"].append({"name": "east", "volume": {"persistentVolumeClaim": {"claimName": "east"}}})
+    file.write_text(yaml.safe_dump(values))
+    start_s = time.monotonic()
+    release.upgrade(trained.folder.parent, trained.read_values(), "--values", str(file), "--timeout", "10m")
+    release.wait_for_pods("validator", 4)
+
+    def has_everybody() -> bool:
+        height = release.read_height()
+        block = release.ask(lambda ledger: ledger.get_block(height)) if height > 0 else None
+        return block is not None and len(block.body.headers) == 4
+
+    release.wait_until("a block with updates of four parties", has_everybody)
+    report("from helm upgrade to a block of four parties", f"{time.monotonic() - start_s:.0f} s")
+    assert release.verify()["chain"] == chain
+    with release.forward_ledger() as address:
+        assert json.loads(trained.flobc("status", address).stdout)["validators"] == 4
+    release.uninstall()  # it would train for ever
 
 
 def test_invalid_release_is_named_at_once(project: Project) -> None:
