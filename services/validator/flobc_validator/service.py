@@ -68,11 +68,16 @@ _UPDATES_PAUSE_S = 0.02
 logger = logging.getLogger(__name__)
 
 
-def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
-    """Run a validator until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
+def _load_chain(settings: ValidatorSettings) -> tuple[Genesis, ValidatorSettings]:
+    """Return the genesis, and the settings with their number of shards. **Raises** UsageError for other code."""
     genesis = load_genesis_file(settings.genesis)
     validate_same_code(genesis)  # now, because the scoring processes start after the first messages are sent
-    settings = settings.model_copy(update={"shards": settings.shards or len(genesis.validators)})
+    return genesis, settings.model_copy(update={"shards": settings.shards or len(genesis.validators)})
+
+
+def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
+    """Run a validator until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
+    genesis, settings = _load_chain(settings)
     loop.metrics.set("flobc_ready", 0)
     identity = load_key_file(settings.key)
     lock = lock_data_directory(settings.data, loop)
