@@ -41,7 +41,7 @@ VALUES: dict[str, Any] = {
     **PEERS,
 }
 SMALL: dict[str, Any] = {
-    "ratio": "2:4",
+    "ratio": "3:4",
     "chain": {"task": "synthetic:parameters=1000,training_ms=500", "options": OPTIONS},
     "explorer": {"enabled": False},
 }
@@ -144,7 +144,7 @@ def test_the_ratio_changes_while_a_large_model_trains(large: Release, tmp_path: 
 
 
 def test_params_follow_the_values_and_a_rollback(small: Release) -> None:
-    small.set_values("chain.options={--round-timeout,300s,--aggregator,median}", "ratio=2:5")
+    small.set_values("chain.options={--round-timeout,300s,--aggregator,median}", "ratio=3:5")
     small.wait_until("the new rule", lambda: read_head(small).rule == "median")
     assert len(read_head(small).validators) == 5
     small.rollback(small.read_revision() - 1)
@@ -157,7 +157,7 @@ def test_params_follow_the_values_and_a_rollback(small: Release) -> None:
 @pytest.mark.parametrize(
     ("values", "words"),
     [
-        (["ratio=2:6", "reconfiguration.autoApprove=false"], "autoApprove is false"),
+        (["ratio=3:6", "reconfiguration.autoApprove=false"], "autoApprove is false"),
         (["chain.options={--round-timeout,300s,--codec,int8}"], "codec"),
         (["chain.options={--round-timeout,300s,--epochs,3}"], "how trainers train"),
         (["chain.seed=1"], "fixed for the life of a chain"),
@@ -181,9 +181,9 @@ def test_validators_that_never_start_do_not_stop_the_chain(small: Release) -> No
     configured_at = read_head(small).configured_at
     small.kubectl("create", "quota", "volumes", f"--hard=persistentvolumeclaims={len(small.list_objects('pvc'))}")
     with pytest.raises(RuntimeError, match="post-upgrade"):
-        small.set_values("ratio=2:9", timeout_s=45)
+        small.set_values("ratio=3:9", timeout_s=45)
     small.wait_for_blocks()
-    small.set_values("ratio=2:4")
+    small.set_values("ratio=3:4")
     small.kubectl("delete", "quota", "volumes")
     small.wait_for_blocks()
     assert read_head(small).configured_at == configured_at

@@ -13,6 +13,7 @@ import tempfile
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
@@ -64,12 +65,10 @@ def approve_values(options: Sequence[str]) -> None:
     with tempfile.TemporaryDirectory() as folder, closing(_open_ledger()) as ledger:
         same = all(_omit_validators(text.split(" ")) == _omit_validators(options) for text in earlier)
         params = None if same else _build_params(genesis, options, Path(folder) / "chain")
-        count = _count_validators(" ".join(options))
-        deletes_pods = count < max(map(_count_validators, earlier))
+        safe = max(reversed(earlier), key=_count_validators)  # these values delete no pod that may be needed
         try:
             state = _read_state(genesis, ledger)
         except TransientError as error:
-            safe = max(reversed(earlier), key=_count_validators)  # these values delete no pod that may be needed
             if safe == " ".join(options):
                 print("no ledger answers, so the earlier change stays approved; this upgrade may repair the release")
                 return
@@ -77,34 +76,54 @@ def approve_values(options: Sequence[str]) -> None:
                 "The chain can change only while it runs. Repair the release first, with the validators and "
                 f"chain.options of '{safe}'. {error}"
             ) from error
-        keys, created = _load_keys(client, count, Path(folder))
+        deletes_pods = _count_validators(" ".join(options)) < _count_validators(safe)
+        _Upgrade(client, chain.annotations, options, deletes_pods, ledger).approve(state, params, Path(folder))
+
+
+@dataclass(frozen=True)
+class _Upgrade:
+    """An upgrade or rollback to ``options``. ``annotations`` are those of the chain's ConfigMap before it."""
+
+    client: NamespaceClient
+    annotations: Mapping[str, str]
+    options: Sequence[str]
+    deletes_pods: bool
+    ledger: LedgerClient
+
+    def approve(self, state: ChainState, params: ChainParams | None, folder: Path) -> None:
+        """Approve the validators of the options and these params; None keeps the chain's. Keys go to ``folder``."""
+        genesis = state.genesis
+        text = " ".join(self.options)
+        keys, created = _load_keys(self.client, _count_validators(text), folder)
         log = KafkaTopic(find_kafka(os.environ["FLOBC_KAFKA"], "reconfigure"), get_topic_names(genesis)[0])
         try:
-            if NEXT_PLAN in chain.annotations:
-                state = _withdraw(
-                    genesis, ledger, log, state, list(keys.values()), math.inf if deletes_pods else SETTLE_S
-                )
-            plan = _build_plan(state, keys, count, params or state.params)
+            if NEXT_PLAN in self.annotations:
+                timeout_s = math.inf if self.deletes_pods else SETTLE_S
+                state = _withdraw(genesis, self.ledger, log, state, list(keys.values()), timeout_s)
+            plan = _build_plan(state, keys, _count_validators(text), params or state.params)
             if plan is None:
-                _record(client, options)
+                _record(self.client, self.options)
                 return
-            # Until Helm changes the pods, they run with the earlier value.
-            rounds = chain.annotations.get(ROUNDS, "0") if deletes_pods else os.environ["ROUNDS"]
-            if 0 < int(rounds) <= state.height:
-                raise UsageError(
-                    f"Training has ended at block {state.height}, so no block could change the chain; raise rounds in "
-                    "an upgrade of its own first."
-                )
+            self._require_blocks(state)
             if created:
-                client.add_entries(os.environ["VALIDATOR_KEYS"], created)
-            client.annotate(os.environ["CHAIN"], {NEXT_OPTIONS: " ".join(options), NEXT_PLAN: encode(plan).hex()})
+                self.client.add_entries(os.environ["VALIDATOR_KEYS"], created)
+            self.client.annotate(os.environ["CHAIN"], {NEXT_OPTIONS: text, NEXT_PLAN: encode(plan).hex()})
             send_approvals(log, state, plan, _list_in_force(state, list(keys.values())))
         finally:
             log.close(CLOSE_S)
         print(f"approved as of block {state.height}: {len(plan.configuration.validators)} validators")
         # A plan with new validators waits for their pods, which Helm has yet to create.
         if set(plan.configuration.validators) < set(state.validators):
-            _wait(genesis, ledger, plan)
+            _wait(genesis, self.ledger, plan)
+
+    def _require_blocks(self, state: ChainState) -> None:
+        # Until Helm changes the pods, they run with the earlier value.
+        rounds = self.annotations.get(ROUNDS, "0") if self.deletes_pods else os.environ["ROUNDS"]
+        if 0 < int(rounds) <= state.height:
+            raise UsageError(
+                f"Training has ended at block {state.height}, so no block could change the chain; raise rounds in an "
+                "upgrade of its own first."
+            )
 
 
 def await_values(options: Sequence[str]) -> None:

@@ -330,11 +330,13 @@ class ValidatorService:
 
         Do nothing before the log is read, because the log may show that the work is done.
         """
-        if not self._follower.caught_up or not self._recovery.restore_log():
+        if not self._follower.caught_up:
             return
         state = self._follower.state
+        self._from.require_proof(state)  # first, because a wrong offset looks like a log that has lost records
+        if not self._recovery.restore_log():
+            return
         if not self._is_caught_up:
-            self._from.require_proof(state)
             self._is_caught_up = True
             self._progress.live = True
             self._loop.scheduler.submit("look over", self._list_intact, 0, self._deliver_all)
