@@ -32,6 +32,7 @@ from flobc.node.retention import compute_updates_window_s
 from flobc.node.seeds import Durations
 from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec
 from flobc.node.update_sender import UpdateSender, Upload
+from flobc.node.warm_up import warm_up_trainer
 from flobc.ports.ledger_client import build_light_client
 from flobc.ports.stores import Payload
 from flobc.ports.telemetry import NO_SPAN, Span, mark, within
@@ -81,6 +82,7 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop) -> None:
     identities = [load_key_file(settings.get_key_path(index)) for index in indices]
     joins = [find_join(genesis, identity, settings.invitation) for identity in identities]
     task, shards = load_task(genesis, settings, len(indices))
+    warm_up_trainer(genesis)  # before it joins, because rounds wait for it from then on
     with contextlib.ExitStack() as closing:
         closing.enter_context(lock_data_directory(settings.data, loop))
         ledger = LedgerClient(split_addresses(settings.ledgers), settings.build_tls())

@@ -31,6 +31,7 @@ from flobc.node.payload_encryption import PayloadReader, ReadingStores
 from flobc.node.peer_fetching import FetchedModels, get_payload
 from flobc.node.scorer import LocalScorer
 from flobc.node.thread_limits import prepare_worker
+from flobc.node.warm_up import warm_up_validator
 from flobc.ports.telemetry import get_current_trace, within
 from flobc.process_memory import RELEASE_S, keep_freed_memory, release_freed_memory
 from flobc.process_pool import ProcessPool, WorkerDied
@@ -248,6 +249,7 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
         )
         shard = load_validation_shard(task, settings.get_shard_assignment(), len(genesis.trainers))
         validate_same_model(task, genesis)
+        warm_up_validator(genesis)
         _Worker.engine = engine
         _Worker.scorer = LocalScorer(engine, shard)
         _Worker.find_nonfinite_value = lambda: find_nonfinite_validation_value(

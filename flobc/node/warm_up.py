@@ -1,0 +1,55 @@
+"""Compile a node's kernels before rounds wait for the node.
+
+numba compiles each kernel at its first call, which takes seconds in a new container. A node that did this in its first
+round would delay the whole chain. So it first computes a round of a tiny model, with the chain's codec and rules.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import numpy as np
+
+from flobc.learning.task import Vector
+from flobc.node.aggregation import UpdateEngine, WeightedUpdate
+from flobc.node.local_update import UpdateCoding, make_update
+from flobc.numerics.codecs.chunking import EncodedUpdate
+from flobc.numerics.server_optimizers import Moments
+from flobc.protocol.blocks import FACTOR_ONE
+from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec
+from flobc.protocol.messages import UpdateHeader
+
+_SIZE = 64
+_UPDATES = 8
+"""Enough for a robust rule to run instead of the weighted mean that replaces it (AGG-26)."""
+_WEIGHT = (1 << 20) // _UPDATES
+
+
+def warm_up_trainer(genesis: Genesis) -> None:
+    """Compile the kernels that encode an update."""
+    _encode(*_shrink(genesis))
+
+
+def warm_up_validator(genesis: Genesis) -> None:
+    """Compile the kernels that check, score and aggregate updates under the params of the genesis."""
+    tiny, model = _shrink(genesis)
+    encoded = _encode(tiny, model)
+    chunks = encoded.chunks
+    header = UpdateHeader(b"", b"", 0, 0, 1, tiny.params.codec, encoded.norm, b"", len(chunks), len(chunks[0]))
+    engine = UpdateEngine(tiny)
+    engine.check(header, None if tiny.params.scoring.mode == "joint" else model, lambda: chunks)
+    engine.add(model, chunks, 1.0)
+    inputs = [WeightedUpdate(bytes([index]), header, _WEIGHT, FACTOR_ONE) for index in range(_UPDATES)]
+    engine.aggregate_with_mean(tiny.params, inputs, model, Moments(), lambda *_: chunks, restart=False)
+
+
+def _shrink(genesis: Genesis) -> tuple[Genesis, Vector]:
+    """Return the genesis with a tiny model, and such a model."""
+    spec = ModelSpec((TensorSpec("weight", (_SIZE,), "float32", "train"),), _SIZE, genesis.model.chunk_size)
+    model = np.zeros(_SIZE, np.float32)
+    model.flags.writeable = False  # like a stored model; numba compiles separately for such arrays
+    return replace(genesis, model=spec), model
+
+
+def _encode(genesis: Genesis, model: Vector) -> EncodedUpdate:
+    return make_update(UpdateCoding(genesis), model, np.full(_SIZE, 0.01, np.float32), model, None, candidate=None)

@@ -1,0 +1,26 @@
+"""Every service warms up at its start, so this must work on every chain."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from flobc.node.warm_up import warm_up_trainer, warm_up_validator
+from flobc.protocol.params import CODECS, OPTIMIZERS, RULES
+from tests.support.dialogue import build_genesis, build_joint_params, build_params
+from tests.support.reconfiguration import change_params
+
+CHANGES = [
+    *({"codec": codec} for codec in CODECS),
+    *({"rule": rule} for rule in RULES),
+    *({"name": name} for name in OPTIMIZERS),
+]
+
+
+@pytest.mark.parametrize("changes", CHANGES, ids=str)
+def test_every_codec_rule_and_optimiser_can_warm_up(changes: dict[str, Any]) -> None:
+    for params in (build_params(), build_joint_params()):
+        genesis = build_genesis(params=change_params(params, **changes))
+        warm_up_trainer(genesis)
+        warm_up_validator(genesis)
