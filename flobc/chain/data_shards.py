@@ -70,7 +70,11 @@ class Shards:
         if groups:
             is_alike = isinstance(self.validators, LazyShards) and self.validators.scheme.name in ("iid", "shared")
             rest = "Validators and test have" if is_alike else "The test set has"
-            notes.append(f"whole groups: {'; '.join(groups)}. {rest} a part of every group")
+            trained = self.trainers.groups if isinstance(self.trainers, LazyShards) else []
+            tested = self.test_groups
+            is_everywhere = tested is None or all(np.isin(names, tested).all() for names in trained)
+            parts = f"{rest} a part of every group" if is_everywhere else "The test set lacks some of these groups"
+            notes.append(f"whole groups: {'; '.join(groups)}. {parts}")
         return notes
 
     def measure_sites(self, task: Task, vector: Vector) -> list[float] | None:

@@ -15,7 +15,7 @@ from typing import Any
 import click
 from click.shell_completion import CompletionItem
 
-from flobc.cli.output import Console
+from flobc.cli.output import Console, show_task_warnings
 from flobc.config.value_types import ValueType
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
@@ -154,7 +154,8 @@ class Command(click.Command):
     def invoke(self, ctx: click.Context) -> Any:
         """Call the command's function."""
         ctx.params["console"] = Console(quiet=ctx.params.pop("quiet"), json=ctx.params.pop("json"))
-        return super().invoke(ctx)
+        with show_task_warnings(ctx.params["console"]):
+            return super().invoke(ctx)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the common options, or all options by section."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 import json
+import logging
 import math
 import os
 import sys
@@ -60,6 +61,27 @@ class Console:
             print_table(*table)
         if hint:
             self.say(hint)
+
+
+class _WarningHandler(logging.Handler):
+    def __init__(self, console: Console) -> None:
+        super().__init__(logging.WARNING)
+        self._console = console
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self._console.warn(record.getMessage())
+
+
+@contextmanager
+def show_task_warnings(console: Console) -> Iterator[None]:
+    """Context manager: print what tasks log about their data like the command's own warnings."""
+    logger = logging.getLogger("flobc.learning.tasks")
+    handler = _WarningHandler(console)
+    logger.addHandler(handler)
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
 
 
 def require_packages(what: str, extra: str, *modules: str) -> None:

@@ -62,6 +62,8 @@ class OwnData:
     data: Path | None
     label: str | None
     partition_by: str | None
+    group_by: str | None
+    drop: tuple[str, ...]
     model: str | None
     schema: Path | None
 
@@ -69,6 +71,8 @@ class OwnData:
 _OWN = "your own data, without code"
 label_option = partial(option, "--label", NAME, "the column to predict")
 partition_by_option = partial(option, "--partition-by", NAME, "a column such as hospital; each party gets whole groups")
+group_by_option = partial(option, "--group-by", NAME, "a column such as patient_id; rows with one value stay together")
+drop_option = partial(option, "--drop", NAME, "columns not to learn from, separated by commas", multiple=True)
 own_data_options = bundle(
     "own",
     OwnData,
@@ -76,6 +80,8 @@ own_data_options = bundle(
     option("--data", PATH, "a table, a folder with one file per party, or a folder of images", section=_OWN),
     label_option(section=_OWN),
     partition_by_option(section=_OWN),
+    group_by_option(section=_OWN),
+    drop_option(section=_OWN),
     option("--model", NAME, "mlp or linear; for images also cnn or resnet18", section=_OWN),
     option("--schema", PATH, "how columns are encoded, from flobc data describe; beside the data", section=_OWN),
 )
@@ -104,19 +110,21 @@ def add_own_data(given: Given, own: OwnData, what: str | None = None, *, counts_
             given = {**given, "task": what}
     if data is None:
         for name, value in dataclasses.asdict(own).items():
-            if value is not None:
+            if value not in (None, ()):
                 raise UsageError(f"--{name.replace('_', '-')} needs your own data; name it with --data PATH.")
         return given
     for name in ("task", "data_dir"):
         if name in given:
             raise UsageError(f"--data already says what to train on; leave {PARAMETERS[name].flag} out.")
     implied: dict[str, Any] = {}
-    groups = count_groups(data, DataOptions(own.label or "", own.partition_by or ""))
+    task = name_task(own, data)
+    options = DataOptions(task.label, task.partition_by, own.schema, group_by=task.group_by, drop=task.drop)
+    groups = count_groups(data, options)
     if groups:
         implied["partition"] = "groups"
         if counts_trainers and groups <= _MAX_TRAINERS:
             implied["trainers"] = groups
-    return {**implied, **given, "task": str(name_task(own, data)), "data_dir": data.parent}
+    return {**implied, **given, "task": str(task), "data_dir": data.parent}
 
 
 def find_data(what: str) -> Path | None:
@@ -142,8 +150,8 @@ def name_task(own: OwnData, data: Path) -> TaskUri:
         raise UsageError(
             f"Put the schema {schema.name} into {data.parent}, because each party looks for it beside its data."
         )
-    chosen = {name: getattr(own, name) or "" for name in ("label", "partition_by", "model")}
-    return TaskUri(data.name, schema=schema.name if schema else "", **chosen)
+    chosen = {name: getattr(own, name) or "" for name in ("label", "partition_by", "group_by", "model")}
+    return TaskUri(data.name, schema=schema.name if schema else "", drop=own.drop, **chosen)
 
 
 def complete(settings: RunSettings) -> RunSettings:

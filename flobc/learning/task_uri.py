@@ -16,13 +16,15 @@ ENCODING = "encoding"
 
 @dataclass(frozen=True)
 class TaskUri:
-    """A file or folder, and the options of the task. All of them are texts, and empty by default.
+    """A file or folder, and the options of the task. All of them are empty by default.
 
     - ``label``: the column to predict.
     - ``partition_by``: the column that says whose data a row is.
     - ``schema``: a file with the encoding of the columns (``flobc data describe``).
     - ``size``: the size of images in pixels.
     - ``model``: the name of the model.
+    - ``group_by``: the column whose rows with one value stay together in training, validation or test.
+    - ``drop``: the columns not to learn from. The name may have this option several times.
     """
 
     path: str
@@ -31,17 +33,20 @@ class TaskUri:
     schema: str = ""
     size: str = ""
     model: str = ""
+    group_by: str = ""
+    drop: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         named = {item.name: getattr(self, item.name) for item in fields(self)[1:] if getattr(self, item.name)}
-        return f"{PREFIX}:{self.path}{'?' if named else ''}{urlencode(named)}"
+        return f"{PREFIX}:{self.path}{'?' if named else ''}{urlencode(named, doseq=True)}"
 
 
 def parse_data_name(text: str) -> TaskUri:
     """Parse what follows ``data:``. **Raises** UsageError for an unknown option."""
     path, _, rest = text.partition("?")
     known = [item.name for item in fields(TaskUri)[1:]]
-    options = dict(parse_qsl(rest, keep_blank_values=True))
+    pairs = parse_qsl(rest, keep_blank_values=True)
+    options = {name: value for name, value in pairs if name != "drop"}
     for name in options:
         if name not in known:
             raise UsageError(f"The task data has no option {name!r}{suggest(name, known)} Use {', '.join(known)}.")
@@ -50,7 +55,7 @@ def parse_data_name(text: str) -> TaskUri:
     size = options.get("size") or "8"
     if not size.isdecimal() or int(size) < 8:
         raise UsageError(f"The size of images must be a whole number of at least 8 pixels, not {size!r}.")
-    return TaskUri(path, **options)
+    return TaskUri(path, drop=tuple(value for name, value in pairs if name == "drop" and value), **options)
 
 
 def resolve(path: str, directory: Path | None) -> Path:

@@ -10,7 +10,7 @@ import click
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.cli.click_extensions import Group, argument, option
 from flobc.cli.output import Console, show_value
-from flobc.cli.run_options import label_option, partition_by_option
+from flobc.cli.run_options import drop_option, group_by_option, label_option, partition_by_option
 from flobc.cli.shared_options import DIR, FILE, NAME, PATH, data_dir_option
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS
@@ -35,15 +35,25 @@ def data() -> None:
 @argument("file", PATH)
 @label_option()
 @partition_by_option()
+@group_by_option()
+@drop_option()
 @option("--out", FILE, "write the encoding to this new file")
-def describe(file: Path, label: str | None, partition_by: str | None, out: Path | None, console: Console) -> None:
+def describe(
+    file: Path,
+    label: str | None,
+    partition_by: str | None,
+    group_by: str | None,
+    drop: tuple[str, ...],
+    out: Path | None,
+    console: Console,
+) -> None:
     """Show how flobc run would use a table, and write the encoding for other parties.
 
     PATH is a table, or a folder with one file per party.
     """
     if out is not None and out.exists():
         raise UsageError(f"{out} exists already and is never overwritten; choose another name.")
-    loaded = load_own(file, DataOptions(label or "", partition_by or ""))
+    loaded = load_own(file, DataOptions(label or "", partition_by or "", group_by=group_by or "", drop=drop))
     if loaded.encoding["format"] != FORMAT:
         raise UsageError(f"{file} is not a table; only tables need a schema.")
     encoding = read_encoding(loaded.encoding, str(file))
@@ -51,8 +61,10 @@ def describe(file: Path, label: str | None, partition_by: str | None, out: Path 
         write_atomically(out, [json.dumps(loaded.encoding, indent=2, ensure_ascii=False).encode(), b"\n"])
     rows = [(column.name, column.kind, str(column.width), column.describe()) for column in encoding.columns]
     table = (("column", "kind", "inputs", "encoding"), rows)
-    description = {"notes": list(loaded.notes), "schema": loaded.encoding}
+    description = {"notes": list(loaded.notes), "warnings": list(loaded.warnings), "schema": loaded.encoding}
     console.answer(description, loaded.notes[0], table)
+    for warning in loaded.warnings:
+        console.warn(warning)
 
 
 @data.command(example="data split patients.csv --label outcome --parties 5 --out parties")
@@ -61,6 +73,7 @@ def describe(file: Path, label: str | None, partition_by: str | None, out: Path 
 @option("--out", DIR, "a new directory", required=True)
 @option("--partition", PARAMETERS["partition"].kind, "how to split, as for flobc run (default: iid)")
 @partition_by_option()
+@group_by_option()
 @option("--seed", PARAMETERS["seed"].kind, "random seed of the split", default=0)
 @label_option(default="label")
 @data_dir_option
@@ -70,6 +83,7 @@ def split(
     out: Path,
     partition: str | None,
     partition_by: str | None,
+    group_by: str | None,
     seed: int,
     label: str,
     data_dir: Path | None,
@@ -80,10 +94,11 @@ def split(
     path = expand_path(source)
     scheme = parse_scheme(partition or ("groups" if column else "iid"))
     if path.suffix in TABLES:
-        data_options = DataOptions(label, column)
+        data_options = DataOptions(label, column, group_by=group_by or "")
         manifest = split_table(path, data_options, out, parties, scheme, seed)
-    elif column:
-        raise UsageError(f"{path.name} has no columns with names, so leave --partition-by out.")
+    elif column or group_by:
+        unfit = "--partition-by" if column else "--group-by"
+        raise UsageError(f"{path.name} has no columns with names, so leave {unfit} out.")
     else:
         manifest = split_to_directory(read_source(source, label, data_dir), out, parties, scheme, seed)
     files = [{"file": party.file, "examples": party.examples, "sha256": party.digest} for party in manifest.parties]

@@ -34,6 +34,7 @@ Result = TypeVar("Result")
 MISSING = frozenset({"", "na", "n/a", "nan", "null", "?"})
 NO_NUMBER = MISSING | {"none", "nil", "-", "--", "."}
 """In a column of texts, words such as "none" are a value like any other."""
+FREE_TEXT = "different in nearly every row, as names and free text are"
 MAX_VALUES = 50
 """Number of frequent values of a category that get a column of their own."""
 _MOSTLY = 0.9
@@ -118,7 +119,7 @@ def recognise(table: Table, name: str) -> Column:
     if cell_format is not None:
         return Column(name, "date", format=cell_format)
     if present >= _FEW and different > present * (_MOSTLY if different <= MAX_VALUES else 0.5):
-        return Column(name, "unused", why="different in nearly every row, as names and free text are")
+        return Column(name, "unused", why=FREE_TEXT)
     return Column(name, "category")
 
 

@@ -16,6 +16,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from flobc.did_you_mean import suggest
 from flobc.errors import DataError
 from flobc.learning.data.csv_tables import Table, join_tables, write_table
 from flobc.learning.data.image_folder import PARTS, ImageFile, list_folder
@@ -28,6 +29,13 @@ from flobc.learning.data.party_files import (
     read_examples,
     require_new,
     write_manifest,
+)
+from flobc.learning.data.repeated_ids import (
+    describe_repeated_ids,
+    find_representatives,
+    list_rows,
+    number_persons,
+    require_one_part,
 )
 from flobc.learning.data.table_encoding import (
     TableEncoding,
@@ -58,21 +66,29 @@ class DataOptions:
     """What a person says about the data. ``size`` is that of images in pixels; 0 means a size that fits them.
 
     ``partition_by`` names the column that says whose data a row is, and ``schema`` a file with the encoding.
+    Rows with the same value in the column ``group_by`` stay in one part. The model does not learn from the columns
+    ``drop``; an item may be several names with commas between them.
     """
 
     label: str = ""
     partition_by: str = ""
     schema: Path | None = None
     size: int = 0
+    group_by: str = ""
+    drop: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
 class LoadedData:
-    """Data that is ready to learn from, its encoding as JSON data, and sentences about it for people."""
+    """Data that is ready to learn from, its encoding as JSON data, and sentences about it for people.
+
+    ``notes`` say how the data was read. ``warnings`` say why results on it may mislead.
+    """
 
     splits: Splits
     encoding: dict[str, Any]
     notes: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
 
 
 def load_own(path: Path, data_options: DataOptions) -> LoadedData:
@@ -84,18 +100,18 @@ def load_own(path: Path, data_options: DataOptions) -> LoadedData:
     if is_arrow(path):
         parts = read_arrow(path)
         if any(part.images for part in parts):
-            _require_no_schema(path, data_options)
+            _require_no_table_options(path, data_options)
             return _load_pictures(path.name, list_arrow_pictures(parts, data_options.label), data_options)
         table, given = build_table(path.name, parts)
         return _load_table(table, data_options, given=given)
     if not files:
-        _require_no_schema(path, data_options)
+        _require_no_table_options(path, data_options)
         return _load_pictures(path.name, list_folder(path), data_options)
     kinds = sorted({each.suffix for each in files})
     if len(kinds) > 1:
         raise DataError(f"{path} holds both {' and '.join(kinds)} files; keep one kind.")
     if files[0].suffix == ".npz":
-        _require_no_schema(path, data_options)
+        _require_no_table_options(path, data_options)
         return _load_arrays(path.name, files)
     if files[0].suffix not in TABLES:
         raise DataError(
@@ -120,9 +136,12 @@ def _find_part(file: Path) -> str:
     return PARTS.get(_SHARD.sub("", file.stem).lower(), "")
 
 
-def _require_no_schema(path: Path, data_options: DataOptions) -> None:
+def _require_no_table_options(path: Path, data_options: DataOptions) -> None:
     if data_options.schema is not None:
         raise DataError(f"{path.name} is no table, so it cannot be encoded by a schema; leave out --schema.")
+    for option, value in (("--group-by", data_options.group_by), ("--drop", data_options.drop)):
+        if value:
+            raise DataError(f"{path.name} is no table, so it has no columns; leave out {option}.")
 
 
 def count_groups(path: Path, data_options: DataOptions) -> int:
@@ -154,19 +173,78 @@ def _load_table(
     groups = _find_groups(table, data_options.partition_by)
     groups = np.array(table.files) if by_file and groups is None else groups
     given = None if given is None else given[rows_kept]
-    if schema is None:
-        label = recognise_label(table, name)
-        columns = recognise_columns(table, name, data_options.partition_by)
-        # Only the classes are needed to divide the rows; the encoding then sees nothing but training data.
-        labels = TableEncoding(label, ()).encode_labels(table)
-        rows = divide(labels, groups, given)
-        schema = fit_encoding(label, columns, table.select(rows[0].tolist()))
+    excluded = _list_excluded(table, name, data_options, schema)
+    label = recognise_label(table, name) if schema is None else schema.label
+    # Only the classes are needed to divide the rows; the encoding then sees nothing but training data.
+    labels = TableEncoding(label, ()).encode_labels(table)
+    if data_options.group_by:
+        rows = _divide_persons(table, data_options.group_by, labels, groups, given)
+        warnings = []
     else:
-        labels = schema.encode_labels(table)
         rows = divide(labels, groups, given)
+        candidates = [column for column in table.columns if column not in (name, data_options.partition_by)]
+        warnings = describe_repeated_ids(table, candidates, labels, rows[0], rows[2])
+    if schema is None:
+        columns = recognise_columns(table, name, {data_options.partition_by: "says whose data it is", **excluded})
+        schema = fit_encoding(label, columns, table.select(rows[0].tolist()))
     parts = [schema.encode_examples(table.select(part.tolist())) for part in rows]
     splits = _build_splits(parts, rows, groups)
-    return LoadedData(splits, schema.to_json(), tuple(_describe_table(whole, table, schema, labels)))
+    notes = list(_describe_table(whole, table, schema, labels))
+    if data_options.group_by:
+        persons = number_persons(table, data_options.group_by)
+        train, validation, test = (len(np.unique(persons[part])) for part in rows)
+        notes.append(
+            f"each {data_options.group_by} is in one part: {train} in training, {validation} in validation, {test} in "
+            "the test"
+        )
+    return LoadedData(splits, schema.to_json(), tuple(notes), tuple(warnings))
+
+
+def _list_excluded(table: Table, label: str, data_options: DataOptions, schema: TableEncoding | None) -> dict[str, str]:
+    """Return the columns that ``drop`` and ``group_by`` keep from the model, each with the reason.
+
+    **Raises** DataError if one of them does not exist, is the label, or is an input according to the schema.
+    """
+    options = {
+        name: "--drop"
+        for item in data_options.drop
+        for name in ([item] if item in table.columns else map(str.strip, item.split(",")))
+    }
+    if data_options.group_by:
+        options[data_options.group_by] = "--group-by"
+    inputs = [] if schema is None else [column.name for column in schema.columns if column.width]
+    for name, option in options.items():
+        if name not in table.columns:
+            raise DataError(
+                f"{table.name} has no column {name!r}{suggest(name, table.columns)} Give {option} one of: "
+                f"{', '.join(list(table.columns)[:20])}."
+            )
+        if name == label:
+            raise DataError(f"The column {name!r} of {table.name} is the label; give {option} another column.")
+        if name in inputs:
+            raise DataError(
+                f"The schema lets the model learn from the column {name!r}, which {option} forbids; write the schema "
+                f"with flobc data describe {option} {name!r}."
+            )
+    return {name: f"named by {option}" for name, option in options.items()}
+
+
+def _divide_persons(
+    table: Table, column: str, labels: npt.NDArray[Any], groups: Names | None, given: Names | None
+) -> list[Indices]:
+    """Return the rows of each part like :func:`divide`, but divide the values of ``column`` instead of rows."""
+    persons = number_persons(table, column)
+    if given is not None:
+        require_one_part(table, column, persons, given)
+    chosen = find_representatives(persons, labels)
+    free = len(chosen) if given is None else int(np.count_nonzero(given[chosen] == "train"))
+    if not int(free * _HELD_BACK):
+        raise DataError(
+            f"The column {column!r} of {table.name} has {free} different values to divide, too few to train, validate "
+            "and test; give --group-by a column with at least 5."
+        )
+    parts = divide(labels[chosen], None if groups is None else groups[chosen], None if given is None else given[chosen])
+    return list_rows(persons, parts)
 
 
 def read_schema(path: Path) -> TableEncoding:
@@ -222,7 +300,8 @@ def split_table(
 ) -> Manifest:
     """Write ``party-1.csv``, ``party-2.csv`` and so on, and a manifest, to the new directory ``out``.
 
-    The rows keep their texts, and the files have the columns of ``source``. If anything fails, ``out`` is not created.
+    The rows keep their texts, and the files have the columns of ``source``. Rows with the same value in the column
+    ``group_by`` go to one party. If anything fails, ``out`` is not created.
     **Raises** the errors of :func:`~flobc.learning.data.party_files.split_to_directory`.
     """
     require_new(out)
@@ -230,7 +309,15 @@ def split_table(
     name = data_options.label or "label"
     table, _ = drop_unlabelled(whole, name)
     labels = TableEncoding(recognise_label(table, name), ()).encode_labels(table)
-    shards = assign_indices(labels, parties, scheme, seed, _find_groups(table, data_options.partition_by))
+    groups = _find_groups(table, data_options.partition_by)
+    if data_options.group_by:
+        _list_excluded(table, name, data_options, None)
+        persons = number_persons(table, data_options.group_by)
+        chosen = find_representatives(persons, labels)
+        assigned = assign_indices(labels[chosen], parties, scheme, seed, None if groups is None else groups[chosen])
+        shards = list_rows(persons, assigned)
+    else:
+        shards = assign_indices(labels, parties, scheme, seed, groups)
     files = []
     with new_directory(out) as partial:
         for number, rows in enumerate(shards, 1):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -18,6 +18,7 @@ import numpy.typing as npt
 from flobc.did_you_mean import suggest
 from flobc.errors import DataError
 from flobc.learning.data.column_encoding import (
+    FREE_TEXT,
     MISSING,
     NO_NUMBER,
     Column,
@@ -176,12 +177,11 @@ def _name_classes(cells: Sequence[str], decimal: str) -> list[str]:
     return [f"{number:.15g}" for number in numbers.tolist()]
 
 
-def recognise_columns(table: Table, label: str, apart: str = "") -> tuple[Column, ...]:
-    """Return what each column holds, except the label. ``apart`` is a column that must not be learnt from."""
+def recognise_columns(table: Table, label: str, unused: Mapping[str, str]) -> tuple[Column, ...]:
+    """Return what each column holds, except the label. ``unused`` has columns not to learn from, with the reasons."""
     names = [name for name in table.columns if name != label]
     return tuple(
-        Column(name, "unused", why="says whose data it is") if name == apart else recognise(table, name)
-        for name in names
+        Column(name, "unused", why=unused[name]) if name in unused else recognise(table, name) for name in names
     )
 
 
@@ -192,8 +192,12 @@ def fit_encoding(label: Label, columns: Sequence[Column], training: Table) -> Ta
     """
     fitted = tuple(fit(column, training) for column in columns)
     if not any(column.width for column in fitted):
+        reasons = ", ".join(f"{column.name!r} ({column.why})" for column in fitted[:10])
+        has_text = any(column.why == FREE_TEXT for column in fitted)
+        unused = f", because FLoBC does not use {reasons}" if fitted else ""
+        advice = "To learn from free text, write a task (docs/tasks.md)" if has_text else "Add a column"
         raise DataError(
-            f"{training.name} has no column to learn {label.name} from; add one, or choose another --label."
+            f"{training.name} has no column to learn {label.name} from{unused}. {advice}, or choose another --label."
         )
     if not label.classes:
         targets = parse_numbers(training.columns[label.name], training.decimal)

@@ -1,7 +1,7 @@
 """The task ``data:PATH?label=COLUMN``: learn from a person's own table, images or arrays, without any code.
 
-The options after ``?`` are separated by ``&``: ``label``, ``partition_by``, ``schema``, ``size`` (of images) and
-``model``. The path is searched in the data directory, and then in the working directory.
+The options after ``?`` are separated by ``&``; :class:`~flobc.learning.task_uri.TaskUri` lists them. The path is
+searched in the data directory, and then in the working directory.
 
 The model has a frozen tensor with the encoding of the data as text. The genesis holds its digest, so a party that
 encodes its data in another way cannot start, and an exported model says itself how to use it.
@@ -10,6 +10,7 @@ encodes its data in another way cannot start, and an exported model says itself 
 from __future__ import annotations
 
 import json
+import logging
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -26,6 +27,8 @@ from flobc.learning.objectives import OBJECTIVES, Objective, find_scores
 from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import DataSource, Splits, TrainSettings
 from flobc.learning.task_uri import ENCODING, TaskUri, resolve
+
+logger = logging.getLogger(__name__)
 
 HIDDEN = (64, 32)
 _IMAGE_MODELS = ("cnn", "mlp", "linear", "resnet18")
@@ -73,9 +76,14 @@ class DataTask(TorchTask):
     def _load_splits(self, source: DataSource) -> Splits:
         options = self._options
         schema = resolve(options.schema, source.directory) if options.schema else None
-        data_options = DataOptions(options.label, options.partition_by, schema, int(options.size or 0))
+        data_options = DataOptions(
+            options.label, options.partition_by, schema, int(options.size or 0), options.group_by, options.drop
+        )
         data = load_own(resolve(options.path, source.directory), data_options)
         with self._lock:
+            if self._data is None:  # a task may load its data several times
+                for warning in data.warnings:
+                    logger.warning("%s", warning)
             self._data = data
             classes = count_classes(data.encoding)
             labels = data.splits.train.labels

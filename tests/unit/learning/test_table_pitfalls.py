@@ -1,0 +1,136 @@
+"""Tables whose results would mislead are divided properly, warned about, or refused."""
+
+import csv
+import json
+
+import numpy as np
+import pytest
+
+from flobc.cli.main import main
+from flobc.errors import DataError
+from flobc.learning.data.csv_tables import read_table
+from flobc.learning.data.loader import DataOptions, load_own
+from flobc.learning.task_uri import TaskUri, parse_data_name
+
+PERSON = np.repeat(np.arange(50), 6)
+OUTCOME = np.random.default_rng(0).permutation(np.arange(50) < 10).astype(int)[PERSON]
+NOISE = np.random.default_rng(1).normal(size=300).round(3)
+
+
+def write(path, **columns):
+    path.parent.mkdir(exist_ok=True)
+    with path.open("w", newline="") as file:
+        csv.writer(file).writerows([list(columns), *zip(*columns.values(), strict=True)])
+    return path
+
+
+def write_schema(table, options):
+    path = table.with_suffix(".json")
+    path.write_text(json.dumps(load_own(table, options).encoding))
+    return path
+
+
+def test_each_person_is_in_one_part_and_each_part_has_the_rare_class(tmp_path):
+    table = write(tmp_path / "visits.csv", who=PERSON, height=PERSON / 7, later=NOISE, y=OUTCOME)
+    actual = load_own(table, DataOptions("y", group_by="who", drop=("later",)))
+    parts = (actual.splits.train, actual.splits.validation, actual.splits.test)
+    assert [part.features.shape for part in parts] == [(180, 1), (60, 1), (60, 1)]
+    heights = [set(part.features[:, 0].tolist()) for part in parts]
+    assert [len(each) for each in heights] == [30, 10, 10]
+    assert len(set.union(*heights)) == 50
+    assert [int(part.labels.sum()) for part in parts] == [36, 12, 12]
+    assert "not learnt from: who (named by --group-by), later (named by --drop)" in actual.notes
+    assert actual.warnings == ()
+
+
+@pytest.mark.parametrize(
+    ("name", "cells", "labels", "is_id"),
+    [
+        ("PatientID", PERSON, NOISE, True),
+        ("subject#", PERSON // 6, NOISE, True),
+        ("device_id", [f"d{number}" for number in PERSON], NOISE, True),
+        ("fallnummer", PERSON, OUTCOME, True),  # only the labels show it
+        ("age", PERSON, (PERSON > 25).astype(int), False),
+        ("age", PERSON, NOISE, False),
+        ("lipid", PERSON, NOISE, False),
+        ("type_id", PERSON % 4, NOISE, False),
+        ("patient_id", np.arange(300) * 3, NOISE, False),
+    ],
+)
+def test_a_repeating_id_gets_a_warning(tmp_path, name, cells, labels, is_id):
+    table = write(tmp_path / "visits.csv", **{name: cells}, x=NOISE[::-1], y=labels)
+    actual = load_own(table, DataOptions("y")).warnings
+    assert [f"--group-by {name!r}" in warning for warning in actual] == [True] * is_id
+
+
+def test_parties_that_number_their_rows_alike_get_no_warning(tmp_path):
+    for party in ("north", "south"):
+        write(tmp_path / f"{party}.csv", id=np.arange(300), x=NOISE, y=NOISE[::-1])
+    assert load_own(tmp_path, DataOptions("y")).warnings == ()
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"group_by": "whoo"}, "no column 'whoo'.*did you mean 'who'"),
+        ({"drop": ("x,z",)}, "no column 'z'.*--drop"),
+        ({"drop": ("y",)}, "'y' of visits.csv is the label"),
+        ({"group_by": "few"}, "'few' of visits.csv has 4 different values"),
+        ({"group_by": "gap"}, "Line 4 of visits.csv has no value in column 'gap'"),
+        ({"drop": ("who, x", "few", "gap")}, r"no column to learn y from.*'x' \(named by --drop\)"),
+    ],
+)
+def test_invalid_columns_to_group_by_or_drop(tmp_path, options, message):
+    gap = [1, 1, "", *PERSON[3:]]
+    table = write(tmp_path / "visits.csv", who=PERSON, x=NOISE, few=PERSON % 4, gap=gap, y=OUTCOME)
+    with pytest.raises(DataError, match=message):
+        load_own(table, DataOptions("y", **options))
+
+
+def test_invalid_person_in_the_given_training_and_test_files(tmp_path):
+    write(tmp_path / "train.csv", who=PERSON[:200], x=NOISE[:200], y=OUTCOME[:200])
+    write(tmp_path / "test.csv", who=PERSON[200:], x=NOISE[200:], y=OUTCOME[200:])
+    with pytest.raises(DataError, match=r"Line 200 of train\.csv has the who '33' in the train data, but the test"):
+        load_own(tmp_path, DataOptions("y", group_by="who"))
+
+
+def test_invalid_schema_that_learns_from_a_dropped_column(tmp_path):
+    table = write(tmp_path / "visits.csv", who=PERSON, x=NOISE, y=OUTCOME)
+    with pytest.raises(DataError, match="learn from the column 'x', which --drop forbids"):
+        load_own(table, DataOptions(schema=write_schema(table, DataOptions("y")), drop=("x",)))
+
+
+def test_invalid_table_of_free_text_names_its_column(tmp_path):
+    table = write(tmp_path / "reviews.csv", review=[f"parcel {number} came" for number in range(300)], y=OUTCOME)
+    with pytest.raises(DataError, match=r"does not use 'review' \(.*To learn from free text"):
+        load_own(table, DataOptions("y"))
+
+
+def test_the_name_of_a_task_keeps_every_dropped_column():
+    name = TaskUri("t.csv", group_by="patient id", drop=("a&b", "weight, kg"))
+    assert parse_data_name(str(name).removeprefix("data:")) == name
+
+
+def test_a_split_gives_each_person_to_one_party(tmp_path):
+    table = write(tmp_path / "visits.csv", who=PERSON, x=NOISE, y=OUTCOME)
+    options = ["--label", "y", "--group-by", "who", "--parties", "2", "--out", str(tmp_path / "out")]
+    assert main(["data", "split", str(table), *options]) == 0
+    first, second = (read_table(tmp_path / "out" / f"party-{number}.csv").columns["who"] for number in (1, 2))
+    assert (len(first), len(second)) == (150, 150)
+    assert not set(first) & set(second)
+
+
+def run(table, *options):
+    small = ["--rounds", "1", "--trainers", "2", "--validators", "1", "--workers", "1", "--new"]
+    return main(["run", str(table), "--label", "y", "--dir", str(table.parent / "run"), *small, *options])
+
+
+def test_a_run_warns_once_until_it_groups_by_the_id(tmp_path, capsys):
+    table = write(tmp_path / "visits.csv", patient_id=PERSON, x=NOISE, z=NOISE, y=NOISE)
+    assert run(table) == 0
+    assert capsys.readouterr().err.count("warning: The column 'patient_id' of visits.csv looks like an id") == 1
+    assert run(table, "--group-by", "patient_id", "--drop", "z") == 0
+    said = capsys.readouterr().err
+    assert "each patient_id is in one part: 30 in training, 10 in validation, 10 in the test" in said
+    assert "z (named by --drop)" in said
+    assert "looks like an id" not in said
