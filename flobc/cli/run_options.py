@@ -19,7 +19,7 @@ from flobc.cli.shared_options import NAME, PATH
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS, Given, Parameter
 from flobc.config.run_settings import RunSettings, build_train_settings, validate_settings
-from flobc.config.value_types import accept_plain, expand_path
+from flobc.config.value_types import accept_plain, expand_path, text
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.learning.data.loader import TABLES, DataOptions, count_groups
@@ -64,6 +64,7 @@ class OwnData:
     partition_by: str | None
     group_by: str | None
     drop: tuple[str, ...]
+    class_weight: str | None
     model: str | None
     schema: Path | None
 
@@ -82,6 +83,12 @@ own_data_options = bundle(
     partition_by_option(section=_OWN),
     group_by_option(section=_OWN),
     drop_option(section=_OWN),
+    option(
+        "--class-weight",
+        text("weights of classes", metavar="WEIGHTS"),
+        "balanced, or weights in the loss such as fraud=20",
+        section=_OWN,
+    ),
     option("--model", NAME, "mlp or linear; for images also cnn or resnet18", section=_OWN),
     option("--schema", PATH, "how columns are encoded, from flobc data describe; beside the data", section=_OWN),
 )
@@ -150,7 +157,7 @@ def name_task(own: OwnData, data: Path) -> TaskUri:
         raise UsageError(
             f"Put the schema {schema.name} into {data.parent}, because each party looks for it beside its data."
         )
-    chosen = {name: getattr(own, name) or "" for name in ("label", "partition_by", "group_by", "model")}
+    chosen = {name: getattr(own, name) or "" for name in ("label", "partition_by", "group_by", "class_weight", "model")}
     return TaskUri(data.name, schema=schema.name if schema else "", drop=own.drop, **chosen)
 
 

@@ -10,7 +10,7 @@ from typing import Any
 from flobc.config.run_settings import RunSettings
 from flobc.errors import UsageError
 from flobc.learning.privacy.accountant import compute_epsilon, compute_noise, count_updates
-from flobc.learning.task_uri import PREFIX, parse_data_name
+from flobc.learning.task_uri import BALANCED, PREFIX, parse_data_name
 from flobc.protocol.parameter_fields import PPM as MICRO
 from flobc.protocol.params import PICO, PrivacyParams
 
@@ -76,6 +76,11 @@ def _require_separate_examples(settings: RunSettings) -> None:
             "With differential privacy, your own table needs a --schema that was made from other data. Otherwise each "
             "example would affect how all others are encoded. Create a schema with: flobc data describe PUBLIC.csv "
             "--label COLUMN --out SCHEMA.json. For arrays and images, write a task."
+        )
+    if kind == PREFIX and parse_data_name(rest).class_weight == BALANCED:
+        raise UsageError(
+            f"With differential privacy, --class-weight cannot be {BALANCED}, because each example would affect the "
+            "weights of all others. Give the frequent class a small weight instead, such as --class-weight no=0.05."
         )
 
 

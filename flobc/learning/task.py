@@ -346,6 +346,14 @@ class ExplainedTask(NotingTask, Protocol):
 
 
 @runtime_checkable
+class AdvisingTask(Protocol):
+    """Optional interface of a task that notices when a trained model is of little use, whatever its metrics say."""
+
+    def list_advice(self, vector: Vector, test: Examples) -> Sequence[str]:
+        """Return what is wrong with the model ``vector``, of shape (D,), and what to try; nothing if all is well."""
+
+
+@runtime_checkable
 class ExportableTask(Protocol):
     """Optional interface of a task that can restore its model as an object of the model's library, and export it.
 

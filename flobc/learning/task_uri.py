@@ -10,6 +10,8 @@ from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 
 PREFIX = "data"
+BALANCED = "balanced"
+"""The value of ``class_weight`` that computes the weights from the training data."""
 ENCODING = "encoding"
 """Name of the frozen tensor that holds the encoding of the data as UTF-8 JSON."""
 
@@ -25,6 +27,7 @@ class TaskUri:
     - ``model``: the name of the model.
     - ``group_by``: the column whose rows with one value stay together in training, validation or test.
     - ``drop``: the columns not to learn from. The name may have this option several times.
+    - ``class_weight``: ``balanced``, or the weights of classes in the loss, such as ``fraud=20``.
     """
 
     path: str
@@ -35,6 +38,7 @@ class TaskUri:
     model: str = ""
     group_by: str = ""
     drop: tuple[str, ...] = ()
+    class_weight: str = ""
 
     def __str__(self) -> str:
         named = {item.name: getattr(self, item.name) for item in fields(self)[1:] if getattr(self, item.name)}

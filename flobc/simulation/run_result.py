@@ -25,7 +25,7 @@ from flobc.chain.summary import (
 )
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.errors import NotFoundError, UsageError
-from flobc.learning.task import ExportableTask, Vector
+from flobc.learning.task import AdvisingTask, Examples, ExportableTask, Vector
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
@@ -59,6 +59,7 @@ class RunResult:
         stores: The log, and the stores of blocks, models and updates.
         seconds: The duration of each round that this process computed, by height.
         attacks: The name of each attacker's attack, by the trainer's number.
+        test_set: The examples on which the models are tested.
     """
 
     state: ChainState
@@ -69,6 +70,7 @@ class RunResult:
     stores: Stores
     seconds: Mapping[int, float]
     attacks: Mapping[int, str]
+    test_set: Examples
 
     def __repr__(self) -> str:
         last = self.tests[max(self.tests)]
@@ -173,6 +175,12 @@ class RunResult:
     def list_notices(self) -> list[Notice]:
         """Return ``notices`` as objects."""
         return NoticeWatch(self.state.params, self.blocks[-WINDOW:]).list_notices()
+
+    @cached_property
+    def advice(self) -> list[str]:
+        """What the task finds wrong with the last model, such as that it always answers the same, and what to try."""
+        task = self.federation.task
+        return list(task.list_advice(self.vector, self.test_set)) if isinstance(task, AdvisingTask) else []
 
     @cached_property
     def names(self) -> dict[bytes, str]:

@@ -160,6 +160,7 @@ def run_federation(
             stores=stores,
             seconds=recorder.seconds,
             attacks={index: attack.name for index, attack in simulation.attacks.items()},
+            test_set=shards.test,
         )
 
 

@@ -161,13 +161,14 @@ def predict(model_file: Path, file: Path, out: Path | None, console: Console) ->
         raise UsageError(f"{out} exists already and is never overwritten; choose another name.")
     predictions = run_model(model_file, file)
     if console.json:
-        probabilities = None if predictions.probabilities is None else list(predictions.probabilities)
+        probabilities = predictions.probabilities
         data = {"label": predictions.label, "predictions": list(predictions.values), "probabilities": probabilities}
         console.answer(data)
         return
     columns = {**predictions.columns, f"predicted {predictions.label}": predictions.values}
-    if predictions.probabilities is not None:
-        columns["probability"] = [f"{share:.4f}" for share in predictions.probabilities]
+    for name, shares in (predictions.probabilities or {}).items():
+        # Significant digits, so that rows can be ranked by the probability of a very rare class.
+        columns[f"probability {name}"] = [f"{share:.6g}" for share in shares]
     text = io.StringIO()
     csv.writer(text, lineterminator="\n").writerows([list(columns), *zip(*columns.values(), strict=True)])
     if out is None:

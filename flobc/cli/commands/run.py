@@ -142,10 +142,10 @@ def run(
 
 
 def list_warnings(result: RunResult) -> list[str]:
-    """Return what to try if the run learnt nothing, and otherwise the notices about its last rounds."""
+    """Return what to try if the run learnt nothing, and otherwise notices about its last rounds and its model."""
     reasons = {item.reason for block in result.blocks for item in block.body.decisions if item.is_scored}
     if not reasons or Reason.ACCEPTED in reasons:
-        return list_sentences(result.list_notices(), result.names)
+        return [*list_sentences(result.list_notices(), result.names), *result.advice]
     options = "--score-metric accuracy"
     if result.state.params.scoring.mode != "alone":
         options = f"--scoring alone {options}"
@@ -176,6 +176,7 @@ def print_end(settings: RunSettings, result: RunResult, root: Path, seconds: flo
         "rejected": sum(len(block.rejected) for block in result.blocks),
         "trust": [dict(zip(TRAINER_TITLES, list_values(*trainer), strict=True)) for trainer in trainers],
         "notices": result.notices,
+        "advice": result.advice,
         "directory": str(root),
         **describe_spending(compute_spending(result.state)),
     }

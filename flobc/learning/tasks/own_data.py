@@ -22,11 +22,18 @@ from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.learning.data.loader import UNBALANCED, DataOptions, LoadedData, find_most_frequent, load_own, read_schema
 from flobc.learning.data.table_encoding import read_encoding
+from flobc.learning.metrics import Array, Scorer
 from flobc.learning.models import build_image_cnn, build_mlp, build_resnet18, build_softmax
 from flobc.learning.objectives import OBJECTIVES, Objective, find_scores
 from flobc.learning.pytorch.task import TorchTask
-from flobc.learning.task import DataSource, Splits, TrainSettings
+from flobc.learning.task import DataSource, Examples, Splits, TrainSettings, Vector
 from flobc.learning.task_uri import ENCODING, TaskUri, resolve
+from flobc.learning.tasks.rare_classes import (
+    build_ranking_metrics,
+    build_weighted_objective,
+    compute_class_weights,
+    describe_missed_classes,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -52,11 +59,12 @@ class DataTask(TorchTask):
         super().__init__(str(options), self._build_module, self._load_splits, SETTINGS)
         self._options = options
         self._data: LoadedData | None = None
+        self._notes: Sequence[str] = ()
 
     @property
     def notes(self) -> Sequence[str]:
         """Sentences about the data that was loaded, for people."""
-        return () if self._data is None else self._data.notes
+        return self._notes
 
     def get_encoding(self) -> Mapping[str, Any]:
         """Return how the data is encoded, and the name of the model.
@@ -85,12 +93,42 @@ class DataTask(TorchTask):
                 for warning in data.warnings:
                     logger.warning("%s", warning)
             self._data = data
-            classes = count_classes(data.encoding)
+            classes = list_classes(data.encoding)
             labels = data.splits.train.labels
-            self._objective = OBJECTIVES["cross_entropy"] if classes else REGRESSION
-            if classes and len(labels) and labels.ndim == 1 and find_most_frequent(labels)[0] > UNBALANCED:
-                self.metrics = ("accuracy", "balanced_accuracy")
+            self._notes = (*data.notes, *self._set_objective(classes, labels), *self._set_metrics(classes, labels))
         return data.splits
+
+    def _set_objective(self, classes: Sequence[str], labels: Array) -> list[str]:
+        """Choose the loss for these training labels, and return notes about it. **Raises** UsageError."""
+        if not self._options.class_weight:
+            self._objective = OBJECTIVES["cross_entropy"] if classes else REGRESSION
+            return []
+        weights = compute_class_weights(self._options.class_weight, classes, labels)
+        self._objective = build_weighted_objective(weights)
+        shown = [f"{name} {weight:.3g}" for name, weight in zip(classes, weights, strict=True)]
+        return [f"class weights in the loss: {', '.join(shown[:10])}{', ...' if len(shown) > 10 else ''}"]
+
+    def _set_metrics(self, classes: Sequence[str], labels: Array) -> list[str]:
+        """Choose the metrics for these training labels, and return notes about them."""
+        if not classes or not len(labels) or labels.ndim != 1:
+            return []
+        share, frequent = find_most_frequent(labels)
+        metrics: dict[str, str | Scorer] = {"accuracy": "accuracy"}
+        notes = []
+        if share > UNBALANCED:
+            metrics["balanced_accuracy"] = "balanced_accuracy"
+        if len(classes) == 2:
+            metrics |= build_ranking_metrics(1 - frequent)
+            notes.append(f"average_precision is that of {classes[1 - frequent]!r}; guessing gives {1 - share:.4f}")
+        self.metrics = metrics
+        return notes
+
+    def list_advice(self, vector: Vector, test: Examples) -> Sequence[str]:
+        """Return a warning if the model ``vector``, of shape (D,), hardly ever predicts some class of ``test``."""
+        classes = list_classes(self.get_encoding())
+        if not classes or test.labels.ndim != 1:
+            return ()
+        return describe_missed_classes(self, vector, test, classes, is_weighted=bool(self._options.class_weight))
 
     def _choose_model(self, encoding: Mapping[str, Any]) -> str:
         models = _IMAGE_MODELS if len(encoding.get("shape", ())) == 3 else _TABLE_MODELS
@@ -103,15 +141,15 @@ class DataTask(TorchTask):
         return build_module(self.get_encoding())
 
 
-def count_classes(encoding: Mapping[str, Any]) -> int:
-    """Return the number of classes that a model for this encoding tells apart, or 0 if it predicts a number."""
-    return len(encoding.get("label", encoding).get("classes", ()))
+def list_classes(encoding: Mapping[str, Any]) -> list[str]:
+    """Return the classes that a model for this encoding tells apart. There are none if it predicts a number."""
+    return list(encoding.get("label", encoding).get("classes", ()))
 
 
 def build_module(encoding: Mapping[str, Any]) -> nn.Module:
     """Return the untrained model for data with this encoding, which it holds as the tensor ``encoding``."""
     shape = encoding["shape"] if "shape" in encoding else [read_encoding(encoding, "The task").width]
-    outputs = count_classes(encoding) or 1
+    outputs = len(list_classes(encoding)) or 1
     size = int(np.prod(shape))
     if encoding["model"] == "cnn":
         module = build_image_cnn(outputs, *shape)

@@ -24,12 +24,15 @@ _BATCH = 1024
 
 @dataclass(frozen=True)
 class Predictions:
-    """The inputs as columns of text, and for each row the predicted label. Classes also have a probability."""
+    """The inputs as columns of text, and for each row the predicted label.
+
+    ``probabilities`` has each class's probability in each row, by the name of the class. It is None for numbers.
+    """
 
     columns: Mapping[str, Sequence[str]]
     label: str
     values: Sequence[str]
-    probabilities: Sequence[float] | None
+    probabilities: Mapping[str, Sequence[float]] | None
 
 
 def predict(model: Path, data: Path) -> Predictions:
@@ -72,8 +75,8 @@ def _answer(
 ) -> Predictions:
     if not classes:
         return Predictions(columns, label, [f"{value:.6g}" for value in outputs[:, 0].tolist()], None)
-    shares, chosen = outputs.softmax(1).max(1)
-    return Predictions(columns, label, [classes[index] for index in chosen.tolist()], shares.tolist())
+    probabilities = dict(zip(classes, outputs.double().softmax(1).T.tolist(), strict=True))
+    return Predictions(columns, label, [classes[index] for index in outputs.argmax(1).tolist()], probabilities)
 
 
 def _read_pictures(data: Path, encoding: Mapping[str, Any]) -> tuple[list[str], npt.NDArray[np.float32]]:

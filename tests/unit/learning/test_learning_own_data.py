@@ -411,7 +411,8 @@ def test_rare_classes_are_measured_by_the_balanced_accuracy(tmp_path):
     task = get_task("data:own.csv?label=ill")
     test = task.load(DataSource(tmp_path)).test
     assert "90.0% of the rows are 'no'" in task.notes[1]
-    assert list(task.measure(task.initial_vector(0), test)) == ["loss", "accuracy", "balanced_accuracy"]
+    expected = ["loss", "accuracy", "balanced_accuracy", "roc_auc", "average_precision"]
+    assert list(task.measure(task.initial_vector(0), test)) == expected
 
 
 def test_only_groups_with_training_data_count(tmp_path):

@@ -161,6 +161,7 @@ def test_invalid_task_without_gradients():
     [
         ({"partition": "shared"}, "cannot share their examples"),
         ({"task": "data:patients.csv?label=outcome"}, "needs a --schema"),
+        ({"task": "data:patients.csv?schema=s.json&class_weight=balanced"}, "cannot be balanced"),
     ],
 )
 def test_invalid_data_of_which_one_example_reaches_several_updates(parameters, why):

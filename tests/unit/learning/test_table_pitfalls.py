@@ -7,10 +7,12 @@ import numpy as np
 import pytest
 
 from flobc.cli.main import main
-from flobc.errors import DataError
+from flobc.errors import DataError, UsageError
 from flobc.learning.data.csv_tables import read_table
 from flobc.learning.data.loader import DataOptions, load_own
+from flobc.learning.task import DataSource, Examples
 from flobc.learning.task_uri import TaskUri, parse_data_name
+from flobc.learning.tasks import get_task
 
 PERSON = np.repeat(np.arange(50), 6)
 OUTCOME = np.random.default_rng(0).permutation(np.arange(50) < 10).astype(int)[PERSON]
@@ -134,3 +136,60 @@ def test_a_run_warns_once_until_it_groups_by_the_id(tmp_path, capsys):
     assert "each patient_id is in one part: 30 in training, 10 in validation, 10 in the test" in said
     assert "z (named by --drop)" in said
     assert "looks like an id" not in said
+
+
+def load_rare(tmp_path, options=""):
+    """Return a linear task for 20 % of the class ``died``, which is class 0. Its vector is two weights, two biases."""
+    write(tmp_path / "rare.csv", x=NOISE, y=np.where(OUTCOME, "died", "well"))
+    task = get_task(f"data:rare.csv?label=y&model=linear{options}")
+    task.load(DataSource(tmp_path))
+    return task
+
+
+RISK_IS_X = np.array([1, 0, 0, 0], np.float32)
+
+
+def test_two_classes_are_ranked_for_the_rarer_one(tmp_path):
+    """The scores are so large that all probabilities of float32 would be 1."""
+    task = load_rare(tmp_path)
+    actual = task.measure(RISK_IS_X, Examples(np.array([[90.0], [80], [70], [60], [50]]), [0, 1, 0, 1, 1]))
+    assert actual["roc_auc"] == pytest.approx(5 / 6)
+    assert actual["average_precision"] == pytest.approx((1 + 2 / 3) / 2)
+    assert "average_precision is that of 'died'; guessing gives 0.2000" in task.notes
+    assert np.isnan(task.measure(RISK_IS_X, Examples(np.ones((2, 1)), [1, 1]))["average_precision"])
+
+
+@pytest.mark.parametrize(("text", "weights"), [("balanced", (2.5, 0.625)), ("died=7", (7, 1))])
+def test_class_weights_count_even_in_a_batch_of_one_class(tmp_path, text, weights):
+    task = load_rare(tmp_path, f"&class_weight={text}")
+    undecided = np.zeros(4, np.float32)
+    for label, weight in enumerate(weights):
+        examples = Examples(np.zeros((3, 1)), [label] * 3)
+        losses = [each.loss for each in task.evaluate_many([undecided] * 2, examples)]
+        assert [*losses, task.evaluate(undecided, examples).loss] == pytest.approx([weight * np.log(2)] * 3)
+        assert next(task.iterate_gradients(undecided, examples))[0, 2 + label] == pytest.approx(-weight / 2)
+
+
+@pytest.mark.parametrize(
+    ("text", "message"), [("dead=2", "no class 'dead'"), ("died=0", "weights above 0"), ("3", "takes balanced")]
+)
+def test_invalid_class_weights(tmp_path, text, message):
+    with pytest.raises(UsageError, match=message):
+        load_rare(tmp_path, f"&class_weight={text}")
+
+
+@pytest.mark.parametrize(
+    ("found", "expected"),
+    [(0, ["always answers 'well'"]), (2, ["finds only 2 of the 6 test examples of 'died'"]), (3, [])],
+)
+def test_a_model_that_misses_the_rare_class_gets_advice(tmp_path, found, expected):
+    test = Examples(np.where(np.arange(30) < found, 1.0, -1.0)[:, None], [0] * 6 + [1] * 24)
+    actual = load_rare(tmp_path).list_advice(RISK_IS_X, test)
+    for advice, problem in zip(actual, expected, strict=True):
+        assert problem in advice
+        assert "--class-weight balanced" in advice
+
+
+def test_a_run_ends_with_the_advice(tmp_path, capsys):
+    assert run(write(tmp_path / "rare.csv", x=NOISE, y=OUTCOME), "--steps", "50", "--class-weight", "1=0.5") == 0
+    assert "warning: The model always answers '0' on the test set. Try other weights" in capsys.readouterr().err
