@@ -54,6 +54,9 @@ def test_a_table_becomes_predictions(table: Path, capsys: pytest.CaptureFixture[
     assert list(lines[0])[-2:] == ["probability ill", "probability well"]
     assert float(lines[0]["probability ill"]) > 0.5 > float(lines[1]["probability ill"])
     assert float(lines[1]["probability ill"]) + float(lines[1]["probability well"]) == pytest.approx(1, abs=1e-5)
+    Path("new.csv").write_text("treatment,age\nOLD,88\n")
+    assert main(["model", "predict", "outcome.safetensors", "new.csv"]) == 0
+    assert "warning: new.csv has 'OLD' in column 'treatment', where the training" in capsys.readouterr().err
     table.write_text(table.read_text().replace("new", "newer"))
     assert main([*command, "--rounds", "9"]) == 2
     assert "is encoded differently here than on the chain" in capsys.readouterr().err

@@ -134,7 +134,7 @@ def fit(column: Column, table: Table) -> Column:
         return Column(column.name, "category", values=tuple(sorted(frequent)))
     if column.kind == "unused":
         return column
-    numbers = _read(column, table)
+    numbers = read_numbers(column, table)
     known = numbers[~np.isnan(numbers)]
     if len(known) == 0:
         return Column(column.name, "unused", why="empty in the training data")
@@ -154,7 +154,7 @@ def encode(column: Column, table: Table) -> npt.NDArray[np.float32]:
         chosen = map_cells(table.columns[column.name], lambda cell: indices.get(normalise(cell), len(indices)))
         one_hot[np.arange(len(table)), chosen] = 1.0  # the last column is for unknown values, and is dropped
         return one_hot[:, :-1]
-    numbers = _read(column, table)
+    numbers = read_numbers(column, table)
     missing = np.isnan(numbers)
     parts = [np.clip((numbers - column.mean) / column.scale, -_LARGEST, _LARGEST)]
     if column.kind == "date":
@@ -169,7 +169,7 @@ def normalise(cell: str) -> str:
     return "" if cell.lower() in MISSING else cell
 
 
-def _read(column: Column, table: Table) -> Numbers:
+def read_numbers(column: Column, table: Table) -> Numbers:
     """Return a column's numbers, or its times in days; NaN where they are missing. **Raises** DataError."""
     cells = table.columns[column.name]
     if column.format == HOURS:

@@ -19,6 +19,12 @@ import numpy.typing as npt
 from flobc.did_you_mean import suggest
 from flobc.errors import DataError
 from flobc.learning.data.csv_tables import Table, join_tables, write_table
+from flobc.learning.data.file_comparison import (
+    compare_files,
+    compare_with_schema,
+    require_same_spelling,
+    require_trained_classes,
+)
 from flobc.learning.data.image_folder import PARTS, ImageFile, list_folder
 from flobc.learning.data.parquet_and_arrow import build_table, is_arrow, list_arrow_pictures, read_any_table, read_arrow
 from flobc.learning.data.partitioning import ShardScheme, assign_indices, find_classes, split_stratified
@@ -185,8 +191,14 @@ def _load_table(
         candidates = [column for column in table.columns if column not in (name, data_options.partition_by)]
         warnings = describe_repeated_ids(table, candidates, labels, rows[0], rows[2])
     if schema is None:
+        require_same_spelling(table, label, labels)
+        if given is not None:
+            require_trained_classes(table, label, labels, rows[0], rows[1:])
         columns = recognise_columns(table, name, {data_options.partition_by: "says whose data it is", **excluded})
         schema = fit_encoding(label, columns, table.select(rows[0].tolist()))
+        warnings += compare_files(table, schema, labels)
+    else:
+        warnings += compare_with_schema(table, schema, "the schema")
     parts = [schema.encode_examples(table.select(part.tolist())) for part in rows]
     splits = _build_splits(parts, rows, groups)
     notes = list(_describe_table(whole, table, schema, labels))

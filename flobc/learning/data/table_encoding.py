@@ -91,7 +91,7 @@ class TableEncoding:
             if value not in indices:
                 raise DataError(
                     f"{table.locate(row)} has the {label.name} {cells[row]!r}, but the model knows only "
-                    f" {', '.join(label.classes[:10])}; correct it, or begin a chain that knows it."
+                    f"{', '.join(label.classes[:10])}; correct it, or begin a chain that knows it."
                 )
         return np.array([indices[value] for value in values], dtype=np.int64)
 

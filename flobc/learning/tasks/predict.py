@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
+import logging
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -13,11 +14,14 @@ import numpy.typing as npt
 import torch
 
 from flobc.errors import DataError
+from flobc.learning.data.file_comparison import compare_with_schema
 from flobc.learning.data.image_folder import is_picture
 from flobc.learning.data.parquet_and_arrow import read_any_table
 from flobc.learning.data.table_encoding import FORMAT, read_encoding
 from flobc.learning.task_uri import ENCODING
 from flobc.learning.tasks.own_data import build_module
+
+logger = logging.getLogger(__name__)
 
 _BATCH = 1024
 
@@ -38,7 +42,8 @@ class Predictions:
 def predict(model: Path, data: Path) -> Predictions:
     """Predict the rows of a table, or images: one file, or all in a folder.
 
-    ``model`` is a safetensors file that ``flobc model export`` wrote.
+    ``model`` is a safetensors file that ``flobc model export`` wrote. Columns that seem to have other codes or units
+    than in training are logged as warnings.
 
     **Raises** DataError if the model does not say how its data is encoded, or ``data`` is not what it was trained on.
     """
@@ -60,6 +65,10 @@ def predict(model: Path, data: Path) -> Predictions:
     table = read_any_table(data)
     outputs = _compute(module, encoding.encode(table))
     label = encoding.label
+    # The label is no input, so its cells may be anything.
+    features = replace(table, columns={name: cells for name, cells in table.columns.items() if name != label.name})
+    for warning in compare_with_schema(features, encoding, "the training data"):
+        logger.warning("%s", warning)
     return _answer(
         table.columns, label.name, label.classes, outputs if label.classes else outputs * label.scale + label.mean
     )

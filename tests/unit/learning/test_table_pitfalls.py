@@ -193,3 +193,78 @@ def test_a_model_that_misses_the_rare_class_gets_advice(tmp_path, found, expecte
 def test_a_run_ends_with_the_advice(tmp_path, capsys):
     assert run(write(tmp_path / "rare.csv", x=NOISE, y=OUTCOME), "--steps", "50", "--class-weight", "1=0.5") == 0
     assert "warning: The model always answers '0' on the test set. Try other weights" in capsys.readouterr().err
+
+
+def write_party(path, seed, **changes):
+    """Write a table of patients. ``changes`` has a function for each column that this party writes differently."""
+    rng = np.random.default_rng(seed)
+    columns = {
+        "weight": rng.normal(75 + 4 * seed, 15, 100).round(1),
+        "income": rng.lognormal(10, 1, 100).round(),
+        "smokes": rng.integers(0, 2, 100),
+        "sex": rng.choice(["female", "male"], 100),
+        "y": np.where(np.arange(100) < 10, "yes", "no"),
+    }
+    return write(path, **{name: map(changes.get(name, str), cells) for name, cells in columns.items()})
+
+
+OTHER_WAYS = [
+    {"weight": lambda kilograms: kilograms * 2.2},
+    {"weight": lambda kilograms: ""},
+    {"income": lambda amount: amount / 1000},
+    {"smokes": lambda flag: flag + 1},
+    {"sex": lambda sex: sex[0]},
+    {"sex": lambda sex: sex.replace("female", "Female")},
+    {"sex": lambda sex: ""},
+]
+
+
+@pytest.mark.parametrize("parties", [1, 3])
+@pytest.mark.parametrize("changes", [{}, *OTHER_WAYS, {"y": lambda answer: int(answer == "yes")}])
+def test_a_file_with_other_codes_or_units_is_named_with_its_column(tmp_path, changes, parties):
+    for number in range(parties):
+        write_party(tmp_path / f"party-{number}.csv", number)
+    write_party(tmp_path / "west.csv", 3, **changes)
+    actual = load_own(tmp_path, DataOptions("y")).warnings
+    for warning, name in zip(actual, changes, strict=True):
+        assert warning.removeprefix("Only ").startswith("west.csv has")
+        assert f"column {name!r}" in warning
+
+
+@pytest.mark.parametrize("changes", [{}, *OTHER_WAYS])
+def test_a_file_with_other_codes_or_units_than_the_schema_is_named_with_its_column(tmp_path, changes):
+    schema = write_schema(write_party(tmp_path / "north.csv", 0), DataOptions("y"))
+    actual = load_own(write_party(tmp_path / "west.csv", 1, **changes), DataOptions(schema=schema)).warnings
+    for warning, name in zip(actual, changes, strict=True):
+        assert warning.startswith("west.csv has")
+        assert f"column {name!r}" in warning
+
+
+def test_values_that_describe_each_party_get_no_warning(tmp_path):
+    for party in ("north", "south", "west"):
+        write(tmp_path / f"{party}.csv", city=[party] * 300, ward=[party + "ab"[n % 2] for n in PERSON], y=OUTCOME)
+    assert load_own(tmp_path, DataOptions("y")).warnings == ()
+
+
+@pytest.mark.parametrize(
+    ("names", "change", "message"),
+    [
+        (("train", "valid", "test"), "{}.".format, r"Line 12 of test\.csv has the y 'no\.', but train\.csv has 'no'"),
+        (("north", "south", "west"), str.title, r"Line 12 of west\.csv has the y 'No', but north\.csv has 'no'"),
+        (("train", "valid", "test"), len, r"Line 2 of test\.csv has the y '3', but the training data has only 'no'"),
+    ],
+)
+def test_invalid_classes_that_differ_between_files(tmp_path, names, change, message):
+    for name, spell in zip(names, (str, str, change), strict=True):
+        write_party(tmp_path / f"{name}.csv", 0, y=spell)
+    with pytest.raises(DataError, match=message):
+        load_own(tmp_path, DataOptions("y"))
+
+
+@pytest.mark.parametrize(
+    ("classes", "count"), [(("not ill", "Not_Ill"), 1), (("A+", "A-", "A", "a"), 0), (("1-2", "12", "x"), 0)]
+)
+def test_two_spellings_of_a_class_in_one_file_get_a_warning(tmp_path, classes, count):
+    table = write(tmp_path / "own.csv", x=NOISE, y=classes * (300 // len(classes)))
+    actual = load_own(table, DataOptions("y")).warnings
+    assert [warning[:38] for warning in actual] == ["Line 3 of own.csv has the y 'Not_Ill',"] * count
