@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -10,18 +11,24 @@ import numpy.typing as npt
 import torch
 from torch import Tensor, nn
 from torch.func import functional_call, grad, vmap
+from torch.overrides import TorchFunctionMode
 
 from flobc.errors import DataError, UsageError, describe_origin
 from flobc.learning.objectives import Objective
-from flobc.learning.pytorch.batches import Batch, load_batch
+from flobc.learning.pytorch.batches import Batch, Inputs, load_batch
 from flobc.learning.pytorch.custom_loop import TrainModel
 from flobc.learning.pytorch.flat_parameters import FlatModule
 from flobc.learning.pytorch.model_factory import view_as_floats
 from flobc.learning.pytorch.model_probe import ModelTraits
-from flobc.learning.task import Examples, ModelInfo, Vector, is_replaced
+from flobc.learning.task import Examples, ModelInfo, Vector, describe_features, is_replaced
 
 _NUMBERS_PER_PART = 1 << 24
-"""How many numbers the gradients of one part have at most, unless a single example has more."""
+"""How many numbers the gradients and activations of one part have at most, unless a single example has more."""
+_COMPARED = 1 << 16
+"""About so many numbers of each gradient are compared to find out whether examples affect each other."""
+_TOLERANCE = 0.01
+_HALF_TOLERANCE = 0.1
+"""The share of a gradient's norm that rounding can explain, with float32 and with 16 bits."""
 
 
 class PerSampleGradientMixin:
@@ -34,6 +41,7 @@ class PerSampleGradientMixin:
     input_shape: tuple[int, ...] | None
     train_model: TrainModel | None
     _objective: Objective
+    _part_sizes: dict[str, int]
 
     def model_info(self) -> ModelInfo:
         """Return the module's tensors."""
@@ -67,41 +75,120 @@ class PerSampleGradientMixin:
                 "state, so the gradient of an example may depend on others. Remove that from the model."
             )
         try:
-            for _ in self.iterate_gradients(self.initial_vector(0), few):
-                pass
+            vector = self.initial_vector(0)
+            alone = np.concatenate(list(self.iterate_gradients(vector, few)))
+            replica = self._replica(vector, few, seed=0)
+            batch = load_batch(few, replica.flat.device, self.input_shape, replica.dtype)
+            together = _compute_batch_gradient(replica.module.eval(), self._list_names(), self._objective, batch)
         except (DataError, RuntimeError, ValueError, TypeError, IndexError) as error:
             raise UsageError(
                 f"{self.name} cannot train with differential privacy, because torch cannot compute the gradients of "
                 f"single examples ({describe_origin(error)}). The model must treat each example by itself, and "
                 "must not branch on values."
             ) from error
+        tolerance = _HALF_TOLERANCE if replica.dtype.itemsize < 4 else _TOLERANCE
+        if not _is_separable(alone, together.cpu().numpy(), tolerance):
+            raise UsageError(
+                f"{self.name} cannot train with differential privacy, because the gradients of single examples vanish "
+                "or do not add up to that of their batch. Its loss or model probably compares examples, as Cox's and "
+                "contrastive losses do; use one that treats each example by itself."
+            )
 
     def iterate_gradients(self, vector: Vector, examples: Examples) -> Iterator[npt.NDArray[np.float32]]:
-        """Yield the gradient of each example's loss, in parts. **Shapes**: (N, D)."""
+        """Yield the gradient of each example's loss, in parts whose memory does not grow with the number of examples.
+
+        **Shapes**: (N, D).
+        """
         replica = self._replica(vector, examples, seed=0)
         batch = load_batch(examples, replica.flat.device, self.input_shape, replica.dtype)
         module = replica.module.eval()
-        names = [tensor.name for tensor, _, _ in self.model_info().layout]
-        for part in batch.split(max(1, _NUMBERS_PER_PART // len(vector))):
+        shape = describe_features(examples.features)
+        if shape not in self._part_sizes:
+            activations = _count_activations(module, self._objective, next(batch.split(1)))
+            self._part_sizes[shape] = max(1, _NUMBERS_PER_PART // (len(vector) + activations))
+        names = self._list_names()
+        for part in batch.split(self._part_sizes[shape]):
             yield _compute_gradients(module, names, self._objective, part).cpu().numpy()
+
+    def _list_names(self) -> list[str]:
+        return [tensor.name for tensor, _, _ in self.model_info().layout]
+
+
+class _ResultCounter(TorchFunctionMode):
+    """Context manager: count the numbers in the results of all torch functions that this thread calls."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.numbers = 0
+
+    def __torch_function__(
+        self,
+        func: Callable[..., Any],
+        types: Any,
+        args: Sequence[Any] = (),
+        kwargs: Mapping[str, Any] | None = None,
+    ) -> Any:
+        result = func(*args, **(kwargs or {}))
+        parts = result if isinstance(result, tuple | list) else [result]
+        self.numbers += sum(part.numel() for part in parts if isinstance(part, Tensor))
+        return result
+
+
+def _count_activations(module: nn.Module, objective: Objective, example: Batch) -> int:
+    """Return about how many numbers the forward pass of one example computes."""
+    with torch.no_grad(), _ResultCounter() as counter:
+        objective.loss(example.feed(module, objective.feeds_labels), example.labels)
+    return int(counter.numbers)
+
+
+def _is_separable(alone: npt.NDArray[np.float32], together: npt.NDArray[np.float32], tolerance: float) -> bool:
+    """Return whether the gradient of a batch is a weighted sum of its examples' gradients, of which some are not 0.
+
+    Any weights are accepted, because the mean over tokens weights each text by its length. Without any gradient, a
+    training would publish only noise. **Shapes**: ``alone`` (N, D), ``together`` (D,).
+    """
+    is_finite = np.isfinite(alone).all(axis=1)
+    if not (is_finite & alone.any(axis=1)).any():
+        return False
+    if not (is_finite.all() and np.isfinite(together).all()):
+        return True  # an example has a missing value; training leaves it out
+    step = max(1, len(together) // _COMPARED) | 1  # odd, because most layers have an even width
+    single = alone[:, ::step].T.astype(np.float64)
+    whole = together[::step].astype(np.float64)
+    rest = whole - single @ np.linalg.lstsq(single, whole)[0]
+    return bool(np.linalg.norm(rest) <= tolerance * max(np.linalg.norm(whole), np.linalg.norm(single) / len(alone)))
+
+
+def _compute_batch_gradient(module: nn.Module, names: list[str], objective: Objective, batch: Batch) -> Tensor:
+    """Return the gradient of the whole batch's loss for the tensors ``names``. **Shapes**: (D,)."""
+    gradients = grad(partial(_compute_loss, module, objective))(
+        _read_weights(module, names), batch.inputs, batch.labels
+    )
+    return torch.cat([view_as_floats(gradients[name]).reshape(-1).float() for name in names])
+
+
+def _read_weights(module: nn.Module, names: list[str]) -> dict[str, Tensor]:
+    state = module.state_dict(keep_vars=True)
+    return {name: state[name].detach() for name in names}
+
+
+def _compute_loss(
+    module: nn.Module, objective: Objective, weights: dict[str, Tensor], inputs: Inputs, labels: Tensor
+) -> Tensor:
+    more = {"labels": labels} if objective.feeds_labels else {}
+    if isinstance(inputs, dict):
+        return objective.loss(functional_call(module, weights, (), more | inputs), labels)
+    return objective.loss(functional_call(module, weights, (inputs,), more), labels)
 
 
 def _compute_gradients(module: nn.Module, names: list[str], objective: Objective, batch: Batch) -> Tensor:
     """Return the gradients of the tensors ``names``, one row per example. **Shapes**: (N, D)."""
-    state = module.state_dict(keep_vars=True)
-    weights = {name: state[name].detach() for name in names}
 
     def compute_loss(weights: dict[str, Tensor], inputs: Any, labels: Tensor) -> Tensor:
         # The model gets a batch of one example, so no example can affect another one.
-        label = labels.unsqueeze(0)
-        more = {"labels": label} if objective.feeds_labels else {}
-        if isinstance(inputs, dict):
-            arguments: tuple[Tensor, ...] = ()
-            more |= {name: value.unsqueeze(0) for name, value in inputs.items()}
-        else:
-            arguments = (inputs.unsqueeze(0),)
-        return objective.loss(functional_call(module, weights, arguments, more), label)
+        one = {name: value[None] for name, value in inputs.items()} if isinstance(inputs, dict) else inputs[None]
+        return _compute_loss(module, objective, weights, one, labels[None])
 
-    gradients = vmap(grad(compute_loss), in_dims=(None, 0, 0))(weights, batch.inputs, batch.labels)
+    gradients = vmap(grad(compute_loss), in_dims=(None, 0, 0))(_read_weights(module, names), batch.inputs, batch.labels)
     rows = [view_as_floats(gradients[name]).reshape(len(batch), -1).float() for name in names]
     return torch.cat(rows, dim=1)

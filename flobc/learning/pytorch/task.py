@@ -119,6 +119,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         self._is_described = False
         self._frozen: dict[torch.device, dict[str, Tensor]] = {}
         self._trains_together: dict[tuple[int, ...], bool] = {}
+        self._part_sizes: dict[str, int] = {}
         self._evaluates_together = True
         self._watched_steps = 0
 

@@ -6,10 +6,12 @@ import numpy as np
 import pytest
 import torch
 from torch import nn
+from torch.nn import functional
 
 from flobc.config.parameters import build_settings
 from flobc.errors import UsageError
 from flobc.learning.data.partitioning import split_three_ways
+from flobc.learning.objectives import OBJECTIVES, Objective
 from flobc.learning.privacy.dp_sgd import STEPS, Mechanism, add_clipped, draw_noise, require_gradients, train_privately
 from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import Examples, TrainSettings
@@ -23,8 +25,8 @@ def make_examples(count=24, features=6, seed=0):
     return Examples(rng.normal(size=(count, features)).astype(np.float32), np.arange(count) % 3)
 
 
-def build_task(build_model):
-    return TorchTask("mine", build_model, lambda source: split_three_ways(make_examples(60), 10, 10))
+def build_task(build_model, loss="cross_entropy"):
+    return TorchTask("mine", build_model, lambda source: split_three_ways(make_examples(60), 10, 10), loss=loss)
 
 
 def linear():
@@ -129,6 +131,11 @@ class BatchMean(nn.Module):
         self.weight = nn.Parameter(torch.ones(3))
 
 
+class Centring(nn.Module):
+    def forward(self, features):
+        return features - features.mean(0) / 2
+
+
 class Counting(nn.Linear):
     calls = 0
 
@@ -141,6 +148,7 @@ class Counting(nn.Linear):
     ("build_model", "reason"),
     [
         (lambda: nn.Sequential(nn.Linear(6, 3), nn.BatchNorm1d(3)), "running_mean is a statistic of all examples"),
+        (lambda: nn.Sequential(nn.Linear(6, 3), Centring()), "do not add up"),
         (BatchMean, "gradients of single examples"),
         (lambda: Counting(6, 3), "keeps state"),
     ],
@@ -149,6 +157,41 @@ def test_invalid_models_are_refused(build_model, reason):
     """PRIV-12"""
     with pytest.raises(UsageError, match=reason):
         require_gradients(build_task(build_model))
+
+
+def cox(outputs, times):
+    risk = outputs[:, 0]
+    return (torch.logsumexp(risk[None].masked_fill(times[None] < times[:, None], -1e9), 1) - risk).mean()
+
+
+def ranking(outputs, labels):
+    is_higher = labels[:, None] > labels[None]
+    return (functional.softplus(outputs[None, :, 0] - outputs[:, None, 0]) * is_higher).sum() / is_higher.sum()
+
+
+def partly_contrastive(outputs, labels):
+    return functional.cross_entropy(outputs, labels) + 0.5 * torch.logsumexp(outputs @ outputs.T, 1).mean()
+
+
+@pytest.mark.parametrize("loss", [cox, ranking, partly_contrastive])
+def test_invalid_losses_that_compare_examples(loss):
+    """PRIV-12. The budget would be spent on noise, or on another loss than the task's."""
+    with pytest.raises(UsageError, match="compares examples"):
+        require_gradients(build_task(linear, Objective(loss, OBJECTIVES["cross_entropy"].correct)))
+
+
+def test_a_mean_over_tokens_treats_examples_separately():
+    """Texts of different lengths have different weights in their batch, but do not affect each other's gradients."""
+    tokens = np.random.default_rng(0).integers(0, 9, (60, 5))
+    examples = Examples(tokens, np.where(np.arange(5) <= np.arange(60)[:, None] % 5, tokens % 3, -100))
+    require_gradients(TorchTask("tags", lambda: nn.Embedding(9, 3), lambda source: split_three_ways(examples, 10, 10)))
+
+
+def test_large_activations_make_small_parts():
+    """Each example has few gradients, but more than 2^21 activations, so at most 7 fit into a part."""
+    layers = (nn.Unflatten(1, (1, 6)), nn.Upsample(1 << 21), nn.AdaptiveAvgPool1d(6), nn.Flatten())
+    task = build_task(lambda: nn.Sequential(*layers, linear()))
+    assert [len(part) for part in task.iterate_gradients(task.initial_vector(0), make_examples(9))] == [7, 2]
 
 
 def test_invalid_task_without_gradients():
