@@ -6,6 +6,7 @@ loads its data itself. So the ``Examples`` of this task only say which partition
 
 from __future__ import annotations
 
+import logging
 import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -18,6 +19,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import UsageError
+from flobc.learning.integrations.flower.metric_names import MetricNames, Metrics, count_examples, find_training_loss
 from flobc.learning.pytorch.determinism import own_randomness
 from flobc.learning.task import (
     DataSource,
@@ -37,22 +39,21 @@ if TYPE_CHECKING:
     from flobc.learning.integrations.flower.app import FlowerApp
     from flobc.learning.integrations.flower.strategy_adapter import Arrays, ServerPlan
 
+logger = logging.getLogger(__name__)
+
+_METRICS = re.compile(r"""(?<!\S)(loss|accuracy)-metric=["']?([^\s"']+)["']?(?!\S)""")
 _PARTITIONS = re.compile(r"(?<!\S)num-partitions=(\d+)(?!\S)")
 _AT_CLIENT = 0
 _AT_SERVER = 1
 """Labels of the examples: whether the ClientApp evaluates the partition, or the ServerApp if it can."""
 _STATISTICS: dict[str, TensorKind] = {"running_mean": "buffer", "running_var": "variance"}
-_LOSS = r"\w*loss"
-_ACCURACY = "acc|accuracy"
-_COUNT = "examples"
-"""Patterns for a word in the name of a metric, such as ``test_logloss``, ``eval_acc`` or ``num-examples``."""
 
 
 def build_flower_task(path: str, overrides: str) -> FlowerTask:
     """Return the task for the app in a folder. ``overrides`` is empty or ``key=value key=value``.
 
-    The values change the app's configuration. Only ``num-partitions`` is for FLoBC: the number of partitions, by
-    default one per trainer.
+    The values change the app's configuration. Three are for FLoBC: ``num-partitions``, by default one per trainer,
+    and ``loss-metric`` and ``accuracy-metric``, which name metrics of the app's evaluation.
 
     **Raises** UsageError if there is no usable app.
     """
@@ -69,8 +70,8 @@ def build_flower_task(path: str, overrides: str) -> FlowerTask:
             raise
         raise UsageError("A Flower app needs the package flwr; install it with: pip install 'flobc[flower]'") from error
     partitions = _PARTITIONS.search(overrides)
-    app = FlowerApp(folder, _PARTITIONS.sub("", overrides))
-    return FlowerTask(app, int(partitions[1]) if partitions else 0)
+    app = FlowerApp(folder, _METRICS.sub("", _PARTITIONS.sub("", overrides)))
+    return FlowerTask(app, int(partitions[1]) if partitions else 0, MetricNames(**dict(_METRICS.findall(overrides))))
 
 
 class FlowerTask:
@@ -83,7 +84,9 @@ class FlowerTask:
     default_settings = TrainSettings()
     is_serial = True
 
-    def __init__(self, app: FlowerApp, partitions: int = 0) -> None:
+    def __init__(self, app: FlowerApp, partitions: int = 0, names: MetricNames | None = None) -> None:
+        self._names = names or MetricNames()
+        self._has_warned = False
         self._app = app
         self._fixed = partitions
         self._partitions = partitions
@@ -165,49 +168,61 @@ class FlowerTask:
         (node,) = _list_nodes(examples)
         with _calling(seed):
             arrays, metrics = self._app.train(self._unpack(vector), self._plan.get_training(settings.round or 1), node)
-        count = _find(metrics, _COUNT)
-        return TrainResult(self.pack(arrays), int(count or 1), _or_nan(_find(metrics, _LOSS)))
+        return TrainResult(self.pack(arrays), count_examples(metrics), find_training_loss(metrics))
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
         """Let the app evaluate the model. Without accuracy among the app's metrics, the accuracy is NaN.
 
         Clients evaluate for validators, and the server measures the test accuracy. If one of them does not evaluate,
-        the other does it. **Raises** UsageError if none of them returns a loss.
+        the other does it. **Raises** UsageError if none of them returns a loss, or if it is unclear which metric it is.
         """
+        metrics, count = self._evaluate(vector, examples)
+        return Evaluation(metrics["loss"], metrics.get("accuracy", float("nan")), count)
+
+    def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
+        """Return ``loss``, ``accuracy`` if the app has one, and all its other metrics. See :meth:`evaluate`."""
+        return self._evaluate(vector, examples)[0]
+
+    def _evaluate(self, vector: Vector, examples: Examples) -> tuple[dict[str, float], int]:
+        """Return the mean of each metric over all evaluations, weighted by their examples, and the examples' number."""
         arrays = self._unpack(vector)
         nodes = _list_nodes(examples)
         with _calling(0):
             if examples.labels[0] == _AT_CLIENT:
-                evaluation = self._evaluate_at_clients(arrays, nodes) or self._evaluate_at_server(arrays, _LOSS)
+                parts = self._evaluate_at_clients(arrays, nodes) or self._evaluate_at_server(arrays, needs_loss=True)
             else:
-                evaluation = self._evaluate_at_server(arrays, _LOSS, _ACCURACY) or self._evaluate_at_clients(
-                    arrays, nodes
-                )
-        if evaluation is None:
+                parts = self._evaluate_at_server(arrays, needs_loss=False) or self._evaluate_at_clients(arrays, nodes)
+        if not parts:
             raise UsageError(
                 f"Validators score updates by their loss, but {self.name} returns none when it evaluates its model; "
-                "return a metric named loss from a function with @app.evaluate() in the ClientApp, or from evaluate_fn."
+                f"return a metric named {self._names.loss or 'loss'} from a function with @app.evaluate() in the "
+                "ClientApp, or from evaluate_fn. To use another metric, add loss-metric=NAME after the app's folder."
             )
-        return evaluation
+        loss = self._names.find_loss(parts[0])
+        if loss is not None and self._names.is_guessed(loss) and not self._has_warned:
+            self._has_warned = True
+            logger.warning("FLoBC takes the app's metric %s as its loss; loss-metric=NAME chooses another.", loss)
+        weights = [count_examples(part) for part in parts]
+        renamed = [self._names.rename(part) for part in parts]
+        names = dict.fromkeys(name for part in renamed for name in part)
+        values = {name: [part.get(name, np.nan) for part in renamed] for name in names}
+        return {name: float(np.average(each, weights=weights)) for name, each in values.items()}, sum(weights)
 
-    def _evaluate_at_clients(self, arrays: Arrays, nodes: Iterable[dict[str, Any]]) -> Evaluation | None:
-        """Return the mean over all partitions, weighted by their examples. Return None if clients return no loss."""
-        parts = []
+    def _evaluate_at_clients(self, arrays: Arrays, nodes: Iterable[dict[str, Any]]) -> list[Metrics]:
+        """Return the metrics of each partition, or nothing if clients return no loss."""
+        parts: list[Metrics] = []
         for node in nodes:
-            evaluation = self._app.evaluate(arrays, self._plan.evaluation, node)
-            if evaluation is None or _find(evaluation, _LOSS) is None:
-                return None
-            parts.append(_build_evaluation(evaluation))
-        weights = [part.examples for part in parts]
-        loss, accuracy = (
-            float(np.average([getattr(part, name) for part in parts], weights=weights)) for name in ("loss", "accuracy")
-        )
-        return Evaluation(loss, accuracy, sum(weights))
+            metrics = self._app.evaluate(arrays, self._plan.evaluation, node)
+            if metrics is None or self._names.find_loss(metrics) is None:
+                return []
+            parts.append(metrics)
+        return parts
 
-    def _evaluate_at_server(self, arrays: Arrays, *useful: str) -> Evaluation | None:
-        """Return the ServerApp's evaluation, or None if it returns no ``useful`` metric."""
+    def _evaluate_at_server(self, arrays: Arrays, *, needs_loss: bool) -> list[Metrics]:
+        """Return the ServerApp's metrics, if they have a loss or, without ``needs_loss``, an accuracy."""
         metrics = self._plan.evaluate_centrally(arrays) or {}
-        return None if all(_find(metrics, word) is None for word in useful) else _build_evaluation(metrics)
+        is_useful = self._names.find_loss(metrics) or (not needs_loss and self._names.find_accuracy(metrics))
+        return [metrics] if is_useful else []
 
     def pack(self, arrays: Mapping[str, npt.NDArray[Any]]) -> Vector:
         """Return the vector of a model. **Raises** UsageError if its arrays are not those of the first model."""
@@ -257,19 +272,3 @@ def _list_nodes(examples: Examples) -> list[dict[str, Any]]:
         raise UsageError("A Flower app loads its data itself, so attacks that change examples do not work with it.")
     columns = {name: array.tolist() for name, array in examples.features.items()}
     return [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
-
-
-def _find(metrics: Mapping[str, float], word: str) -> float | None:
-    """Return the metric with the shortest name of those that contain a word that matches the pattern."""
-    plain = {name.lower().replace("-", "_"): value for name, value in metrics.items()}
-    names = [name for name in plain if any(re.fullmatch(word, part) for part in name.split("_"))]
-    return plain[min(names, key=len)] if names else None
-
-
-def _build_evaluation(metrics: Mapping[str, float]) -> Evaluation:
-    loss, accuracy = (_or_nan(_find(metrics, word)) for word in (_LOSS, _ACCURACY))
-    return Evaluation(loss, accuracy, int(_find(metrics, _COUNT) or 1))
-
-
-def _or_nan(value: float | None) -> float:
-    return float("nan") if value is None else value

@@ -23,7 +23,7 @@ from flobc.cli.main import main
 from flobc.config.parameters import build_settings, read_values
 from flobc.config.run_settings import RunSettings
 from flobc.errors import UsageError
-from flobc.learning.task import DataSource, Task
+from flobc.learning.task import DataSource, Task, measure
 from flobc.learning.tasks import get_task
 from flobc.node.aggregation import build_optimizer
 from flobc.numerics.flat_vectors import Layout
@@ -210,6 +210,16 @@ def test_the_server_may_measure_the_accuracy_without_a_loss(messages: Task, monk
         actual = messages.evaluate(model, shards.test)
         assert actual.examples == examples
         assert np.isnan(actual.loss) == bool(metrics)
+
+
+def test_options_name_the_metrics_and_all_others_are_measured(monkeypatch: pytest.MonkeyPatch) -> None:
+    task = get_task(f'{MESSAGES} loss-metric=elbo accuracy-metric="top1"')
+    test = build_shards(RunSettings(trainers=3, validators=1), task).test
+    monkeypatch.setattr(
+        "flobc.learning.integrations.flower.strategy_adapter.ServerPlan.evaluate_centrally",
+        lambda *_: {"kl_loss": 0.5, "elbo": 2.0, "top1": 0.25},
+    )
+    assert measure(task, task.initial_vector(0), test) == {"loss": 2.0, "accuracy": 0.25, "kl_loss": 0.5}
 
 
 def test_a_run_says_which_strategy_is_replaced(

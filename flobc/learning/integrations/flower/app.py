@@ -193,7 +193,9 @@ class FlowerApp:
 
 
 def _read_reply(content: RecordDict) -> Metrics:
-    return read_metrics([*content.config_records.values(), *content.metric_records.values()])
+    # The reply of a NumPyClient has a record with its status code, which is no metric.
+    configs = [record for name, record in content.config_records.items() if not name.endswith(".status")]
+    return read_metrics([*configs, *content.metric_records.values()])
 
 
 @contextmanager
