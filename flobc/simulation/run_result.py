@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import Any
+
+import numpy as np
+import numpy.typing as npt
 
 from flobc.chain.contribution import describe_contribution, describe_range, read_statement
 from flobc.chain.genesis_builder import Federation
@@ -25,7 +29,8 @@ from flobc.chain.summary import (
 )
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.errors import NotFoundError, UsageError
-from flobc.learning.task import AdvisingTask, Examples, ExportableTask, Vector
+from flobc.learning.data.partitioning import list_members
+from flobc.learning.task import AdvisingTask, Examples, ExportableTask, Vector, measure
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
@@ -60,6 +65,7 @@ class RunResult:
         seconds: The duration of each round that this process computed, by height.
         attacks: The name of each attacker's attack, by the trainer's number.
         test_set: The examples on which the models are tested.
+        test_groups: The site of each of these examples, of shape (N,), or None if the data has no groups.
     """
 
     state: ChainState
@@ -71,6 +77,7 @@ class RunResult:
     seconds: Mapping[int, float]
     attacks: Mapping[int, str]
     test_set: Examples
+    test_groups: npt.NDArray[np.str_] | None
 
     def __repr__(self) -> str:
         last = self.tests[max(self.tests)]
@@ -175,6 +182,31 @@ class RunResult:
     def list_notices(self) -> list[Notice]:
         """Return ``notices`` as objects."""
         return NoticeWatch(self.state.params, self.blocks[-WINDOW:]).list_notices()
+
+    @cached_property
+    def sites(self) -> list[Row]:
+        """The last model's results on each site's test examples: rows with ``site``, ``examples``, loss and metrics.
+
+        A site is a party's file, or a group of the data. Without groups, there are no rows. A metric is NaN if a site's
+        examples do not define it, such as the AUC of a single class.
+        """
+        if self.test_groups is None:
+            return []
+        names, members = np.unique(self.test_groups, return_inverse=True)
+        return [
+            {"site": name, "examples": len(rows), **self._measure_site(self.test_set[rows])}
+            for name, rows in zip(names.tolist(), list_members(members), strict=True)
+        ]
+
+    def _measure_site(self, examples: Examples) -> dict[str, float]:
+        task = self.federation.task
+        undefined = dict.fromkeys(self.tests[max(self.tests)].values, math.nan)
+        try:
+            return undefined | measure(task, self.vector, examples)
+        except UsageError:  # the metrics worked on the whole test set, so this site lacks a class that one needs
+            evaluation = task.evaluate(self.vector, examples)
+            known = {"loss": evaluation.loss, "accuracy": evaluation.accuracy}
+            return {name: known.get(name, math.nan) for name in undefined}
 
     @cached_property
     def advice(self) -> list[str]:

@@ -161,6 +161,7 @@ def run_federation(
             seconds=recorder.seconds,
             attacks={index: attack.name for index, attack in simulation.attacks.items()},
             test_set=shards.test,
+            test_groups=shards.test_groups,
         )
 
 

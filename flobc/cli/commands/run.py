@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 import sys
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -29,7 +29,15 @@ from flobc.chain.summary import TrainerTotals
 from flobc.chain.verification import require_complete, verify_chain
 from flobc.cli.click_extensions import argument, command, flag, option
 from flobc.cli.commands.explorer import DEFAULT_PORT, EXPLORER_PACKAGES
-from flobc.cli.output import Console, describe_test, print_table, replace_infinite, require_packages, show_steps
+from flobc.cli.output import (
+    Console,
+    describe_test,
+    print_table,
+    replace_infinite,
+    require_packages,
+    show_share,
+    show_steps,
+)
 from flobc.cli.progress import (
     TRAINER_TITLES,
     answer_end,
@@ -48,7 +56,7 @@ from flobc.errors import DataError, UsageError
 from flobc.process_memory import keep_freed_memory
 from flobc.protocol.blocks import Reason, compute_header_digest
 from flobc.report.text_formatting import show_count
-from flobc.simulation.run_result import RunResult
+from flobc.simulation.run_result import Row, RunResult
 
 if TYPE_CHECKING:
     from flobc.explorer.background_process import BackgroundExplorer
@@ -73,6 +81,7 @@ COMMON_OPTIONS = (
 """What ``flobc run --help`` shows."""
 _DIRECTORY = "directory"
 _WEB = "web pages"
+_MAX_SITES = 50
 
 
 @dataclass(frozen=True)
@@ -162,7 +171,7 @@ def describe_patience(settings: RunSettings) -> str:
 
 
 def print_end(settings: RunSettings, result: RunResult, root: Path, seconds: float, console: Console) -> None:
-    """Print the summary: a JSON object, or fields and a table of trainers after the last block."""
+    """Print the summary: a JSON object, or fields and tables of trainers and sites after the last block."""
     keys = [identity.public_key for identity in result.federation.trainers]
     admitted = TrainerTotals(result.blocks).summarize_admitted(result.state, keys)
     trainers = [(index, trainer, result.attacks.get(index)) for index, trainer in admitted.items()]
@@ -172,6 +181,7 @@ def print_end(settings: RunSettings, result: RunResult, root: Path, seconds: flo
         **describe_test(result.tests[max(result.tests)].values),
         "accuracy_by_height": {str(height): test.accuracy for height, test in result.tests.items()},
         "history": [{name: replace_infinite(value) for name, value in row.items()} for row in result.history],
+        "sites": [{name: replace_infinite(value) for name, value in row.items()} for row in result.sites],
         "accepted": sum(len(block.accepted) for block in result.blocks),
         "rejected": sum(len(block.rejected) for block in result.blocks),
         "trust": [dict(zip(TRAINER_TITLES, list_values(*trainer), strict=True)) for trainer in trainers],
@@ -184,6 +194,22 @@ def print_end(settings: RunSettings, result: RunResult, root: Path, seconds: flo
     if not console.json:
         print()
         print_table(TRAINER_TITLES, (describe_trainer(*trainer) for trainer in trainers))
+        if result.sites:
+            print()
+            print_sites(result.sites)
+
+
+def print_sites(sites: Sequence[Row]) -> None:
+    """Print each site's results on its own test examples. Of many sites, print those with the highest loss."""
+    shown = sites if len(sites) <= _MAX_SITES else sorted(sites, key=lambda site: -site["loss"])[:_MAX_SITES]
+    metrics = [name for name in sites[0] if name not in ("site", "examples")]
+    rows = (
+        (site["site"], str(site["examples"]), *(show_share(replace_infinite(site[name])) for name in metrics))
+        for site in shown
+    )
+    print_table(("site", "test examples", *metrics), rows)
+    if len(shown) < len(sites):
+        print(f"... and {len(sites) - len(shown)} sites with a lower loss; --json shows all")
 
 
 def describe_privacy(settings: RunSettings, summary: Mapping[str, object]) -> str:

@@ -268,3 +268,16 @@ def test_two_spellings_of_a_class_in_one_file_get_a_warning(tmp_path, classes, c
     table = write(tmp_path / "own.csv", x=NOISE, y=classes * (300 // len(classes)))
     actual = load_own(table, DataOptions("y")).warnings
     assert [warning[:38] for warning in actual] == ["Line 3 of own.csv has the y 'Not_Ill',"] * count
+
+
+def test_each_site_gets_its_own_results(tmp_path, capsys):
+    """South has its labels the other way round, and west has one class only."""
+    write(tmp_path / "sites" / "north.csv", x=np.sign(NOISE), y=NOISE > 0)
+    write(tmp_path / "sites" / "south.csv", x=np.sign(NOISE[:50]), y=NOISE[:50] < 0)
+    write(tmp_path / "sites" / "west.csv", x=[1] * 50, y=[True] * 50)
+    assert run(tmp_path / "sites", "--trainers", "1", "--steps", "60") == 0
+    titles, *rows = (line.split() for line in capsys.readouterr().out.splitlines()[-4:])
+    assert titles == ["site", "test", "examples", "loss", "accuracy", "roc_auc", "average_precision"]
+    expected = [("north.csv", "1.0000", "1.0000"), ("south.csv", "0.0000", "0.0000"), ("west.csv", "1.0000", "-")]
+    assert [(row[0], row[3], row[4]) for row in rows] == expected
+    assert sum(int(row[1]) for row in rows) == 80
