@@ -178,7 +178,7 @@ class OptimizerParams:
 class AdmissionParams:
     """Who may train (CHAIN-9).
 
-    - ``allowlist``: only the genesis members.
+    - ``allowlist``: only the genesis members, and trainers that a plan adds.
     - ``invite``: also trainers with an invitation from the operator.
     - ``open``: anyone.
     """

@@ -12,14 +12,10 @@ from flobc.learning.task import Vector
 from flobc.ports.stores import (
     BlockStore,
     ModelStore,
-    Payload,
-    PayloadStore,
     StateStore,
 )
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.genesis import Genesis
-from flobc.protocol.merkle import payload_root
-from flobc.protocol.messages import compute_update_id, verify_header
 
 POLL_S = 0.02
 """How often a follower checks for the next block, because stores do not report new ones."""
@@ -78,38 +74,6 @@ class MemoryLedgerPeer:
     def close(self) -> None:
         """End every ``follow``."""
         self._closed.set()
-
-
-class MemoryBlobPeer:
-    """A BlobPeer without a network. Errors of the stores reach the caller unchanged."""
-
-    def __init__(self, genesis: Genesis, payloads: PayloadStore, models: ModelStore) -> None:
-        self._genesis = genesis
-        self._payloads = payloads
-        self._models = models
-
-    def get_model(self, digest: bytes) -> Vector | None:
-        """Return the model with this digest, or None. **Shapes**: (D,). **Raises** DataError if it is damaged."""
-        return _read_model(self._models, digest, self._genesis)
-
-    def get_payload(self, update: bytes) -> Payload | None:
-        """Return the payload of an update, or None. **Raises** DataError if it does not match its signed header."""
-        payload = self._payloads.get(update)
-        if payload is None:
-            return None
-        header = payload.header
-        if (
-            compute_update_id(header) != update
-            or not verify_header(header)
-            or len(payload.chunks) != header.num_chunks
-            or sum(map(len, payload.chunks)) != header.size_bytes
-            or payload_root(payload.chunks) != header.payload_root
-        ):
-            raise DataError(f"The payload stored for update {update.hex()[:12]} is another one; delete it.")
-        return payload
-
-    def close(self) -> None:
-        """Do nothing: there is no connection."""
 
 
 def _read_model(models: ModelStore, digest: bytes, genesis: Genesis) -> Vector | None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
-WHOLE = 24
 HALF = 12
 THIRD = 8
 QUARTER = 6

@@ -34,7 +34,7 @@ SIZE = Row(
         "The number that the experiment changes. Rounds wait for active trainers.",
         Query(_ACTIVE, "{{release}}"),
     ),
-    Panel("Validators", "Fixed by the genesis.", Query(_VALIDATORS, "{{release}}")),
+    Panel("Validators", "The validators in force.", Query(_VALIDATORS, "{{release}}")),
     Panel(
         "Active trainers per validator",
         "The present ratio, which may differ from that of the genesis.",

@@ -49,14 +49,14 @@ GLANCE = Row(
     ),
     Panel(
         "Trainers to validators",
-        "The ratio in the genesis, without trainers that joined later.",
+        "The ratio of admitted trainers to validators in force.",
         Query(_RATIO, "{{ratio}}"),
         kind="name",
         width=SIXTH,
     ),
     Panel(
         "Policies",
-        "Synchronisation scheme, trust policy and aggregation rule of the genesis. They never change.",
+        "Synchronisation scheme, trust policy and aggregation rule in force.",
         Query(_POLICIES, "{{sync}}, {{trust}}, {{rule}}"),
         kind="name",
         width=SIXTH,

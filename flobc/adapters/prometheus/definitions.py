@@ -52,7 +52,7 @@ SERVICE = (
 CHAIN = (
     Metric("flobc_height", "Height of the newest certified block that this service knows."),
     Metric("flobc_last_block_timestamp_seconds", "Time at which this service learnt of its newest certified block."),
-    Metric("flobc_round_timeout_seconds", "The round timeout, from the genesis."),
+    Metric("flobc_round_timeout_seconds", "The round timeout in force."),
     Metric("flobc_round_seconds", "Seconds from one certified block to the next.", buckets=_ROUND_S),
     Metric(
         "flobc_round_stage_seconds",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import contextlib
 import json
 import os
@@ -157,11 +156,6 @@ class Release:
                 yield f"127.0.0.1:{match[1]}"
             finally:
                 process.kill()
-
-    def read_entry(self, config_map: str, entry: str) -> bytes:
-        """What a ConfigMap holds under a name."""
-        actual = self.cluster.read(f"configmap/{config_map}", *self._in)
-        return base64.b64decode(actual["binaryData"][entry])
 
     def verify(self, *options: str) -> dict[str, Any]:
         """What ``flobc verify`` says of the chain; a chain that does not hold is a failed test."""

@@ -1,4 +1,4 @@
-"""A trainer believes a quorum of the genesis validators and nobody else, and outlives whatever its ledger says."""
+"""A trainer believes a quorum of the validators in force and nobody else, and outlives whatever its ledger says."""
 
 from __future__ import annotations
 
@@ -397,7 +397,7 @@ class Grown(Ledger):
 
 @pytest.mark.parametrize("height", range(1, ROUNDS + 1))
 def test_begins_at_the_newest_block_and_asks_for_no_older_one(height: int) -> None:
-    """CHAIN-6: validators never change within a chain, so a certificate proves its block by itself."""
+    """CHAIN-6: without a reconfiguration, a certificate proves its block by itself."""
     ledger = Grown(height, [], [])
     trainer = Trainer(ledger)
     trainer.live(blocks=ROUNDS + 1 - height)
