@@ -286,6 +286,8 @@ class ChainMetrics:
 
     def _begin_counters(self) -> None:
         """Start counters at 0. Otherwise ``increase()`` in Prometheus's alerts would miss the first increase."""
+        for name in ("flobc_log_recovered_height", "flobc_validators_unconfirmed"):
+            self._meter.set(name, 0)
         for role in ("trainer", "validator"):
             self._meter.add("flobc_evidence_total", 0, role=role)
         for reason in Reason:

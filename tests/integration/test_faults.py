@@ -52,12 +52,14 @@ def test_a_trainer_killed_in_the_midst_of_an_upload_signs_nothing_twice(
         for name in ("spool", "signed"):
             shutil.rmtree(volume / name)
     height, start_s = system.read_height(), time.monotonic()
-    system.start("trainer-1")
+    # Without a quorum the update stays of use. A trainer cancels the upload of one that has become too old.
+    with system.paused("validator-0", "validator-1"):
+        system.start("trainer-1")
+        if keeps_volume:
+            system.wait_until("the whole upload", lambda: system.count_chunks(header) == header.num_chunks)
     system.wait_for_accepted("trainer-1", height)
     kept = "kept" if keeps_volume else "lost"
     system.report_recovery(f"trainer-1 killed in an upload, volume {kept}", time.monotonic() - start_s)
-    if keeps_volume:
-        system.wait_until("the whole upload", lambda: system.count_chunks(header) == header.num_chunks)
     headers = system.read_headers("trainer-1")
     assert len({(item.base_height, item.k) for item in headers}) == len({compute_update_id(item) for item in headers})
     system.check()

@@ -133,7 +133,7 @@ def test_a_topic_made_anew_under_its_name_is_told(
         thread.join(PATIENCE_S)
     assert actual == [b"new %d" % number for number in range(8)]
     assert isinstance(failures[0], DataError)
-    assert "deleted and made again" in str(failures[0])
+    assert "was deleted since this node opened it" in str(failures[0])
     complete.close(1)
     forgetful.close(1)
 

@@ -156,7 +156,7 @@ MEMBERS = Row(
     ),
     Panel(
         "Last loss of the log",
-        "Normally empty. Otherwise Kafka has lost the log, and the chain continued from this block.",
+        "Normally 0. Otherwise Kafka has lost the log, and the chain continued from this block.",
         Query(chain_max(pick("flobc_log_recovered_height")), "block"),
     ),
     Panel(
