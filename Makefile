@@ -56,7 +56,7 @@ test-flower: $(FLOWER_VENV)/.ready ## the tests of Flower apps, in an environmen
 
 soak: $(READY) ## hurt a whole system again and again, and try every model of the zoo: about two hours
 	@$(BIN)/uv pip install -q --python $(BIN)/python -c requirements/lock.txt -c requirements/torch.txt -r tests/zoo/requirements.txt
-	@$(BIN)/python -m pytest -s -n 0 -o faulthandler_timeout=10800 -m soak tests/integration tests/zoo $(ARGS)
+	@$(BIN)/python -m pytest -s -n 0 -o faulthandler_timeout=10800 -m soak tests/integration tests/property tests/zoo $(ARGS)
 
 e2e-cluster: $(READY) ## releases on the cluster of KUBECONFIG, or on a node started here (docs/images.md)
 	@$(BIN)/python -m pytest -s -n 0 -o faulthandler_timeout=1800 -m cluster tests/cluster $(ARGS)
