@@ -23,7 +23,7 @@ from flobc.learning.integrations.huggingface import build_hugging_face_task
 from flobc.learning.model_spec import build_layout, build_model_spec
 from flobc.learning.task import DataSource, Splits, Task
 from flobc.numerics.codecs.chunking import chunk_bounds, count_chunk_bytes
-from flobc.numerics.codecs.quantization import get_codec
+from flobc.numerics.codecs.registry import get_codec
 
 CODEC = "int16"
 CHUNK_SIZE = 131_072

@@ -13,7 +13,7 @@ from flobc.adapters.kafka.admin import SEGMENT_BYTES
 from flobc.adapters.redis.stores import KEPT_MODELS
 from flobc.config.run_settings import get_preset
 from flobc.node.retention import LINGERING_ROUNDS, compute_updates_window_s
-from flobc.numerics.codecs.quantization import get_codec
+from flobc.numerics.codecs.registry import get_codec
 from flobc.numerics.server_optimizers import MOMENTS
 from flobc.protocol.genesis import get_quorum
 from flobc.protocol.roles.validator import MAX_BASES

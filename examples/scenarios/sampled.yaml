@@ -1,4 +1,4 @@
-# Ten thousand trainers, of which about 2 % take part in each round. The round closes at its deadline.
+# Ten thousand trainers, of which the chain draws 2 % for each round.
 run:
   task: synthetic:examples=100000,features=32,classes=10
   trainers: 10000
@@ -6,8 +6,6 @@ run:
   rounds: 20
   participation: 2%
   sync: bsp
-  round_timeout: 10s
-  min_total_weight: 1%
 training:
   epochs: 5
 data:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import Collection, Iterator
+from typing import Generic, TypeVar
 
 from flobc.learning.task import Vector
 from flobc.ports.stores import (
+    ModelEntry,
     Payload,
     require_record,
     require_sealing,
@@ -16,6 +18,8 @@ from flobc.ports.stores import (
 from flobc.protocol.blocks import Block, Header, compute_header_digest
 from flobc.protocol.messages import Seal, UpdateHeader
 from flobc.protocol.roles.log_checkpoint import Checkpoint
+
+V = TypeVar("V")
 
 
 class MemoryLog:
@@ -63,30 +67,57 @@ class MemoryPayloads:
         return sorted(headers, key=lambda header: (header.base_height, header.trainer, header.k))
 
 
-class MemoryModels:
-    """Models in a dict. If there are more than ``maximum``, the oldest are deleted."""
+class MemoryValues(Generic[V]):
+    """Values by digest in a dict. If there are more than ``maximum``, the oldest are deleted."""
 
     def __init__(self, maximum: int = sys.maxsize) -> None:
         self._maximum = maximum
-        self._models: dict[bytes, Vector] = {}
+        self._values: dict[bytes, V] = {}
 
-    def put(self, digest: bytes, model: Vector) -> None:
-        """Store a model. The array must not be changed afterwards."""
-        self._models[digest] = model
-        for old in list(self._models)[: -self._maximum]:
-            self._models.pop(old, None)
+    def put(self, digest: bytes, value: V) -> None:
+        """Store a value. It must not be changed afterwards."""
+        self._values[digest] = value
+        for old in list(self._values)[: -self._maximum]:
+            self._values.pop(old, None)
 
-    def get(self, digest: bytes) -> Vector | None:
-        """Return a model, or None."""
-        return self._models.get(digest)
+    def get(self, digest: bytes) -> V | None:
+        """Return a value, or None."""
+        return self._values.get(digest)
 
     def has(self, digest: bytes) -> bool:
-        """Return whether a model is stored."""
-        return digest in self._models
+        """Return whether a value is stored."""
+        return digest in self._values
 
     def keep_only(self, digests: frozenset[bytes]) -> None:
-        """Delete all models except these."""
-        self._models = {digest: model for digest, model in self._models.items() if digest in digests}
+        """Delete all values except these."""
+        for digest in list(self._values):  # in place, because another thread may add a value
+            if digest not in digests:
+                self._values.pop(digest, None)
+
+
+MemoryModels = MemoryValues[Vector]
+MemorySteps = MemoryValues[bytes]
+
+
+class MemoryModelIndex:
+    """Entries in a dict."""
+
+    def __init__(self) -> None:
+        self._entries: dict[int, ModelEntry] = {}
+
+    def put(self, entry: ModelEntry) -> None:
+        """Store an entry."""
+        self._entries[entry.height] = entry
+
+    def list_entries(self) -> list[ModelEntry]:
+        """Return all entries in ascending order of height."""
+        return sorted(list(self._entries.values()), key=lambda entry: entry.height)  # noqa: C414 - a copy at one time
+
+    def drop(self, below: int) -> None:
+        """Delete the entries with lower heights."""
+        for height in list(self._entries):
+            if height < below:
+                self._entries.pop(height, None)
 
 
 class MemoryBlocks:

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from flobc.chain.data_shards import find_source
-from flobc.config.run_settings import RunSettings, build_train_settings, encode_train_settings
+from flobc.config.run_settings import RunSettings, build_train_settings, encode_train_settings, settle_codec
 from flobc.errors import UsageError
 from flobc.learning.model_digest import compute_model_digest
 from flobc.learning.model_spec import build_layout, build_model_spec
@@ -91,7 +91,7 @@ def build_genesis(
         initial_model=compute_model_digest(initial, settings.chunk_size),
         validators=tuple(sorted(validators)),
         trainers=tuple(sorted(trainers)),
-        params=settings.params,
+        params=settle_codec(settings.params, spec.count("train")),
         code=compute_code_digest(settings.task),
     )
     return genesis, initial

@@ -8,9 +8,15 @@ from contextlib import contextmanager
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, NotFoundError, ProtocolError, VerificationError
 from flobc.learning.task import Vector
-from flobc.node.aggregation import UpdateEngine, build_unchanged_result, get_inputs, get_optimizer_state, is_complete
+from flobc.node.aggregation import (
+    Sources,
+    UpdateEngine,
+    build_unchanged_result,
+    get_inputs,
+    get_optimizer_state,
+    is_complete,
+)
 from flobc.node.payload_encryption import PayloadReader
-from flobc.numerics.server_optimizers import Moments
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import (
     Block,
@@ -25,7 +31,7 @@ from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.merkle import verify_inclusion
-from flobc.protocol.messages import OptimizerState, RoundResult, UpdateHeader, compute_update_id, verify_header
+from flobc.protocol.messages import RoundResult, UpdateHeader, compute_update_id, verify_header
 from flobc.protocol.roles.light_client import Certificate, LightClient
 
 
@@ -55,13 +61,13 @@ def load_model(reader: ChainReader, engine: UpdateEngine, digest: bytes, height:
 
 
 class ModelReplay:
-    """Recomputes the results of consecutive blocks: models, moments of the server optimiser, and shares.
+    """Recomputes the results of consecutive blocks: steps, models, the state of the server optimiser, and shares.
 
     It needs memory for one model with its moments, and for the updates of one round. Recomputing starts after the block
     ``parent``, by default after the genesis. The caller must have checked the blocks' certificates and bodies.
 
-    ``vectors`` has the model and the moments of the last block by digest, as far as they are in memory. Others are read
-    from the reader. ``lacks_base`` is set if the last block was skipped because one of them is missing.
+    ``vectors`` has the model, the moments and the residual of the last block by digest, as far as they are in memory.
+    Others are read from the reader. ``lacks_base`` is set if the last block was skipped because one of them is missing.
     """
 
     def __init__(self, reader: ChainReader, parent: Header | None = None) -> None:
@@ -93,8 +99,8 @@ class ModelReplay:
         if not inputs:
             _require_result(block, build_unchanged_result(parent, restart=restart))
             return None
-        state = OptimizerState() if restart else get_optimizer_state(self._params, parent)
-        for digest in (parent.model, *state.moments):
+        state = get_optimizer_state(self._params, parent, restart=restart)
+        for digest in (parent.model, *(() if state is None else state.vectors)):
             if not self._load_vector(digest):
                 self.lacks_base = True
                 what = "model" if digest == parent.model else "state of the server optimiser"
@@ -105,23 +111,15 @@ class ModelReplay:
             if payload is None:
                 return f"the payload of update {item.update.hex()[:12]} is not stored"
             payloads[item.update] = payload
-        model = self.vectors[parent.model]
-        moments = Moments(state.steps, tuple(self.vectors[digest] for digest in state.moments))
+        sources = Sources(lambda update, _: self._engine.read(payloads[update]), self.vectors.__getitem__)
         try:
-            aggregated = self._engine.aggregate(
-                self._params,
-                inputs,
-                model,
-                moments,
-                lambda update, _: self._engine.read(payloads[update]),
-                restart=restart,
-            )
+            aggregated = self._engine.aggregate(self._params, inputs, self.vectors[parent.model], state, sources)
         except NotFoundError as error:
             return str(error)
         except ProtocolError as error:
             raise VerificationError(block.height, error.rule, str(error)) from error
-        _require_result(block, self._engine.compute_result(aggregated))
-        self.vectors = dict(zip(block.header.vectors, aggregated.vectors, strict=True))
+        _require_result(block, aggregated.result)
+        self.vectors = aggregated.vectors
         return None
 
     def _load_vector(self, digest: bytes) -> bool:
@@ -161,6 +159,8 @@ def _require_result(block: Block, actual: RoundResult) -> None:
     if actual.model != stated.model:
         reason = f"the payloads give model {actual.model.hex()[:12]}, but the header names {stated.model.hex()[:12]}"
         raise VerificationError(block.height, "AGG", reason)
+    if actual.model_step != stated.model_step:
+        raise VerificationError(block.height, "AGG-50", "the payloads give another step than the header names")
     if actual.optimizer != stated.optimizer:
         reason = "the payloads give another state of the server optimiser than the header names"
         raise VerificationError(block.height, "AGG-44", reason)

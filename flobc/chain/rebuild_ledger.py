@@ -7,7 +7,6 @@ Ctrl-C, a crash or an outage, the same command continues where it stopped.
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
@@ -16,16 +15,17 @@ from pathlib import Path
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.grpc import BlobClient
 from flobc.adapters.kafka import KafkaSettings
-from flobc.adapters.redis.stores import KEPT_MODELS, LedgerStores
+from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.block_checks import require_body, require_same
 from flobc.chain.local_system_directory import is_system_directory, load_plan
+from flobc.chain.model_history import build_entry
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.remote_ledgers import open_kafka_log
 from flobc.chain.run_directory import load_genesis, require_usable
 from flobc.errors import DataError, RemoteProtocolError, UsageError, VerificationError
 from flobc.learning.model_digest import compute_model_digest
 from flobc.learning.task import Vector
-from flobc.protocol.blocks import Block
+from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import decode_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.encoding import encode
@@ -155,8 +155,8 @@ def rebuild(reader: ChainReader, stores: LedgerStores, progress: Progress | None
 class _Rebuild:
     """Copies the chain from one source to one store.
 
-    Ledgers keep only the newest models, and the newest height is known only after the last block was read. So the last
-    few blocks stay in memory until then. Each block is stored right after its model.
+    The newest model becomes the store's snapshot. The newest height is known only after the last block was read, so
+    each block waits for the next one. The last block is stored right after its model.
     """
 
     def __init__(self, reader: ChainReader, stores: LedgerStores, progress: Progress | None) -> None:
@@ -166,7 +166,6 @@ class _Rebuild:
         self._genesis: Genesis = reader.genesis
         self._light = LightClient(reader.genesis)
         self._held = stores.blocks.height
-        self._waiting: deque[Recorded] = deque()
         self._written = 0
         self._models: set[bytes] = set()
         self._moments: set[bytes] = set()
@@ -187,27 +186,19 @@ class _Rebuild:
             self._stores.blocks.begin(before.header)
             self._held = self._stores.blocks.height
         self._put_model(self._genesis.initial_model)
+        newest = None
         for recorded in read_recorded(self._source):
             self._check(recorded)
-            self._waiting.append(recorded)
-            if len(self._waiting) > KEPT_MODELS:
-                self._write(self._waiting.popleft())
+            if newest is not None:
+                self._write(newest)
+            newest = recorded
             if self._progress is not None:
                 self._progress(recorded.block.height, max(recorded.block.height, self._source.height))
         if self._source.checkpoint is not None:
             self._stores.checkpoints.put(self._source.checkpoint)
-        while self._waiting:
-            recorded = self._waiting.popleft()
-            if not self._put_model(recorded.block.header.model) and not self._waiting:
-                raise DataError(
-                    f"The source does not have the model {recorded.block.header.model.hex()[:12]} of the newest "
-                    f"block {recorded.block.height}. All earlier blocks are written. Start a validator or ledger that "
-                    "has the model and run the same command again."
-                )
-            for digest in recorded.block.header.optimizer.moments:
-                self._moments.add(digest)
-                self._put_model(digest)
-            self._write(recorded)
+        if newest is not None:
+            self._put_snapshot(newest.block.header)
+            self._write(newest)
         head = self._light.head
         return RebuildReport(
             get_chain_id(self._genesis),
@@ -217,6 +208,18 @@ class _Rebuild:
             head.height - self._source.first + 1 - self._written,
             len(self._models - self._moments),
         )
+
+    def _put_snapshot(self, header: Header) -> None:
+        self._stores.index.put(build_entry(header))
+        if not self._put_model(header.model):
+            raise DataError(
+                f"The source does not have the model {header.model.hex()[:12]} of the newest block {header.height}. "
+                "All earlier blocks are written. Start a validator or ledger that has the model and run the same "
+                "command again."
+            )
+        for digest in header.optimizer.vectors:
+            self._moments.add(digest)
+            self._put_model(digest)
 
     def _check(self, recorded: Recorded) -> None:
         """Check certificate, body and state of a block (CHAIN-6..CHAIN-8, CHAIN-10)."""

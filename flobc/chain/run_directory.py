@@ -6,6 +6,7 @@
     DIR/genesis         block 0                   DIR/blocks/   certified blocks
     DIR/payloads/       every update's chunks     DIR/models/   the newest models
     DIR/seals/          each validator's last seal             DIR/rounds.jsonl  test results per round
+    DIR/residuals/      what the codec left out of each trainer's last update
     DIR/noise.key       the secret behind all noise that trainers add to their updates
     DIR/machines.txt    processor and package versions of each machine that worked on the run
 """
@@ -252,6 +253,7 @@ class Stores:
     - ``keep_test``: function that stores the result of a model's test.
     - ``noise_key``: the key from which all noise of trainings follows. The trainers' keys follow from the seed,
       which others can guess (PRIV-14). It is None in simulations and with ``--task-noise seeded``.
+    - ``open_residuals``: function that opens the store of residuals of the trainer with this number.
     """
 
     log: RecordLog
@@ -262,12 +264,18 @@ class Stores:
     keeps_payloads: bool = True
     keep_test: Callable[[TestReport], None] = lambda _: None
     noise_key: Identity | None = None
+    open_residuals: Callable[[int], ModelStore] = lambda _: MemoryModels()
 
 
 def build_memory_stores(genesis: Genesis, *, keeps_payloads: bool = True) -> Stores:
     """Return empty stores in memory."""
     head = build_initial_state(genesis).head_digest
     return Stores(MemoryLog(), MemoryPayloads(), MemoryModels(), MemoryBlocks(head), MemorySeals(), keeps_payloads)
+
+
+def open_residual_files(root: Path, trainer: int) -> ModelStore:
+    """Return the store of one trainer's residuals below a directory."""
+    return FileModels(root / "residuals" / str(trainer), flush=False)
 
 
 @contextmanager
@@ -289,11 +297,12 @@ def open_file_stores(root: Path, genesis: Genesis) -> Iterator[Stores]:
             FileBlocks(root / "blocks", head),
             FileSeals(root / "seals", log.sync),
             keep_test=functools.partial(append_test, root),
+            open_residuals=functools.partial(open_residual_files, root),
         )
     finally:
         log.sync()
         log.close()
-        for folder in folders:
+        for folder in (*folders, *root.glob("residuals/*")):
             remove_unfinished(folder)  # these are deleted files, kept so that new files could reuse them
 
 

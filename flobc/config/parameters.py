@@ -20,7 +20,7 @@ from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.learning.train_settings import TrainSettings
 from flobc.protocol.parameter_fields import Declaration, get_type
-from flobc.protocol.params import OPTIMIZERS, ChainParams
+from flobc.protocol.params import AUTO, OPTIMIZERS, ChainParams
 
 TRAINING = "local training"
 FEDERATION = "federation"
@@ -40,6 +40,7 @@ _DEPENDENT_OPTIONS: dict[str, dict[str, tuple[str, ...]]] = {
         "accept_tolerance": ("joint", "alone"),
     },
     "trust": dict.fromkeys(("trust_rate", "trust_decay", "credit_cap", "reference_window"), ("flobc_plus",)),
+    "codec": {"density": ("sparse",)},
     "weight_by": {"claims_share": ("examples",)},
 }
 """For some parameters, the options that have an effect only with certain values of them."""
@@ -131,7 +132,7 @@ def build_kind(item: dataclasses.Field[Any]) -> ValueType:
     if declared.unit == "switch":
         return value_types.switch(*declared.choices)
     if declared.unit == "halvings":
-        return value_types.halvings(maximum)
+        return value_types.halvings(minimum, maximum)
     if declared.unit == "norm":
         return value_types.binary_fraction(_NORM_BITS, maximum)
     if declared.choices:
@@ -246,7 +247,7 @@ def _start_optimizer(settings: RunSettings, given: Given) -> RunSettings:
 def _start_scoring(settings: RunSettings, given: Given) -> Given:
     """Return ``given``. If it names another way of scoring, add the defaults of this way.
 
-    **Raises** UsageError if a given option has no effect with the chosen scoring, trust policy or weights.
+    **Raises** UsageError if a given option has no effect with the chosen scoring, trust policy, weights or codec.
     """
     asked = set(given)
     if given.get("scoring") not in (None, settings.params.scoring.mode):
@@ -295,6 +296,6 @@ def find_conflict(stored: RunSettings, given: Given) -> tuple[str, str, str] | N
     for name, value in given.items():
         parameter = PARAMETERS[name]
         stored_value = parameter.get(stored)
-        if not parameter.node and stored_value != value:
+        if not parameter.node and stored_value != value and (name, value) != ("codec", AUTO):
             return parameter.flag, parameter.show(stored_value), parameter.show(value)
     return None

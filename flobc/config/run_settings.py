@@ -14,7 +14,15 @@ from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.learning.train_settings import TrainSettings
 from flobc.protocol.parameter_fields import PPM, convert_parameters, declare, validate_parameters
-from flobc.protocol.params import PICO, AggregationParams, ChainParams, OptimizerParams, ScoringParams
+from flobc.protocol.params import (
+    AUTO,
+    COORDINATE_RULES,
+    PICO,
+    AggregationParams,
+    ChainParams,
+    OptimizerParams,
+    ScoringParams,
+)
 from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS, SyncParams
 from flobc.protocol.trust import TrustParams, WeightParams
 
@@ -243,11 +251,30 @@ when a model suddenly begins to learn.
 """
 
 
+SPARSE_FROM = 500_000
+"""From this number of trained parameters on, a dense update has a megabyte, and ``auto`` means ``sparse``."""
+
+
+def settle_codec(params: ChainParams, trained: int) -> ChainParams:
+    """Return the params with a real codec in place of ``auto``, for a model with so many trained parameters.
+
+    Small models stay dense, because ``sparse`` needs a few more rounds, and their rounds wait for round trips instead
+    of bytes. So do chains with differential privacy, whose updates are mostly noise (docs/adr/0028).
+
+    >>> [settle_codec(build_default().params, trained).codec for trained in (50_000, 11_000_000)]
+    ['int16', 'sparse']
+    """
+    if params.codec != AUTO:
+        return params
+    is_dense = trained < SPARSE_FROM or params.privacy.noise or params.aggregation.rule in COORDINATE_RULES
+    return replace(params, codec="int16" if is_dense else "sparse")
+
+
 def build_default() -> RunSettings:
     """Return the default preset: six trainers and four validators, of which one may fail.
 
     Rounds are bulk synchronous. Updates are weighted by examples and judged together, and only harm lowers trust
-    (docs/adr/0030). The server optimiser is Nesterov momentum (docs/adr/0031).
+    (docs/adr/0030). The server optimiser is Nesterov momentum (docs/adr/0031). The codec follows the model's size.
     """
     params = ChainParams(
         sync=SyncParams(scheme="bsp"),
@@ -256,6 +283,7 @@ def build_default() -> RunSettings:
         scoring=ScoringParams(mode="joint", accept_tolerance=0),
         aggregation=AggregationParams(norm_factor_ppm=4 * PPM),
         optimizer=DEFAULT_OPTIMIZERS["nesterov"],
+        codec=AUTO,
         payloads="encrypted",
     )
     return RunSettings(params=params)

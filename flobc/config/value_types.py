@@ -202,13 +202,14 @@ def switch(on: object, off: object) -> ValueType:
     )
 
 
-def halvings(maximum: int) -> ValueType:
-    """Return the kind for the factors 1, 0.5, 0.25 and so on. Values are the number of halvings, up to ``maximum``."""
+def halvings(minimum: int, maximum: int) -> ValueType:
+    """Return the kind for the factors 1, 0.5, 0.25 and so on. Values are the number of halvings, within this range."""
     factors = [2.0**-count for count in range(maximum + 1)]
+    first = ", ".join(f"{factor:g}" for factor in factors[minimum : minimum + 3])
     return ValueType(
         "X",
-        f"1, 0.5, 0.25 or a further half, down to 2^-{maximum}",
-        lambda given: factors.index(float(given)),
+        f"{first} or a further half, down to 2^-{maximum}",
+        lambda given: factors.index(float(given), minimum),
         lambda count: f"{Decimal(factors[count]):f}",
     )
 

@@ -1,10 +1,12 @@
-"""Describe a task's model for the protocol, by a model spec and a vector layout."""
+"""Describe a task's model for the protocol, by a model spec, a vector layout and a coding of steps."""
 
 from __future__ import annotations
 
 from flobc.learning.task import ModelInfo, TensorInfo
+from flobc.numerics.codecs.registry import get_codec
+from flobc.numerics.codecs.steps import StepCoding
 from flobc.numerics.flat_vectors import Layout
-from flobc.protocol.genesis import ModelSpec, TensorSpec
+from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec
 
 
 def _build_tensor(tensor: TensorInfo) -> TensorSpec:
@@ -20,3 +22,9 @@ def build_layout(spec: ModelSpec) -> Layout:
     """Return which coordinates of the flat vector are learnt, and which are running statistics."""
     trained = spec.count("train")
     return Layout(trained, trained + spec.count("buffer"), spec.size)
+
+
+def build_step_coding(genesis: Genesis) -> StepCoding:
+    """Return the layout, the codec and the chunk size with which a chain's steps and updates are encoded."""
+    codec = get_codec(genesis.params.codec, genesis.params.density_shift)
+    return StepCoding(build_layout(genesis.model), codec, genesis.model.chunk_size)

@@ -1,9 +1,10 @@
 """Compute the next model from updates. Validators and verifiers share this code. It does not need the learning task.
 
-**Theory of operation.** The inputs are the parent model, the moments of the server optimiser, and updates with their
+**Theory of operation.** The inputs are the parent model, the state of the server optimiser, and updates with their
 weights and discounts. The chain's aggregation rule combines the updates and reports the share of each. The server
-optimiser then computes the next model from this aggregate. The result depends on these inputs alone, so every validator
-computes the same digests, and a verifier can repeat the computation years later.
+optimiser then computes a target model from this aggregate. The codec encodes the *step* towards the target, and the
+next model is the parent plus this step. The result depends on these inputs alone, so every validator computes the same
+digests, and a verifier can repeat the computation years later.
 
 Aggregation decodes the updates chunk by chunk. So the memory that it needs hardly depends on their number.
 """
@@ -17,7 +18,7 @@ from typing import NamedTuple, cast
 
 from flobc.errors import LocalProtocolError, PayloadFault
 from flobc.learning.model_digest import compute_model_digest
-from flobc.learning.model_spec import build_layout
+from flobc.learning.model_spec import build_step_coding
 from flobc.learning.task import Vector
 from flobc.node.payload_encryption import PayloadReader
 from flobc.numerics.aggregation_rules import (
@@ -29,17 +30,20 @@ from flobc.numerics.aggregation_rules import (
     are_shares_possible,
 )
 from flobc.numerics.codecs.chunking import EncodedSource, decode_update
+from flobc.numerics.codecs.registry import get_codec
 from flobc.numerics.flat_vectors import BaseModel
-from flobc.numerics.replay_detection import take_sketch
+from flobc.numerics.replay_detection import read_sketch
 from flobc.numerics.server_optimizers import MOMENTS, Moments, OptimizerSpec, apply_optimizer
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import FACTOR_ONE, Block, Body, Decision, Header
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.individual_scoring import find_probe_shift
-from flobc.protocol.merkle import payload_root
+from flobc.protocol.merkle import compute_step_digest, payload_root
 from flobc.protocol.messages import Fault, OptimizerState, RoundResult, Treatment, UpdateHeader, verify_header
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import PICO, AggregationParams, ChainParams, OptimizerParams
+
+ReadUpdate = Callable[[bytes, UpdateHeader], Sequence[bytes]]
 
 
 @dataclass(frozen=True)
@@ -67,20 +71,34 @@ class WeightedUpdate(NamedTuple):
 
 @dataclass(frozen=True)
 class Aggregated:
-    """The next model (float32[D]), the next state of the server optimiser, and the share of each update."""
+    """What a round's updates make from the parent model.
 
-    model: Vector
-    moments: Moments
-    shares: Shares
+    - ``result``: what a ready and a block say about it.
+    - ``vectors``: the next model, the moments and the residual (float32[D] each) by digest.
+    - ``step``: the encoded step from the parent to the next model.
+    - ``mean``: the parent plus the weighted mean of the updates (JOINT-3), if that was asked for.
+    """
+
+    result: RoundResult
+    vectors: dict[bytes, Vector]
+    step: bytes
+    mean: Vector | None = None
 
     @property
-    def vectors(self) -> tuple[Vector, ...]:
-        """The model and the moments, in the order of ``Header.vectors``."""
-        return self.model, *self.moments.vectors
+    def model(self) -> Vector:
+        """The next model."""
+        return self.vectors[self.result.model]
 
 
-ReadUpdate = Callable[[bytes, UpdateHeader], Sequence[bytes]]
-"""Returns the readable chunks of an update, given its id and header."""
+class Sources(NamedTuple):
+    """Where aggregation gets its large inputs, each only when it is needed.
+
+    ``read`` returns the readable chunks of an update, given its id and header. ``load`` returns a moment or a residual
+    (float32[D]), given its digest.
+    """
+
+    read: ReadUpdate
+    load: Callable[[bytes], Vector]
 
 
 def build_optimizer(params: OptimizerParams) -> OptimizerSpec:
@@ -112,11 +130,13 @@ def get_inputs(body: Body) -> list[WeightedUpdate]:
     ]
 
 
-def get_optimizer_state(params: ChainParams, parent: Header) -> OptimizerState:
-    """Return the state from which the server optimiser continues after ``parent`` (AGG-44).
+def get_optimizer_state(params: ChainParams, parent: Header, *, restart: bool) -> OptimizerState | None:
+    """Return the state from which the server optimiser continues after ``parent``, or None with ``restart`` (AGG-44).
 
     It starts from zero if a plan has replaced it by one with another number of moments.
     """
+    if restart:
+        return None
     return parent.optimizer if len(parent.optimizer.moments) == MOMENTS[params.optimizer.name] else OptimizerState()
 
 
@@ -135,10 +155,14 @@ def find_result_defect(params: ChainParams, parent: Header, block: Block) -> tup
     if not inputs:
         is_unchanged = result == build_unchanged_result(parent, restart=restart)
         return None if is_unchanged else ("AGG-45", "the block has no update, but changes the model or the optimiser")
-    moments = 0 if restart else MOMENTS[params.optimizer.name]
-    steps = get_optimizer_state(params, parent).steps + 1 if moments else 0
+    state = get_optimizer_state(params, parent, restart=restart)
+    moments = 0 if state is None else MOMENTS[params.optimizer.name]
+    steps = state.steps + 1 if state is not None and moments else 0
     if (result.optimizer.steps, len(result.optimizer.moments)) != (steps, moments):
         return "AGG-44", f"the server optimiser must have {moments} moments and {steps} steps after this block"
+    has_residual = get_codec(params.codec).error_feedback and not restart
+    if result.model_step is None or (result.optimizer.residual is not None) != has_residual:
+        return "AGG-50", f"the block must name its step, and {'a' if has_residual else 'no'} residual"
     treatments = tuple(cast(TreatmentName, item.name.lower()) for item in result.treatments)
     is_possible = are_shares_possible(
         build_rule(params.aggregation, len(inputs)),
@@ -160,8 +184,9 @@ class UpdateEngine:
     def __init__(self, genesis: Genesis, reader: PayloadReader | None = None) -> None:
         self.genesis = genesis
         self._reader = reader or PayloadReader(genesis)
-        self.layout = build_layout(genesis.model)
-        self._coding = (self.layout, genesis.params.codec, genesis.model.chunk_size)
+        self.steps = build_step_coding(genesis)
+        self.layout = self.steps.layout
+        self._coding = (self.layout, self.steps.codec, genesis.model.chunk_size)
 
     def read(self, payload: Payload, recipients: Sequence[bytes] = ()) -> Sequence[bytes]:
         """Return the chunks of a payload as its trainer encoded them; see ``PayloadReader.read``."""
@@ -175,24 +200,27 @@ class UpdateEngine:
 
         **Shapes**: ``base`` and candidate (D,).
         """
-        base_model = None if base is None else BaseModel(base, find_probe_shift(self.genesis, header.norm))
         try:
-            decoded = decode_update(read(), *self._coding, base_model)
+            if base is None:
+                source = EncodedSource([read()], *self._coding)
+                checked = CheckedPayload(None, Fault.NONE, read_sketch(source, self.layout.trained))
+                norm = source.compute_norm(0)
+            else:
+                base_model = BaseModel(base, find_probe_shift(self.genesis, header.norm))
+                decoded = decode_update(read(), *self._coding, base_model)
+                checked = CheckedPayload(decoded.update, Fault.NONE)
+                norm = decoded.norm
         except PayloadFault as error:
             return CheckedPayload(None, Fault[error.code.upper()])
-        if decoded.norm != header.norm:
-            return CheckedPayload(None, Fault.NORM_MISMATCH)
-        if base is None:
-            return CheckedPayload(None, Fault.NONE, take_sketch(decoded.update, self.layout.trained))
-        return CheckedPayload(decoded.update, Fault.NONE)
+        return checked if norm == header.norm else CheckedPayload(None, Fault.NORM_MISMATCH)
 
-    def add(self, model: Vector, chunks: Sequence[bytes], factor: float) -> Vector:
-        """Return ``model`` plus ``factor`` times an update, as a new array. This is not exact, and only for scoring.
+    def add(self, model: Vector, chunks: Sequence[bytes], factor: float, out: Vector | None = None) -> Vector:
+        """Return ``model`` plus ``factor`` times an update, in ``out`` if given. This is not exact; it serves scoring.
 
         **Shapes**: (D,). **Raises** LocalProtocolError if the payload is faulty.
         """
         try:
-            return decode_update(chunks, *self._coding, BaseModel(model, 0, factor=factor)).update
+            return decode_update(chunks, *self._coding, BaseModel(model, 0, out, factor)).update
         except PayloadFault as fault:
             raise LocalProtocolError("ROUND-8", "an accepted payload without fault", fault.code.upper()) from fault
 
@@ -201,66 +229,46 @@ class UpdateEngine:
         params: ChainParams,
         inputs: Sequence[WeightedUpdate],
         parent: Vector,
-        moments: Moments,
-        read: ReadUpdate,
+        state: OptimizerState | None,
+        sources: Sources,
         *,
-        restart: bool,
+        with_mean: bool = False,
     ) -> Aggregated:
-        """Return the result of applying the updates ``inputs`` to ``parent`` and ``moments`` (AGG).
+        """Return the result of applying one or more updates to ``parent`` (AGG). No argument is changed.
 
-        With ``restart``, the model is the plain aggregate, and the optimiser starts again from zero (AGG-45). No
-        argument is changed.
+        The server optimiser continues from ``state``. If that is None, the target is the plain aggregate, and the next
+        state is the one before the first step (AGG-45).
 
         **Shapes**: parent (D,). **Raises** LocalProtocolError if the payload of an update is faulty.
         """
-        result = self._apply_own_rule(params, inputs, parent, read)
-        return self._optimize(params, result, parent, moments, restart=restart)
-
-    def aggregate_with_mean(
-        self,
-        params: ChainParams,
-        inputs: Sequence[WeightedUpdate],
-        parent: Vector,
-        moments: Moments,
-        read: ReadUpdate,
-        *,
-        restart: bool,
-    ) -> tuple[Aggregated, Vector]:
-        """Return the result of ``aggregate``, and ``parent`` plus the weighted mean of the updates (JOINT-3).
-
-        The second is the result's model itself if the two are equal.
-        """
-        result = self._apply_own_rule(params, inputs, parent, read)
-        if result is None:
-            mean = parent
-        elif params.aggregation.rule != "weighted_mean":
-            mean = self._apply_rule(RuleSpec("weighted_mean"), inputs, parent, read).model
-        elif restart or params.optimizer.name == "none":
-            mean = result.model
-        else:
-            mean = result.model.copy()  # the optimiser overwrites its input
-        return self._optimize(params, result, parent, moments, restart=restart), mean
-
-    def _apply_own_rule(
-        self, params: ChainParams, inputs: Sequence[WeightedUpdate], parent: Vector, read: ReadUpdate
-    ) -> RuleResult | None:
-        """Return the result of the chain's aggregation rule, or None if there is no update."""
-        if not inputs:
-            return None
-        return self._apply_rule(build_rule(params.aggregation, len(inputs)), inputs, parent, read)
-
-    def _optimize(
-        self, params: ChainParams, result: RuleResult | None, parent: Vector, moments: Moments, *, restart: bool
-    ) -> Aggregated:
-        """Take the server optimiser's step. It overwrites the model in ``result``."""
-        if restart:
-            moments = Moments()
-        if result is None:
-            return Aggregated(parent, moments, Shares("", (), ()))
-        if not restart:
+        rule = build_rule(params.aggregation, len(inputs))
+        plain = self._apply_rule(rule, inputs, parent, sources.read)
+        target = plain.model
+        mean = None
+        if with_mean and rule.name == "weighted_mean":
+            mean = target.copy()
+        elif with_mean:
+            mean = self._apply_rule(RuleSpec("weighted_mean"), inputs, parent, sources.read).model
+        # No variable holds an old moment or residual, so that each is freed before the next one is loaded.
+        moments = Moments()
+        if state is not None:
             optimizer = build_optimizer(params.optimizer)
-            moments = apply_optimizer(optimizer, parent, result.model, moments, self.layout)
-        return Aggregated(result.model, moments, result.shares)
+            moments = apply_optimizer(optimizer, parent, target, _load_moments(state, sources), self.layout)
+        step, residual = self.steps.encode(target, parent, _load_residual(state, sources))
+        vectors = [self.steps.apply(parent, step, target), *moments.vectors]
+        if residual is not None and state is not None:
+            vectors.append(residual)
+        digests = [self.compute_digest(vector) for vector in vectors]
+        count = 1 + len(moments.vectors)
+        result = RoundResult(
+            digests[0],
+            OptimizerState(moments.steps, tuple(digests[1:count]), *digests[count:]),
+            plain.shares.rule_used,
+            plain.shares.values,
+            tuple(Treatment[name.upper()] for name in plain.shares.treatments),
+            compute_step_digest(step),
+        )
+        return Aggregated(result, dict(zip(digests, vectors, strict=True)), step, mean)
 
     def _apply_rule(
         self, rule: RuleSpec, inputs: Sequence[WeightedUpdate], parent: Vector, read: ReadUpdate
@@ -288,17 +296,17 @@ class UpdateEngine:
             raise LocalProtocolError("ROUND-8", "an accepted payload without fault", Fault.NORM_MISMATCH.name)
         return result
 
-    def compute_result(self, aggregated: Aggregated) -> RoundResult:
-        """Return what a ready and a block say about ``aggregated``."""
-        model, *moments = map(self.compute_digest, aggregated.vectors)
-        shares = aggregated.shares
-        optimizer = OptimizerState(aggregated.moments.steps, tuple(moments))
-        treatments = tuple(Treatment[name.upper()] for name in shares.treatments)
-        return RoundResult(model, optimizer, shares.rule_used, shares.values, treatments)
-
     def compute_digest(self, model: Vector) -> bytes:
         """Return the digest that a block header contains for ``model``."""
         return compute_model_digest(model, self.genesis.model.chunk_size)
+
+
+def _load_moments(state: OptimizerState, sources: Sources) -> Moments:
+    return Moments(state.steps, tuple(map(sources.load, state.moments)))
+
+
+def _load_residual(state: OptimizerState | None, sources: Sources) -> Vector | None:
+    return None if state is None or state.residual is None else sources.load(state.residual)
 
 
 def is_genuine(payload: Payload) -> bool:

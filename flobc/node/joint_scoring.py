@@ -49,13 +49,16 @@ def assess(
     restart = current.backstop is not Backstop.NONE
     built = engine.build_round(duty.scoring.params, get_inputs(body), duty.parent, restart=restart)
     parent_loss = encode_loss(evaluate(duty.parent.model, parent).loss)
-    model_loss = encode_loss(evaluate(built.result.model, built.aggregated.model).loss)
+    model_loss = encode_loss(evaluate(built.aggregated.result.model, built.aggregated.model).loss)
     probed = list_probed(current.probes)
+    size = max(1, min(BATCH_BYTES // parent.nbytes, MAX_AT_ONCE))
+    # Large models use the same memory in turn, because new memory costs as much as building the model.
+    memory = np.empty_like(parent) if size == 1 and probed else None
 
     def build_probe(index: int, start: Vector, weight: float) -> Vector:
         item = body.decisions[index]
         factor = weight * item.discount * item.clip / FACTOR_ONE**2
-        return engine.build_probe(built, start, item.update, body.headers[index], factor)
+        return engine.build_probe(built, start, body.headers[index], factor, memory)
 
     # Each model is built only when its batch is evaluated.
     builders: list[Callable[[], Vector]] = [
@@ -65,7 +68,6 @@ def assess(
     is_mean_the_model = built.mean is built.aggregated.model
     if not is_mean_the_model:
         builders.append(lambda: built.mean)
-    size = max(1, min(BATCH_BYTES // parent.nbytes, MAX_AT_ONCE))
     losses = [
         encode_loss(evaluation.loss)
         for start in range(0, len(builders), size)

@@ -23,6 +23,7 @@ from flobc.learning.task import Evaluation, Examples, Task, Vector
 from flobc.node.aggregation import (
     Aggregated,
     CheckedPayload,
+    Sources,
     UpdateEngine,
     WeightedUpdate,
     build_unchanged_result,
@@ -32,9 +33,8 @@ from flobc.node.aggregation import (
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
 from flobc.node.payload_encryption import PayloadReader
 from flobc.numerics.replay_detection import take_sketch
-from flobc.numerics.server_optimizers import Moments
 from flobc.numerics.thread_pool import spread
-from flobc.ports.stores import ModelStore, Payload
+from flobc.ports.stores import ModelStore, Payload, StepStore
 from flobc.protocol.blocks import Header, compute_header_digest
 from flobc.protocol.consensus.state import ClosedRound
 from flobc.protocol.genesis import SCORE_ONE, Genesis
@@ -150,12 +150,11 @@ _Readable: TypeAlias = tuple[int, Sequence[bytes]]
 class BuiltRound:
     """The models that some weighted updates make from one parent. ``key`` identifies these inputs.
 
-    ``mean`` (float32[D]) is the parent plus the weighted mean; it is only computed for joint scoring.
+    ``mean`` (float32[D]) is the parent plus the weighted mean; without joint scoring, it is the next model.
     """
 
     key: bytes
-    aggregated: Aggregated
-    result: RoundResult
+    aggregated: Aggregated = field(repr=False)
     mean: Vector = field(repr=False)
 
 
@@ -163,7 +162,7 @@ class LearningEngine:
     """All tensor computations of a node, for one chain. Thread-safe.
 
     ``load_payload`` returns the payload of an update, or None if it is not available. ``reader`` decrypts payloads;
-    by default, only open payloads can be read.
+    by default, only open payloads can be read. ``steps`` receives the step of each round, if other nodes need it.
     """
 
     def __init__(
@@ -174,7 +173,9 @@ class LearningEngine:
         load_payload: Callable[[bytes], Payload | None],
         cache_bytes: int = CACHE_BYTES,
         reader: PayloadReader | None = None,
+        steps: StepStore | None = None,
     ) -> None:
+        self._steps = steps
         self.task = task
         self.genesis = genesis
         self._updates = UpdateEngine(genesis, reader)
@@ -266,19 +267,23 @@ class LearningEngine:
         return self._model_sketches.get(digest, lambda: take_sketch(self.get_model(digest), self.coding.layout.trained))
 
     def build_probe(
-        self, built: BuiltRound, start: Vector, update: bytes, header: UpdateHeader, factor: float
+        self, built: BuiltRound, start: Vector, header: UpdateHeader, factor: float, out: Vector | None = None
     ) -> Vector:
         """Return ``start`` plus ``factor`` times an accepted update, with the running statistics of the round's mean.
 
-        ``start`` is the mean or the parent of ``built``. **Shapes**: (D,). **Raises** like ``get_sketch``.
+        ``start`` is the mean or the parent of ``built``. If ``out`` is given, it receives the result, which is then not
+        cached. **Shapes**: (D,). **Raises** like ``get_sketch``.
         """
+        update = header.update_id
 
         def compute() -> Vector:
-            probe = self._updates.add(start, self._read_update(update, header), factor)
+            probe = self._updates.add(start, self._read_update(update, header), factor, out)
             trained = self.coding.layout.trained
             probe[trained:] = built.mean[trained:]
             return probe
 
+        if out is not None:
+            return compute()
         return self._probes.get(built.key + update + repr((start is built.mean, factor)).encode(), compute)
 
     def get_marks(self, built: BuiltRound, compute: Callable[[], tuple[Mark, ...]]) -> tuple[Mark, ...]:
@@ -302,7 +307,7 @@ class LearningEngine:
         return self._readable.get(update, load)[1]
 
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
-        """Compute and store the model and the moments of a closed round, and return the round's result (AGG).
+        """Compute and store the step and the vectors of a closed round, and return the round's result (AGG).
 
         **Raises** like ``build_round``. The validator must then not publish a result.
         """
@@ -313,13 +318,15 @@ class LearningEngine:
         restart = closed.template.restart
         if not inputs:
             return build_unchanged_result(parent, restart=restart)
-        built = self.build_round(closed.params, inputs, parent, restart=restart)
+        aggregated = self.build_round(closed.params, inputs, parent, restart=restart).aggregated
         self._built.drop(lambda _: True)
         self._probes.drop(lambda _: True)
-        result = built.result
-        for digest, vector in zip((result.model, *result.optimizer.moments), built.aggregated.vectors, strict=True):
+        result = aggregated.result
+        if self._steps is not None and result.model_step is not None:
+            self._steps.put(result.model_step, aggregated.step)
+        for digest, vector in aggregated.vectors.items():
             self._models.put(digest, vector)
-        self._certified.put(result.model, built.aggregated.model)
+        self._certified.put(result.model, aggregated.model)
         return result
 
     def build_round(
@@ -338,26 +345,19 @@ class LearningEngine:
         def compute() -> BuiltRound:
             self._built.drop(lambda _: True)  # first, so that the models of two passes are not in memory together
             self._probes.drop(lambda _: True)
+            model = self.get_model(parent.model)
+            if not inputs:
+                unchanged = Aggregated(build_unchanged_result(parent, restart=restart), {parent.model: model}, b"")
+                return BuiltRound(key, unchanged, model)
+            state = get_optimizer_state(params, parent, restart=restart)
+            # Moments are read about once in a round, so they would only evict models from the cache.
+            sources = Sources(self._read_update, self._load_model)
+            is_joint = params.scoring.mode == "joint"
             with spread():
-                model = self.get_model(parent.model)
-                moments = self._load_moments(params, parent, restart=restart)
-                if params.scoring.mode == "joint":
-                    aggregated, mean = self._updates.aggregate_with_mean(
-                        params, inputs, model, moments, self._read_update, restart=restart
-                    )
-                else:
-                    aggregated = self._updates.aggregate(
-                        params, inputs, model, moments, self._read_update, restart=restart
-                    )
-                    mean = aggregated.model  # only joint scoring evaluates the mean
-                return BuiltRound(key, aggregated, self._updates.compute_result(aggregated), mean)
+                aggregated = self._updates.aggregate(params, inputs, model, state, sources, with_mean=is_joint)
+            return BuiltRound(key, aggregated, aggregated.model if aggregated.mean is None else aggregated.mean)
 
         return self._built.get(key, compute)
-
-    def _load_moments(self, params: ChainParams, parent: Header, *, restart: bool) -> Moments:
-        # Moments are read about once in a round, so they would only evict models from the cache.
-        state = get_optimizer_state(params, parent)
-        return Moments() if restart else Moments(state.steps, tuple(map(self._load_model, state.moments)))
 
     def keep_models(self, digests: frozenset[bytes]) -> None:
         """Delete all models except these."""

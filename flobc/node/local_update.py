@@ -6,7 +6,7 @@ Nothing here needs a key or the chain's state, so it can run in another process 
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Protocol, cast
 
@@ -14,12 +14,11 @@ import numpy as np
 
 from flobc.errors import PayloadFault, UsageError
 from flobc.learning.batched_task import train_many
-from flobc.learning.model_spec import build_layout
+from flobc.learning.model_spec import build_step_coding
 from flobc.learning.privacy.dp_sgd import Mechanism, train_privately
 from flobc.learning.privacy.secret_seed import SecretSeed
 from flobc.learning.task import Examples, Task, TrainSettings, Vector
 from flobc.numerics.codecs.chunking import EncodedUpdate, chunk_bounds, count_chunk_bytes, decode_update, encode_update
-from flobc.numerics.codecs.quantization import get_codec
 from flobc.numerics.flat_vectors import BaseModel
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.individual_scoring import find_probe_shift
@@ -36,8 +35,9 @@ class UpdateCoding:
 
     def __init__(self, genesis: Genesis) -> None:
         self.genesis = genesis
-        self.layout = build_layout(genesis.model)
-        self.codec = genesis.params.codec
+        steps = build_step_coding(genesis)
+        self.layout = steps.layout
+        self.codec = steps.codec
         self.chunk_size = genesis.model.chunk_size
         self.is_open = genesis.params.payloads == "open"
         self.mechanism = find_mechanism(genesis)
@@ -51,14 +51,19 @@ def find_mechanism(genesis: Genesis) -> Mechanism | None:
     return Mechanism(privacy.clip / MICRO, privacy.noise / MICRO, max(1, len(genesis.trainers)))
 
 
+def load_nothing() -> None:
+    """Stands for the residual of a trainer that has none."""
+
+
 @dataclass(frozen=True)
 class Training:
     """The inputs of one local training.
 
     - ``model``: digest of the certified model on which the update is based.
     - ``start``: vector from which the training starts; None means the certified model.
-    - ``encodes``: whether to encode the result as an update. The update then includes ``residual``, the rounding error
-      of the previous update.
+    - ``encodes``: whether to encode the result as an update.
+    - ``load_residual``: returns what the codec left out of the previous update, or None. The update includes it. It is
+      loaded after the training, when the training's memory is free.
     - ``ahead``: whether to compute the update's candidate too, because validators in the same process will need it.
     - ``continues``: whether the next training may start from the trained vector.
     - ``seed``: the public seed, for the order of batches.
@@ -71,7 +76,7 @@ class Training:
     settings: TrainSettings
     seed: int
     encodes: bool = False
-    residual: Vector | None = None
+    load_residual: Callable[[], Vector | None] = load_nothing
     ahead: bool = False
     continues: bool = True
     secret: bytes = field(default=b"", repr=False)
@@ -156,7 +161,8 @@ def _finish_training(
     if training.ahead:
         candidate = vector if is_own and kept is None else np.empty(coding.layout.size, np.float32)
     try:
-        return TrainedUpdate(kept, make_update(coding, base, vector, base, training.residual, candidate=candidate))
+        update = make_update(coding, base, vector, base, training.load_residual(), candidate=candidate)
+        return TrainedUpdate(kept, update)
     except PayloadFault:
         return TrainedUpdate(kept, None)
 
@@ -198,7 +204,6 @@ def make_update(
 
 def make_garbage(coding: UpdateCoding) -> EncodedUpdate:
     """Return an update whose chunks contain garbage, for attackers whose real update cannot be encoded."""
-    codec = get_codec(coding.codec)
     bounds = chunk_bounds(coding.layout.size, coding.chunk_size)
-    chunks = tuple(b"\xff" * count_chunk_bytes(each, coding.layout, codec) for each in bounds)
+    chunks = tuple(b"\xff" * count_chunk_bytes(each, coding.layout, coding.codec) for each in bounds)
     return EncodedUpdate(chunks, 0, None)

@@ -38,7 +38,7 @@ class Prunable(Protocol):
     """A cache or store from which ``Retention`` deletes old models and updates, for example a ``LearningEngine``."""
 
     def keep_models(self, digests: frozenset[bytes]) -> None:
-        """Delete all models except these."""
+        """Delete all models and steps except these."""
 
     def drop_updates(self, updates: Collection[bytes]) -> None:
         """Evict these updates' decoded forms."""
@@ -48,21 +48,27 @@ class Retention:
     """Decides what a node can delete after each block. All methods run on the scheduler's loop.
 
     If ``payloads`` is set, the payloads of updates that no validator needs any more are deleted from this store. If it
-    is None, all payloads are kept, so that models can be recomputed later.
+    is None, all payloads are kept, so that models can be recomputed later. The steps of the newest ``kept_steps``
+    blocks stay, for ledgers that are behind.
     """
 
-    def __init__(self, held: Prunable, payloads: PayloadStore | None, initial_model: bytes) -> None:
+    def __init__(
+        self, held: Prunable, payloads: PayloadStore | None, initial_model: bytes, kept_steps: int = 0
+    ) -> None:
         self._held = held
         self._payloads = payloads
         self._models = {0: initial_model}
         self._moments: dict[int, tuple[bytes, ...]] = {}
+        self._steps: deque[bytes] = deque(maxlen=kept_steps)
         self._open: dict[bytes, int] = {}
         self._settled: deque[set[bytes]] = deque()
 
     def on_block(self, header: Header) -> None:
-        """Register the model and the optimiser's moments of a new certified block."""
+        """Register the model, the step and the optimiser's state of a new certified block."""
         self._models[header.height] = header.model
-        self._moments[header.height] = header.optimizer.moments
+        self._moments[header.height] = header.optimizer.vectors
+        if header.model_step is not None:
+            self._steps.append(header.model_step)
 
     def on_update(self, header: UpdateHeader) -> None:
         """Register an update that validators may score."""
@@ -92,7 +98,7 @@ class Retention:
         self._models = {base: model for base, model in self._models.items() if base in keep}
         # A validator that is one block behind still asks for the moments of the block before the newest.
         self._moments = {at: moments for at, moments in self._moments.items() if at >= height - 1}
-        self._held.keep_models(frozenset(self._models.values()).union(*self._moments.values()))
+        self._held.keep_models(frozenset(self._models.values()).union(self._steps, *self._moments.values()))
 
     def _drop_updates(self, updates: set[bytes]) -> None:
         self._held.drop_updates(updates)

@@ -14,13 +14,14 @@ import functools
 import os
 import pickle
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Any, TypeVar
 
 import cloudpickle  # type: ignore[import-untyped]
 
 from flobc.learning.batched_task import evaluate_many, judge_many, prefers_many, train_many
 from flobc.learning.task import Evaluation, Examples, Task, TrainResult, TrainSettings, Vector, measure
-from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
+from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, load_nothing, train_updates
 from flobc.node.thread_limits import prepare_worker, renew_default_generators
 from flobc.process_memory import keep_freed_memory
 from flobc.process_pool import ProcessPool
@@ -84,7 +85,7 @@ class TaskInProcesses:
 
     def train_updates(self, coding: UpdateCoding, base: Vector, trainings: Sequence[Training]) -> list[TrainedUpdate]:
         """Call the function ``train_updates`` in a worker process."""
-        return self._ask(train_updates, coding, base, trainings)
+        return self._ask(train_updates, coding, base, [_load_residual(training) for training in trainings])
 
     def close(self) -> None:
         """End all worker processes."""
@@ -93,6 +94,12 @@ class TaskInProcesses:
     def _ask(self, work: Callable[..., T], *arguments: Any) -> T:
         result: T = self._pool.call(_call_with_task, work, cloudpickle.dumps(arguments))
         return result
+
+
+def _load_residual(training: Training) -> Training:
+    """Return the training with its residual in memory, because a worker cannot reach this process's stores."""
+    residual = training.load_residual()
+    return replace(training, load_residual=load_nothing if residual is None else lambda: residual)
 
 
 def _initialize_worker(pickled_builder: bytes) -> None:

@@ -8,29 +8,34 @@ The trainer remembers the highest (base height, k) that it signed, so it never s
 After a restart, ``TrainerSpec.signed`` restores this memory. If the result of a running training can no longer be used,
 the trainer abandons it and starts a new one. If the chain allows several updates per base, the next training continues
 from the last local model.
+
+If the codec has error feedback, each update leaves a residual, which is stored under the update's id before the update
+is sent. The next update includes it, unless the chain rejected the first one (AGG-15).
 """
 
 from __future__ import annotations
 
 import contextlib
+import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
+from functools import partial
 
 import numpy as np
 
-from flobc.errors import PayloadFault, UsageError
+from flobc.errors import DataError, PayloadFault, UsageError
 from flobc.learning.attacks import Attack, AttackerKnowledge, OmniscientAttack
 from flobc.learning.task import Examples, TrainSettings, Vector
 from flobc.node.batched_training import AddTraining, train_jointly
 from flobc.node.chain_followers import Environment
 from flobc.node.learning_engine import LearningEngine
-from flobc.node.local_update import TrainedUpdate, Training, make_garbage, make_update
+from flobc.node.local_update import TrainedUpdate, Training, load_nothing, make_garbage, make_update
 from flobc.node.payload_encryption import build_context, encrypt_chunks
 from flobc.node.seeds import derive_seed
 from flobc.numerics.codecs.chunking import EncodedUpdate
 from flobc.numerics.thread_pool import for_each
-from flobc.ports.stores import Payload
+from flobc.ports.stores import ModelStore, Payload
 from flobc.ports.telemetry import mark
 from flobc.protocol.consensus.key_rotation import get_recipients
 from flobc.protocol.consensus.state import ChainState
@@ -41,6 +46,8 @@ from flobc.protocol.messages import Join, UpdateHeader, encode_record, sign
 from flobc.protocol.roles import trainer as rules
 from flobc.protocol.roles.duty_types import Duty, Publish, Train
 from flobc.protocol.sync_schemes import is_base_allowed
+
+logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -75,7 +82,8 @@ class TrainerSpec:
     """One trainer with its number, key and data.
 
     ``signed`` contains the headers that the trainer signed before a restart. ``join`` is the trainer's request to join
-    the chain, if the genesis does not name the trainer.
+    the chain, if the genesis does not name the trainer. ``residuals`` stores this trainer's residuals by update id.
+    Without it, there is no error feedback.
     """
 
     index: int
@@ -84,21 +92,21 @@ class TrainerSpec:
     signed: Iterable[UpdateHeader] = ()
     join: Join | None = None
     attack: Attack | None = None
+    residuals: ModelStore | None = None
 
 
 @dataclass(frozen=True)
 class LocalResult:
-    """The result of a local training: the payload, and the vector and residual with which the next training starts.
+    """The result of a local training: the payload, and the vector with which the next training starts.
 
     ``payload`` is None if the training diverged or its base model is no longer stored.
     """
 
     payload: Payload | None
     vector: Vector | None
-    residual: Vector | None
 
 
-_NOTHING = LocalResult(None, None, None)
+_NOTHING = LocalResult(None, None)
 
 
 def derive_noise_secret(key: Identity, chain: bytes, trainer: bytes, base_height: int, k: int) -> bytes:
@@ -140,17 +148,17 @@ class TrainerNode:
             rng = np.random.Generator(np.random.PCG64(derive_seed(learning.seed, "attack", member.index)))
             self._shard = member.attack.poison_examples(self._shard, rng)
         self._role = rules.TrainerRole(member.identity.public_key, member.join)
+        self._newest: UpdateHeader | None = None
         for header in member.signed:  # so that no other header with the same base and k is signed (ROUND-2)
-            self._role = rules.on_published(self._role, header)
+            self._remember(header)
         self._current: Train | None = None  # the training that runs
         # ``step`` skips its work while these two stay the same.
         self._last_seen: tuple[object, object, object] = (None, None, None)
         self._last_inputs: tuple[object, ...] = ()
         self._diverged_base = -1
         self._local: tuple[int, Vector] | None = None  # the last trained model and its base, to train on from there
-        # Error feedback: what the codec lost before the current base, and what it lost in the newest update.
-        self._base_residual: Vector | None = None
-        self._newest_residual: Vector | None = None
+        self._residuals = member.residuals if learning.engine.coding.codec.error_feedback else None
+        self._load_residual: Callable[[], Vector | None] = load_nothing
         self._held: list[Payload] = []
 
     @property
@@ -217,7 +225,7 @@ class TrainerNode:
         if duty.k > 0 and self._local is not None and self._local[0] == duty.base_height:
             start = self._local[1]
         if duty.k == 0:  # updates from one base are cumulative, so all of them start with the same residual
-            self._base_residual = self._newest_residual
+            self._choose_residual()
         state = self._state
         seed = derive_seed(learning.seed, "train", member.index, duty.base_height, duty.k)
         key = member.identity.public_key
@@ -229,7 +237,7 @@ class TrainerNode:
             learning.settings.at_round(duty.base_height),
             seed,
             encodes=member.attack is None,  # an attacker changes the trained model first
-            residual=self._base_residual,
+            load_residual=self._load_residual,
             ahead=learning.ahead,
             continues=rules.is_k_wanted(state.params, duty.k + 1),
             secret=derive_noise_secret(noise_key, state.chain, key, duty.base_height, duty.k),
@@ -250,6 +258,44 @@ class TrainerNode:
             engine = learning.engine
             environment.clock.submit("train", lambda: train_jointly(engine, [training], [finish])[0], duration_ms, done)
 
+    def _remember(self, header: UpdateHeader) -> None:
+        self._role = rules.on_published(self._role, header)
+        if self._role.signed == (header.base_height, header.k):
+            self._newest = header
+
+    def _choose_residual(self) -> None:
+        """Choose the residual for the updates from a new base, and delete all others."""
+        newest = self._newest
+        self._load_residual = load_nothing
+        if self._residuals is None or newest is None:
+            return
+        self._residuals.keep_only(frozenset({newest.update_id}))
+        if rules.keeps_residual(self._state, newest):
+            self._load_residual = partial(self._read_residual, self._residuals, newest)
+
+    def _read_residual(self, residuals: ModelStore, header: UpdateHeader) -> Vector | None:
+        """Return an update's residual, or None if it is lost. This runs on a worker thread."""
+        residual = None
+        with contextlib.suppress(DataError, OSError):
+            residual = residuals.get(header.update_id)
+        if residual is not None and len(residual) == self._learning.engine.coding.layout.size:
+            return residual
+        if header is self._newest:  # otherwise this training was abandoned
+            logger.warning(
+                "Trainer %d lacks the residual of its update from base %d, so that part of its training is lost.",
+                self._member.index,
+                header.base_height,
+            )
+        return None
+
+    def _store_residual(self, header: UpdateHeader, residual: Vector | None) -> None:
+        if self._residuals is None or residual is None:
+            return
+        try:
+            self._residuals.put(header.update_id, residual)
+        except OSError as error:
+            logger.error("Cannot store the residual of an update (%s), which slows learning; free disk space.", error)
+
     def _sign(
         self, duty: Train, state: ChainState, training: Training, base: Vector, trained: TrainedUpdate
     ) -> LocalResult:
@@ -260,7 +306,7 @@ class TrainerNode:
         if member.attack is not None and trained.vector is not None:
             made = self._attack(member.attack, duty, training, base, trained.vector)
         if made is None:
-            return LocalResult(None, None, training.residual)
+            return _NOTHING
         chunks: Sequence[bytes] = made.chunks
         if not learning.engine.coding.is_open:
             context = build_context(state.chain, member.identity.public_key, duty.base_height, duty.k)
@@ -280,16 +326,12 @@ class TrainerNode:
             updates=duty.updates,
         )
         payload = Payload(sign(header, member.identity), chunks, digests)
+        self._store_residual(payload.header, made.residual)
         mark("signed", duty.base_height + 1)
         if learning.on_signed is not None:
             payload = learning.on_signed(payload, made)
         vector = trained.vector if training.continues else None
-        rest = made.residual
-        return LocalResult(
-            payload,
-            None if vector is None else learning.hold(vector),
-            None if rest is None else learning.hold(rest),
-        )
+        return LocalResult(payload, None if vector is None else learning.hold(vector))
 
     def _attack(self, attack: Attack, duty: Train, training: Training, base: Vector, vector: Vector) -> EncodedUpdate:
         learning = self._learning
@@ -307,7 +349,7 @@ class TrainerNode:
         coding = learning.engine.coding
         candidate = np.empty(coding.layout.size, np.float32) if learning.ahead else None
         try:
-            return make_update(coding, base, delta, None, training.residual, candidate=candidate)
+            return make_update(coding, base, delta, None, training.load_residual(), candidate=candidate)
         except PayloadFault:
             return make_garbage(coding)
 
@@ -319,8 +361,7 @@ class TrainerNode:
             self._diverged_base = duty.base_height
             return
         self._local = None if result.vector is None else (duty.base_height, result.vector)
-        self._newest_residual = result.residual
-        self._role = rules.on_published(self._role, result.payload.header)
+        self._remember(result.payload.header)
         self._held.append(result.payload)
         self._publish_held()
 

@@ -10,14 +10,14 @@ from dataclasses import replace
 
 import numpy as np
 
+from flobc.learning.model_spec import build_step_coding
 from flobc.learning.task import Vector
-from flobc.node.aggregation import UpdateEngine, WeightedUpdate
+from flobc.node.aggregation import Sources, UpdateEngine, WeightedUpdate
 from flobc.node.local_update import UpdateCoding, make_update
 from flobc.numerics.codecs.chunking import EncodedUpdate
-from flobc.numerics.server_optimizers import Moments
 from flobc.protocol.blocks import FACTOR_ONE
 from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec
-from flobc.protocol.messages import UpdateHeader
+from flobc.protocol.messages import OptimizerState, UpdateHeader
 
 _SIZE = 64
 _UPDATES = 8
@@ -26,8 +26,9 @@ _WEIGHT = (1 << 20) // _UPDATES
 
 
 def warm_up_trainer(genesis: Genesis) -> None:
-    """Compile the kernels that encode an update."""
-    _encode(*_shrink(genesis))
+    """Compile the kernels that encode an update and apply a step."""
+    tiny, model = _shrink(genesis)
+    build_step_coding(tiny).apply(model, b"".join(_encode(tiny, model).chunks))
 
 
 def warm_up_validator(genesis: Genesis) -> None:
@@ -40,7 +41,8 @@ def warm_up_validator(genesis: Genesis) -> None:
     engine.check(header, None if tiny.params.scoring.mode == "joint" else model, lambda: chunks)
     engine.add(model, chunks, 1.0)
     inputs = [WeightedUpdate(bytes([index]), header, _WEIGHT, FACTOR_ONE) for index in range(_UPDATES)]
-    engine.aggregate_with_mean(tiny.params, inputs, model, Moments(), lambda *_: chunks, restart=False)
+    sources = Sources(lambda *_: chunks, lambda _: model)
+    engine.aggregate(tiny.params, inputs, model, OptimizerState(), sources, with_mean=True)
 
 
 def _shrink(genesis: Genesis) -> tuple[Genesis, Vector]:

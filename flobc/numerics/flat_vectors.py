@@ -218,6 +218,17 @@ DISCOUNT_ONE = 1 << 16
 CLIPPING = 4
 
 
+class Entries(NamedTuple):
+    """Sparse rows.
+
+    Row i has the ``values`` at the ascending ``positions`` from index ``ends[i]`` to ``ends[i + 1]``.
+    """
+
+    positions: Int64s
+    values: Float32s
+    ends: Int64s
+
+
 class UpdateSource(ABC):
     """The updates of a round: n vectors of float32[D]. Rules read them part by part, so they need not be in memory.
 
@@ -233,6 +244,10 @@ class UpdateSource(ABC):
     @abstractmethod
     def read(self, index: int, positions: Sequence[int]) -> Sequence[Float32s]:
         """Return ``parts[index]`` of the updates at these ``positions``, as contiguous arrays. Thread-safe."""
+
+    def read_entries(self, index: int, positions: Sequence[int]) -> Entries | None:
+        """Return the same as ``read`` without its zeros, or None if this part is not sparse. Thread-safe."""
+        return None
 
 
 class ArraySource(UpdateSource):
@@ -313,11 +328,19 @@ class UpdateRows:
         """Sum of the weights, in units of 2^-20."""
         return int(self.weights.sum(dtype=np.int64))
 
-    def for_each_part(self, work: Callable[[int, int, Addresses], None]) -> None:
-        """Call ``work(start, stop, addresses)`` for each part of the vectors, on several threads."""
+    def for_each_part(
+        self, work: Callable[[int, int, Addresses], None], sparse: Callable[[int, int, Entries], None] | None = None
+    ) -> None:
+        """Call ``work(start, stop, addresses)`` for each part of the vectors, on several threads.
+
+        If ``sparse`` is given, it is called instead for sparse parts, which are then not expanded.
+        """
 
         def read(index: int) -> None:
             start, stop = self.source.parts[index]
+            if sparse is not None and (entries := self.source.read_entries(index, self.positions)) is not None:
+                sparse(start, stop, entries)
+                return
             arrays = self.source.read(index, self.positions)
             trained = np.array([array.ctypes.data for array in arrays], dtype=np.int64) - 4 * start
             statistics = trained

@@ -14,7 +14,9 @@ import functools
 import numpy as np
 import numpy.typing as npt
 
+from flobc.numerics.flat_vectors import UpdateSource
 from flobc.numerics.numba_support import Float32s, Float64s
+from flobc.numerics.thread_pool import for_each
 
 SKETCH_SIZE = 16_384
 """A cosine on so many coordinates differs from the true one by about 0.01, and by far less if it is near 1."""
@@ -41,6 +43,28 @@ def _choose_coordinates(trained: int) -> npt.NDArray[np.int64]:
 def take_sketch(vector: Float32s, trained: int) -> Float32s:
     """Return a copy of up to ``SKETCH_SIZE`` of the first ``trained`` coordinates. **Shapes**: (D,) to (K,)."""
     return vector[_choose_coordinates(trained)]
+
+
+@functools.lru_cache(maxsize=4)
+def _sort_coordinates(trained: int) -> tuple[npt.NDArray[np.int64], npt.NDArray[np.int64]]:
+    """Return the coordinates of a sketch in ascending order, and the place of each in the sketch."""
+    coordinates = _choose_coordinates(trained)
+    places = np.argsort(coordinates)
+    return coordinates[places], places
+
+
+def read_sketch(source: UpdateSource, trained: int) -> Float32s:
+    """Return ``take_sketch`` of the first update of ``source``. It is read part by part, and never as a whole."""
+    coordinates, places = _sort_coordinates(trained)
+    sketch = np.empty(len(places), np.float32)
+
+    def read(index: int) -> None:
+        start, stop = source.parts[index]
+        first, last = np.searchsorted(coordinates, (start, stop))
+        sketch[places[first:last]] = source.read(index, [0])[0][coordinates[first:last] - start]
+
+    for_each(range(len(source.parts)), read)
+    return sketch
 
 
 def find_replays(sketches: Float32s, last_step: Float32s, shares: Float64s) -> npt.NDArray[np.bool_]:

@@ -5,7 +5,8 @@ follows from the largest of these numbers. The products of integers and weights,
 float64 holds them exactly, and the order of addition does not matter. The result is rounded only once, when it is added
 to the model.
 
-Each coordinate is computed independently of the others, so each thread can work on its own range of coordinates.
+Each coordinate is computed independently of the others, so each thread can work on its own range of coordinates. A zero
+changes neither a unit nor a sum, so sparse updates give the same result from their entries alone.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from flobc.numerics.flat_vectors import LARGEST, SMALLEST, Addresses, Target, UpdateRows, find_units
+from flobc.numerics.flat_vectors import LARGEST, SMALLEST, Addresses, Entries, Target, UpdateRows, find_units
 from flobc.numerics.numba_support import Float32s, Float64s, Int64s, checked, kernel, row_at
 
 # Number of coordinates that are summed at a time. Their working memory (20 KiB) fits into the first-level cache.
@@ -28,14 +29,24 @@ _DISCOUNT_UNIT = 2.0**-16
 def mean_of_rows(model: Float32s, rows: UpdateRows) -> Float32s:
     """Return ``model`` (float32[D]) plus the weighted mean of the updates, as a new array (AGG-20)."""
     scales = (rows.weights.astype(np.float64), rows.discounts.astype(np.float64), rows.undiscounted)
-    return add_by_part(model, rows, lambda at, target: _add_weighted_mean(at, scales, target, make_tile(_TILE)))
+    return add_by_part(
+        model,
+        rows,
+        lambda at, target: _add_weighted_mean(at, scales, target, make_tile(_TILE)),
+        lambda entries, target: _add_sparse_mean(entries, scales, target, make_tile(_TILE)),
+    )
 
 
-def add_by_part(model: Float32s, rows: UpdateRows, add: Callable[[Int64s, Target], None]) -> Float32s:
+def add_by_part(
+    model: Float32s,
+    rows: UpdateRows,
+    add: Callable[[Int64s, Target], None],
+    add_sparse: Callable[[Entries, Target], None] | None = None,
+) -> Float32s:
     """Return a new model (float32[D]) that ``add`` computes part by part, on several threads.
 
     ``add`` receives the addresses of the updates' rows and the range of coordinates that it must write. A range never
-    mixes trained parameters and running statistics.
+    mixes trained parameters and running statistics. ``add_sparse`` replaces ``add`` for sparse parts.
     """
     layout = rows.layout
     read_model = checked(model, np.float32, layout.size, "model")
@@ -48,7 +59,11 @@ def add_by_part(model: Float32s, rows: UpdateRows, add: Callable[[Int64s, Target
         if stop > border:
             add(addresses.statistics, Target(read_model, result, border, stop))
 
-    rows.for_each_part(add_part)
+    def add_entries(start: int, stop: int, entries: Entries) -> None:
+        assert add_sparse is not None
+        add_sparse(entries, Target(read_model, result, start, stop))
+
+    rows.for_each_part(add_part, add_sparse and add_entries)
     np.maximum(result[layout.signed :], 0, out=result[layout.signed :])
     return result
 
@@ -91,6 +106,38 @@ def _add_weighted_mean(addresses: Int64s, scales: tuple[Float64s, Float64s, int]
         for j in range(count):
             sums[j] = _HALF
         _add_rows(addresses, scales, start, factors, sums[:count])
+        for j in range(count):
+            add_step(target, start + j, np.floor(sums[j] * _WEIGHT_UNIT), units[j])
+
+
+@kernel
+def _add_sparse_mean(entries: Entries, scales: tuple[Float64s, Float64s, int], target: Target, tile: Tile) -> None:
+    """Add the weighted mean of sparse rows to the model."""
+    peaks, factors, units, sums = tile
+    positions, values, ends = entries
+    weights, discounts, _ = scales
+    firsts = ends[:-1].copy()
+    lasts = firsts.copy()
+    for start in range(target.start, target.stop, _TILE):
+        count = min(_TILE, target.stop - start)
+        for j in range(_TILE):
+            peaks[j] = 0
+            sums[j] = _HALF
+        for i in range(len(firsts)):
+            k = firsts[i] = lasts[i]
+            while k < ends[i + 1] and positions[np.uint64(k)] < start + count:
+                at = np.uint64(positions[np.uint64(k)] - start)
+                peaks[at] = max(peaks[at], abs(values[np.uint64(k)]))
+                k += 1
+            lasts[i] = k
+        find_units(peaks, factors, units)
+        for i in range(len(firsts)):
+            weight = weights[i]
+            discount = discounts[i]
+            for k in range(firsts[i], lasts[i]):
+                at = np.uint64(positions[np.uint64(k)] - start)
+                value = np.float64(np.rint(values[np.uint64(k)] * factors[at]))
+                sums[at] += weight * np.floor((value * discount + 32768.0) * _DISCOUNT_UNIT)
         for j in range(count):
             add_step(target, start + j, np.floor(sums[j] * _WEIGHT_UNIT), units[j])
 

@@ -15,7 +15,17 @@ from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 
 
-class LedgerPeer(Protocol):
+class ModelSource(Protocol):
+    """Nodes that have models and steps. Both methods check the digest, and raise TransientError if no node answers."""
+
+    def get_model(self, digest: bytes) -> Vector | None:
+        """Return the model with this digest, or None. **Shapes**: (D,)."""
+
+    def get_step(self, digest: bytes, size_bytes: int) -> bytes | None:
+        """Return the step with this digest, or None. ``size_bytes`` is the size of the chain's steps."""
+
+
+class LedgerPeer(ModelSource, Protocol):
     """A ledger replica. Every method raises TransientError while the replica is unreachable."""
 
     def get_head(self) -> Block | None:
@@ -38,12 +48,6 @@ class LedgerPeer(Protocol):
 
     def get_state(self, digest: bytes) -> bytes | None:
         """Return the encoded core state with this digest, or None."""
-
-    def get_model(self, digest: bytes) -> Vector | None:
-        """Return the model with this digest, or None.
-
-        The model was already checked against its digest. **Shapes**: (D,).
-        """
 
     def get_checkpoint(self) -> Checkpoint | None:
         """Return the checkpoint from which to read the chain, or None if the replica has all blocks.

@@ -1,19 +1,23 @@
-"""Ports: the log of consensus records, and the stores of blocks, payloads, models, seals and core states."""
+"""Ports: the log of consensus records, and the stores of blocks, payloads, models, steps, seals and core states."""
 
 from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol, overload
+from typing import Protocol, TypeAlias, TypeVar, overload
 
 from flobc.errors import DataError, LocalProtocolError
 from flobc.learning.task import Vector
 from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import compute_state_digest
+from flobc.protocol.encoding import U64, Digest
 from flobc.protocol.identity import Identity, PublicKey
 from flobc.protocol.messages import Seal, UpdateHeader
 from flobc.protocol.roles.log_checkpoint import Checkpoint
+
+V = TypeVar("V")
+V_co = TypeVar("V_co", covariant=True)
 
 
 class RecordLog(Protocol):
@@ -121,20 +125,57 @@ class PayloadStore(Protocol):
         """Delete these payloads, if they are stored. The models made from them can then no longer be recomputed."""
 
 
-class ModelStore(Protocol):
-    """A store of models (float32[D]). A model's digest is its Merkle root (AGG)."""
+class Readable(Protocol[V_co]):
+    """Something that gives values by digest."""
 
-    def put(self, digest: bytes, model: Vector) -> None:
-        """Store a model."""
+    def get(self, digest: bytes, /) -> V_co | None:
+        """Return the value with this digest, or None if it is not stored."""
 
-    def get(self, digest: bytes) -> Vector | None:
-        """Return the model with this digest, or None if it is not stored."""
 
-    def has(self, digest: bytes) -> bool:
-        """Return whether a model is stored, without reading it."""
+class DigestStore(Readable[V], Protocol[V]):
+    """A store of large values that never change, each under a name of 32 bytes."""
 
-    def keep_only(self, digests: frozenset[bytes]) -> None:
-        """Delete all models except these."""
+    def put(self, digest: bytes, value: V, /) -> None:
+        """Store a value."""
+
+    def has(self, digest: bytes, /) -> bool:
+        """Return whether a value is stored, without reading it."""
+
+    def keep_only(self, digests: frozenset[bytes], /) -> None:
+        """Delete all values except these."""
+
+
+ModelStore: TypeAlias = DigestStore[Vector]
+"""Models, moments and residuals (float32[D]). A model's digest is its Merkle root (AGG-3)."""
+StepStore: TypeAlias = DigestStore[bytes]
+"""Encoded steps, by the digest in their block's header (AGG-50)."""
+
+
+@dataclass(frozen=True)
+class ModelEntry:
+    """What a block's header says about its model: ``Header.vectors`` and ``Header.model_step``."""
+
+    height: U64
+    vectors: tuple[Digest, ...]
+    step: Digest | None
+
+    @property
+    def model(self) -> bytes:
+        """The model's digest."""
+        return self.vectors[0]
+
+
+class ModelIndex(Protocol):
+    """The entries of the newest blocks. They tell which steps lead from a stored model to a later one."""
+
+    def put(self, entry: ModelEntry) -> None:
+        """Store an entry."""
+
+    def list_entries(self) -> list[ModelEntry]:
+        """Return all intact entries in ascending order of height."""
+
+    def drop(self, below: int) -> None:
+        """Delete the entries with lower heights."""
 
 
 class SealStore(Protocol):

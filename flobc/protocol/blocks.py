@@ -176,6 +176,8 @@ class Header:
     - ``rule``: the aggregation rule that ran, which is not the chain's rule if there were too few updates (AGG-26). It
       is empty if there were none.
     - ``optimizer``: the state of the server optimiser after this block (AGG-44).
+    - ``model_step``: the digest of the encoded step from the parent's model to this one, or None if the block has no
+      update to aggregate (AGG-50).
     - ``validators``: the validators that certify this block. ``configured_at`` is the height of the block that
       appointed them, or 0 for the genesis (CHAIN-17).
     - ``next_configuration``: the validators and params from the next block on, if this block carries out a plan.
@@ -201,6 +203,7 @@ class Header:
     passes_root: Digest = NO_PASSES
     rule: str = ""
     optimizer: OptimizerState = OptimizerState()
+    model_step: Digest | None = None
     validators: tuple[Key, ...] = ()
     configured_at: U64 = 0
     next_configuration: Configuration | None = None
@@ -212,8 +215,8 @@ class Header:
 
     @property
     def vectors(self) -> tuple[bytes, ...]:
-        """The digests of the model and the optimiser's moments. The next model is computed from these vectors."""
-        return self.model, *self.optimizer.moments
+        """The digests of the model, the moments and the residual. The next model is computed from these vectors."""
+        return self.model, *self.optimizer.vectors
 
 
 @dataclasses.dataclass(frozen=True)
@@ -275,7 +278,7 @@ class Block:
         used = [item for item in self.body.decisions if item.is_aggregated]
         shares = tuple(item.share for item in used)
         treatments = tuple(item.treatment for item in used)
-        return RoundResult(header.model, header.optimizer, header.rule, shares, treatments)
+        return RoundResult(header.model, header.optimizer, header.rule, shares, treatments, header.model_step)
 
     @property
     def rejected(self) -> tuple[Decision, ...]:

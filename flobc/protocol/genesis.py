@@ -15,9 +15,9 @@ from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.encoding import U16, U32, U64, Digest, Key, compute_digest
 from flobc.protocol.identity import validate_public_key
 from flobc.protocol.parameter_fields import validate_parameters
-from flobc.protocol.params import MAX_JOINT_TRAINERS, ChainParams
+from flobc.protocol.params import AUTO, COORDINATE_RULES, MAX_JOINT_TRAINERS, ChainParams
 
-PROTOCOL_VERSION = 3
+PROTOCOL_VERSION = 4
 MAX_VALIDATORS = 1000
 """Largest number of validators. It limits the keys that an encrypted update contains (PRIV-2)."""
 MAX_RANK = 16
@@ -156,6 +156,23 @@ def validate_genesis(genesis: Genesis) -> None:
     validate_validators(genesis.validators, genesis.trainers, "genesis")
     validate_admission(genesis.params, len(genesis.trainers))
     validate_parameters(genesis.params)
+    validate_codec(genesis.params)
+
+
+def validate_codec(params: ChainParams) -> None:
+    """Check that a chain names its codec, and that its aggregation rule works with it (AGG-19).
+
+    **Raises** UsageError.
+    """
+    if params.codec == AUTO:
+        raise UsageError("A chain must name its codec; leave out --codec auto, which only a new chain can choose.")
+    rule = params.aggregation.rule
+    if params.codec == "sparse" and rule in COORDINATE_RULES:
+        raise UsageError(
+            f"The aggregator {rule} does not work with the codec sparse, because most updates are 0 at each "
+            "coordinate, and so would be the result; choose geometric_median or multi_krum, or start the chain with "
+            "--codec int16."
+        )
 
 
 def _validate_model(model: ModelSpec) -> None:

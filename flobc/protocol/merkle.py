@@ -40,6 +40,11 @@ def chunk_digest(chunk: bytes) -> bytes:
     return blake3(chunk).digest()
 
 
+def compute_step_digest(step: bytes) -> bytes:
+    """Return the digest by which a header names its encoded step (AGG-50)."""
+    return blake3(step).digest()
+
+
 def payload_root(chunks: Iterable[bytes]) -> bytes:
     """Return the root that a trainer signs for these chunks (WIRE-16)."""
     return merkle_root([chunk_digest(chunk) for chunk in chunks])

@@ -227,10 +227,17 @@ class OptimizerState:
     """The state of the server optimiser after ``steps`` steps (AGG-44).
 
     Each moment is stored like a model, and ``moments`` has their digests. Before the first step, there are none.
+    ``residual`` is the digest of what the codec has left out of the chain's steps, if it keeps that (AGG-52).
     """
 
     steps: U64 = 0
     moments: tuple[Digest, ...] = ()
+    residual: Digest | None = None
+
+    @property
+    def vectors(self) -> tuple[bytes, ...]:
+        """The digests of the moments and of the residual."""
+        return self.moments if self.residual is None else (*self.moments, self.residual)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -238,7 +245,8 @@ class RoundResult:
     """The parts of a block that follow from aggregating the round's updates (ROUND-13).
 
     ``rule`` names the rule that ran; it is empty if the round had no update to aggregate. ``shares`` and ``treatments``
-    have one item for each accepted update of positive weight, in log order (AGG-32).
+    have one item for each accepted update of positive weight, in log order (AGG-32). ``model_step`` is as in a block's
+    header.
     """
 
     model: Digest
@@ -246,6 +254,7 @@ class RoundResult:
     rule: str = ""
     shares: tuple[U32, ...] = ()
     treatments: tuple[Treatment, ...] = ()
+    model_step: Digest | None = None
 
 
 @dataclasses.dataclass(frozen=True)

@@ -25,6 +25,10 @@ RULES = (
     "centered_clipping",
     "norm_clip",
 )
+COORDINATE_RULES = ("median", "trimmed_mean")
+"""The rules that choose among the updates for each coordinate. They need dense updates (AGG-19)."""
+AUTO: Any = "auto"
+"""Stands for a codec in a run's settings until the model's size is known. No genesis contains it."""
 OPTIMIZERS = ("none", "momentum", "nesterov", "adam", "yogi")
 PICO = 10**12
 MAX_TRAINERS = 50_000
@@ -233,7 +237,20 @@ class ChainParams:
     aggregation: AggregationParams = _group(AggregationParams, "aggregation")
     optimizer: OptimizerParams = _group(OptimizerParams, "server optimiser")
     admission: AdmissionParams = _group(AdmissionParams, "admission")
-    codec: CodecName = declare("int16", "how updates are encoded", choices=CODECS)
+    codec: CodecName = declare(
+        "int16",
+        "how updates and steps are encoded; sparse: only the largest coordinates; auto: sparse for large models, if "
+        "the other parameters allow it, and otherwise int16",
+        choices=(AUTO, *CODECS),
+    )
+    density_shift: U8 = declare(
+        4,
+        "share of the coordinates that the codec sparse sends: 0.5, 0.25 and so on",
+        name="density",
+        minimum=1,
+        maximum=8,
+        unit="halvings",
+    )
     privacy: PrivacyParams = _group(PrivacyParams, "differential privacy")
     payloads: Literal["encrypted", "open"] = declare(
         "open",

@@ -55,6 +55,9 @@ class SyncParams:
         minimum=1,
         maximum=PPM,
     )
+    participation_ppm: int = declare(
+        PPM, "share of the trainers that is drawn for each round; the others rest", minimum=1, maximum=PPM
+    )
     max_staleness: int = declare(
         4,
         "how many blocks an update's base may lie behind the newest block",
@@ -67,7 +70,7 @@ class SyncParams:
     min_updates: int = declare(1, "smallest number of decided updates in a block", minimum=1, maximum=_MAX_COUNT)
     liveness_rounds: int = declare(
         5,
-        "number of blocks for which a trainer stays active after its last accepted update",
+        "number of rounds that a trainer may miss before rounds no longer wait for it",
         minimum=1,
         maximum=_MAX_COUNT,
     )

@@ -6,7 +6,7 @@ import itertools
 import logging
 import time
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from flobc.chain.contribution import Account, ContributionTotals, estimate_block
 from flobc.chain.privacy_budget import compute_spending
@@ -206,6 +206,13 @@ def describe_chain(meter: Meter, state: ChainState) -> None:
     meter.set("flobc_round_timeout_seconds", params.sync.round_timeout_ms / 1000)
     meter.set("flobc_validators", len(state.validators))
     meter.set("flobc_quorum", state.quorum)
+
+
+def count_fetched(meter: Meter) -> Callable[[str, int], None]:
+    """Return a function that counts the bytes of a ``step`` or a ``model`` from another node."""
+    for form in ("step", "model"):
+        meter.add("flobc_model_received_bytes_total", 0, form=form)
+    return lambda form, size_bytes: meter.add("flobc_model_received_bytes_total", size_bytes, form=form)
 
 
 def note_height(meter: Meter, height: int) -> None:

@@ -19,12 +19,16 @@ from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import Join
+from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.runtime.metrics import count_notices
 
 FILE_NAME = "health-issues"
 """Name of a file in a service's data directory. It lists the nodes that do not take part in the chain, with causes."""
+
+_QUIET_DRAWS = 16
+"""If a trainer is drawn so many times on average in a span of blocks, it is drawn in all but one of a million spans."""
 
 logger = logging.getLogger(__name__)
 
@@ -68,7 +72,9 @@ class HealthIssues:
 
 def compute_quiet_span(params: SyncParams) -> int:
     """Return the number of blocks after which a trainer counts as quiet, if none of them accepted its updates."""
-    return 2 * params.liveness_rounds
+    if params.participation_ppm == PPM:
+        return 2 * params.liveness_rounds
+    return max(2 * params.liveness_rounds, _QUIET_DRAWS) * PPM // params.participation_ppm
 
 
 def read_health_issues(directory: Path) -> list[str]:
@@ -192,7 +198,7 @@ class Participation:
             self._health_issues.report(self._name, self._explain_silence(span))
         elif state.height >= self._searched + span:
             self._searched = state.height
-            heights = range(state.height - span + 1, state.height + 1)
+            heights = range(max(1, state.height - span + 1), state.height + 1)
             self._scheduler.submit("examine", partial(self._is_decided, heights), 0, partial(self._on_search, heights))
 
     def _is_decided(self, heights: range) -> bool | None:

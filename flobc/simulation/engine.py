@@ -191,6 +191,7 @@ class SimulationEngine:
             publish=self._publish,
             ask_to_join=self._ask_to_join,
             build_join=self._build_join,
+            open_residuals=stores.open_residuals,
         )
 
     def _build_join(self, index: int) -> Join | None:
@@ -234,9 +235,21 @@ class SimulationEngine:
         environment = Environment(self.log, self.clock, self.speeds.durations)
         return ValidatorNode(environment, federation.validators[index], scorer, stores.seals)
 
+    def _wake_trainers(self, state: ChainState) -> list[int]:
+        """Return the trainers that are drawn or may want to join. The others sleep, so that they need no memory."""
+        sample = state.core.samples.get(state.height)
+        if sample is None:
+            return list(range(self._settings.trainers))
+        resting = state.core.trainers.keys() - sample
+        keys = [identity.public_key for identity in self._deps.federation.trainers]
+        for index, key in enumerate(keys):
+            if key in resting:
+                self._trainers.let_sleep(index)
+        return [index for index, key in enumerate(keys) if key not in resting]
+
     def _spread_head(self, state: ChainState) -> None:
-        """Send the newest certified model to every trainer."""
-        for index in range(self._settings.trainers):
+        """Send the newest certified model to every trainer that may train from it."""
+        for index in self._wake_trainers(state):
             self.clock.call_later(0, functools.partial(self._trainers.on_head, index, state))
 
     def _publish(self, index: int, payload: Payload) -> None:

@@ -14,6 +14,7 @@ from concurrent.futures import Future
 
 from flobc.chain.genesis_builder import derive_identity, derive_operator
 from flobc.errors import FlobcError
+from flobc.learning.model_spec import build_step_coding
 from flobc.node.chain_followers import Appender, Environment, LiveFollower
 from flobc.node.scorer import Scorer
 from flobc.node.validator import ValidatorNode
@@ -34,7 +35,7 @@ from flobc.protocol.messages import (
 from flobc.simulation.byzantine_validators import choose_accomplices
 from flobc.simulation.churn import list_cuts, plan_churn
 from flobc.simulation.clock_skew import NodeClock
-from flobc.simulation.distributions import choose_share, draw_share
+from flobc.simulation.distributions import draw_share
 from flobc.simulation.engine import EngineDeps, SimulationEngine
 from flobc.simulation.network import Network, Node
 from flobc.simulation.scenario_loader import SimulationSpec, list_joiners
@@ -44,7 +45,7 @@ HEADER_BYTES = 400
 """Size of an update in the log beyond its payload: its header and the frames of its records."""
 ACK_BYTES = 64
 FLOAT_BYTES = 4
-"""Bytes per value of a model that is sent to a trainer."""
+"""Bytes per value of a whole model."""
 
 _LAST_HEIGHT = 2**63
 
@@ -77,7 +78,8 @@ class FaultyEngine(SimulationEngine):
             scenario.attacks.validators, settings, deps.federation, self.attacks, self.clock, lambda: self.log.state
         )
         self.log.on_append = self._on_append
-        self._awake = self._choose_awake(0)
+        self._steps = build_step_coding(deps.federation.genesis)
+        self._heights: dict[int, int] = {}  # of the model that each trainer has
 
     def _build_join(self, index: int) -> Join | None:
         run = self._scenario.run
@@ -136,7 +138,7 @@ class FaultyEngine(SimulationEngine):
         if node in self._running:
             return
         self._running.add(node)
-        size_bytes = FLOAT_BYTES * self.state.genesis.model.size
+        size_bytes = self._count_download(node)
         now_ms = self.clock.now_ms
         at_ms = self.network.receive(node, now_ms, size_bytes, "heads", "start", now_ms)
         begin = self._start_trainer if node.role == "trainer" else self._start_validator
@@ -223,10 +225,6 @@ class FaultyEngine(SimulationEngine):
             validator.take_record(self.network.receive(node, now_ms, len(record), "log", "log", offset), offset, record)
 
     def _on_commit(self, state: ChainState) -> None:
-        awake = self._awake
-        self._awake = self._choose_awake(state.height)
-        for index in sorted(awake - self._awake):
-            self._trainers.let_sleep(index)
         super()._on_commit(state)
         if self._removed or self._changes_validators:
             self._approve()  # validators that were away, or whose approval came at a bad moment, approve now
@@ -234,22 +232,26 @@ class FaultyEngine(SimulationEngine):
     def _spread_head(self, state: ChainState) -> None:
         """Send the new head to every awake trainer. The simulated network determines when the head arrives."""
         now_ms = self.clock.now_ms
-        size_bytes = FLOAT_BYTES * state.genesis.model.size
-        for index in sorted(self._awake):
+        for index in self._wake_trainers(state):
             node = Node("trainer", index)
             if node in self._running:
+                size_bytes = self._count_download(node)
                 at_ms = self.network.receive(node, now_ms, size_bytes, "heads", "head", state.height)
                 self.clock.call_later(at_ms - now_ms, functools.partial(self._on_head, node, state))
 
     def _on_head(self, node: Node, state: ChainState) -> None:
-        if node in self._running and node.index in self._awake:
+        if node in self._running:
             self._trainers.on_head(node.index, state)
 
-    def _choose_awake(self, height: int) -> frozenset[int]:
-        settings = self._settings
-        return frozenset(
-            choose_share(self._scenario.run.participation, settings.trainers, settings.seed, "awake", height)
-        )
+    def _count_download(self, node: Node) -> int:
+        """Return the bytes with which a node gets the newest model: steps or the whole, as a real one would."""
+        head = self.state.head.header
+        model_bytes = FLOAT_BYTES * self.state.genesis.model.size
+        if node.role == "validator":
+            return model_bytes * len(head.vectors)
+        last = self._heights.get(node.index)
+        self._heights[node.index] = head.height
+        return model_bytes if last is None else min(model_bytes, (head.height - last) * self._steps.size_bytes)
 
     def _forget_old(self, state: ChainState) -> None:
         """Evict models, payloads and states that no running validator needs.

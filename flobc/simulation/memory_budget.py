@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 import logging
 import mmap
 import shutil
@@ -13,7 +14,7 @@ from pathlib import Path
 import numpy as np
 
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads
-from flobc.chain.run_directory import Stores
+from flobc.chain.run_directory import Stores, open_residual_files
 from flobc.learning.task import Vector
 from flobc.numerics.thread_pool import available_cores
 from flobc.process_memory import measure_free_bytes
@@ -81,8 +82,13 @@ def release(vector: Vector) -> None:
 
 
 def move_to_disk(stores: Stores) -> Stores:
-    """Return ``stores`` with temporary files for updates and models. They are deleted when they are no longer used."""
+    """Return ``stores`` with temporary files for updates, models and residuals. They are deleted after their use."""
     folder = Path(tempfile.mkdtemp(prefix="flobc-"))
     payloads = FilePayloads(folder / "payloads", flush=False)
     weakref.finalize(payloads, shutil.rmtree, folder, ignore_errors=True)
-    return dataclasses.replace(stores, payloads=payloads, models=FileModels(folder / "models"))
+    return dataclasses.replace(
+        stores,
+        payloads=payloads,
+        models=FileModels(folder / "models"),
+        open_residuals=functools.partial(open_residual_files, folder),
+    )

@@ -14,7 +14,6 @@ from pydantic import Field
 from flobc.config.file_validation import FileModel, build_model, parsed
 from flobc.config.parameters import FEDERATION, PARAMETERS, TRAINING, Given
 from flobc.config.value_types import ValueType, choice, duration, number, rate, share, text, whole
-from flobc.protocol.parameter_fields import PPM
 from flobc.simulation.byzantine_validators import parse_validator_attack
 from flobc.simulation.distributions import Constant, Distribution, Nodes, NodeSelection, distribution_of
 
@@ -34,8 +33,6 @@ class RunScenario(_RunParameters):  # type: ignore[misc,valid-type]  # mypy cann
 
     admission: Annotated[str, parsed(PARAMETERS["admission"].kind)] = "allowlist"
     """With ``allowlist``, the genesis also contains the trainers that join later by an event."""
-    participation: Annotated[int, parsed(share(1))] = PPM
-    """Share of the trainers that take part in a round. They are drawn again for each round."""
     invited: Annotated[int | None, parsed(whole(1, 1_000_000))] = None
     """Number of trainers that may join with the operator's invitation. There is only one invitation."""
     time_limit: Annotated[int, parsed(duration(1))] = 24 * 3_600_000
@@ -44,7 +41,7 @@ class RunScenario(_RunParameters):  # type: ignore[misc,valid-type]  # mypy cann
     @property
     def given(self) -> Given:
         """The values of the parameters of ``flobc run`` that were given, by name."""
-        own = ("participation", "invited", "time_limit")
+        own = ("invited", "time_limit")
         return {name: value for name, value in self.list_given().items() if name not in own}
 
 

@@ -107,7 +107,7 @@ def run_simulation(
 
 def gains_from_processes(simulation: SimulationSpec, task: Task, shards: Shards) -> bool:
     """Return whether worker processes would make the simulation faster."""
-    awake = simulation.settings.trainers * simulation.scenario.run.participation // PPM
+    awake = simulation.settings.trainers * simulation.settings.params.sync.participation_ppm // PPM
     return awake >= MIN_FOR_PROCESSES and get_device().type == "cpu" and prefers_many(task, shards.test)
 
 
@@ -133,8 +133,8 @@ def build_results(simulation: SimulationSpec, simulated: FaultyEngine, shards: S
     asked = settings_to_json(settings)
     for name in ("data_directory", "workers", "device"):  # specific to the machine
         del asked[name]
-    params = dataclasses.asdict(settings.params)
-    operator = settings.params.admission.operator
+    params = dataclasses.asdict(state.genesis.params)
+    operator = state.genesis.params.admission.operator
     params["admission"]["operator"] = operator and operator.hex()
     return Results(
         scenario=simulation.text,

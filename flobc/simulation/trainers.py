@@ -16,7 +16,7 @@ from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import Training
 from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec
 from flobc.ports.scheduler import Scheduler
-from flobc.ports.stores import Payload
+from flobc.ports.stores import ModelStore, Payload
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Join, UpdateHeader
@@ -168,10 +168,12 @@ class Trainers:
     publish: Callable[[int, Payload], None]
     ask_to_join: Callable[[int, bytes], None]
     build_join: Callable[[int], Join | None]
+    open_residuals: Callable[[int], ModelStore]
 
     def __post_init__(self) -> None:
         self._awake: dict[int, _Awake] = {}
         self._signed: dict[int, UpdateHeader] = {}
+        self.open_residuals = functools.cache(self.open_residuals)  # they last while a trainer sleeps
 
     @property
     def awake(self) -> int:
@@ -243,7 +245,15 @@ class _Awake(Follower):
         self._index = index
         identity = trainers.identities[index]
         shard = trainers.shards[index]
-        member = TrainerSpec(index, identity, shard, signed, trainers.build_join(index), trainers.attacks.get(index))
+        member = TrainerSpec(
+            index,
+            identity,
+            shard,
+            signed,
+            trainers.build_join(index),
+            trainers.attacks.get(index),
+            trainers.open_residuals(index),
+        )
         environment = Environment(self, self.clock, trainers.speeds.durations)
         send = functools.partial(trainers.send, index)
         self.node = TrainerNode(environment, trainers.learning, member, send, joint=self.train)

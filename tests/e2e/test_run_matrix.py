@@ -9,7 +9,7 @@ import pytest
 from flobc.learning.task import Task
 from flobc.learning.tasks.synthetic import SyntheticOptions, build_synthetic_task
 from flobc.numerics.aggregation_rules import RULE_NAMES
-from flobc.numerics.codecs.quantization import CODEC_NAMES
+from flobc.numerics.codecs.registry import CODEC_NAMES
 from flobc.protocol.encoding import encode
 from flobc.protocol.messages import UpdateHeader
 from flobc.protocol.trust import POLICIES

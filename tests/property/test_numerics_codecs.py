@@ -6,7 +6,7 @@ from hypothesis.extra import numpy as arrays
 
 from flobc.errors import PayloadFault
 from flobc.numerics.codecs.chunking import count_chunk_bytes, decode_update, encode_update
-from flobc.numerics.codecs.quantization import CODEC_NAMES, get_codec
+from flobc.numerics.codecs.registry import CODEC_NAMES, get_codec
 from flobc.numerics.flat_vectors import BaseModel, Layout, build_candidate
 from flobc.protocol.consensus.voting import MAX_COORDINATE_BYTES
 from tests.support import aggregation_reference as reference

@@ -20,7 +20,7 @@ sys.path.insert(0, str(HERE.parents[1]))
 from flobc.errors import PayloadFault  # noqa: E402
 from flobc.numerics.aggregation_rules import RuleSpec, apply_rule  # noqa: E402
 from flobc.numerics.codecs.chunking import decode_update, encode_update  # noqa: E402
-from flobc.numerics.codecs.quantization import CODEC_NAMES  # noqa: E402
+from flobc.numerics.codecs.registry import CODEC_NAMES  # noqa: E402
 from flobc.numerics.flat_vectors import Layout, build_candidate  # noqa: E402
 from flobc.numerics.server_optimizers import Moments, OptimizerSpec, apply_optimizer  # noqa: E402
 

@@ -1,4 +1,4 @@
-"""Payloads, models, blocks and seals as files. Run directories and exports use the same names and formats."""
+"""Payloads, models, steps, blocks and seals as files. Run directories and exports use the same names and formats."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import weakref
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import IO
+from typing import IO, ClassVar
 
 import numpy as np
 
@@ -23,6 +23,7 @@ from flobc.protocol.messages import Seal, UpdateHeader, decode_record, encode_re
 
 MAX_TENSOR_BYTES = 1 << 32
 """Longest file of a payload or model. A longer one would not fit into a reader's memory."""
+_MODEL_SUFFIX = ".model"
 _SMALL_BYTES = 1 << 19
 """A payload below this size is read at once and then cut into chunks. For larger ones, this copy takes too long."""
 _LARGE_BYTES = 1 << 24
@@ -43,7 +44,7 @@ def get_payload_name(update: bytes) -> str:
 
 def get_model_name(digest: bytes) -> str:
     """Return the name of a model's file."""
-    return f"{digest.hex()}.model"
+    return f"{digest.hex()}{_MODEL_SUFFIX}"
 
 
 def encode_payload(payload: Payload) -> list[bytes]:
@@ -115,9 +116,13 @@ def encode_model(model: Vector) -> memoryview:
 
 def decode_model(data: bytes, name: object) -> Vector:
     """Decode a model's file. **Raises** DataError if it is truncated; the message contains ``name``."""
-    if len(data) % 4:
-        raise DataError(f"The model file {name} ends in the middle of a number; rebuild it from the payloads.")
+    _require_whole_numbers(len(data), name)
     return np.frombuffer(data, dtype="<f4").astype(np.float32)
+
+
+def _require_whole_numbers(size_bytes: int, name: object) -> None:
+    if size_bytes % 4:
+        raise DataError(f"The model file {name} ends in the middle of a number; rebuild it from the payloads.")
 
 
 def _read_header(file: IO[bytes], name: object, update: bytes | None = None) -> UpdateHeader:
@@ -206,36 +211,68 @@ class FilePayloads:
             self._files.drop(self._path(update))
 
 
-class FileModels:
-    """One file per model: its float32 coordinates, little-endian. Files longer than ``limit_bytes`` are not read."""
+class _DigestFiles:
+    """One file per value, named by its digest. Files longer than ``limit_bytes`` are not read.
 
-    def __init__(self, directory: Path, limit_bytes: int = MAX_TENSOR_BYTES) -> None:
+    With ``flush=False``, a power failure may leave other contents in the newest files.
+    """
+
+    suffix: ClassVar[str]
+
+    def __init__(self, directory: Path, limit_bytes: int = MAX_TENSOR_BYTES, *, flush: bool = True) -> None:
         self._directory = directory
         self._limit_bytes = limit_bytes
+        self._flush = flush
         self._files = RecycledFiles(directory)
 
     def _path(self, digest: bytes) -> Path:
-        return self._directory / get_model_name(digest)
+        return self._directory / f"{digest.hex()}{self.suffix}"
+
+    def has(self, digest: bytes) -> bool:
+        """Return whether a value is stored."""
+        return self._path(digest).is_file()
+
+    def keep_only(self, digests: frozenset[bytes]) -> None:
+        """Delete all values except these."""
+        for path in self._directory.glob(f"*{self.suffix}"):
+            if bytes.fromhex(path.stem) not in digests:
+                self._files.drop(path)
+
+
+class FileModels(_DigestFiles):
+    """One file per model: its float32 coordinates, little-endian."""
+
+    suffix = _MODEL_SUFFIX
 
     def put(self, digest: bytes, model: Vector) -> None:
         """Store a model."""
-        self._files.write(self._path(digest), [encode_model(model)])
+        self._files.write(self._path(digest), [encode_model(model)], flush=self._flush)
 
     def get(self, digest: bytes) -> Vector | None:
         """Return a model, or None. **Raises** DataError if its file is truncated."""
         path = self._path(digest)
-        data = self._files.read(path, self._limit_bytes)
-        return None if data is None else decode_model(data, path)
+        file = self._files.open(path)
+        if file is None:
+            return None
+        with file:
+            size_bytes = measure_open(file, path, self._limit_bytes)
+            _require_whole_numbers(size_bytes, path)
+            # Directly into the array, because a copy of a large model would double the memory.
+            return np.fromfile(file, "<f4", size_bytes // 4).astype(np.float32, copy=False)
 
-    def has(self, digest: bytes) -> bool:
-        """Return whether a model is stored."""
-        return self._path(digest).is_file()
 
-    def keep_only(self, digests: frozenset[bytes]) -> None:
-        """Delete all models except these."""
-        for path in self._directory.glob("*.model"):
-            if bytes.fromhex(path.stem) not in digests:
-                self._files.drop(path)
+class FileSteps(_DigestFiles):
+    """One file per step."""
+
+    suffix = ".step"
+
+    def put(self, digest: bytes, step: bytes) -> None:
+        """Store a step."""
+        self._files.write(self._path(digest), [step], flush=self._flush)
+
+    def get(self, digest: bytes) -> bytes | None:
+        """Return a step, or None. The caller must check its digest."""
+        return self._files.read(self._path(digest), self._limit_bytes)
 
 
 def get_block_path(directory: Path, height: int) -> Path:

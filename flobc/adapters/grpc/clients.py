@@ -1,4 +1,4 @@
-"""gRPC clients: ``LedgerClient`` reads from ledgers, and ``BlobClient`` reads models and payloads from validators.
+"""gRPC clients: ``LedgerClient`` reads from ledgers, and ``BlobClient`` from validators.
 
 An empty list item takes a few bytes on the wire, but about a hundred in memory. A malicious server could therefore
 exhaust a reader's memory with a single block. ``require_block_layout`` checks the lengths of all lists before a block
@@ -15,7 +15,13 @@ import grpc
 
 from flobc.adapters.grpc.connections import Addresses, Connections, Failures, Timeouts, TlsSettings
 from flobc.adapters.grpc.generated import blobs_pb2, ledger_pb2
-from flobc.adapters.grpc.resumable_downloads import ModelDownload, PayloadDownload, decode_answer, download_object
+from flobc.adapters.grpc.resumable_downloads import (
+    ModelDownload,
+    PayloadDownload,
+    StepDownload,
+    decode_answer,
+    download_object,
+)
 from flobc.adapters.grpc.streaming import DIGEST_BYTES, MAX_BLOCK_BYTES, MAX_HEIGHT
 from flobc.adapters.grpc.stubs import BlobsStub, LedgerStub
 from flobc.errors import DataError, RemoteProtocolError, UsageError
@@ -87,6 +93,8 @@ def require_block_layout(data: bytes) -> None:
     walk.skip(walk.count())  # the rule's name
     walk.skip(8)  # the optimiser's steps
     walk.skip(walk.count() * DIGEST_BYTES)
+    walk.skip_optional(DIGEST_BYTES)  # the residual
+    walk.skip_optional(DIGEST_BYTES)  # the step
     walk.skip(walk.count() * DIGEST_BYTES)  # the validators
     walk.skip(8)
     walk.skip_configuration()
@@ -146,6 +154,22 @@ def _download_model(servers: Connections[Any], digest: bytes, request: Callable[
     return servers.ask(
         f"model {digest.hex()[:12]}", lambda stub: download.run(partial(request, stub)), lambda: download.progress
     )
+
+
+def _download_step(
+    servers: Connections[Any], digest: bytes, size_bytes: int, request: Callable[..., Any]
+) -> bytes | None:
+    """Return a checked step, or None. ``request`` is the class of the service's request."""
+    if len(digest) != DIGEST_BYTES:
+        return None
+    download = StepDownload(digest, size_bytes)
+
+    def attempt(stub: Any) -> bytes:
+        return download.run(
+            lambda first: stub.GetStep(request(digest=digest, first_piece=first), timeout=servers.timeouts.stream_s)
+        )
+
+    return servers.ask(f"step {digest.hex()[:12]}", attempt, lambda: download.progress)
 
 
 class LedgerClient:
@@ -254,6 +278,10 @@ class LedgerClient:
 
         return _download_model(self._servers, digest, request)
 
+    def get_step(self, digest: bytes, size_bytes: int) -> bytes | None:
+        """Return the step with this digest and size, already checked, or None."""
+        return _download_step(self._servers, digest, size_bytes, ledger_pb2.GetStepRequest)
+
     def get_proof(self, height: int, update: bytes) -> UpdateProof | None:
         """Return a block's decision on an update, with its proof. Return None if the block does not decide the update.
 
@@ -302,7 +330,7 @@ class LedgerClient:
 
 
 class BlobClient:
-    """Fetches models and payloads from one or more validators.
+    """Fetches models, steps and payloads from one or more validators.
 
     Methods return None and raise errors in the same cases as those of ``LedgerClient``.
     """
@@ -322,6 +350,10 @@ class BlobClient:
             )
 
         return _download_model(self._servers, digest, request)
+
+    def get_step(self, digest: bytes, size_bytes: int) -> bytes | None:
+        """Return the step with this digest and size, already checked, or None."""
+        return _download_step(self._servers, digest, size_bytes, blobs_pb2.BlobsGetStepRequest)
 
     def get_payload(self, update: bytes) -> Payload | None:
         """Return the payload of an update, with signature and Merkle root already checked, or None."""

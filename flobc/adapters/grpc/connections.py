@@ -305,6 +305,8 @@ class Connections(Generic[S]):
                     answer = attempt(stub)
                 except (grpc.RpcError, DataError) as error:
                     failures.note(address, error)
+                    if isinstance(error, DataError):  # the caller never learns of this if another server answers
+                        logger.warning("The answer of %s for %s is wrong: %s", address, what, error)
                 else:
                     self.prefer(address)
                     return answer

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 import grpc
 import numpy as np
@@ -16,7 +17,7 @@ from flobc.learning.task import Vector
 from flobc.ports.stores import Payload
 from flobc.protocol.encoding import decode
 from flobc.protocol.genesis import MAX_CHUNKS
-from flobc.protocol.merkle import payload_root
+from flobc.protocol.merkle import compute_step_digest, payload_root
 from flobc.protocol.messages import UpdateHeader, compute_update_id, verify_header
 
 T = TypeVar("T")
@@ -25,8 +26,8 @@ Call = Callable[[int], Iterable[Any]]
 """A function that starts a stream at the given piece or chunk."""
 
 
-class ModelDownload:
-    """A partly downloaded model. It can be continued at the next piece, from any server."""
+class PieceDownload(ABC, Generic[T]):
+    """A partly downloaded model or step. It can be continued at the next piece, from any server."""
 
     def __init__(self, digest: bytes) -> None:
         self._digest = digest
@@ -37,10 +38,10 @@ class ModelDownload:
         """How many pieces have arrived."""
         return self._next
 
-    def run(self, call: Call) -> Vector:
-        """Download the missing pieces and return the model. If ``call`` fails, the received pieces are kept.
+    def run(self, call: Call) -> T:
+        """Download the missing pieces and return the whole. If ``call`` fails, the received pieces are kept.
 
-        **Shapes**: (D,). **Raises** DataError if the server's answer is wrong, and all errors of ``call``.
+        **Raises** DataError if the server's answer is wrong, and all errors of ``call``.
         """
         resumed = self._next > 0
         try:
@@ -52,12 +53,20 @@ class ModelDownload:
             # the wrong pieces may be those of an earlier server, so start again with this one alone
             return self._run(call)
 
+    @abstractmethod
+    def _measure(self, contents: Any) -> int:
+        """Return the size in bytes that a stream announces. **Raises** DataError if it cannot be the right one."""
+
+    @abstractmethod
+    def _check(self, contents: Any, data: memoryview) -> T:
+        """Return what the pieces make. **Raises** DataError if it has another digest."""
+
     def _forget(self) -> None:
-        self._contents: pieces_pb2.ModelContents | None = None
+        self._contents: Any = None
         self._data = memoryview(b"")
         self._next = 0
 
-    def _run(self, call: Call) -> Vector:
+    def _run(self, call: Call) -> T:
         if self._contents is None or self._next < count_pieces(len(self._data)):
             for response in call(self._next):
                 if response.WhichOneof("part") == "contents":
@@ -66,21 +75,14 @@ class ModelDownload:
                     self._take(response.piece)
         if self._contents is None or self._next < count_pieces(len(self._data)):
             raise DataError(f"the stream ends after piece {self._next}")
-        model = np.frombuffer(self._data, "<f4").astype(np.float32, copy=False)
-        if compute_model_digest(model, self._contents.chunk_size) != self._digest:
-            raise DataError("the pieces do not hash to the model's digest")
-        return model
+        return self._check(self._contents, self._data)
 
-    def _begin(self, contents: pieces_pb2.ModelContents) -> None:
-        if self._contents is not None:
-            if contents != self._contents:
-                raise DataError("the contents changed between two calls")
-            return
-        chunks = -(-contents.size // contents.chunk_size) if contents.chunk_size else 0
-        if contents.digest != self._digest or not 1 <= chunks <= MAX_CHUNKS or 4 * contents.size > MAX_MODEL_BYTES:
-            raise DataError(f"a model of {contents.size} coordinates in {chunks} chunks is not the requested one")
-        self._contents = contents
-        self._data = np.empty(4 * contents.size, np.uint8).data
+    def _begin(self, contents: Any) -> None:
+        if self._contents is None:
+            self._data = np.empty(self._measure(contents), np.uint8).data
+            self._contents = contents
+        elif contents != self._contents:
+            raise DataError("the contents changed between two calls")
 
     def _take(self, piece: bytes) -> None:
         room = self._data[self._next * PIECE_BYTES : (self._next + 1) * PIECE_BYTES]
@@ -88,6 +90,41 @@ class ModelDownload:
             raise DataError(f"piece {self._next} has {len(piece)} bytes instead of {len(room)}")
         room[:] = piece
         self._next += 1
+
+
+class ModelDownload(PieceDownload[Vector]):
+    """A partly downloaded model. **Shapes**: (D,)."""
+
+    def _measure(self, contents: pieces_pb2.ModelContents) -> int:
+        chunks = -(-contents.size // contents.chunk_size) if contents.chunk_size else 0
+        if contents.digest != self._digest or not 1 <= chunks <= MAX_CHUNKS or 4 * contents.size > MAX_MODEL_BYTES:
+            raise DataError(f"a model of {contents.size} coordinates in {chunks} chunks is not the requested one")
+        return 4 * contents.size
+
+    def _check(self, contents: pieces_pb2.ModelContents, data: memoryview) -> Vector:
+        model = np.frombuffer(data, "<f4").astype(np.float32, copy=False)
+        if compute_model_digest(model, contents.chunk_size) != self._digest:
+            raise DataError("the pieces do not hash to the model's digest")
+        return model
+
+
+class StepDownload(PieceDownload[bytes]):
+    """A partly downloaded step of a chain whose steps have ``size_bytes``."""
+
+    def __init__(self, digest: bytes, size_bytes: int) -> None:
+        super().__init__(digest)
+        self._size_bytes = size_bytes
+
+    def _measure(self, contents: pieces_pb2.Contents) -> int:
+        if contents.size_bytes != self._size_bytes:
+            raise DataError(f"it has {contents.size_bytes} bytes, but the chain's steps have {self._size_bytes}")
+        return self._size_bytes
+
+    def _check(self, contents: pieces_pb2.Contents, data: memoryview) -> bytes:
+        step = bytes(data)
+        if compute_step_digest(step) != self._digest:
+            raise DataError("the pieces do not hash to the step's digest")
+        return step
 
 
 class PayloadDownload:

@@ -17,7 +17,8 @@ from flobc.adapters.grpc.servicers import BlobServicer, GetCheckpoint, LedgerSer
 from flobc.adapters.grpc.streaming import SERVER_OPTIONS, CertifiedBlocks
 from flobc.adapters.grpc.stubs import BLOBS, LEDGER, add_service
 from flobc.errors import UsageError
-from flobc.ports.stores import BlockStore, ModelStore, PayloadStore, StateStore
+from flobc.learning.task import Vector
+from flobc.ports.stores import BlockStore, PayloadStore, Readable, StateStore
 from flobc.ports.telemetry import NO_TRACES, SILENCE, Meter, Tracer
 from flobc.protocol.genesis import Genesis
 
@@ -154,22 +155,24 @@ def _have_none() -> None:
 
 
 class LedgerServer(ServiceServer):
-    """Serves a chain's blocks, states and models. ``get_checkpoint`` returns where readers of the chain start."""
+    """Serves a chain's blocks, states, models and steps. ``get_checkpoint`` returns where its readers start."""
 
     def __init__(
         self,
         genesis: Genesis,
         blocks: BlockStore,
         states: StateStore,
-        models: ModelStore,
+        models: Readable[Vector],
         tls: TlsSettings | None = None,
         meter: Meter = SILENCE,
         tracer: Tracer = NO_TRACES,
         get_checkpoint: GetCheckpoint = _have_none,
+        *,
+        steps: Readable[bytes] | None = None,
     ) -> None:
         super().__init__(LEDGER.full_name, tls, meter, tracer)
         self._get_checkpoint = get_checkpoint
-        self._parts = (genesis, blocks, states, models)
+        self._parts = (genesis, blocks, states, models, steps)
         self._certified = CertifiedBlocks(blocks)
 
     def notify(self, height: int) -> None:
@@ -192,20 +195,22 @@ class LedgerServer(ServiceServer):
 
 
 class BlobServer(ServiceServer):
-    """Serves a validator's payloads and models. ``get_checkpoint`` returns its newest checkpoint."""
+    """Serves a validator's payloads, models and steps. ``get_checkpoint`` returns its newest checkpoint."""
 
     def __init__(
         self,
         genesis: Genesis,
         payloads: PayloadStore,
-        models: ModelStore,
+        models: Readable[Vector],
         tls: TlsSettings | None = None,
         meter: Meter = SILENCE,
         tracer: Tracer = NO_TRACES,
         get_checkpoint: GetCheckpoint = _have_none,
+        *,
+        steps: Readable[bytes] | None = None,
     ) -> None:
         super().__init__(BLOBS.full_name, tls, meter, tracer)
-        self._parts = (genesis, payloads, models, get_checkpoint)
+        self._parts = (genesis, payloads, models, steps, get_checkpoint)
 
     def _add_to(self, server: grpc.aio.Server) -> None:
         add_service(BLOBS, BlobServicer(*self._parts), server)

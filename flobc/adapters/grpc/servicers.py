@@ -13,6 +13,7 @@ from flobc.adapters.grpc.streaming import (
     MAX_CHUNK_BYTES,
     CertifiedBlocks,
     SharedReads,
+    SharedSteps,
     answering,
     refuse,
     require_digest,
@@ -22,9 +23,11 @@ from flobc.adapters.grpc.streaming import (
     send,
     send_model,
     send_object,
+    send_step,
 )
 from flobc.errors import UsageError
-from flobc.ports.stores import BlockStore, ModelStore, PayloadStore, StateStore
+from flobc.learning.task import Vector
+from flobc.ports.stores import BlockStore, PayloadStore, Readable, StateStore
 from flobc.protocol.blocks import Block, Header, find_update_proof
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import decode, encode
@@ -49,7 +52,8 @@ class LedgerServicer:
         genesis: Genesis,
         blocks: BlockStore,
         states: StateStore,
-        models: ModelStore,
+        models: Readable[Vector],
+        steps: Readable[bytes] | None,
         certified: CertifiedBlocks,
         get_checkpoint: GetCheckpoint,
     ) -> None:
@@ -58,6 +62,7 @@ class LedgerServicer:
         self._blocks = blocks
         self._states = states
         self._models = SharedReads(models.get)
+        self._steps = SharedSteps(steps)
         self._certified = certified
         self._get_checkpoint = get_checkpoint
 
@@ -125,6 +130,11 @@ class LedgerServicer:
         await send_model(context, ledger_pb2.GetModelResponse, model, contents, request.first_piece)
 
     @answering
+    async def GetStep(self, request: ledger_pb2.GetStepRequest, context: grpc.aio.ServicerContext) -> None:
+        """Stream a step."""
+        await send_step(context, ledger_pb2.GetStepResponse, await self._steps.get(request.digest), request.first_piece)
+
+    @answering
     async def GetProof(
         self, request: ledger_pb2.GetProofRequest, context: grpc.aio.ServicerContext
     ) -> ledger_pb2.GetProofResponse:
@@ -188,12 +198,18 @@ class BlobServicer:
     """
 
     def __init__(
-        self, genesis: Genesis, payloads: PayloadStore, models: ModelStore, get_checkpoint: GetCheckpoint
+        self,
+        genesis: Genesis,
+        payloads: PayloadStore,
+        models: Readable[Vector],
+        steps: Readable[bytes] | None,
+        get_checkpoint: GetCheckpoint,
     ) -> None:
         self._genesis = genesis
         self._get_checkpoint = get_checkpoint
         self._payloads = SharedReads(payloads.get)
         self._models = SharedReads(models.get)
+        self._steps = SharedSteps(steps)
 
     @answering
     async def GetPayload(self, request: blobs_pb2.GetPayloadRequest, context: grpc.aio.ServicerContext) -> None:
@@ -215,6 +231,13 @@ class BlobServicer:
         model = require_held(await self._models.get(digest), f"model {digest.hex()[:12]}")
         contents = pieces_pb2.ModelContents(digest=digest, size=model.size, chunk_size=self._genesis.model.chunk_size)
         await send_model(context, blobs_pb2.BlobsGetModelResponse, model, contents, request.first_piece)
+
+    @answering
+    async def GetStep(self, request: blobs_pb2.BlobsGetStepRequest, context: grpc.aio.ServicerContext) -> None:
+        """Stream a step."""
+        await send_step(
+            context, blobs_pb2.BlobsGetStepResponse, await self._steps.get(request.digest), request.first_piece
+        )
 
     @answering
     async def GetCheckpoint(

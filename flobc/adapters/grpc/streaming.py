@@ -17,7 +17,7 @@ import numpy as np
 from flobc.adapters.grpc.generated import pieces_pb2
 from flobc.errors import DataError, FlobcError, NotFoundError, RemoteProtocolError, TransientError, UsageError
 from flobc.learning.task import Vector
-from flobc.ports.stores import BlockStore
+from flobc.ports.stores import BlockStore, Readable
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.encoding import encode
 
@@ -189,6 +189,15 @@ async def send_model(
     await _send_pieces(context, response, data, first)
 
 
+async def send_step(
+    context: grpc.aio.ServicerContext, response: Callable[..., Any], step: memoryview, first: int
+) -> None:
+    """Stream a step: first its size, then the pieces from ``first`` on."""
+    require_first(first, count_pieces(len(step)), "piece")
+    await send(context, response(contents=pieces_pb2.Contents(size_bytes=len(step))))
+    await _send_pieces(context, response, step, first)
+
+
 async def _send_pieces(
     context: grpc.aio.ServicerContext, response: Callable[..., Any], data: memoryview, first: int
 ) -> None:
@@ -238,6 +247,25 @@ class SharedReads(Generic[V]):
         if value is not None:
             self._values[digest] = value
         return value
+
+
+class SharedSteps:
+    """Reads steps by digest. The one that was read last stays in memory, because all trainers ask for it in turn."""
+
+    def __init__(self, steps: Readable[bytes] | None) -> None:
+        self._steps = steps
+        self._reads = SharedReads(self._read)
+        self._last: memoryview | None = None
+
+    def _read(self, digest: bytes) -> memoryview | None:
+        step = None if self._steps is None else self._steps.get(digest)
+        return None if step is None else memoryview(step)  # bytes have no weak references
+
+    async def get(self, digest: bytes) -> memoryview:
+        """Return a step. **Raises** UsageError, NotFoundError, and the errors of the store."""
+        step = await self._reads.get(require_digest("step's digest", digest))
+        self._last = require_held(step, f"step {digest.hex()[:12]}")
+        return self._last
 
 
 class CertifiedBlocks:

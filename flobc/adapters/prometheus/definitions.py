@@ -120,6 +120,11 @@ LEARNING = (
         ("kind",),
     ),
     Metric("flobc_updates_received_total", "Updates whose complete payload a validator has received."),
+    Metric(
+        "flobc_model_received_bytes_total",
+        "Bytes of the steps and whole models that a trainer or ledger has fetched.",
+        ("form",),
+    ),
     Metric("flobc_update_received_bytes_total", "Bytes of the complete payloads that a validator has received."),
     Metric("flobc_updates_published_total", "Published updates that Kafka has acknowledged."),
 )

@@ -1,4 +1,4 @@
-"""The ledger's stores in Redis: certified blocks, core states, and models in chunks.
+"""The ledger's stores in Redis: certified blocks, core states, steps, and models in chunks.
 
 Keys of blocks, after the chain's prefix::
 
@@ -7,11 +7,14 @@ Keys of blocks, after the chain's prefix::
     body:...        a paged value (``large_values.py``), written before the head refers to it
     first           height of the oldest block; missing if no block was deleted
     checkpoints     hash: height -> SHA-256 of the rest, then the encoded checkpoint
+    model:..., step:...   paged values by digest
+    models          hash: height -> the encoded ``ModelEntry``
 """
 
 from __future__ import annotations
 
 import dataclasses
+from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import sha256
 
@@ -22,16 +25,22 @@ from flobc.adapters.redis.large_values import PagedValues
 from flobc.errors import DataError, RemoteProtocolError, TransientError
 from flobc.learning.model_digest import compute_model_digest
 from flobc.learning.task import Vector
-from flobc.ports.stores import CheckpointStore, ModelStore, PrunedBlocks, StateStore, require_state
+from flobc.ports.stores import (
+    CheckpointStore,
+    ModelEntry,
+    ModelIndex,
+    ModelStore,
+    PrunedBlocks,
+    StateStore,
+    StepStore,
+    require_state,
+)
 from flobc.protocol.blocks import EMPTY_BODY, Block, Body, Header, compute_header_digest
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import Digest, decode, encode
 from flobc.protocol.genesis import Genesis, get_chain_id
+from flobc.protocol.merkle import compute_step_digest
 from flobc.protocol.roles.log_checkpoint import Checkpoint
-
-KEPT_MODELS = 16
-"""How many of the newest models stay in the store while it has room. Older ones can be recomputed from payloads."""
-
 
 PAGE_BYTES = 512 * 1024
 _APPENDED = 1
@@ -221,8 +230,7 @@ class RedisModels:
     """Models in chunks. Each key holds ``chunk_size`` coordinates as little-endian float32.
 
     Several replicas may write at once. A replica that lags behind may call ``keep_only`` and delete models that another
-    replica has just stored. The other replica notices this in ``get``, and stores them again. Every method may raise
-    TransientError.
+    replica has just stored. It stores them again when it reaches their block. Every method may raise TransientError.
     """
 
     def __init__(self, client: RedisClient, chunk_size: int) -> None:
@@ -255,6 +263,63 @@ class RedisModels:
     def keep_only(self, digests: frozenset[bytes]) -> None:
         """Delete all models except these. Also delete the incomplete models of crashed writers."""
         self._values.keep_only(frozenset(digest.hex() for digest in digests))
+
+
+class RedisSteps:
+    """Encoded steps by digest; otherwise like ``RedisModels``."""
+
+    def __init__(self, client: RedisClient) -> None:
+        self._address = client.address
+        self._values = PagedValues(client, "step", PAGE_BYTES)
+
+    def put(self, digest: bytes, step: bytes) -> None:
+        """Store a step."""
+        self._values.put(digest.hex(), step)
+
+    def get(self, digest: bytes) -> bytes | None:
+        """Return a step, or None. **Raises** DataError if it does not match its digest."""
+        data = self._values.get(digest.hex())
+        step = None if data is None else bytes(data)
+        if step is not None and compute_step_digest(step) != digest:
+            raise DataError(
+                f"The step {digest.hex()} in Redis at {self._address} is damaged: its digest is wrong; fetch it from "
+                "another ledger or a validator."
+            )
+        return step
+
+    def has(self, digest: bytes) -> bool:
+        """Return whether a whole step is stored, without reading it."""
+        return self._values.has(digest.hex())
+
+    def keep_only(self, digests: frozenset[bytes]) -> None:
+        """Delete all steps except these."""
+        self._values.keep_only(frozenset(digest.hex() for digest in digests))
+
+
+class RedisModelIndex:
+    """Entries by height. Several replicas may write at once. Every method may raise TransientError."""
+
+    def __init__(self, client: RedisClient) -> None:
+        self._client = client
+        self._key = client.key("models")
+
+    def put(self, entry: ModelEntry) -> None:
+        """Store an entry."""
+        self._client.call("HSET", self._key, entry.height, encode(entry))
+
+    def list_entries(self) -> list[ModelEntry]:
+        """Return all entries that can be decoded, in ascending order of height."""
+        entries = []
+        for data in self._client.call("HVALS", self._key):
+            with suppress(RemoteProtocolError):  # like a missing entry, a damaged one only causes a new snapshot
+                entries.append(decode(ModelEntry, data))
+        return sorted((entry for entry in entries if entry.vectors), key=lambda entry: entry.height)
+
+    def drop(self, below: int) -> None:
+        """Delete the entries with lower heights."""
+        old = [height for height in self._client.call("HKEYS", self._key) if int(height) < below]
+        if old:
+            self._client.call("HDEL", self._key, *old)
 
 
 class RedisStates:
@@ -317,6 +382,8 @@ class LedgerStores:
     states: StateStore
     models: ModelStore
     checkpoints: CheckpointStore
+    steps: StepStore
+    index: ModelIndex
 
 
 def build_stores(client: RedisClient, genesis: Genesis) -> LedgerStores:
@@ -326,6 +393,8 @@ def build_stores(client: RedisClient, genesis: Genesis) -> LedgerStores:
         RedisStates(client),
         RedisModels(client, genesis.model.chunk_size),
         RedisCheckpoints(client),
+        RedisSteps(client),
+        RedisModelIndex(client),
     )
 
 

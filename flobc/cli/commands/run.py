@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import shutil
 import sys
 import time
@@ -50,7 +51,7 @@ from flobc.cli.run_directories import check_run_directory, claim_run, list_runs,
 from flobc.cli.run_options import OwnData, add_own_data, check_settings, complete, own_data_options, parameter_options
 from flobc.cli.shared_options import DIR, PORT
 from flobc.config.parameters import PARAMETERS, Given, build_settings, change_settings, find_conflict
-from flobc.config.run_settings import RunSettings, end_schedule
+from flobc.config.run_settings import RunSettings, end_schedule, settle_codec
 from flobc.config.value_types import text
 from flobc.errors import DataError, UsageError
 from flobc.process_memory import keep_freed_memory
@@ -277,7 +278,9 @@ def find_unfinished(fresh: RunSettings, console: Console) -> Path | None:
     if not is_run_directory(root) or find_holder(root) is not None or load_height(root) >= fresh.rounds:
         return None
     try:
-        is_other = load_settings(root, load_genesis(root).params) != fresh
+        genesis = load_genesis(root)
+        params = settle_codec(fresh.params, genesis.model.count("train"))
+        is_other = load_settings(root, genesis.params) != dataclasses.replace(fresh, params=params)
     except DataError as error:
         console.warn(f"{error} A new run begins.")
         return None

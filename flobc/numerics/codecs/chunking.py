@@ -9,17 +9,17 @@ import numpy as np
 
 from flobc.errors import PayloadFault
 from flobc.numerics.codecs.quantization import (
-    Codec,
     EncoderInput,
     Ranges,
     Squares,
     compute_norm,
     decode_floats,
     encode_floats,
-    get_codec,
     make_squares,
 )
-from flobc.numerics.flat_vectors import NO_MODEL, NO_SUM, NOTHING, BaseModel, Layout, Sum, UpdateSource
+from flobc.numerics.codecs.registry import Codec, get_codec
+from flobc.numerics.codecs.sparsification import SparseCodec
+from flobc.numerics.flat_vectors import NO_MODEL, NO_SUM, NOTHING, BaseModel, Entries, Layout, Sum, UpdateSource
 from flobc.numerics.numba_support import Float32s, checked
 from flobc.numerics.thread_pool import for_each, split_range
 
@@ -35,7 +35,7 @@ class EncodedUpdate:
     norm: int
     """Norm of the update as receivers decode it, in 2^-24."""
     residual: Float32s | None
-    """float32[D]: the codec's rounding error. The sender adds it to the next update. None without error feedback."""
+    """float32[D]: what the codec left out. The sender adds it to the next update. None without error feedback."""
     digests: tuple[bytes, ...] = ()
     """``digest(chunk)`` for each chunk; empty if no ``digest`` was given."""
     candidate: Float32s | None = None
@@ -76,7 +76,7 @@ def _split_batches(size: int, chunk_size: int) -> list[slice]:
 def encode_update(
     vector: Float32s,
     layout: Layout,
-    codec_name: str,
+    codec: Codec | str,
     chunk_size: int,
     *,
     base: Float32s | None = None,
@@ -86,14 +86,14 @@ def encode_update(
 ) -> EncodedUpdate:
     """Encode the update ``vector`` - ``base`` + ``residual`` (float32[D] each).
 
-    - ``residual``: the rounding error of the previous update. A codec with error feedback always returns a new one;
-      other codecs return one only if ``residual`` is given.
-    - ``digest``: a function that hashes the chunks. Chunks are encoded and hashed in parallel.
+    - ``residual``: what the codec left out of the previous update. A codec with error feedback always returns a new
+      one; other codecs return one only if ``residual`` is given.
+    - ``digest``: a function that hashes the chunks. Chunks are hashed in parallel.
     - ``base_model``: the model for the result's ``candidate``, which may overwrite ``vector``.
 
     **Raises** PayloadFault (``non_finite`` or ``out_of_range``) if receivers would reject this update.
     """
-    codec = get_codec(codec_name)
+    codec = get_codec(codec)
     rest = NOTHING
     if residual is not None:
         rest = checked(residual, np.float32, layout.size, "residual").copy()
@@ -105,11 +105,27 @@ def encode_update(
         rest,
     )
     decoded = NO_SUM if base_model is None else base_model.build_sum(layout.size)
+    chunks, squares = encode_chunks(wanted, layout, codec, chunk_size, decoded)
+    return EncodedUpdate(
+        chunks=tuple(chunks),
+        digests=tuple(for_each(chunks, digest)) if digest else (),
+        norm=compute_norm(squares),
+        residual=rest if len(rest) else None,
+        candidate=None if base_model is None else decoded.out,
+    )
+
+
+def encode_chunks(
+    wanted: EncoderInput, layout: Layout, codec: Codec, chunk_size: int, decoded: Sum
+) -> tuple[list[bytes], Squares]:
+    """Return the chunks of the ``wanted`` numbers with their squares, and add what receivers decode to ``decoded``.
+
+    **Raises** PayloadFault: ``non_finite`` or ``out_of_range``.
+    """
     bounds = chunk_bounds(layout.size, chunk_size)
     squares = make_squares(len(bounds))
 
-    def encode(batch: slice) -> list[tuple[bytes, bytes]]:
-        """Return some encoded chunks, each with its digest."""
+    def encode(batch: slice) -> list[bytes]:
         trained = [(start, layout.find_border(start, stop)) for start, stop in bounds[batch]]
         chunks = codec.encode(wanted, trained, decoded, squares[batch])
         for index, ((_, border), (_, stop)) in enumerate(zip(trained, bounds[batch], strict=True)):
@@ -117,36 +133,33 @@ def encode_update(
                 statistics = wanted.cut(border, stop)._replace(rest=NOTHING).compute()
                 chunks[index] += encode_floats(statistics)
                 decoded.cut(border, stop).add_statistics(statistics, layout.count_means(border))
-        return [(data, digest(data) if digest else b"") for data in chunks]
+        return chunks
 
-    results = [each for batch in for_each(_split_batches(layout.size, chunk_size), encode) for each in batch]
-    return EncodedUpdate(
-        chunks=tuple(data for data, _ in results),
-        digests=tuple(value for _, value in results) if digest else (),
-        norm=compute_norm(squares),
-        residual=rest if len(rest) else None,
-        candidate=None if base_model is None else decoded.out,
-    )
+    return [data for batch in for_each(_split_batches(layout.size, chunk_size), encode) for data in batch], squares
 
 
 def decode_update(
-    chunks: Sequence[bytes], layout: Layout, codec_name: str, chunk_size: int, base_model: BaseModel | None = None
+    chunks: Sequence[bytes], layout: Layout, codec: Codec | str, chunk_size: int, base_model: BaseModel | None = None
 ) -> DecodedUpdate:
     """Decode an update from its ``chunks``. If ``base_model`` is given, return the candidate instead of the update.
 
     **Raises** PayloadFault with the code of the first invalid chunk, or ``bad_length`` if the number of chunks is
     wrong.
     """
-    codec = get_codec(codec_name)
+    decoded = (base_model or BaseModel(NO_MODEL, 0)).build_sum(layout.size)
+    squares = decode_chunks(chunks, layout, get_codec(codec), chunk_size, decoded)
+    return DecodedUpdate(decoded.out, compute_norm(squares))
+
+
+def decode_chunks(chunks: Sequence[bytes], layout: Layout, codec: Codec, chunk_size: int, decoded: Sum) -> Squares:
+    """Add the numbers of all chunks to ``decoded``, and return their squares. **Raises** like ``decode_update``."""
     bounds = chunk_bounds(layout.size, chunk_size)
     _require_count(chunks, bounds)
-    decoded = (base_model or BaseModel(NO_MODEL, 0)).build_sum(layout.size)
 
     def decode(batch: slice) -> Squares:
         return _Decoder(layout, codec).decode(chunks[batch], bounds[batch], [at for at, _ in bounds[batch]], decoded)
 
-    squares = np.concatenate(for_each(_split_batches(layout.size, chunk_size), decode))
-    return DecodedUpdate(decoded.out, compute_norm(squares))
+    return np.concatenate(for_each(_split_batches(layout.size, chunk_size), decode))
 
 
 def _require_count(chunks: Sequence[bytes], bounds: Sequence[tuple[int, int]]) -> None:
@@ -200,9 +213,9 @@ class EncodedSource(UpdateSource):
     Reading **raises** PayloadFault if a chunk is invalid.
     """
 
-    def __init__(self, updates: Sequence[Sequence[bytes]], layout: Layout, codec_name: str, chunk_size: int) -> None:
+    def __init__(self, updates: Sequence[Sequence[bytes]], layout: Layout, codec: Codec | str, chunk_size: int) -> None:
         self._updates = updates
-        self._decoder = _Decoder(layout, get_codec(codec_name))
+        self._decoder = _Decoder(layout, get_codec(codec))
         self.parts = chunk_bounds(layout.size, chunk_size)
         self._squares: dict[tuple[int, int], Squares] = {}
         self._decoded: dict[tuple[int, int], Float32s] = {}
@@ -230,6 +243,21 @@ class EncodedSource(UpdateSource):
                 decoded[position, index] = rows[row]
                 self._squares[position, index] = squares[row]
         return [decoded[position, index] for position in positions]
+
+    def read_entries(self, index: int, positions: Sequence[int]) -> Entries | None:
+        """See ``UpdateSource``."""
+        layout = self._decoder.layout
+        codec = self._decoder.codec
+        start, stop = bounds = self.parts[index]
+        if not isinstance(codec, SparseCodec) or stop > layout.trained:
+            return None
+        chunks = [self._updates[position][index] for position in positions]
+        if any(len(data) != count_chunk_bytes(bounds, layout, codec) for data in chunks):
+            return None  # ``read`` names the fault
+        squares = make_squares(len(chunks))
+        entries = codec.read_entries(chunks, [(start, stop)] * len(chunks), squares)
+        self._squares.update(zip([(position, index) for position in positions], squares, strict=True))
+        return entries
 
     def compute_norm(self, position: int) -> int:
         """Return the norm of an update (AGG-8). This reads only chunks that no rule has read before."""

@@ -1,4 +1,4 @@
-"""Codecs: ``float32`` is exact; ``int16`` and ``int8`` use a common power-of-two unit per block (AGG-11, AGG-12).
+"""Dense codecs: ``float32`` is exact; ``int16`` and ``int8`` use a power-of-two unit per block (AGG-11, AGG-12).
 
 A block of neighbouring coordinates shares one exponent byte e. It is the smallest e for which all coordinates of the
 block are below 2^(e - 127) in magnitude. So a block can hold numbers of any size, and decoding is exact. The same
@@ -7,7 +7,8 @@ values always have the same encoding, and receivers reject all other bytes.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import sys
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import isqrt
 from typing import Any, NamedTuple, TypeAlias
@@ -15,7 +16,7 @@ from typing import Any, NamedTuple, TypeAlias
 import numpy as np
 import numpy.typing as npt
 
-from flobc.errors import LocalProtocolError, PayloadFault, UsageError
+from flobc.errors import LocalProtocolError, PayloadFault
 from flobc.numerics.flat_vectors import MAX_NORM, NO_MODEL, NO_SUM, NORM_BITS, NOTHING, SMALLEST, Sum, find_fault
 from flobc.numerics.numba_support import Float32s, Int64s, array_at, get_address, kernel, view_part
 
@@ -30,8 +31,8 @@ LARGEST_EXPONENT = 254
 
 In this range, the unit is a normal number and no value is too large.
 """
-_LARGEST_PATTERN = np.int32(LARGEST_EXPONENT << 23)
-_MIN_PATTERN = np.int32((MIN_EXPONENT - 1) << 23)
+LARGEST_PATTERN = np.int32(LARGEST_EXPONENT << 23)
+MIN_PATTERN = np.int32((MIN_EXPONENT - 1) << 23)
 """2^127 and 2^-95 as the bits of a float32. A block with a number outside is rejected, or encoded as 0."""
 _MANTISSAS = {8: np.empty(0, "<i1"), 16: np.empty(0, "<i2")}
 """Empty arrays, from which kernels learn the type of the mantissas."""
@@ -79,6 +80,27 @@ class EncoderInput(NamedTuple):
         values[np.abs(values) < SMALLEST] = 0
         return values
 
+    def explain_fault(self) -> PayloadFault:
+        """Return why a kernel could not encode these numbers."""
+        return find_fault(self.compute()) or PayloadFault("out_of_range", "a value with its residual is too large")
+
+
+def locate_chunks(
+    chunks: Sequence[bytes | bytearray], ranges: Ranges, vectors: Sequence[Float32s], count_bytes: Callable[[int], int]
+) -> Int64s:
+    """Return where kernels find the chunks: one row each, with the address, the first coordinate and their number.
+
+    **Raises** LocalProtocolError if a range exceeds its chunk, or one of the ``vectors`` that is not empty. Kernels
+    check no bounds.
+    """
+    size = min(filter(None, map(len, vectors)), default=sys.maxsize)
+    places = []
+    for data, (start, stop) in zip(chunks, ranges, strict=True):
+        if not 0 <= start <= stop <= size or len(data) < count_bytes(stop - start):
+            raise LocalProtocolError("AGG-10", f"coordinates {start} to {stop}", f"{size}, and {len(data)} bytes")
+        places.append((get_address(data), start, stop - start))
+    return np.array(places, np.int64).reshape(-1, 3)
+
 
 @dataclass(frozen=True)
 class BlockCodec:
@@ -112,9 +134,7 @@ class BlockCodec:
         located = self._locate(chunks, ranges, (*wanted, decoded.out, decoded.model))
         bad = _encode_chunks(wanted, located, decoded, squares, np.empty(self.block, np.float32))
         if bad >= 0:
-            fault = find_fault(wanted.cut(*ranges[bad]).compute())
-            assert fault is not None
-            raise fault
+            raise wanted.cut(*ranges[bad]).explain_fault()
         return [bytes(chunk) for chunk in chunks]
 
     def decode(self, chunks: Sequence[bytes], ranges: Ranges, decoded: Sum, squares: Squares) -> None:
@@ -133,20 +153,12 @@ class BlockCodec:
             )
 
     def _locate(self, chunks: Sequence[bytes | bytearray], ranges: Ranges, vectors: Sequence[Float32s]) -> _Chunks:
-        """Return where kernels find the chunks.
-
-        **Raises** LocalProtocolError if a range exceeds its chunk or one of the ``vectors``. Kernels check no bounds.
-        """
-        size = min(filter(None, map(len, vectors)), default=0)
-        places = []
-        for data, (start, stop) in zip(chunks, ranges, strict=True):
-            if not 0 <= start <= stop <= size or len(data) < self.count_bytes(stop - start):
-                raise LocalProtocolError("AGG-10", f"coordinates {start} to {stop}", f"{size}, and {len(data)} bytes")
-            places.append((get_address(data), start, stop - start))
-        return _Chunks(np.array(places, np.int64).reshape(-1, 3), self.block, _MANTISSAS[self.mantissa_bits])
+        places = locate_chunks(chunks, ranges, vectors, self.count_bytes)
+        return _Chunks(places, self.block, _MANTISSAS[self.mantissa_bits])
 
 
 INT16 = BlockCodec("int16", mantissa_bits=16, block=256, error_feedback=False)
+INT8 = BlockCodec("int8", mantissa_bits=8, block=64, error_feedback=True)
 
 
 class _Chunks(NamedTuple):
@@ -188,9 +200,9 @@ def _encode_chunks(wanted: EncoderInput, chunks: _Chunks, decoded: Sum, squares:
             values = view_part(memory, 0, length)
             into = view_part(mantissas, b * block, length)
             peak = _load_block(wanted, start, values)
-            if peak >= _LARGEST_PATTERN:
+            if peak >= LARGEST_PATTERN:
                 return index
-            exponent = np.int32((peak >> 23) + 1 if peak >= _MIN_PATTERN else 0)
+            exponent = np.int32((peak >> 23) + 1 if peak >= MIN_PATTERN else 0)
             # The scale is 2^(bits + 127 - exponent). A float32 stores this power plus 127.
             scale = np.int32((bits + 254 - exponent) << 23 if exponent else 0).view(np.float32)
             for i in range(length):
@@ -334,23 +346,3 @@ def _require_update(values: Float32s) -> None:
     fault = find_fault(values)
     if fault is not None:
         raise fault
-
-
-Codec: TypeAlias = BlockCodec | Float32Codec
-
-_CODECS: dict[str, Codec] = {
-    codec.name: codec
-    for codec in (
-        Float32Codec(),
-        INT16,
-        BlockCodec("int8", mantissa_bits=8, block=64, error_feedback=True),
-    )
-}
-CODEC_NAMES = tuple(_CODECS)
-
-
-def get_codec(name: str) -> Codec:
-    """Return the codec with this name. **Raises** UsageError if there is none."""
-    if name not in _CODECS:
-        raise UsageError(f"There is no codec {name!r}; choose one of {', '.join(CODEC_NAMES)}.")
-    return _CODECS[name]

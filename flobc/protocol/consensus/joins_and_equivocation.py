@@ -16,7 +16,8 @@ from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.consensus.reconfiguration import can_decide
-from flobc.protocol.consensus.state import ChainState, KnownHeader, TrainerEntry, build_identity_key, is_in_window
+from flobc.protocol.consensus.state import ChainState, KnownHeader, build_identity_key, is_in_window
+from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.identity import validate_public_key, verify_signature
 from flobc.protocol.messages import (
     Evidence,

@@ -24,9 +24,10 @@ from dataclasses import replace
 from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.configuration import MAX_RECONFIGURATIONS, Plan
 from flobc.protocol.consensus.erasure import get_agreed_height
-from flobc.protocol.consensus.state import ApprovalEntry, ChainState, CoreState, ScheduledPlan, TrainerEntry
+from flobc.protocol.consensus.state import ApprovalEntry, ChainState, CoreState, ScheduledPlan
+from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.encoding import compute_digest
-from flobc.protocol.genesis import validate_admission, validate_keys, validate_validators
+from flobc.protocol.genesis import validate_admission, validate_codec, validate_keys, validate_validators
 from flobc.protocol.messages import Approve
 from flobc.protocol.parameter_fields import validate_parameters
 from flobc.protocol.params import ChainParams
@@ -41,6 +42,7 @@ def _list_fixed_params(params: ChainParams) -> dict[str, object]:
     """Return the params that never change. Trainers rely on them before they know which round decides an update."""
     return {
         "codec": params.codec,
+        "density": params.density_shift,
         "encryption": params.payloads,
         "differential privacy": params.privacy,
         "score scale": params.scoring.probe_shift,
@@ -79,6 +81,7 @@ def validate_plan(state: ChainState, plan: Plan) -> None:
         )
     validate_admission(params, len(trainers))
     validate_parameters(params)
+    validate_codec(params)
 
 
 def can_decide(state: ChainState, plan: Plan) -> bool:

@@ -11,6 +11,7 @@ every update on which a quorum has voted is decided, in this order:
   records.
 - The trust policy rewards and penalises trainers, which gives the trust for the next round.
 - If a plan is due, the block carries it out (``reconfiguration.py``).
+- If only some trainers take part in each round, those of the next round are drawn (``sampling.py``).
 
 The results are the next core state and a header that commits to it. Everything is computed from the state alone, with
 integers and in the order of the log, so all validators get the same header. If fewer than a third of the validators
@@ -38,6 +39,7 @@ from flobc.protocol.blocks import (
 )
 from flobc.protocol.consensus.key_rotation import update_recipients
 from flobc.protocol.consensus.reconfiguration import carry_out, is_confirmed, is_due
+from flobc.protocol.consensus.sampling import draw_next_sample
 from flobc.protocol.consensus.scoring_phase import end_pass_if_due, start_scoring
 from flobc.protocol.consensus.state import (
     ChainState,
@@ -47,6 +49,7 @@ from flobc.protocol.consensus.state import (
     PendingUpdate,
     is_decided,
 )
+from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.consensus.update_weights import clip, weigh
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import SCORE_ONE
@@ -76,6 +79,8 @@ def close_if_due(state: ChainState) -> ChainState:
         is_stuck = state.core.step > 0 and state.round_view.decided_updates < state.params.sync.min_updates
         if is_stuck and is_confirmed(state):
             return _close(state, Closing.RECONFIGURATION, EMPTY_BODY, {}, Backstop.NONE)
+        if is_stuck and _has_undrawn(state):  # SYNC-19
+            return _close(state, Closing.DEADLINE, EMPTY_BODY, {}, Backstop.NONE)
         return state
     closing = Closing[reason.upper()]
     body = _decide_updates(state)
@@ -84,6 +89,12 @@ def close_if_due(state: ChainState) -> ChainState:
         return replace(state, scoring=start_scoring(state, body, closing))
     body = weigh(state, body)
     return _close(state, closing, body if mode == "alone" else clip(state, body), {}, Backstop.NONE)
+
+
+def _has_undrawn(state: ChainState) -> bool:
+    """Return whether the open round's sample lacks a trainer, so that another sample may do better."""
+    sample = state.core.samples.get(state.core.height)
+    return sample is not None and len(sample) < len(state.core.trainers)
 
 
 def _judge(state: ChainState, update: PendingUpdate) -> tuple[Reason, Fault, int]:
@@ -244,6 +255,20 @@ def _update_known(state: ChainState, decisions: Sequence[Decision]) -> dict[byte
     }
 
 
+def _count_missed(state: ChainState, core: CoreState, decisions: Sequence[Decision]) -> dict[bytes, TrainerEntry]:
+    """Return the trainers with the number of rounds in a row that each has missed (SYNC-18)."""
+    trainers = dict(core.trainers)
+    # With too few updates, a round closes without those that came in time.
+    present = {item.header.trainer for item in core.pending.values() if is_decided(state, item)}
+    present -= {item.trainer for item in decisions} - {item.trainer for item in decisions if item.is_scored}
+    for key in present.union(core.samples.get(core.height, trainers)):
+        entry = trainers[key]
+        missed = 0 if key in present else min(entry.missed + 1, state.params.sync.liveness_rounds)
+        if missed != entry.missed:
+            trainers[key] = replace(entry, missed=missed)
+    return trainers
+
+
 def _open_next_round(state: ChainState, core: CoreState, body: Body) -> CoreState:
     """Return the core state of the next round (ROUND-12).
 
@@ -251,7 +276,7 @@ def _open_next_round(state: ChainState, core: CoreState, body: Body) -> CoreStat
     """
     height = core.height + 1
     decisions = body.decisions
-    trainers = dict(core.trainers)
+    trainers = _count_missed(state, core, decisions)
     for item, header in zip(decisions, body.headers, strict=True):
         if item.is_scored:
             entry = trainers[item.trainer]
@@ -305,7 +330,10 @@ def _close(
     if scheduled is not None:
         next_core = carry_out(state, scheduled, next_core)
     next_configuration = None if scheduled is None else scheduled.plan.configuration
-    next_core = update_recipients(state, next_core, (next_configuration or state.configuration).validators)
+    in_force = next_configuration or state.configuration
+    next_core = update_recipients(state, next_core, in_force.validators)
+    samples = draw_next_sample(in_force.params, next_core.trainers, core.samples, next_core.height, core.log_digest)
+    next_core = replace(next_core, samples=samples)
     template = Header(
         chain=state.chain,
         height=core.height + 1,

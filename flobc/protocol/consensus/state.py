@@ -40,6 +40,8 @@ from flobc.protocol.blocks import (
 )
 from flobc.protocol.certificates import find_configuration, get_configured_at
 from flobc.protocol.configuration import Configuration, Plan, get_first_configuration
+from flobc.protocol.consensus.sampling import draw_next_sample, is_available
+from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.encoding import I32, I64, U16, U32, U64, Digest, Key, compute_digest, decode, tagged
 from flobc.protocol.genesis import Genesis, get_chain_id, validate_genesis
 from flobc.protocol.joint_scoring import LossHistory
@@ -61,26 +63,6 @@ from flobc.protocol.trust_policies import admit_genesis
 
 MAX_UPDATES = 2**32 - 1
 """Largest number of updates of one trainer that the state can hold."""
-
-
-@dataclasses.dataclass(frozen=True)
-class TrainerEntry:
-    """The chain's data about one admitted trainer.
-
-    ``last_used_base`` is the base height of the trainer's newest update that was used in a model. It is -1 if there is
-    no such update. ``updates`` is how many updates the trainer has published (PRIV-16). ``num_examples`` is its last
-    claim, or 0. ``last_scored_height`` is the last block in which joint scoring judged one of its updates.
-    ``last_norm`` is the norm of its last scored update, in 2^-24.
-    """
-
-    admitted_height: U64
-    by_genesis: bool
-    last_accepted_height: U64 | None = None
-    last_used_base: I64 = -1
-    num_examples: U64 = 0
-    updates: U32 = 0
-    last_scored_height: U64 | None = None
-    last_norm: U64 | None = None
 
 
 @dataclasses.dataclass(frozen=True)
@@ -183,7 +165,8 @@ class CoreState:
     updates, and ``forgotten`` the number of the newest request that each validator has carried out. ``grants`` contains
     each validator's newest approval for an auditor. Joint scoring keeps three things from round to round:
     ``loss_history`` for the backstop, the ``absent`` validators, for which no pass waits, and ``previous_model``, the
-    model from which the last closed round started.
+    model from which the last closed round started. ``samples`` has the trainers that may train from each base height,
+    if the params draw only some of them (SYNC-17).
 
     The other fields serve reconfiguration:
 
@@ -226,6 +209,7 @@ class CoreState:
     oldest_base: U64 = 0
     removed: dict[Key, U32] = dataclasses.field(default_factory=dict)
     forgotten_before: U64 = 0
+    samples: dict[U64, tuple[Key, ...]] = dataclasses.field(default_factory=dict)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -301,14 +285,21 @@ class ClosedRound:
         body = replace(self.body, decisions=tuple(decisions))
         root = compute_decisions_root(body.decisions)
         header = replace(
-            self.template, decisions_root=root, model=result.model, rule=result.rule, optimizer=result.optimizer
+            self.template,
+            decisions_root=root,
+            model=result.model,
+            rule=result.rule,
+            optimizer=result.optimizer,
+            model_step=result.model_step,
         )
         return Proposal(result, header, body)
 
 
 def build_closed_round(block: Block, params: ChainParams) -> ClosedRound:
     """Return the round of a block as it was when it closed."""
-    template = replace(block.header, decisions_root=NO_DIGEST, model=NO_DIGEST, rule="", optimizer=OptimizerState())
+    template = replace(
+        block.header, decisions_root=NO_DIGEST, model=NO_DIGEST, rule="", optimizer=OptimizerState(), model_step=None
+    )
     decisions = tuple(replace(item, share=0, treatment=Treatment.UNUSED) for item in block.body.decisions)
     return ClosedRound(params, template, replace(block.body, decisions=decisions))
 
@@ -400,7 +391,7 @@ def build_identity_key(header: UpdateHeader) -> bytes:
 
 
 def get_active_trainers(state: ChainState) -> tuple[bytes, ...]:
-    """Return the trainers that rounds wait for, in ascending order of key (SYNC, CHAIN-9).
+    """Return the trainers that the open round waits for, in ascending order of key (SYNC, CHAIN-9).
 
     A trainer is active if one of its updates was accepted within the last ``liveness_rounds`` blocks. Genesis members
     and invited trainers are also active for that many blocks after their admission. An invited trainer counts only
@@ -408,9 +399,14 @@ def get_active_trainers(state: ChainState) -> tuple[bytes, ...]:
     admission only an accepted update makes a trainer active. With joint scoring, a scored update counts like an
     accepted one, because a trainer whose updates always came too late could never regain its trust.
 
+    If only some trainers take part in each round, these are the available ones in the round's sample (SYNC-18).
+
     This function runs after every record. It uses only one loop, so that it is fast.
     """
     height = state.core.height
+    if height in state.core.samples:
+        trainers = state.core.trainers
+        return tuple(key for key in state.core.samples[height] if is_available(state.params, trainers[key]))
     before = height - state.params.sync.liveness_rounds
     by_invitation = state.params.admission.mode == "invite"
     active = [
@@ -458,16 +454,18 @@ def build_initial_state(genesis: Genesis) -> ChainState:
     **Raises** UsageError if no chain can run with this genesis.
     """
     validate_genesis(genesis)
+    chain = get_chain_id(genesis)
+    trainers = {trainer: TrainerEntry(0, by_genesis=True) for trainer in genesis.trainers}
     core = CoreState(
         height=0,
         position=0,
         log_digest=NO_DIGEST,
         trust=admit_genesis(genesis.params.trust, genesis.trainers),
-        trainers={trainer: TrainerEntry(0, by_genesis=True) for trainer in genesis.trainers},
+        trainers=trainers,
         norm_bounds={0: genesis.params.aggregation.norm_cap},
         recipients={0: genesis.validators},
+        samples=draw_next_sample(genesis.params, trainers, {}, 0, chain),
     )
-    chain = get_chain_id(genesis)
     header = Header(
         chain=chain,
         height=0,

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.consensus.sampling import is_drawn
+from flobc.protocol.consensus.state import ChainState, build_identity_key
 from flobc.protocol.consensus.voting import is_base_open
 from flobc.protocol.messages import Join, UpdateHeader
 from flobc.protocol.params import ChainParams
@@ -39,12 +40,25 @@ def get_duty_inputs(role: TrainerRole, state: ChainState) -> tuple[object, ...]:
 
     The duties can change only when one of these objects is replaced.
     """
-    return (role, state.head, state.core.trainers, state.params)
+    return (role, state.head, state.core.trainers, state.core.samples, state.params)
 
 
 def is_of_use(role: TrainerRole, state: ChainState, base_height: int) -> bool:
     """Return whether an update from this base could still be decided."""
     return is_base_open(state, role.key, base_height)
+
+
+def keeps_residual(state: ChainState, header: UpdateHeader) -> bool:
+    """Return whether the residual of a trainer's last update enters its next one (AGG-15).
+
+    It does if the chain used the update or may still use it. The rest of a rejected update would be rejected again, and
+    the rest of one that came too late would move the model without its largest part.
+    """
+    entry = state.core.trainers.get(header.trainer)
+    if entry is not None and entry.last_used_base >= header.base_height:
+        return True
+    is_decided = build_identity_key(header) in state.core.known and header.update_id not in state.core.pending
+    return is_base_open(state, header.trainer, header.base_height) and not is_decided
 
 
 def is_k_wanted(params: ChainParams, k: int) -> bool:
@@ -66,7 +80,7 @@ def get_duties(role: TrainerRole, state: ChainState) -> tuple[Duty, ...]:
         return (Publish(role.join),) if role.join is not None else ()
     base = state.height
     signed_base, signed_k = role.signed
-    if base <= entry.last_used_base or base < signed_base:
+    if base <= entry.last_used_base or base < signed_base or not is_drawn(state.core.samples, role.key, base):
         return ()
     k = signed_k + 1 if base == signed_base else 0
     if not is_k_wanted(state.params, k):

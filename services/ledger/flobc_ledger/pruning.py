@@ -12,12 +12,11 @@ import logging
 import threading
 import time
 from contextlib import suppress
-from dataclasses import dataclass
 
-from flobc.adapters.redis.stores import KEPT_MODELS, LedgerStores
+from flobc.adapters.redis.stores import LedgerStores
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.ports.topics import Topic
-from flobc.protocol.blocks import Block, Header
+from flobc.protocol.blocks import Header
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.runtime.log_start_position import Ask, Start, find_start, place_in_log
@@ -34,14 +33,6 @@ after these checkpoints.
 """
 
 logger = logging.getLogger(__name__)
-
-
-@dataclass(frozen=True)
-class LedgerStart:
-    """Where a ledger starts to read, and the newest blocks that its store has then."""
-
-    start: Start
-    past: tuple[Block, ...]
 
 
 class Pruner:
@@ -62,7 +53,7 @@ class Pruner:
         self._begun_s = time.monotonic()
         self._stored_s: dict[int, float] = {}
 
-    def find_start(self) -> LedgerStart:
+    def find_start(self) -> Start:
         """Return where to read the log, so that no block is missing in the store.
 
         If the log no longer has the block after the store's newest one, the store begins again after the gap.
@@ -74,11 +65,7 @@ class Pruner:
         start = find_start(self._genesis, self._log, self._find_own(blocks.height), self._ask)
         if start.state.height > blocks.height:
             self.skip_to(start.state.head.header)
-        past = []
-        for height in range(max(blocks.first, start.state.height - KEPT_MODELS + 1), start.state.height + 1):
-            with suppress(DataError):  # only the digests of the models are needed
-                past.append(blocks.get(height))
-        return LedgerStart(start, tuple(block for block in past if block is not None))
+        return start
 
     def skip_to(self, head: Header) -> None:
         """Let the store begin again after ``head``, because the log lacks the blocks that lead there.

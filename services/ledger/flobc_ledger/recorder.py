@@ -3,29 +3,26 @@
 from __future__ import annotations
 
 import logging
+import threading
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 from flobc.adapters.redis.client import RedisClient
-from flobc.adapters.redis.stores import KEPT_MODELS, LedgerStores
-from flobc.errors import DataError, FlobcError, StoreFullError, TransientError
-from flobc.node.peer_fetching import Fetch
+from flobc.adapters.redis.stores import LedgerStores
+from flobc.chain.model_history import ModelHistory
+from flobc.errors import FlobcError, StoreFullError, TransientError
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import Block, Header
-from flobc.protocol.genesis import Genesis
 from flobc.runtime.event_loop import EventLoop
 
 RETRY_MS = 500
 WATCH_MS = 2_000
 GROW_MS = 600_000
-"""After the store was full, the recorder waits this long before it keeps twice as many models again."""
-
-_Vectors = tuple[bytes, ...]
-"""The digests of a block's model and of the server optimiser's moments."""
+"""After the store was full, the recorder waits this long before it keeps twice as many steps again."""
 
 logger = logging.getLogger(__name__)
 
@@ -55,43 +52,36 @@ class _Waiting:
 
 
 class Recorder:
-    """Writes certified blocks in order, each after its state and its model.
+    """Writes certified blocks in order, each after its state and its step.
 
     Every write is idempotent, so the recorder retries after any failure, and several ledgers can write at the same
-    time. It fetches only the newest models from validators. The newest model is required, because trainers need it for
-    the next block. Older models may be missing. So may the moments of the server optimiser, which are stored with each
-    model, because later models can only be recomputed from both.
+    time. It fetches only the newest steps from validators. The newest model must follow from what is stored, because
+    trainers need it for the next block; otherwise the recorder fetches the whole model. Snapshots are taken after the
+    blocks are written, so that trainers do not wait for them (``flobc/chain/model_history.py``).
 
     A ledger that reads the log from the beginning may be behind the store. It deletes no models until it has caught up.
     ``on_behind`` is called if the store has lost recorded blocks. The caller must then add them again.
 
-    If the store is full, the recorder deletes older models to make room for new blocks. When only the newest model is
-    left, it calls ``make_room``, which may delete old blocks and returns whether it did. If it did not, blocks and
-    trainers wait until the store gets more memory. Nothing is lost, and the log reports the cause.
+    If the store is full, the recorder deletes older models and steps to make room for new blocks. When only the newest
+    model is left, it calls ``make_room``, which may delete old blocks and returns whether it did. If it did not, blocks
+    and trainers wait until the store gets more memory. Nothing is lost, and the log reports the cause.
     """
 
     def __init__(
-        self,
-        genesis: Genesis,
-        stores: LedgerStores,
-        fetch: Fetch,
-        loop: EventLoop,
-        on_recorded: Callable[[int], None],
+        self, stores: LedgerStores, models: ModelHistory, loop: EventLoop, on_recorded: Callable[[int], None]
     ) -> None:
-        self._genesis = genesis
         self._stores = stores
-        self._fetch = fetch
+        self._models = models
         self._loop = loop
         self._on_recorded = on_recorded
         self.on_behind: Callable[[], None] = lambda: None
         self.skip_to: Callable[[Header], None] = lambda _: None
         self.make_room: Callable[[], bool] = lambda: False
-        self._verified: set[bytes] = set()
-        self._kept_models = KEPT_MODELS
         self._grow_ms = 0
         self._logged: set[str] = set()
         self._is_busy = False
         self._is_waiting = False
+        self._fetching: threading.Thread | None = None
         loop.metrics.add("flobc_job_failures_total", 0, work="record")  # an alert watches its increase
         self._forget()
 
@@ -100,10 +90,9 @@ class Recorder:
         self.go_on()
         self._loop.scheduler.call_later(WATCH_MS, self.start)
 
-    def remember(self, height: int, past: Sequence[Block]) -> None:
-        """Continue after ``height``. Blocks up to that height are already stored; ``past`` contains the newest ones."""
+    def remember(self, height: int) -> None:
+        """Continue after ``height``. Blocks up to that height are already stored."""
         self._recorded = height
-        self._models.extend(block.header.vectors for block in past)
 
     def add(
         self, block: Block, state: bytes, on_recorded: Callable[[], None] = lambda: None, parent: Header | None = None
@@ -114,7 +103,6 @@ class Recorder:
         store lacks that parent, ``skip_to`` is called with it.
         """
         self._waiting.append(_Waiting(block, state, on_recorded, parent))
-        self._models.append(block.header.vectors)
         self.go_on()
 
     def go_on(self) -> None:
@@ -122,10 +110,10 @@ class Recorder:
         if self._is_busy or self._is_waiting:
             return
         self._is_busy = True
-        models = tuple(self._models)[-self._kept_models :]
         batch = tuple(self._waiting)
         recorded = self._recorded
-        self._loop.scheduler.submit("record", lambda: self._write_timed(batch, models, recorded), 0, self._finish)
+        untidy = self._untidy
+        self._loop.scheduler.submit("record", lambda: self._write_timed(batch, untidy, recorded), 0, self._finish)
 
     def _try_again(self) -> None:
         """Retry after a delay, unless a retry is already scheduled."""
@@ -142,13 +130,16 @@ class Recorder:
     def _forget(self) -> None:
         self._recorded = 0
         self._waiting: deque[_Waiting] = deque()
-        self._models: deque[_Vectors] = deque([(self._genesis.initial_model,)], maxlen=KEPT_MODELS)
+        self._untidy: Header | None = None
 
     def _finish(self, outcome: Written) -> None:
         self._is_busy = False
+        if outcome.complete:
+            self._untidy = None
         for _ in range(outcome.count):
             item = self._waiting.popleft()
             self._recorded = item.block.height
+            self._untidy = item.block.header
             self._loop.metrics.add("flobc_blocks_recorded_total")
             self._on_recorded(item.block.height)
             item.on_recorded()
@@ -160,65 +151,76 @@ class Recorder:
             self._try_again()
         else:
             self._logged.clear()
-            if self._kept_models < KEPT_MODELS and self._loop.scheduler.now_ms >= self._grow_ms:
-                self._kept_models = 2 * self._kept_models
+            models = self._models
+            if models.interval < models.longest_interval and self._loop.scheduler.now_ms >= self._grow_ms:
+                models.interval = min(2 * models.interval, models.longest_interval)
                 self._grow_ms = self._loop.scheduler.now_ms + GROW_MS
-            if self._waiting:
+            if self._waiting or self._untidy is not None:
                 self.go_on()
 
-    def _write_timed(self, batch: tuple[_Waiting, ...], models: Sequence[_Vectors], recorded: int) -> Written:
+    def _write_timed(self, batch: tuple[_Waiting, ...], untidy: Header | None, recorded: int) -> Written:
         start_s = time.monotonic()
-        outcome = self._write(batch, models, recorded)
+        outcome = self._write(batch, untidy, recorded)
         if outcome.complete:
             self._loop.metrics.observe("flobc_job_seconds", time.monotonic() - start_s, work="record")
         return outcome
 
-    def _write(self, batch: tuple[_Waiting, ...], models: Sequence[_Vectors], recorded: int) -> Written:
+    def _write(self, batch: tuple[_Waiting, ...], untidy: Header | None, recorded: int) -> Written:
+        """Write the blocks of ``batch``. ``untidy`` is the block recorded last, if it may still need a snapshot."""
         written = 0
-        newest = models[-1][0]
         try:
             height = self._stores.blocks.height
             if height < recorded:
                 return Written(behind=True)
-            if not batch and recorded:
-                return Written(complete=True)
-            self._verified.intersection_update(self._list_kept(models))
-            self._put_model(self._genesis.initial_model)
+            if (batch or not recorded) and not self._models.has_first():
+                raise TransientError("no validator has the chain's first model now", RETRY_MS / 1000)
+            if untidy is not None and untidy.height >= height:
+                self._take_snapshot(untidy, is_required=not batch)
             for item in batch:
-                block = item.block
-                if item.parent is not None and item.parent.height > self._stores.blocks.height:
-                    self.skip_to(item.parent)
-                if block.height > height:
-                    self._stores.states.put(block.header.state, item.state)
-                    if block.header.model == newest:
-                        self._put_model(newest)
-                    if block.header.vectors in models:
-                        self._put_vectors_if_held(block.header.vectors)
-                    if not self._stores.blocks.append(block) and self._stores.blocks.height < block.height:
-                        return Written(written, behind=True)
+                if not self._write_block(item, batch[-1].block.header, height):
+                    return Written(written, behind=True)
                 written += 1
-            if batch and batch[-1].block.height >= self._stores.blocks.height:
-                self._stores.models.keep_only(self._list_kept(models))
-                self._put_model(newest)  # a slower ledger may have deleted it
         except FlobcError as error:
             self._log_once(logging.WARNING, f"not recorded yet: {error}")
             if isinstance(error, StoreFullError):
-                self._make_room(models)
+                self._make_room()
             self._loop.metrics.add("flobc_job_failures_total", work="record")
             return Written(written)
         return Written(written, complete=True)
 
-    def _list_kept(self, models: Sequence[_Vectors]) -> frozenset[bytes]:
-        """Return the digests to keep. A store that has room for only one model keeps no moments."""
-        kept = models if self._kept_models > 1 else [vectors[:1] for vectors in models]
-        return frozenset({self._genesis.initial_model}).union(*kept)
+    def _write_block(self, item: _Waiting, newest: Header, stored: int) -> bool:
+        """Write a block, unless the store had it at the height ``stored``. Return False if it lacks the parent."""
+        blocks = self._stores.blocks
+        header = item.block.header
+        if item.parent is not None and item.parent.height > blocks.height:
+            self.skip_to(item.parent)
+        if header.height > max(stored, newest.height) - self._models.interval:
+            self._models.add(header)
+        if header.height >= stored and header.model == newest.model:
+            self._models.require(header)
+        if header.height <= stored:
+            return True
+        self._stores.states.put(header.state, item.state)
+        return blocks.append(item.block) or blocks.height >= header.height
 
-    def _put_vectors_if_held(self, vectors: _Vectors) -> None:
-        """Write a model and its moments, as far as validators have them. Trainers need no moments."""
-        model, *moments = vectors
-        if self._put_model_if_held(model) and self._kept_models > 1:
-            for digest in moments:
-                self._put_model_if_held(digest)
+    def _take_snapshot(self, header: Header, *, is_required: bool) -> None:
+        """Take a snapshot if one is due. If newer blocks wait, validators may no longer have this block's model."""
+        try:
+            is_taken = self._models.take_snapshot_if_due(header)
+        except TransientError as error:
+            if is_required or isinstance(error, StoreFullError):
+                raise
+            return
+        if is_taken and not (self._fetching is not None and self._fetching.is_alive()):
+            # On its own thread, because these vectors take as long as many steps, and no block needs them.
+            self._fetching = threading.Thread(target=self._fetch_state, args=(header,), name="flobc-state", daemon=True)
+            self._fetching.start()
+
+    def _fetch_state(self, header: Header) -> None:
+        try:
+            self._models.add_optimizer_state(header)
+        except FlobcError as error:
+            logger.info("the snapshot of block %d lacks the server optimiser's state: %s", header.height, error)
 
     def _log_once(self, level: int, message: str) -> None:
         """Log a cause once, because writes are retried twice a second."""
@@ -226,50 +228,23 @@ class Recorder:
             self._logged.add(message)
             logger.log(level, message)
 
-    def _make_room(self, models: Sequence[_Vectors]) -> None:
-        """Delete the older half of the models in the store, or old blocks if only one model is left."""
+    def _make_room(self) -> None:
+        """Delete older models and steps, or old blocks if only one model is left."""
         self._grow_ms = self._loop.scheduler.now_ms + GROW_MS
-        if self._kept_models == 1:
-            with suppress(TransientError):
-                if self.make_room():
-                    return
-            full = (
-                "The store is full, although it keeps only one model. Blocks and trainers wait until Redis gets more "
-                "memory."
-            )
-            self._log_once(logging.ERROR, full)
-            return
-        self._kept_models //= 2
-        logger.warning("The store is full; from now on it keeps only the newest %d models.", self._kept_models)
+        interval = self._models.interval
         with suppress(TransientError):
-            self._stores.models.keep_only(self._list_kept(models[-self._kept_models :]))
-
-    def _put_model(self, digest: bytes) -> None:
-        if not self._put_model_if_held(digest):
-            raise TransientError(f"no validator has model {digest.hex()[:12]} now", RETRY_MS / 1000)
-
-    def _put_model_if_held(self, digest: bytes) -> bool:
-        if self._has_model(digest):
-            return True
-        model = self._fetch(digest)
-        if model is None:
-            return False
-        self._stores.models.put(digest, model)
-        self._verified.add(digest)
-        return True
-
-    def _has_model(self, digest: bytes) -> bool:
-        """Return whether the store has a model. A model that another ledger wrote is read once, to detect damage."""
-        if digest in self._verified:
-            return self._stores.models.has(digest)
-        try:
-            is_stored = self._stores.models.get(digest) is not None
-        except DataError as error:
-            logger.warning("%s", error)
-            return False
-        if is_stored:
-            self._verified.add(digest)
-        return is_stored
+            self._models.make_room()
+        if self._models.interval < interval:
+            logger.warning("The store is full; from now on it keeps only the newest %d models.", self._models.interval)
+            return
+        with suppress(TransientError):
+            if self.make_room():
+                return
+        full = (
+            "The store is full, although it keeps only one model. Blocks and trainers wait until Redis gets more "
+            "memory."
+        )
+        self._log_once(logging.ERROR, full)
 
 
 def watch_redis(redis: RedisClient, loop: EventLoop) -> None:

@@ -1,9 +1,9 @@
-"""The ledger service: writes certified blocks, their states and models to Redis, and serves them over gRPC.
+"""The ledger service: writes certified blocks, their states and steps to Redis, and serves them over gRPC.
 
 Theory of operation:
-- *In*: the records of the chain's log (Kafka), and models from validators (gRPC).
+- *In*: the records of the chain's log (Kafka), and steps from validators (gRPC).
 - *State*: the chain's state, computed from the log.
-- *Out*: blocks, states and models to Redis, and over gRPC to trainers, explorers and commands.
+- *Out*: blocks, states, steps and snapshots to Redis, and over gRPC to trainers, explorers and commands.
 - *Why it is safe*: a ledger signs nothing, and every write is idempotent, so several ledgers can share one Redis and
   any write can be retried. After a restart, or if Redis has lost blocks, the ledger continues from a checkpoint in
   Redis (``pruning.py``).
@@ -20,6 +20,7 @@ from flobc.adapters.grpc import BlobClient, LedgerServer
 from flobc.adapters.kafka import list_volumes
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.stores import build_stores, get_prefix
+from flobc.chain.model_history import ModelHistory
 from flobc.chain.run_directory import load_genesis_file
 from flobc.errors import FlobcError
 from flobc.node.chain_followers import LiveFollower
@@ -32,10 +33,11 @@ from flobc.protocol.encoding import encode
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from flobc.runtime.disk_usage import DiskUsageMonitor, measure_redis
 from flobc.runtime.event_loop import EventLoop, open_log
-from flobc.runtime.metrics import SHOWN_DIGITS, ChainMetrics, announce_chain
+from flobc.runtime.log_start_position import Start
+from flobc.runtime.metrics import SHOWN_DIGITS, ChainMetrics, announce_chain, count_fetched
 from flobc.runtime.settings import LedgerSettings, find_validator_addresses
 from flobc.runtime.tracing import list_trace_ids
-from flobc_ledger.pruning import LedgerStart, Pruner, get_readers_checkpoint
+from flobc_ledger.pruning import Pruner, get_readers_checkpoint
 from flobc_ledger.recorder import Recorder, watch_redis
 from flobc_ledger.tracing import LedgerTraces
 
@@ -57,20 +59,17 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
     capacity = DiskUsageMonitor(loop.metrics, settings.data)
     kafka = settings.build_kafka("ledger")
 
-    def check_redis() -> None:
-        loop.metrics.set("flobc_redis_up", 0)  # Redis's own statistics are read only after the start
-        check_server(redis)
-        loop.metrics.set("flobc_redis_up", 1)
-
-    parts = (genesis, stores.blocks, stores.states, stores.models)
-    get_checkpoint = partial(get_readers_checkpoint, stores)
-    server = LedgerServer(*parts, settings.build_tls(), loop.metrics, loop.tracer, get_checkpoint)
-    server.set_serving(False)
     peers = BlobClient(find_validator_addresses(settings.validators), settings.build_tls())
+    models = ModelHistory(genesis, stores, peers)
+    models.on_fetch = count_fetched(loop.metrics)
+    parts = (genesis, stores.blocks, stores.states, models)
+    get_checkpoint = partial(get_readers_checkpoint, stores)
+    server = LedgerServer(*parts, settings.build_tls(), loop.metrics, loop.tracer, get_checkpoint, steps=stores.steps)
+    server.set_serving(False)
     log = None
     try:
         logger.info("serving the chain on %s", server.start(settings.listen))
-        if not loop.wait_for("Redis", check_redis):
+        if not loop.wait_for("Redis", lambda: _check_redis(redis, loop)):
             return
         log = open_log(kafka, genesis, loop)
         if log is None:
@@ -82,12 +81,12 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
             return checkpoint
 
         history = Pruner(genesis, stores, log, ask, settings.keep_blocks)
-        checkpoint: list[LedgerStart] = []
+        checkpoint: list[Start] = []
         if loop.wait_for("The log", lambda: checkpoint.append(history.find_start())):
             watch_redis(redis, loop)
             hasty = replace(kafka, connect_timeout_s=MEASURE_S, request_timeout_s=MEASURE_S)
             capacity.watch(loop, lambda: [measure_redis(redis.get_info())], lambda: list_volumes(hasty))
-            recorder = Recorder(genesis, stores, peers.get_model, loop, server.notify)
+            recorder = Recorder(stores, models, loop, server.notify)
             recorder.skip_to = history.skip_to
             recorder.make_room = history.make_room
             loop.on_stop.append(peers.close)
@@ -107,16 +106,22 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
             log.close(STOP_S)
 
 
+def _check_redis(redis: RedisClient, loop: EventLoop) -> None:
+    loop.metrics.set("flobc_redis_up", 0)  # Redis's own statistics are read only after the start
+    check_server(redis)
+    loop.metrics.set("flobc_redis_up", 1)
+
+
 class LedgerService:
     """Follows the log from ``found`` on, and passes certified blocks to the recorder. Its methods run on the loop."""
 
-    def __init__(self, log: Topic, recorder: Recorder, loop: EventLoop, history: Pruner, start: LedgerStart) -> None:
+    def __init__(self, log: Topic, recorder: Recorder, loop: EventLoop, history: Pruner, start: Start) -> None:
         self._recorder = recorder
         self._recorder.on_behind = self._start_again
-        self._recorder.remember(start.start.state.height, start.past)
+        self._recorder.remember(start.state.height)
         self._history = history
         self._scheduler = loop.scheduler
-        self._start = start.start
+        self._start = start
         self._follower = LiveFollower(log, self._start.state, loop.scheduler, self._start.offset)
         self._topic = log
         self._log_id = log.topic_id
@@ -153,18 +158,18 @@ class LedgerService:
             start = self._history.find_start()
             ends = self._topic.ends()
             self._scheduler.post(lambda: self._begin(start, ends))
-            return {0: start.start.offset}
+            return {0: start.offset}
 
         self._log.rewind(seek)
 
-    def _begin(self, start: LedgerStart, ends: Mapping[int, int]) -> None:
-        self._start = start.start
+    def _begin(self, start: Start, ends: Mapping[int, int]) -> None:
+        self._start = start
         self._is_proved = False
-        self._follower.start_again(start.start.state, start.start.offset)
+        self._follower.start_again(start.state, start.offset)
         self._follower.expect(ends)
         self._checkpoints = CheckpointKeeper(self._log_id)
-        self._closed_state = encode(start.start.state.core)
-        self._recorder.remember(start.start.state.height, start.past)
+        self._closed_state = encode(start.state.core)
+        self._recorder.remember(start.state.height)
 
     def _on_ends(self, ends: Mapping[int, int]) -> None:
         self._follower.expect(ends)

@@ -1,9 +1,9 @@
 """The trainer service: one or several trainers that follow the chain and publish signed updates.
 
 Theory of operation:
-- *In*: certified blocks and models from ledgers (gRPC). Each certificate is checked, so ledgers need no trust.
-- *State*: the newest certified state in memory. On disk, per trainer: its last signed header, and a spool of updates
-  that the chain may still use.
+- *In*: certified blocks and steps from ledgers (gRPC). Certificates and digests are checked, so ledgers need no trust.
+- *State*: the newest certified state and model in memory. On disk: a recent model, and per trainer its last signed
+  header, the residual of its last update, and a spool of updates that the chain may still use.
 - *Out*: signed updates, and requests to join, to the updates topic (Kafka).
 - *Why it is safe*: an update is on disk before it is sent. After a crash, the same bytes are sent again, and validators
   ignore duplicates. So a trainer never signs two different updates with the same base and number (ROUND-2). If its disk
@@ -24,8 +24,10 @@ from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.invitations import find_join
 from flobc.chain.run_directory import load_genesis_file
 from flobc.errors import FlobcError, LogLostError
+from flobc.learning.task import Vector
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.chain_followers import Environment, LightFollower
+from flobc.node.model_updates import ModelUpdater
 from flobc.node.payload_transfer import build_records
 from flobc.node.peer_fetching import FetchedModels
 from flobc.node.retention import compute_updates_window_s
@@ -44,7 +46,7 @@ from flobc.protocol.roles.duty_types import Train
 from flobc.protocol.sync_schemes import is_base_allowed
 from flobc.runtime.disk_usage import lock_data_directory
 from flobc.runtime.event_loop import EventLoop, open_updates
-from flobc.runtime.metrics import StopHeight, describe_chain, note_height
+from flobc.runtime.metrics import StopHeight, count_fetched, describe_chain, note_height
 from flobc.runtime.participation_monitor import (
     FILE_NAME,
     HealthIssues,
@@ -54,7 +56,7 @@ from flobc.runtime.participation_monitor import (
 )
 from flobc.runtime.settings import TrainerSettings, split_addresses
 from flobc_trainer.task_setup import KEPT_MODELS, build_engine, build_joint, build_learning, load_task
-from flobc_trainer.update_spool import TrainerStorage, open_storage, recall_headers
+from flobc_trainer.update_spool import SavedModelFiles, TrainerStorage, open_storage, recall_headers
 
 THREAD_STOP_S = 1.0
 """How long a stopping trainer waits for its sender and its follower."""
@@ -88,12 +90,9 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop) -> None:
         ledger = LedgerClient(split_addresses(settings.ledgers), settings.build_tls())
         closing.callback(ledger.close)
         follower = LightFollower(genesis, ledger, loop.scheduler)
-
-        def is_newest(model: bytes) -> bool:
-            """Return whether a model is the newest one. Older models may no longer exist, so they are not fetched."""
-            return model == follower.state.head.header.model
-
-        models = FetchedModels(MemoryModels(KEPT_MODELS), ledger.get_model, loop.stopping, is_newest)
+        updater = ModelUpdater(genesis, ledger, SavedModelFiles(settings.data / "model"))
+        closing.callback(updater.save)
+        models = follow_models(updater, follower, loop)
         kafka = settings.build_kafka(f"trainer-{settings.index}")
         updates = open_updates(kafka, genesis, loop, keep_updates=settings.keep_updates)
         if updates is None:
@@ -125,6 +124,20 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop) -> None:
             host.stop()
             ledger.close()  # otherwise the follower would wait for the next block
             follower.stop(THREAD_STOP_S)
+
+
+def follow_models(updater: ModelUpdater, follower: LightFollower, loop: EventLoop) -> FetchedModels:
+    """Return a store that gets the model of the follower's newest block. Older ones may no longer exist."""
+    updater.on_fetch = count_fetched(loop.metrics)
+
+    def fetch(digest: bytes) -> Vector | None:
+        head = follower.state.head.header
+        return updater.get(head) if head.model == digest else None
+
+    def is_newest(digest: bytes) -> bool:
+        return digest == follower.state.head.header.model
+
+    return FetchedModels(MemoryModels(KEPT_MODELS), fetch, loop.stopping, is_newest)
 
 
 class TrainerHost:
@@ -283,7 +296,7 @@ class TrainerService:
         self._node = TrainerNode(
             Environment(self._follower, self._loop.scheduler, Durations(learning.seed)),
             learning,
-            replace(member, signed=signed),
+            replace(member, signed=signed, residuals=self._keep.residuals),
             self.publish,
             joint=None if host.joint is None else host.joint.add,
             starting=self.trace_training,

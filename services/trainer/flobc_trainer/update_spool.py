@@ -1,16 +1,29 @@
-"""A trainer's stores on disk: updates that the chain may still use, and the last header that it signed."""
+"""A trainer's stores on disk: updates that the chain may still use, residuals, the last signed header, and a model."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
+from flobc.adapters.filesystem.atomic_files import read_regular, remove_unfinished, write_atomically
 from flobc.adapters.filesystem.record_log import FileLastHeader
-from flobc.adapters.filesystem.stores import FilePayloads
+from flobc.adapters.filesystem.stores import (
+    MAX_BLOCK_BYTES,
+    MAX_TENSOR_BYTES,
+    FileModels,
+    FilePayloads,
+    decode_model,
+    encode_model,
+)
+from flobc.errors import DataError, RemoteProtocolError
+from flobc.learning.task import Vector
 from flobc.node.topic_threads import find_last_headers
-from flobc.ports.stores import Payload
+from flobc.ports.stores import ModelStore, Payload
 from flobc.ports.topics import Topic
+from flobc.protocol.blocks import Header
+from flobc.protocol.encoding import decode, encode
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import compute_update_id
 from flobc.runtime.event_loop import EventLoop
@@ -28,6 +41,7 @@ class TrainerStorage:
 
     spool: FilePayloads
     signed: FileLastHeader
+    residuals: ModelStore | None = None
 
     def store(self, payload: Payload) -> bool:
         """Store an update before it is sent. Return False if the disk does not take it."""
@@ -46,7 +60,36 @@ def open_storage(settings: TrainerSettings, chain: bytes, identity: Identity, in
     name = "spool" if settings.trainers_per_process == 1 else f"spool-{index}"
     (settings.data / name).mkdir(parents=True, exist_ok=True)
     signed = FileLastHeader(settings.data / _SIGNED, chain, identity.public_key)
-    return TrainerStorage(FilePayloads(settings.data / name), signed)
+    residuals = settings.data / "residuals" / identity.public_key.hex()[:16]
+    remove_unfinished(residuals)
+    # A power failure can only leave an older residual in a reused file, which is no worse than losing it.
+    return TrainerStorage(FilePayloads(settings.data / name), signed, FileModels(residuals, flush=False))
+
+
+class SavedModelFiles:
+    """A ``SavedModel`` in a folder. Its reader checks the digest, so nothing is flushed to disk."""
+
+    def __init__(self, directory: Path) -> None:
+        self._header = directory / "header"
+        self._model = directory / "model"
+        remove_unfinished(directory)
+
+    def save(self, header: Header, model: Vector) -> None:
+        """Replace the model. **Raises** OSError."""
+        self._model.unlink(missing_ok=True)  # first, so that the disk never needs room for two
+        write_atomically(self._model, [encode_model(model)], flush=False)
+        write_atomically(self._header, [encode(header)], flush=False)
+
+    def load(self) -> tuple[Header, Vector] | None:
+        """Return the header and the model, or None. **Raises** DataError, OSError."""
+        header = read_regular(self._header, MAX_BLOCK_BYTES)
+        model = read_regular(self._model, MAX_TENSOR_BYTES)
+        if header is None or model is None:
+            return None
+        try:
+            return decode(Header, header), decode_model(model, self._model)
+        except RemoteProtocolError as error:
+            raise DataError(f"The file {self._header} is damaged ({error}).") from error
 
 
 def recall_headers(signed: Sequence[FileLastHeader], chain: bytes, updates: Topic, loop: EventLoop) -> bool:

@@ -11,13 +11,14 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import CancelledError
+from contextlib import suppress
 from typing import TypeVar
 
 import psutil
 
 from flobc.adapters.filesystem.decryption_key_store import FileReadingKeys, FileSecrets
 from flobc.adapters.filesystem.key_files import load_key_file
-from flobc.adapters.filesystem.stores import FileModels, FilePayloads
+from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSteps
 from flobc.adapters.grpc import BlobClient
 from flobc.adapters.prometheus import Metrics
 from flobc.chain.data_shards import find_nonfinite_validation_value, load_validation_shard
@@ -29,17 +30,19 @@ from flobc.learning.tasks import get_task
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.payload_encryption import PayloadReader, ReadingStores
 from flobc.node.peer_fetching import FetchedModels, get_payload
+from flobc.node.retention import LINGERING_ROUNDS
 from flobc.node.scorer import LocalScorer
 from flobc.node.thread_limits import prepare_worker
 from flobc.node.warm_up import warm_up_validator
 from flobc.ports.telemetry import get_current_trace, within
 from flobc.process_memory import RELEASE_S, keep_freed_memory, release_freed_memory
 from flobc.process_pool import ProcessPool, WorkerDied
-from flobc.protocol.blocks import Header
-from flobc.protocol.consensus.state import ClosedRound
+from flobc.protocol.blocks import Block, Header
+from flobc.protocol.consensus.state import ClosedRound, build_closed_round
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.individual_scoring import LOSS_LIMIT
 from flobc.protocol.messages import Losses, RoundResult, Vote
+from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.main import LoggedOutput, set_up_logging
@@ -82,6 +85,9 @@ class ScoringProcesses:
         self._settings = settings
         self._genesis = genesis
         self._models = FileModels(settings.data / "models")
+        self._steps = FileSteps(settings.data / "steps")
+        self._certified: deque[tuple[Block, Header, ChainParams]] = deque(maxlen=LINGERING_ROUNDS + 1)
+        self._catching_up = threading.Lock()
         self._lock = threading.Lock()
         self._pool = self._build_pool()
         self._closed = False
@@ -100,6 +106,7 @@ class ScoringProcesses:
 
     def evaluate(self, duty: EvaluateBase) -> BaseEvaluation:
         """Return loss and accuracy of a certified model. **Raises** NotFoundError, TransientError."""
+        self._catch_up()
         try:
             evaluation = self._call(_evaluate, duty)
         except _NoLoss as error:
@@ -121,15 +128,44 @@ class ScoringProcesses:
 
     def assess(self, duty: Assess) -> Losses:
         """Return the losses for a pass of joint scoring. **Raises** NotFoundError, TransientError."""
+        self._catch_up()
         return self._call(_assess, duty)
 
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
-        """Aggregate a closed round, and store its model and moments. **Raises** NotFoundError, TransientError."""
+        """Aggregate a closed round, and store its step and its vectors. **Raises** NotFoundError, TransientError."""
+        self._catch_up()
         return self._call(_aggregate, closed, parent)
 
     def keep_models(self, digests: frozenset[bytes]) -> None:
-        """Delete all models except these."""
-        self._models.keep_only(digests)
+        """Delete all models and steps except these, and except the vectors that ``_catch_up`` still needs."""
+        needed = [parent.vectors for block, parent, _ in tuple(self._certified) if not self._has_vectors(block.header)]
+        self._models.keep_only(digests.union(*needed))
+        self._steps.keep_only(digests)
+
+    def on_certified(self, block: Block, parent: Header, params: ChainParams) -> None:
+        """Register a block that was certified under ``params``, perhaps before this validator had aggregated it."""
+        self._certified.append((block, parent, params))
+
+    def _has_vectors(self, header: Header) -> bool:
+        return all(map(self._models.has, header.vectors))
+
+    def _catch_up(self) -> None:
+        """Aggregate the newest blocks if a quorum was faster, because updates are much smaller than whole vectors.
+
+        Otherwise a validator that once was late would fetch so much that it would be late in every round.
+        """
+        with self._catching_up:
+            blocks = tuple(self._certified)
+            if not blocks or self._has_vectors(blocks[-1][0].header):
+                return
+            for block, parent, params in blocks:
+                if self._has_vectors(parent) and not self._has_vectors(block.header):
+                    try:
+                        self._call(_aggregate, build_closed_round(block, params), parent)
+                    except FlobcError as error:
+                        logger.info("fetching the model of block %d instead of computing it: %s", block.height, error)
+                        with suppress(ValueError):  # so that it is not tried again
+                            self._certified.remove((block, parent, params))
 
     def drop_updates(self, updates: Collection[bytes]) -> None:
         """Make the workers evict these updates from their caches."""
@@ -246,6 +282,8 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
             functools.partial(get_payload, payloads, client.get_payload if client else None),
             CACHE_BYTES,
             reader=build_reader(settings, genesis),
+            # A ledger that cannot get a step fetches the model, so steps need not survive a power failure.
+            steps=FileSteps(settings.data / "steps", flush=False),
         )
         shard = load_validation_shard(task, settings.get_shard_assignment(), len(genesis.trainers))
         validate_same_model(task, genesis)

@@ -3,9 +3,9 @@
 Theory of operation:
 - *In*: records of the chain's log and updates from the updates topic (Kafka); missing models and payloads from other
   validators (gRPC).
-- *State*: the chain's state, computed from the log. On disk: payloads, models, its last seal with that round, and a
-  snapshot with the offsets of both topics.
-- *Out*: votes, readys, seals and other signed records to the log. Payloads and models over gRPC.
+- *State*: the chain's state, computed from the log. On disk: payloads, steps, models, its last seal with that round,
+  and a snapshot with the offsets of both topics.
+- *Out*: votes, readys, seals and other signed records to the log. Payloads, steps and models over gRPC.
 - *Why it is safe*: what a validator has to do follows from the log alone. After a restart it first reads the log to its
   end, so it does not repeat messages that the log already contains. Its seal is on disk before it is sent, so it never
   seals two blocks of one height (ROUND-15). A lost snapshot costs only time (``flobc/runtime/log_start_position.py``).
@@ -25,10 +25,11 @@ from pathlib import Path
 from flobc.adapters.filesystem.atomic_files import remove_unfinished
 from flobc.adapters.filesystem.decryption_key_store import FileSecrets
 from flobc.adapters.filesystem.key_files import load_key_file
-from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals
+from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals, FileSteps
 from flobc.adapters.grpc import BlobClient, BlobServer
 from flobc.chain.run_directory import load_genesis_file
 from flobc.errors import UsageError
+from flobc.learning.model_spec import build_step_coding
 from flobc.learning.task_code import validate_same_code
 from flobc.node.aggregation import is_genuine
 from flobc.node.chain_followers import Environment, LiveFollower
@@ -42,12 +43,14 @@ from flobc.node.topic_threads import Outbox, TopicReader
 from flobc.node.validator import ValidatorNode
 from flobc.ports.stores import PayloadStore, SealStore
 from flobc.ports.telemetry import mark
+from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.reconfiguration import list_unconfirmed
 from flobc.protocol.consensus.state import ChainState
-from flobc.protocol.consensus.state_machine import take_record
+from flobc.protocol.consensus.state_machine import Step, take_record
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Request, UpdateHeader, compute_update_id, encode_record
+from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from flobc.protocol.roles.validator import is_wanted, takes_part
 from flobc.runtime.disk_usage import lock_data_directory
@@ -62,6 +65,8 @@ from flobc_validator.scoring_pool import ScoringProcesses, open_reading_stores, 
 from flobc_validator.tracing import TracedLog, TracedScorer, ValidatorTraces
 
 STOP_S = 2.0
+FEWEST_STEPS = 4
+"""A validator keeps as many steps as are no larger than a model, but at least so many."""
 _UPDATES_PAUSE_S = 0.02
 """Pause between two reads of the updates topic. It saves a tenth of a round's CPU time."""
 
@@ -89,12 +94,21 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
     loop.on_stop.append(scorer.close)
     health_issues = HealthIssues(loop.metrics, settings.data / FILE_NAME)
     scorer.on_nonfinite_loss = build_loss_monitor(loop, health_issues, settings.index)
-    tls = settings.build_tls()
-    server = BlobServer(genesis, payloads, models, tls, loop.metrics, loop.tracer, snapshots.get_checkpoint)
+    steps = FileSteps(settings.data / "steps")
+    server = BlobServer(
+        genesis,
+        payloads,
+        models,
+        settings.build_tls(),
+        loop.metrics,
+        loop.tracer,
+        snapshots.get_checkpoint,
+        steps=steps,
+    )
     server.set_serving(False)
     topics = None
     try:
-        logger.info("serving payloads and models on %s", server.start(settings.listen))
+        logger.info("serving payloads, steps and models on %s", server.start(settings.listen))
         kafka = settings.build_kafka(f"validator-{settings.index}")
         topics = open_topics(kafka, genesis, loop, keep_updates=settings.keep_updates)
         start = None if topics is None else wait_for_start(settings, genesis, identity, topics, snapshot, loop)
@@ -116,6 +130,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
             )
             service = ValidatorService(parts, loop)
             service.on_membership = build_membership_monitor(health_issues, settings.index, identity.public_key)
+            service.on_certified = scorer.on_certified
             missing = {"log", "scorer"}
             drop_unused_secrets(settings, genesis, reading)
 
@@ -193,7 +208,7 @@ def open_stores(
     The caller must have locked the directory, because unfinished files of a killed process are deleted. **Raises**
     UsageError if the first model is missing.
     """
-    for name in ("payloads", "models", "seals", "reading", "secrets"):
+    for name in ("payloads", "models", "steps", "seals", "reading", "secrets"):
         (settings.data / name).mkdir(exist_ok=True)
         remove_unfinished(settings.data / name)
     models = FileModels(settings.data / "models")
@@ -262,7 +277,7 @@ class ValidatorService:
     """Connects one validator with its topics and its stores. The methods run on the loop.
 
     ``on_membership`` is called with False when the validator is neither in force nor incoming, and with True when it is
-    again.
+    again. ``on_certified`` is called with each block, its parent, and the params of its round.
     """
 
     def __init__(self, parts: ServiceParts, loop: EventLoop) -> None:
@@ -277,7 +292,10 @@ class ValidatorService:
         self._from = parts.start
         self._updates_id = parts.topics.updates.topic_id
         self._retention = Retention(
-            parts.held, None if parts.keep_payloads else parts.payloads, parts.genesis.initial_model
+            parts.held,
+            None if parts.keep_payloads else parts.payloads,
+            parts.genesis.initial_model,
+            max(FEWEST_STEPS, build_step_coding(parts.genesis).steps_per_model),
         )
         self._traces = ValidatorTraces(loop.tracer)
         self._outbox = Outbox(parts.topics.log)
@@ -292,6 +310,8 @@ class ValidatorService:
         self._node = ValidatorNode(environment, parts.identity, scorer, self._recovery, parts.reading)
         self._follower.on_recovery.append(lambda state: self._retention.on_block(state.head.header))
         self._follower.on_commit.append(self._on_commit)
+        self.on_certified: Callable[[Block, Header, ChainParams], None] = lambda *_: None
+        self._follower.on_record.append(self._on_record)
         self._follower.on_closed.append(lambda state: mark("closed", state.core.height))
         self._follower.on_failure = loop.fail
         self._receiver = Receiver(
@@ -413,6 +433,10 @@ class ValidatorService:
         self._traces.on_received(compute_update_id(header), header.size_bytes)
         self._retention.on_update(header)
         self._node.on_payloads([header])
+
+    def _on_record(self, step: Step) -> None:
+        if step.committed is not None:
+            self.on_certified(step.committed, step.before.head.header, step.before.params)
 
     def _on_commit(self, state: ChainState) -> None:
         self._retention.on_block(state.head.header)

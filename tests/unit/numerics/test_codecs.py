@@ -6,7 +6,8 @@ import pytest
 from flobc.errors import LocalProtocolError, PayloadFault, UsageError
 from flobc.numerics.codecs import chunking
 from flobc.numerics.codecs.chunking import decode_update, encode_update
-from flobc.numerics.codecs.quantization import get_codec, make_squares
+from flobc.numerics.codecs.quantization import make_squares
+from flobc.numerics.codecs.registry import get_codec
 from flobc.numerics.flat_vectors import NO_MODEL, Layout, Sum
 
 

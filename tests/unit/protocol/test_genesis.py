@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from flobc.chain.run_directory import require_usable
 from flobc.errors import DataError, UsageError
 from flobc.numerics.aggregation_rules import RULE_NAMES
-from flobc.numerics.codecs.quantization import CODEC_NAMES
+from flobc.numerics.codecs.registry import CODEC_NAMES
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
 from flobc.protocol.encoding import compute_digest

@@ -38,6 +38,22 @@ class BlobsGetModelResponse(_message.Message):
     piece: bytes
     def __init__(self, contents: _Optional[_Union[_pieces_pb2.ModelContents, _Mapping]] = ..., piece: _Optional[bytes] = ...) -> None: ...
 
+class BlobsGetStepRequest(_message.Message):
+    __slots__ = ("digest", "first_piece")
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    FIRST_PIECE_FIELD_NUMBER: _ClassVar[int]
+    digest: bytes
+    first_piece: int
+    def __init__(self, digest: _Optional[bytes] = ..., first_piece: _Optional[int] = ...) -> None: ...
+
+class BlobsGetStepResponse(_message.Message):
+    __slots__ = ("contents", "piece")
+    CONTENTS_FIELD_NUMBER: _ClassVar[int]
+    PIECE_FIELD_NUMBER: _ClassVar[int]
+    contents: _pieces_pb2.Contents
+    piece: bytes
+    def __init__(self, contents: _Optional[_Union[_pieces_pb2.Contents, _Mapping]] = ..., piece: _Optional[bytes] = ...) -> None: ...
+
 class BlobsGetCheckpointRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

@@ -77,6 +77,22 @@ class GetModelResponse(_message.Message):
     piece: bytes
     def __init__(self, contents: _Optional[_Union[_pieces_pb2.ModelContents, _Mapping]] = ..., piece: _Optional[bytes] = ...) -> None: ...
 
+class GetStepRequest(_message.Message):
+    __slots__ = ("digest", "first_piece")
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    FIRST_PIECE_FIELD_NUMBER: _ClassVar[int]
+    digest: bytes
+    first_piece: int
+    def __init__(self, digest: _Optional[bytes] = ..., first_piece: _Optional[int] = ...) -> None: ...
+
+class GetStepResponse(_message.Message):
+    __slots__ = ("contents", "piece")
+    CONTENTS_FIELD_NUMBER: _ClassVar[int]
+    PIECE_FIELD_NUMBER: _ClassVar[int]
+    contents: _pieces_pb2.Contents
+    piece: bytes
+    def __init__(self, contents: _Optional[_Union[_pieces_pb2.Contents, _Mapping]] = ..., piece: _Optional[bytes] = ...) -> None: ...
+
 class GetProofRequest(_message.Message):
     __slots__ = ("height", "update")
     HEIGHT_FIELD_NUMBER: _ClassVar[int]

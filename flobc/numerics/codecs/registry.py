@@ -1,0 +1,29 @@
+"""All codecs by name."""
+
+from __future__ import annotations
+
+from typing import TypeAlias
+
+from flobc.errors import UsageError
+from flobc.numerics.codecs.quantization import INT8, INT16, BlockCodec, Float32Codec
+from flobc.numerics.codecs.sparsification import DEFAULT_SHIFT, SparseCodec
+
+Codec: TypeAlias = BlockCodec | Float32Codec | SparseCodec
+
+_DENSE = {codec.name: codec for codec in (Float32Codec(), INT16, INT8)}
+CODEC_NAMES = (*_DENSE, "sparse")
+
+
+def get_codec(name: str | Codec, density_shift: int = DEFAULT_SHIFT) -> Codec:
+    """Return the codec with this name; a codec stands for itself. ``sparse`` keeps 2^-``density_shift`` of the numbers.
+
+    **Raises** UsageError if there is none.
+
+    >>> get_codec("sparse", 5).count_bytes(1_000_000), get_codec("int16").count_bytes(1_000_000)
+    (36137, 2003907)
+    """
+    if not isinstance(name, str):
+        return name
+    if name not in CODEC_NAMES:
+        raise UsageError(f"There is no codec {name!r}; choose one of {', '.join(CODEC_NAMES)}.")
+    return SparseCodec(density_shift) if name == "sparse" else _DENSE[name]

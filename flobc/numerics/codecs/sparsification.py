@@ -1,0 +1,348 @@
+"""The codec ``sparse``: the largest coordinates of each block, with two bits each (AGG-17 to AGG-19).
+
+**Theory of operation.** Of each block of 4,096 coordinates, the codec keeps the k of largest magnitude (top-k). Each
+kept coordinate is an *entry*. An entry has a sign and one of the block's two *levels* as its magnitude. The positions
+are stored by the Elias-Fano method: the low bits of each position as they are, and the high bits as gaps in a bitmap.
+At the density 1/16, an entry takes one byte in all, and a coordinate 0.51 bits.
+
+A block always has the same size, also if it has fewer than k entries. So a receiver knows the length of a payload in
+advance, and the length of an encrypted payload reveals nothing.
+
+What the codec leaves out is the *residual*. The sender adds it to its next update (error feedback).
+
+**Source**: error feedback: Stich, Cordonnier and Jaggi, arXiv 1809.07599. Top-k per block with two bits and a decaying
+residual: SparseLoCo, arXiv 2508.15706. Positions: Vigna, "Quasi-succinct indices", arXiv 1206.4300.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, TypeAlias
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import PayloadFault
+from flobc.numerics.codecs.quantization import (
+    LARGEST_PATTERN,
+    MIN_PATTERN,
+    EncoderInput,
+    Ranges,
+    Squares,
+    locate_chunks,
+    make_squares,
+)
+from flobc.numerics.flat_vectors import Entries, Sum
+from flobc.numerics.numba_support import Float32s, Int32s, Int64s, array_at, kernel, view_part
+
+_Bytes: TypeAlias = npt.NDArray[np.uint8]
+_widen: Any = np.int64
+"""In a kernel, ``int`` keeps a narrow or unsigned type."""
+
+BLOCK = 4096
+DEFAULT_SHIFT = 4
+_LEVEL_BYTES = 4
+_DEFECTS = (
+    "has more entries than its size allows",
+    "has positions that do not ascend, or lie outside of it",
+    "has unused bits that are not 0",
+    "has a level that is out of range, out of order or unused",
+)
+_TOO_MANY, _BAD_POSITION, _BAD_PADDING, _BAD_LEVEL = range(len(_DEFECTS))
+
+
+@dataclass(frozen=True)
+class SparseCodec:
+    """Keeps 2^-``shift`` of the coordinates; ``shift`` is from 1 to 8. The methods are those of ``BlockCodec``.
+
+    >>> SparseCodec().count_bytes(4096)
+    260
+    """
+
+    shift: int = DEFAULT_SHIFT
+    name: str = "sparse"
+    error_feedback: bool = True
+
+    def count_bytes(self, count: int) -> int:
+        """Return the size of ``count`` encoded coordinates in bytes."""
+        full, rest = divmod(count, BLOCK)
+        last = _count_block_bytes.py_func(rest, self.shift) if rest else 0  # type: ignore[attr-defined]
+        return int(full * _count_block_bytes.py_func(BLOCK, self.shift) + last)  # type: ignore[attr-defined]
+
+    def encode(self, wanted: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
+        """See ``BlockCodec``."""
+        chunks = [bytearray(self.count_bytes(stop - start)) for start, stop in ranges]
+        places = locate_chunks(chunks, ranges, wanted, self.count_bytes)
+        memory = (np.empty(BLOCK, np.float32), np.empty(BLOCK, np.int32), np.empty(BLOCK + 1, np.int32))
+        bad = _encode_chunks(wanted, places, self.shift, memory)
+        if bad >= 0:
+            raise wanted.cut(*ranges[bad]).explain_fault()
+        encoded = [bytes(chunk) for chunk in chunks]
+        self.decode(encoded, ranges, decoded, squares)
+        return encoded
+
+    def decode(self, chunks: Sequence[bytes], ranges: Ranges, decoded: Sum, squares: Squares) -> None:
+        """See ``BlockCodec``."""
+        entries = self.read_entries(chunks, ranges, squares)
+        if len(decoded.out):
+            _add_entries(entries, locate_chunks(chunks, ranges, decoded[:2], self.count_bytes), decoded)
+
+    def read_entries(self, chunks: Sequence[bytes], ranges: Ranges, squares: Squares | None = None) -> Entries:
+        """Return the entries at the start of each chunk, one row per chunk, and add their squares to ``squares``.
+
+        The memory for the result follows from ``ranges`` alone, whatever the chunks contain.
+
+        **Raises** PayloadFault: ``bad_encoding``.
+        """
+        chunks = [bytes(data) for data in chunks]
+        slots = sum(-(-(stop - start) >> self.shift) for start, stop in ranges)
+        entries = Entries(np.empty(slots, np.int64), np.empty(slots, np.float32), np.zeros(len(ranges) + 1, np.int64))
+        places = locate_chunks(chunks, ranges, (), self.count_bytes)
+        squares = make_squares(len(ranges)) if squares is None else squares
+        bad = _decode_chunks(places, self.shift, entries, squares, np.empty(BLOCK + 16, np.int32))
+        if bad >= 0:
+            block, defect = divmod(bad, len(_DEFECTS))
+            raise PayloadFault("bad_encoding", f"block {block} of a sparse chunk {_DEFECTS[defect]}")
+        return entries
+
+
+# Arrays are indexed with unsigned numbers where that matters, because numba checks whether a signed one is negative.
+
+
+@kernel
+def _count_block_bytes(length: int, shift: int) -> int:
+    """Return the size of a block: two levels, two bits of the bitmap for each slot, and a field for each slot."""
+    slots = -(-length >> shift)
+    return _LEVEL_BYTES + -(-2 * slots // 8) + -(-slots * (shift + 2) // 8)
+
+
+@kernel
+def _encode_chunks(wanted: EncoderInput, places: Int64s, shift: int, memory: tuple[Float32s, Int32s, Int32s]) -> int:
+    """Write ``wanted`` to chunks that contain zeros. Return the first chunk with a value that is not allowed, or -1."""
+    # An older residual fades, because it points to where the model should have gone many rounds ago.
+    decay = np.float32(1.0 - 1.0 / (1 << shift))
+    for index in range(len(places)):
+        address, first, count = places[index]
+        for start in range(first, first + count, BLOCK):
+            length = min(BLOCK, first + count - start)
+            values = view_part(memory[0], 0, length)
+            sizes = view_part(memory[1], 0, length)
+            peak = _load_block(wanted, start, decay, values, sizes)
+            if peak >= LARGEST_PATTERN:
+                return index
+            positions = _select(sizes, peak, -(-length >> shift), memory[2])
+            data = array_at(address, _count_block_bytes(length, shift), np.uint8)
+            _write_block(values, positions, shift, data)
+            rest = view_part(wanted.rest, start, length)
+            for i in range(len(rest)):
+                rest[i] = values[i]
+            address += len(data)
+    return -1
+
+
+@kernel
+def _load_block(wanted: EncoderInput, start: int, decay: np.float32, values: Float32s, sizes: Int32s) -> np.int32:
+    """Fill ``values`` with the numbers to encode, and ``sizes`` with their magnitudes' bits. Return the largest."""
+    length = len(values)
+    vector = view_part(wanted.vector, start, length)
+    base = view_part(wanted.base, start, length)
+    rest = view_part(wanted.rest, start, length)
+    peak = np.int32(0)
+    for i in range(length):
+        value = vector[i] - base[i] if len(base) else vector[i]
+        value = value + decay * rest[i] if len(rest) else value
+        size = np.int32(np.float32(value).view(np.int32) & np.int32(0x7FFFFFFF))
+        values[i] = value if size >= MIN_PATTERN else np.float32(0)
+        sizes[i] = size
+        peak = max(peak, size)
+    return peak
+
+
+@kernel
+def _count_from(sizes: Int32s, least: np.int32) -> int:
+    count = np.int32(0)
+    for i in range(len(sizes)):
+        count = np.int32(count + np.int32(sizes[i] >= least))
+    return int(count)
+
+
+@kernel
+def _select(sizes: Int32s, peak: np.int32, slots: int, memory: Int32s) -> Int32s:
+    """Return the positions of the ``slots`` largest sizes in ascending order. On a tie, the lower position wins.
+
+    The threshold is found by bisection. Counting uses vector instructions, so it is several times faster than a
+    selection that moves the numbers.
+    """
+    low = _widen(MIN_PATTERN)
+    high = _widen(peak)
+    count = _count_from(sizes, MIN_PATTERN)
+    while count > slots and low < high:
+        middle = (low + high + 1) >> 1
+        above = _count_from(sizes, np.int32(middle))
+        if above >= slots:
+            low = middle
+            count = above
+        else:
+            high = middle - 1
+    found = np.uint64(0)
+    for i in range(len(sizes)):  # without a branch, which the processor could not predict
+        memory[found] = i
+        found += np.uint64(sizes[i] >= low)
+    if count <= slots:
+        return memory[:count]
+    ties = slots - _count_from(sizes, np.int32(low + 1))
+    kept = 0
+    for j in range(count):
+        is_tie = sizes[memory[j]] == low
+        if not is_tie or ties > 0:
+            memory[kept] = memory[j]
+            kept += 1
+            ties -= is_tie
+    return memory[:kept]
+
+
+@kernel
+def _find_levels(values: Float32s, positions: Int32s) -> tuple[float, int, int]:
+    """Return the magnitude from which on an entry has the high level, and the bits of the low and the high level."""
+    total = 0.0
+    for position in positions:
+        total += abs(values[np.uint64(position)])
+    border = total / len(positions)
+    below = above = 0.0
+    count = 0
+    for position in positions:
+        size = np.float64(abs(values[np.uint64(position)]))
+        is_high = _widen(size >= border)
+        above += size * is_high
+        below += size * (1 - is_high)
+        count += is_high
+    high = np.float32(above / count).view(np.int32) >> 16
+    low = np.float32(below / (len(positions) - count)).view(np.int32) >> 16 if count < len(positions) else high
+    return (border, int(low), int(high)) if low < high else (0.0, 0, int(high))
+
+
+@kernel
+def _get_level(bits: int) -> np.float32:
+    """Return the value of a bfloat16."""
+    return np.int32(bits << 16).view(np.float32)
+
+
+@kernel
+def _write_block(values: Float32s, positions: Int32s, shift: int, data: _Bytes) -> None:
+    """Write the entries at these positions to ``data``, and subtract them from ``values``."""
+    if not len(positions):
+        return
+    border, low, high = _find_levels(values, positions)
+    data[0], data[1], data[2], data[3] = low & 255, low >> 8, high & 255, high >> 8
+    at = _LEVEL_BYTES + -(-2 * -(-len(values) >> shift) // 8)
+    pending = filled = 0
+    for j in range(len(positions)):
+        position = _widen(positions[j])
+        bit = (position >> shift) + j
+        data[np.uint64(_LEVEL_BYTES + (bit >> 3))] |= 1 << (bit & 7)
+        value = values[np.uint64(position)]
+        is_high = _widen(abs(value) >= border)
+        is_negative = _widen(value < 0)
+        values[np.uint64(position)] = value - _get_level(low + is_high * (high - low) | is_negative << 15)
+        pending |= (position & ((1 << shift) - 1) | is_high << shift | is_negative << (shift + 1)) << filled
+        filled += shift + 2
+        while filled >= 8:
+            data[np.uint64(at)] = pending & 255
+            pending >>= 8
+            filled -= 8
+            at += 1
+    if filled:
+        data[at] = pending
+
+
+@kernel
+def _decode_chunks(places: Int64s, shift: int, entries: Entries, squares: Squares, memory: Int32s) -> int:
+    """Fill ``entries``. Return -1, or 4 b + d for the first invalid block b of a chunk and its defect d."""
+    filled = 0
+    for index in range(len(places)):
+        address, first, count = places[index]
+        for start in range(first, first + count, BLOCK):
+            length = min(BLOCK, first + count - start)
+            data = array_at(address, _count_block_bytes(length, shift), np.uint8)
+            into = (entries.positions[filled:], entries.values[filled:])
+            found = _read_block(data, (start, length, shift), into, squares[index], memory)
+            if found < 0:
+                return 4 * int((start - first) // BLOCK) + (-1 - found)
+            filled += found
+            address += len(data)
+        entries.ends[index + 1] = filled
+    return -1
+
+
+@kernel
+def _read_block(
+    data: _Bytes, shape: tuple[int, int, int], into: tuple[Int64s, Float32s], squares: Squares, bits: Int32s
+) -> int:
+    """Write a block's entries to ``into`` and return their number, or -1 - d if the block has the defect d.
+
+    ``shape`` has the block's first coordinate, its number of coordinates, and the codec's shift.
+    """
+    start, length, shift = shape
+    slots = -(-length >> shift)
+    at = _LEVEL_BYTES + -(-2 * slots // 8)
+    found = np.uint64(0)
+    for byte in range(at - _LEVEL_BYTES):
+        ones = np.uint64(data[_LEVEL_BYTES + byte])
+        for bit in range(8):
+            bits[found] = 8 * byte + bit
+            found += (ones >> np.uint64(bit)) & np.uint64(1)
+    count = _widen(found)
+    if count > slots:
+        return -1 - _TOO_MANY
+    low = _widen(data[0]) | _widen(data[1]) << 8
+    high = _widen(data[2]) | _widen(data[3]) << 8
+    pending = filled = highs = 0
+    last = -1
+    for j in range(count):
+        while filled < shift + 2:
+            pending |= _widen(data[np.uint64(at)]) << filled
+            filled += 8
+            at += 1
+        position = (bits[j] - j) << shift | pending & ((1 << shift) - 1)
+        if not last < position < length:
+            return -1 - _BAD_POSITION
+        is_high = pending >> shift & 1
+        into[0][j] = start + position
+        into[1][j] = _get_level(low + is_high * (high - low) | (pending >> (shift + 1) & 1) << 15)
+        highs += is_high
+        last = position
+        pending >>= shift + 2
+        filled -= shift + 2
+    if pending or data[at:].any():
+        return -1 - _BAD_PADDING
+    are_used = _add_squares(low, count - highs, squares) and _add_squares(high, highs, squares)
+    return int(count) if are_used and (low < high or not count) else -1 - _BAD_LEVEL
+
+
+@kernel
+def _add_squares(level: int, count: int, squares: Squares) -> bool:
+    """Add ``count`` squares of a level to ``squares``. Return whether a block with so many such entries is valid."""
+    if not count or not MIN_PATTERN <= level << 16 < LARGEST_PATTERN:
+        return not count and not level
+    mantissa = (level & 127 | 128) << 7
+    squares[(level >> 7) + 1] += np.uint64(count * mantissa * mantissa)
+    return True
+
+
+@kernel
+def _add_entries(entries: Entries, places: Int64s, decoded: Sum) -> None:
+    """Write the ranges of ``decoded``, block by block, so that the entries meet numbers that are still in the cache."""
+    for index in range(len(places)):
+        _, first, count = places[index]
+        j = entries.ends[index]
+        for start in range(first, first + count, BLOCK):
+            length = min(BLOCK, first + count - start)
+            out = view_part(decoded.out, start, length)
+            model = view_part(decoded.model, start, length)
+            for i in range(length):
+                out[i] = model[i] if len(model) else np.float32(0)
+            while j < entries.ends[index + 1] and entries.positions[np.uint64(j)] < start + length:
+                at = np.uint64(entries.positions[np.uint64(j)] - start)
+                out[at] += entries.values[np.uint64(j)] * decoded.scale
+                j += 1

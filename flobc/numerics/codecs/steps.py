@@ -1,0 +1,108 @@
+"""Steps: the encoded change from one model of a chain to the next (AGG-50 to AGG-52).
+
+**Theory of operation.** The aggregation rule and the server optimiser give a *target* model. Validators encode the
+difference between the target and the parent with the chain's codec, like an update. The next model is *defined* as the
+parent plus this decoded step. So whoever has the parent gets the same model from the step alone, bit for bit. If the
+codec has error feedback, what it left out is the chain's residual, which enters the next step.
+"""
+
+from __future__ import annotations
+
+import itertools
+from dataclasses import dataclass
+from functools import cached_property
+
+import numpy as np
+
+from flobc.errors import PayloadFault
+from flobc.numerics.codecs.chunking import chunk_bounds, count_chunk_bytes, decode_chunks, encode_chunks
+from flobc.numerics.codecs.quantization import EncoderInput
+from flobc.numerics.codecs.registry import Codec
+from flobc.numerics.flat_vectors import LARGEST, NO_MODEL, NO_SUM, NOTHING, SMALLEST, BaseModel, Layout
+from flobc.numerics.numba_support import Float32s, checked, kernel, read_only
+from flobc.numerics.thread_pool import for_each_range
+
+_LARGEST_CHANGE = 2.0**100
+_SMALLEST_CHANGE = 2.0**-95
+"""Within these limits, every change can be encoded together with any residual, and no number becomes subnormal."""
+
+
+@dataclass(frozen=True)
+class StepCoding:
+    """How the steps of one chain are encoded.
+
+    >>> from flobc.numerics.codecs.registry import get_codec
+    >>> coding = StepCoding(Layout.uniform(4), get_codec("sparse", 1), 4)
+    >>> parent = np.ones(4, np.float32)
+    >>> step, residual = coding.encode(np.array([1, 4, 0.5, -1], np.float32), parent, None)
+    >>> coding.apply(parent, step).tolist(), residual.tolist()
+    ([1.0, 4.0, 1.0, -1.0], [0.0, 0.0, -0.5, 0.0])
+    """
+
+    layout: Layout
+    codec: Codec
+    chunk_size: int
+
+    @cached_property
+    def _ends(self) -> list[int]:
+        bounds = chunk_bounds(self.layout.size, self.chunk_size)
+        return [0, *itertools.accumulate(count_chunk_bytes(each, self.layout, self.codec) for each in bounds)]
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of every step, which is also that of every update before its encryption."""
+        return self._ends[-1]
+
+    @property
+    def steps_per_model(self) -> int:
+        """How many steps together are no larger than a whole model; at least 1."""
+        return max(1, 4 * self.layout.size // self.size_bytes)
+
+    def encode(self, target: Float32s, parent: Float32s, residual: Float32s | None) -> tuple[bytes, Float32s | None]:
+        """Return the step from ``parent`` towards ``target``, and the new residual if the codec has error feedback.
+
+        ``target`` is overwritten. **Shapes**: float32[D] each.
+        """
+        size = self.layout.size
+        checked(target, np.float32, size, "target")
+        parent = checked(parent, np.float32, size, "parent")
+        for_each_range(size, lambda start, stop: _subtract(target[start:stop], parent[start:stop]))
+        rest = NOTHING
+        if self.codec.error_feedback:
+            rest = (
+                np.zeros(size, np.float32) if residual is None else checked(residual, np.float32, size, "rest").copy()
+            )
+        wanted = EncoderInput(read_only(target), NO_MODEL, rest)
+        chunks, _ = encode_chunks(wanted, self.layout, self.codec, self.chunk_size, NO_SUM)
+        return b"".join(chunks), rest if len(rest) else None
+
+    def apply(self, parent: Float32s, step: bytes, out: Float32s | None = None) -> Float32s:
+        """Return ``parent`` plus a step. The result is written to ``out`` if given, which may be ``parent`` itself.
+
+        **Shapes**: float32[D] each. **Raises** PayloadFault if the bytes are not a step of this chain.
+        """
+        if len(step) != self.size_bytes:
+            raise PayloadFault("bad_length", f"a step of {len(step)} bytes, expected {self.size_bytes}")
+        size = self.layout.size
+        model = BaseModel(checked(parent, np.float32, size, "parent"), 0, out).build_sum(size)
+        chunks = [memoryview(step)[start:stop] for start, stop in itertools.pairwise(self._ends)]
+        decode_chunks(chunks, self.layout, self.codec, self.chunk_size, model)  # type: ignore[arg-type]
+        for_each_range(size, lambda start, stop: _limit(model.out[start:stop]))
+        return model.out
+
+
+@kernel
+def _subtract(target: Float32s, parent: Float32s) -> None:
+    largest = np.float32(_LARGEST_CHANGE)
+    for i in range(len(target)):
+        change = min(max(target[i] - parent[i], -largest), largest)
+        target[i] = change if abs(change) >= np.float32(_SMALLEST_CHANGE) else np.float32(0)
+
+
+@kernel
+def _limit(model: Float32s) -> None:
+    """Keep the numbers within the range of a model (AGG-1)."""
+    largest = np.float32(LARGEST)
+    for i in range(len(model)):
+        value = min(max(model[i], -largest), largest)
+        model[i] = value if abs(value) >= np.float32(SMALLEST) else np.float32(0)

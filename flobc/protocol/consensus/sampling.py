@@ -1,0 +1,63 @@
+"""Partial participation: which trainers are drawn for a round (SYNC-17 to SYNC-19).
+
+**Theory of operation.** When a round closes, each trainer gets a *rank*: the hash of its key and of a seed from the
+log. The available trainers with the lowest ranks are the sample for the next round. The sample is part of the state to
+which the block commits, so a trainer learns from the certified head whether it is drawn, and validators ignore all
+other updates.
+
+A trainer that misses several rounds for which it was drawn is no longer *available*, and takes no place in the sample.
+It is still drawn, in addition, whenever its rank is low enough. So it can return, but no round waits for it.
+
+**Source**: the fraction C of FedAvg; McMahan and others, AISTATS 2017 (arXiv 1602.05629), algorithm 1.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+
+from flobc.protocol.consensus.trainer_entry import TrainerEntry
+from flobc.protocol.encoding import tagged
+from flobc.protocol.parameter_fields import PPM
+from flobc.protocol.params import ChainParams
+from flobc.protocol.sync_schemes import get_oldest_base
+
+MAX_SAMPLES = 16
+"""The state has the samples of at most so many bases. Updates from older ones are not decided."""
+
+Samples = dict[int, tuple[bytes, ...]]
+
+
+def is_available(params: ChainParams, entry: TrainerEntry) -> bool:
+    """Return whether rounds that draw a trainer wait for it (SYNC-18).
+
+    On an open chain, a newcomer must first have an update scored. Otherwise anyone could fill the sample with new keys.
+    """
+    is_known = entry.by_genesis or params.admission.mode == "invite" or entry.last_norm is not None
+    return is_known and entry.missed < params.sync.liveness_rounds
+
+
+def draw_sample(params: ChainParams, trainers: Mapping[bytes, TrainerEntry], seed: bytes) -> tuple[bytes, ...]:
+    """Return the trainers that are drawn with this seed, in ascending order of key (SYNC-17)."""
+    prefix = tagged("Sample", seed)
+    ranked = sorted(trainers, key=lambda key: hashlib.sha256(prefix + key).digest())
+    places = [place for place, key in enumerate(ranked) if is_available(params, trainers[key])]
+    size = max(-(-len(places) * params.sync.participation_ppm // PPM), params.sync.min_updates)
+    # The sample ends before the first available trainer that is not needed.
+    return tuple(sorted(ranked[: places[size]] if size < len(places) else ranked))
+
+
+def draw_next_sample(
+    params: ChainParams, trainers: Mapping[bytes, TrainerEntry], samples: Samples, base: int, seed: bytes
+) -> Samples:
+    """Return the samples of the bases that are still allowed, with a new one for ``base``; none if all take part."""
+    if params.sync.participation_ppm == PPM:
+        return {}
+    oldest = max(get_oldest_base(params.sync, base), base - MAX_SAMPLES + 1)
+    kept = {height: sample for height, sample in samples.items() if height >= oldest}
+    return {**kept, base: draw_sample(params, trainers, seed)}
+
+
+def is_drawn(samples: Samples, trainer: bytes, base: int) -> bool:
+    """Return whether a trainer may train from this base."""
+    return not samples or trainer in samples.get(base, ())
