@@ -10,15 +10,16 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from flobc.adapters.kafka.admin import SEGMENT_BYTES
-from flobc.adapters.redis.stores import KEPT_MODELS
-from flobc.config.run_settings import get_preset
+from flobc.chain.model_history import choose_interval
+from flobc.config.run_settings import SPARSE_FROM, get_preset, settle_codec
 from flobc.node.retention import LINGERING_ROUNDS, compute_updates_window_s
-from flobc.numerics.codecs.registry import get_codec
+from flobc.numerics.codecs.registry import Codec, get_codec
 from flobc.numerics.server_optimizers import MOMENTS
 from flobc.protocol.genesis import get_quorum
 from flobc.protocol.roles.validator import MAX_BASES
 from flobc.protocol.sync_schemes import SyncParams
 from flobc_ledger.pruning import STEPS
+from flobc_validator.service import FEWEST_STEPS
 
 PARAMS = get_preset("default").params
 KIB = 1 << 10
@@ -60,31 +61,51 @@ class Deployment:
         return 4 * self.parameters
 
     @property
-    def moments_bytes(self) -> int:
-        """The size of the server optimiser's state after one block: each moment is as large as a model."""
-        return MOMENTS[PARAMS.optimizer.name] * self.model_bytes
+    def codec(self) -> Codec:
+        """The default codec for the model."""
+        return get_codec(settle_codec(PARAMS, self.parameters).codec, PARAMS.density_shift)
+
+    @property
+    def residual_bytes(self) -> int:
+        """The size of a trainer's or the chain's residual: that of a model, if the codec has error feedback."""
+        return self.codec.error_feedback * self.model_bytes
+
+    @property
+    def state_bytes(self) -> int:
+        """The size of the server optimiser's state after one block: its moments and the residual."""
+        return MOMENTS[PARAMS.optimizer.name] * self.model_bytes + self.residual_bytes
 
     @property
     def update_bytes(self) -> int:
-        """The size of an update: 2 bytes per parameter with the default codec ``int16``, and its header."""
-        return get_codec(PARAMS.codec).count_bytes(self.parameters) + 400
+        """The size of an update with its header, and about that of a step."""
+        return self.codec.count_bytes(self.parameters) + 400
+
+    @property
+    def steps_per_model(self) -> int:
+        """How many steps are no larger than a model."""
+        return self.model_bytes // self.codec.count_bytes(self.parameters)
+
+    @property
+    def interval(self) -> int:
+        """The number of blocks between two snapshots of a ledger."""
+        return choose_interval(self.steps_per_model)
 
 
 def compute_block_bytes(chain: Deployment) -> int:
-    """A block: 325 bytes, 32 per validator, 168 per seal, 340 per update, and 41 per vote on an update."""
+    """A block: 360 bytes, 32 per validator, 168 per seal, 340 per update, and 41 per vote on an update."""
     votes = chain.trainers * chain.validators
-    return 325 + 32 * chain.validators + 168 * get_quorum(chain.validators) + 340 * chain.trainers + 41 * votes
+    return 360 + 32 * chain.validators + 168 * get_quorum(chain.validators) + 340 * chain.trainers + 41 * votes
 
 
 def compute_state_bytes(chain: Deployment) -> int:
-    """The state after a block: 420 bytes, 32 per validator, 126 per trainer, 175 per update that may be late."""
-    return 420 + 32 * chain.validators + 126 * chain.trainers + 175 * chain.late_rounds * chain.trainers
+    """The state after a block: 420 bytes, 32 per validator, 130 per trainer, 175 per update that may be late."""
+    return 420 + 32 * chain.validators + 130 * chain.trainers + 175 * chain.late_rounds * chain.trainers
 
 
 def compute_log_bytes(chain: Deployment) -> int:
-    """The log per block: 440 bytes per validator, 245 per update, 185 per vote, and what Kafka adds to each record."""
+    """The log per block: 475 bytes per validator, 245 per update, 185 per vote, and what Kafka adds to each record."""
     votes = chain.trainers * chain.validators
-    size_bytes = 440 * chain.validators + 185 * votes + 245 * chain.trainers
+    size_bytes = 475 * chain.validators + 185 * votes + 245 * chain.trainers
     return size_bytes + RECORD_BYTES * (2 * chain.validators + votes)
 
 
@@ -100,9 +121,14 @@ def compute_kafka_disk(chain: Deployment) -> float:
 
 
 def compute_redis_memory(chain: Deployment) -> float:
-    """Redis's memory: the kept blocks and an eighth more, their states, the first model, and 16 models with moments."""
+    """Redis's memory: the kept blocks and an eighth more, their states, the first model, and the newest models.
+
+    These are up to three snapshots, two of them with the optimiser's state, and the steps of two intervals between
+    snapshots.
+    """
     entry_bytes = compute_block_bytes(chain) + compute_state_bytes(chain) + ENTRY_BYTES
-    return chain.max_blocks * entry_bytes + chain.model_bytes + KEPT_MODELS * (chain.model_bytes + chain.moments_bytes)
+    models_bytes = 4 * chain.model_bytes + 2 * chain.state_bytes + 2 * chain.interval * chain.update_bytes
+    return chain.max_blocks * entry_bytes + models_bytes
 
 
 def compute_redis_disk(chain: Deployment) -> float:
@@ -111,15 +137,16 @@ def compute_redis_disk(chain: Deployment) -> float:
 
 
 def compute_validator_disk(chain: Deployment) -> float:
-    """A validator's disk: the updates of the last three rounds, the last four models, and three moments."""
+    """A validator's disk: the updates of three rounds, four models, three states of the optimiser, and its steps."""
     updates = (chain.late_rounds + 1 + LINGERING_ROUNDS) * chain.trainers
     models = min(chain.late_rounds + 1, MAX_BASES) + 3
-    return updates * chain.update_bytes + models * chain.model_bytes + 3 * chain.moments_bytes
+    steps = max(FEWEST_STEPS, chain.steps_per_model) + 1
+    return (updates + steps) * chain.update_bytes + models * chain.model_bytes + 3 * chain.state_bytes
 
 
 def compute_trainer_disk(chain: Deployment) -> float:
-    """A trainer's disk: its last two updates."""
-    return (chain.late_rounds + 2) * chain.update_bytes
+    """A trainer's disk: its last two updates with their residuals, and a model."""
+    return (chain.late_rounds + 2) * chain.update_bytes + 2 * chain.residual_bytes + chain.model_bytes
 
 
 def compute_trainer_memory(chain: Deployment) -> float:
@@ -128,35 +155,34 @@ def compute_trainer_memory(chain: Deployment) -> float:
 
 
 def compute_validator_memory(chain: Deployment) -> float:
-    """A validator's memory: 880 MiB with torch, 16 times the model, two moments, and two models per update."""
-    return 880 * MIB + (16 + 2 * chain.trainers) * chain.model_bytes + 2 * chain.moments_bytes
+    """A validator's memory: 880 MiB with torch, 7 times the model, and each update of a round once."""
+    return 880 * MIB + 7 * chain.model_bytes + chain.trainers * chain.update_bytes
 
 
 def compute_ledger_memory(chain: Deployment) -> float:
-    """A ledger's memory: 160 MiB, and twice the model."""
-    return 160 * MIB + 2 * chain.model_bytes
+    """A ledger's memory: 160 MiB, and three times the model."""
+    return 160 * MIB + 3 * chain.model_bytes
 
 
 def compute_trainer_traffic(chain: Deployment) -> float:
-    """A trainer's traffic per round: a block and a model from a ledger, and an update to Kafka."""
-    return compute_block_bytes(chain) + chain.model_bytes + chain.update_bytes
+    """A trainer's traffic per round: a block, its state and a step from a ledger, and an update to Kafka."""
+    return compute_block_bytes(chain) + compute_state_bytes(chain) + 2 * chain.update_bytes
 
 
 def compute_validator_traffic(chain: Deployment) -> float:
-    """A validator's traffic per round: all updates and the log from Kafka, and a model with moments to each ledger."""
-    return (
-        chain.trainers * chain.update_bytes
-        + compute_log_bytes(chain)
-        + chain.ledgers * (chain.model_bytes + chain.moments_bytes)
-    )
+    """A validator's traffic per round: all updates and the log from Kafka, and a step to each ledger.
+
+    For each snapshot, a ledger also gets the optimiser's state.
+    """
+    to_ledger = chain.update_bytes + chain.state_bytes / chain.interval
+    return chain.trainers * chain.update_bytes + compute_log_bytes(chain) + chain.ledgers * to_ledger
 
 
 def compute_ledger_traffic(chain: Deployment) -> float:
-    """A ledger's traffic per round: the log, a model with moments in and to Redis, and the model to its trainers."""
-    models = 2 + chain.trainers / chain.ledgers
-    return (
-        compute_log_bytes(chain) + models * (chain.model_bytes + compute_block_bytes(chain)) + 2 * chain.moments_bytes
-    )
+    """A ledger's traffic per round: the log, a step from a validator and to each of its trainers, and Redis's."""
+    steps = 1 + chain.trainers / chain.ledgers
+    own = compute_log_bytes(chain) + steps * (chain.update_bytes + compute_block_bytes(chain))
+    return own + chain.state_bytes / chain.interval + compute_redis_traffic(chain) / chain.ledgers
 
 
 def compute_kafka_traffic(chain: Deployment) -> float:
@@ -166,8 +192,9 @@ def compute_kafka_traffic(chain: Deployment) -> float:
 
 
 def compute_redis_traffic(chain: Deployment) -> float:
-    """Redis's traffic per round and ledger: the block, its state, and the model twice."""
-    return chain.ledgers * (compute_block_bytes(chain) + compute_state_bytes(chain) + 2 * chain.model_bytes)
+    """Redis's traffic per round and ledger: the block, its state, the step three times, and a part of a snapshot."""
+    snapshot = (2 * chain.model_bytes + chain.state_bytes) / chain.interval
+    return chain.ledgers * (compute_block_bytes(chain) + compute_state_bytes(chain) + 3 * chain.update_bytes + snapshot)
 
 
 def compute_kafka_memory(_: Deployment) -> float:
@@ -210,12 +237,13 @@ memory in this table.
 ASSUMPTIONS = """
 The table assumes:
 
-- the default parameters: scheme `bsp`, codec `int16`, one update of each trainer per round;
+- the default parameters: scheme `bsp`, one update of each trainer per round, and the codec `sparse` from
+  {sparse_from:,} parameters on, `int16` below ([compression](compression.md)). `int16` takes 32 times the bytes of
+  `sparse`;
 - one ledger, which keeps the newest {kept:,} blocks (`FLOBC_KEEP_BLOCKS`). If all blocks are kept, Redis and Kafka's
   log grow without limit, by {redis_kb:.0f} kB and {log_kb:.0f} kB per block with 7 trainers and 3 validators;
 - Kafka deletes old updates (`kafka.keepUpdates: false` in the chart's values, or `flobc up --forget-updates`);
-- network traffic in both directions, averaged over a round. At the start of a round, all trainers fetch the model at
-  once.
+- network traffic in both directions, averaged over a round. A node that starts without a model fetches a whole one.
 
 Add the memory and disk for the training data, and the memory for training itself: it depends on the model's
 activations and the batch size. With another scheme than `bsp`, validators also keep late updates. An explorer needs
@@ -239,6 +267,7 @@ def build_table(chains: Sequence[Deployment]) -> list[str]:
     rows = [
         ("model parameters", [f"{chain.parameters:,}" for chain in chains]),
         ("trainers : validators", [f"{chain.trainers} : {chain.validators}" for chain in chains]),
+        ("codec", [chain.codec.name for chain in chains]),
         ("rounds per hour", [str(chain.rounds_per_hour) for chain in chains]),
     ]
     for role, (disk, memory, traffic) in ROLES.items():
@@ -265,7 +294,9 @@ def build_page() -> str:
     """Return docs/sizing.md."""
     ten = Deployment(1, 7, 3, 1)
     redis_bytes = compute_block_bytes(ten) + compute_state_bytes(ten) + ENTRY_BYTES
-    text = ASSUMPTIONS.format(kept=ten.kept_blocks, redis_kb=redis_bytes / 1000, log_kb=compute_log_bytes(ten) / 1000)
+    text = ASSUMPTIONS.format(
+        sparse_from=SPARSE_FROM, kept=ten.kept_blocks, redis_kb=redis_bytes / 1000, log_kb=compute_log_bytes(ten) / 1000
+    )
     parts = (compute_block_bytes, compute_state_bytes, compute_log_bytes)
     formulas = [*parts, *(formula for formulas in ROLES.values() for formula in formulas)]
     description = [f"- {' '.join((formula.__doc__ or '').split())}" for formula in formulas]

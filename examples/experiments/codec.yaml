@@ -1,40 +1,105 @@
 # What fewer bits per coordinate cost.
 title: Codecs
 question: >
-  Trainers send updates as float32, int16 or int8, with error feedback. How many bytes does a round take, and how much
-  accuracy is lost?
-seeds: 5
+  Updates and steps travel as float32, as int16, or sparse with error feedback. How many bits does a parameter take, and how
+  much accuracy is lost, if parties differ? Do the rules still protect minorities and resist attackers?
+seeds: 3
+notes:
+  - >
+    The task is that of the experiments heterogeneity and robustness. "fedavg" is plain federated averaging with float32. All
+    other rows have the default rules, with joint scoring and Nesterov momentum. A bit counts in both directions.
+  - >
+    "honest-alone" is dense federated averaging without the three attackers. Each attack has the factor that did the most harm to
+    dense updates in the experiment robustness.
 simulation:
-  run: {preset: default, trainers: 6, validators: 4, rounds: 20}
-  data: {partition: "dirichlet:0.5"}
+  run: {task: "fashion-mnist:small", trainers: 10, validators: 4, rounds: 40}
 parts:
   - name: codecs
+    title: Accuracy against bytes
+    baseline: {codec: fedavg}
     axes:
-      - {name: codec, key: run.codec, values: [float32, int16, int8]}
-      - name: task
+      - &data
+        name: data
         points:
-          - {name: "digits, perceptron", simulation: {run: {task: "digits:mlp"}}}
-          - {name: "digits, convolutions", simulation: {run: {task: digits}}}
-          - {name: "MNIST, perceptron", simulation: {run: {task: "mnist:mlp"}}}
-    measures: [final_accuracy, settled_accuracy, payload_bytes, log_bytes, rejected_share]
+          - {name: iid, simulation: {data: {partition: "iid"}}}
+          - {name: dirichlet-0.5, simulation: {data: {partition: "dirichlet:0.5"}}}
+          - {name: label-2, simulation: {data: {partition: "label:2"}}}
+      - name: codec
+        points:
+          - &fedavg {name: fedavg, simulation: {run: {preset: fedavg}, data: {validator_partition: iid}}}
+          - {name: int16, simulation: {run: {codec: int16}}}
+          - &sparse {name: sparse, simulation: {run: {codec: sparse}}}
+          - {name: sparse-1/64, simulation: {run: {codec: sparse, density: 0.015625}}}
+    measures: [settled_accuracy, final_accuracy, rounds_to_baseline, bits_per_parameter, rejected_share]
     charts:
-      - {kind: curves, title: Test accuracy by round, x: round, lines: codec, panels: task}
-      - {kind: points, title: Payload a round, measure: payload_bytes, x: codec, lines: task}
-      - {kind: points, title: Accuracy, measure: settled_accuracy, x: codec, lines: task}
+      - {kind: curves, title: Test accuracy against bytes, x: bytes, lines: codec, panels: data}
+      - {kind: curves, title: Test accuracy by round, x: round, lines: codec, panels: data}
+  - name: minority
+    title: Three of ten sites have other images, and only one validator has such images
+    simulation: {data: {partition: groups, validator_partition: groups}}
+    axes:
+      - name: data
+        points:
+          - {name: rotated, simulation: {run: {task: "fashion-mnist:rotated"}}}
+          - {name: low-contrast, simulation: {run: {task: "fashion-mnist:low-contrast"}}}
+      - {name: codec, points: [*fedavg, *sparse]}
+    measures: [worst_site_accuracy, final_accuracy, rejected_share]
+  - name: attackers
+    title: Three of ten trainers attack a sparse chain
+    seeds: 1
+    simulation: {run: {codec: sparse}}
+    axes:
+      - *data
+      - name: attack
+        points:
+          - {name: honest-alone, simulation: {run: {preset: fedavg, codec: float32}, attacks: {trainers: ["absent@0.3"]}}}
+          - {name: sign_flip, simulation: {attacks: {trainers: ["sign_flip:factor=1@0.3"]}}}
+          - {name: label_flip, simulation: {attacks: {trainers: ["label_flip@0.3"]}}}
+          - {name: noise, simulation: {attacks: {trainers: ["gaussian:std=0.05@0.3"]}}}
+          - {name: ipm, simulation: {attacks: {trainers: ["ipm:epsilon=0.5@0.3"]}}}
+          - {name: alie, simulation: {attacks: {trainers: ["alie:z=1.5@0.3"]}}}
+          - {name: min_max, simulation: {attacks: {trainers: ["min_max@0.3"]}}}
+    measures: [settled_accuracy, attackers_weight, rejected_share, stopped]
+    charts:
+      - {kind: heat_map, title: Accuracy under attack, measure: settled_accuracy, x: data, y: attack}
 paper:
-  - claim: With int8, accuracy is at most half a point lower than with float32.
+  - claim: With sparse updates and steps, accuracy is at most 1 point below dense FedAvg.
     source: ours
     part: codecs
     measure: settled_accuracy
-    of: {codec: float32}
-    less: {codec: int8}
-    over: task
-    at_most: 0.5
-  - claim: With int16, accuracy is at most a fifth of a point lower than with float32.
+    of: {codec: sparse}
+    less: {codec: fedavg}
+    over: data
+    at_least: -1
+  - claim: With sparse updates and steps, the worst site is at most 3 points below dense FedAvg.
     source: ours
-    part: codecs
+    part: minority
+    measure: worst_site_accuracy
+    of: {codec: sparse}
+    less: {codec: fedavg}
+    over: data
+    at_least: -3
+  - claim: In the row iid, no attack on a sparse chain ends more than 2 points below the honest trainers alone.
+    source: ours
+    part: attackers
     measure: settled_accuracy
-    of: {codec: float32}
-    less: {codec: int16}
-    over: task
-    at_most: 0.2
+    of: {data: iid}
+    less: {data: iid, attack: honest-alone}
+    over: attack
+    at_least: -2
+  - claim: In the row dirichlet-0.5, no attack on a sparse chain ends more than 2 points below the honest trainers alone.
+    source: ours
+    part: attackers
+    measure: settled_accuracy
+    of: {data: dirichlet-0.5}
+    less: {data: dirichlet-0.5, attack: honest-alone}
+    over: attack
+    at_least: -2
+  - claim: In the row label-2, no attack on a sparse chain ends more than 2 points below the honest trainers alone.
+    source: ours
+    part: attackers
+    measure: settled_accuracy
+    of: {data: label-2}
+    less: {data: label-2, attack: honest-alone}
+    over: attack
+    at_least: -2

@@ -19,7 +19,7 @@ from flobc.learning.task_code import compute_code_digest
 from flobc.learning.task_uri import ENCODING
 from flobc.node.seeds import derive_seed
 from flobc.numerics.flat_vectors import check_model
-from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, ModelSpec, TensorSpec
+from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, ModelSpec, TensorSpec, validate_codec
 from flobc.protocol.identity import Identity
 
 
@@ -81,6 +81,8 @@ def build_genesis(
         require_gradients(task)
     spec = build_model_spec(task.model_info(), settings.chunk_size)
     initial = compute_first_model(task, spec, settings.seed)
+    params = settle_codec(settings.params, spec.count("train"))
+    validate_codec(params)  # now, so that nothing is written for a chain that cannot run
     genesis = Genesis(
         version=PROTOCOL_VERSION,
         name=task.name,
@@ -91,7 +93,7 @@ def build_genesis(
         initial_model=compute_model_digest(initial, settings.chunk_size),
         validators=tuple(sorted(validators)),
         trainers=tuple(sorted(trainers)),
-        params=settle_codec(settings.params, spec.count("train")),
+        params=params,
         code=compute_code_digest(settings.task),
     )
     return genesis, initial

@@ -360,8 +360,10 @@ class LearningEngine:
         return self._built.get(key, compute)
 
     def keep_models(self, digests: frozenset[bytes]) -> None:
-        """Delete all models except these."""
+        """Delete all models and steps except these."""
         self._models.keep_only(digests)
+        if self._steps is not None:
+            self._steps.keep_only(digests)
         self._certified.drop(lambda key: key not in digests)
 
     def drop_updates(self, updates: Collection[bytes]) -> None:

@@ -17,13 +17,23 @@ from flobc.adapters.memory_stores import (
     MemoryBlocks,
     MemoryCheckpoints,
     MemoryLog,
+    MemoryModelIndex,
     MemoryModels,
     MemoryPayloads,
     MemorySeals,
     MemoryStates,
+    MemorySteps,
 )
 from flobc.adapters.redis.client import RedisClient
-from flobc.adapters.redis.stores import LedgerStores, RedisBlocks, RedisCheckpoints, RedisModels, RedisStates
+from flobc.adapters.redis.stores import (
+    LedgerStores,
+    RedisBlocks,
+    RedisCheckpoints,
+    RedisModelIndex,
+    RedisModels,
+    RedisStates,
+    RedisSteps,
+)
 from flobc.learning.model_digest import compute_model_digest
 from flobc.ports.stores import BlockStore, ModelStore, PayloadStore, RecordLog, SealStore, StateStore
 from tests.support.redis_server import redis_address, redis_client
@@ -109,7 +119,20 @@ def ledger_stores(request: pytest.FixtureRequest) -> Callable[[], LedgerStores]:
     """Opens the stores of a ledger that can delete its oldest blocks."""
     if request.param == "redis":
         client: RedisClient = request.getfixturevalue("redis_client")
-        opened = RedisStates(client), RedisModels(client, CHUNK_SIZE), RedisCheckpoints(client)
+        opened = (
+            RedisStates(client),
+            RedisModels(client, CHUNK_SIZE),
+            RedisCheckpoints(client),
+            RedisSteps(client),
+            RedisModelIndex(client),
+        )
         return lambda: LedgerStores(RedisBlocks(client, GENESIS_HEAD), *opened)
-    memory = LedgerStores(MemoryBlocks(GENESIS_HEAD), MemoryStates(), MemoryModels(), MemoryCheckpoints())
+    memory = LedgerStores(
+        MemoryBlocks(GENESIS_HEAD),
+        MemoryStates(),
+        MemoryModels(),
+        MemoryCheckpoints(),
+        MemorySteps(),
+        MemoryModelIndex(),
+    )
     return lambda: memory

@@ -8,8 +8,10 @@ from dataclasses import replace
 import pytest
 
 from flobc.adapters.redis.stores import LedgerStores
+from flobc.ports.stores import ModelEntry
 from flobc.protocol.consensus.state import build_initial_state, compute_state_digest
 from flobc.protocol.consensus.state_machine import fold_log
+from flobc.protocol.merkle import compute_step_digest
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from tests.contract.test_block_store import build_chain
 from tests.support.dialogue import Chain
@@ -85,3 +87,24 @@ def test_checkpoints_by_height(ledger_stores: Callable[[], LedgerStores], stores
     assert (opened.get(checkpoint.height), opened.get(10), opened.get(5)) == (checkpoint, later, None)
     opened.drop(checkpoint.height)
     assert stores.checkpoints.list_heights() == [10]
+
+
+def test_steps_are_kept_by_digest_until_they_are_unwanted(ledger_stores: Callable[[], LedgerStores]) -> None:
+    steps = {compute_step_digest(step): step for step in (b"a", bytes(range(256)) * 5_000)}
+    small, large = steps
+    for name, step in steps.items():
+        assert ledger_stores().steps.get(name) is None
+        ledger_stores().steps.put(name, step)
+    ledger_stores().steps.keep_only(frozenset({large}))
+    store = ledger_stores().steps
+    assert (store.has(small), store.get(small), store.has(large), store.get(large)) == (False, None, True, steps[large])
+
+
+def test_the_index_of_models_is_in_the_order_of_heights(ledger_stores: Callable[[], LedgerStores]) -> None:
+    entries = [ModelEntry(height, (bytes([height]) * 32,), None) for height in (9, 10, 11)]
+    for entry in (*reversed(entries), entries[1]):
+        ledger_stores().index.put(entry)
+    assert ledger_stores().index.list_entries() == entries
+    for below in (1, 10):
+        ledger_stores().index.drop(below)
+    assert ledger_stores().index.list_entries() == entries[1:]

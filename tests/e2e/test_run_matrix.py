@@ -12,14 +12,22 @@ from flobc.numerics.aggregation_rules import RULE_NAMES
 from flobc.numerics.codecs.registry import CODEC_NAMES
 from flobc.protocol.encoding import encode
 from flobc.protocol.messages import UpdateHeader
+from flobc.protocol.params import COORDINATE_RULES
 from flobc.protocol.trust import POLICIES
 from tests.support.embedded import Simulation, build_settings
 
 KIB = 1024
 
 
-@pytest.mark.parametrize("codec", CODEC_NAMES)
-@pytest.mark.parametrize("rule", RULE_NAMES)
+@pytest.mark.parametrize(
+    ("rule", "codec"),
+    [
+        (rule, codec)
+        for rule in RULE_NAMES
+        for codec in CODEC_NAMES
+        if codec != "sparse" or rule not in COORDINATE_RULES
+    ],
+)
 def test_every_rule_with_every_codec(rule: str, codec: str) -> None:
     """AGG: six trainers, so that no rule falls back for want of updates."""
     params = {"rule": rule, "codec": codec, "byzantine_ppm": 200_000, "trim_ppm": 200_000}
@@ -62,7 +70,7 @@ def collect_headers(codec: str) -> tuple[UpdateHeader, ...]:
     return tuple(header for block in simulation.blocks for header in block.body.headers)
 
 
-@pytest.mark.parametrize(("codec", "share"), [("int16", 0.55), ("int8", 0.30)])
+@pytest.mark.parametrize(("codec", "share"), [("int16", 0.55), ("int8", 0.30), ("sparse", 0.017)])
 def test_codecs_save_what_they_promise(codec: str, share: float) -> None:
     plain = collect_headers("float32")
     saved = collect_headers(codec)

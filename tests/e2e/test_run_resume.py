@@ -108,7 +108,7 @@ def test_a_run_killed_at_any_write_goes_on(scheme: str, part: int) -> None:
 
 
 @pytest.mark.parametrize("scheme", SCHEMES)
-@pytest.mark.parametrize("codec", ["int16", "int8"])
+@pytest.mark.parametrize("codec", ["int16", "sparse"])
 @pytest.mark.parametrize("writes", [3, 5, 11])
 def test_a_run_killed_again_and_again_gets_there(scheme: str, codec: str, writes: int) -> None:
     """Few writes a life are enough: what is owed follows from what was written."""

@@ -20,11 +20,10 @@ from flobc.config.parameters import build_settings, read_values
 from flobc.errors import UsageError, VerificationError
 from flobc.experiments.privacy_attacks.known_model_changes import read_last_round
 from flobc.learning.task import Evaluation, Examples, ModelInfo, Splits, TensorInfo, TrainResult, TrainSettings
-from flobc.node.aggregation import UpdateEngine, find_result_defect, get_inputs
+from flobc.node.aggregation import Sources, UpdateEngine, build_unchanged_result, find_result_defect, get_inputs
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.peer_fetching import FetchedModels
-from flobc.numerics.server_optimizers import Moments
 from flobc.protocol.blocks import Backstop
 from flobc.protocol.consensus.state import build_closed_round
 from flobc.protocol.encoding import encode
@@ -142,25 +141,18 @@ def test_a_restart_takes_the_plain_aggregate_and_forgets_the_state():
     result = run_regression(rounds=2, server_optimizer="yogi")
     genesis, (first, second) = result.state.genesis, result.blocks
     engine = UpdateEngine(genesis, PayloadReader(genesis, result.federation.validators))
-    parent, *vectors = map(result.stores.models.get, first.header.vectors)
-    moments, inputs = Moments(1, tuple(vectors)), get_inputs(second.body)
-
-    def read(update, _):
-        return engine.read(result.stores.payloads.get(update))
-
-    assert (
-        engine.compute_result(engine.aggregate(engine.genesis.params, inputs, parent, moments, read, restart=False))
-        == second.result
-    )
-    plain = engine.aggregate(engine.genesis.params, inputs, parent, moments, read, restart=True)
-    assert plain.moments == Moments()
-    assert engine.aggregate(engine.genesis.params, [], parent, moments, read, restart=False).moments is moments
-    assert engine.aggregate(engine.genesis.params, [], parent, moments, read, restart=True).moments == Moments()
+    parent, inputs = result.stores.models.get(first.header.model), get_inputs(second.body)
+    sources = Sources(lambda update, _: engine.read(result.stores.payloads.get(update)), result.stores.models.get)
+    assert engine.aggregate(genesis.params, inputs, parent, first.header.optimizer, sources).result == second.result
+    plain = engine.aggregate(genesis.params, inputs, parent, None, sources)
+    assert plain.result.optimizer == OptimizerState()
+    assert build_unchanged_result(first.header, restart=False).optimizer == first.header.optimizer
+    assert build_unchanged_result(first.header, restart=True).optimizer == OptimizerState()
     observed = read_last_round(genesis, result.open_chain().records(), result.stores.models.get)
     np.testing.assert_allclose(observed.after, plain.model, atol=1e-5)
     assert not np.allclose(plain.model, result.vector, atol=0.01)
 
-    changed = {"model": engine.compute_digest(plain.model), "optimizer": OptimizerState()}
+    changed = {"model": plain.result.model, "model_step": plain.result.model_step, "optimizer": OptimizerState()}
     for backstop in (Backstop.NONE, Backstop.PLAIN_STEP):
         block = dataclasses.replace(second, header=dataclasses.replace(second.header, backstop=backstop, **changed))
         assert (find_result_defect(genesis.params, first.header, block) is None) == (backstop is Backstop.PLAIN_STEP)

@@ -13,7 +13,7 @@ import pytest
 from kafka.admin import KafkaAdminClient  # type: ignore[import-untyped]
 
 from flobc.adapters.kafka.clients import KafkaSettings, open_client
-from flobc.adapters.redis.stores import KEPT_MODELS
+from flobc.chain.model_history import SHORTEST_INTERVAL
 from flobc.chain.run_directory import load_genesis
 from flobc.config.run_settings import RunSettings, get_preset
 from flobc.errors import FlobcError
@@ -101,7 +101,7 @@ def test_blocks_take_the_room_that_the_sizing_page_says(volumes: Volumes) -> Non
             data_bytes = redis.get_info()["used_memory_dataset"]  # without the clients' buffers, which come and go
             return system.read_height(), log["partition_size"], data_bytes
 
-    system.wait_for_height(KEPT_MODELS + MOVING_BLOCKS)  # from here on, only blocks need more memory
+    system.wait_for_height(2 * SHORTEST_INTERVAL + MOVING_BLOCKS)  # from here on, only blocks need more memory
     first = measure()
     system.wait_for_blocks(MEASURED_BLOCKS)
     blocks, log_bytes, redis_bytes = (new - old for old, new in zip(first, measure(), strict=True))

@@ -8,7 +8,7 @@ from flobc.errors import PayloadFault
 from flobc.numerics.codecs.chunking import count_chunk_bytes, decode_update, encode_update
 from flobc.numerics.codecs.registry import CODEC_NAMES, get_codec
 from flobc.numerics.flat_vectors import BaseModel, Layout, build_candidate
-from flobc.protocol.consensus.voting import MAX_COORDINATE_BYTES
+from flobc.protocol.consensus.voting import MAX_CHUNK_EXTRA_BYTES, MAX_COORDINATE_BYTES
 from tests.support import aggregation_reference as reference
 
 BLOCK_CODECS = {"int16": (15, 256), "int8": (7, 64)}
@@ -103,7 +103,7 @@ def test_block_codecs_round_half_to_even(codec, delta):
 @given(st.integers(1, 2**32))
 def test_no_codec_takes_more_than_a_header_may_claim(codec, count):
     """ROUND-2: whatever the chunk size."""
-    assert get_codec(codec).count_bytes(count) <= MAX_COORDINATE_BYTES * count
+    assert get_codec(codec).count_bytes(count) <= MAX_COORDINATE_BYTES * count + MAX_CHUNK_EXTRA_BYTES
 
 
 @pytest.mark.parametrize("codec", BLOCK_CODECS)

@@ -122,7 +122,8 @@ def build_result(closed: ClosedRound, model: bytes) -> RoundResult:
     shares = tuple(item.weight * (item.discount * item.clip >> 16) >> 16 for item in used)
     treatments = tuple(Treatment.USED if item.clip == FACTOR_ONE else Treatment.SHORTENED for item in used)
     rule = "weighted_mean" if shares else ""
-    return RoundResult(model, rule=rule, shares=shares, treatments=treatments)
+    step = digest("step", model) if shares else None
+    return RoundResult(model, rule=rule, shares=shares, treatments=treatments, model_step=step)
 
 
 def build_header(closed: ClosedRound, model: bytes) -> Header:

@@ -13,6 +13,7 @@ from flobc.ports.stores import (
     BlockStore,
     ModelStore,
     StateStore,
+    StepStore,
 )
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.genesis import Genesis
@@ -24,7 +25,15 @@ POLL_S = 0.02
 class MemoryLedgerPeer:
     """A LedgerPeer without a network. Errors of the stores reach the caller unchanged."""
 
-    def __init__(self, genesis: Genesis, blocks: BlockStore, states: StateStore, models: ModelStore) -> None:
+    def __init__(
+        self,
+        genesis: Genesis,
+        blocks: BlockStore,
+        states: StateStore,
+        models: ModelStore,
+        steps: StepStore | None = None,
+    ) -> None:
+        self._steps = steps
         self._genesis = genesis
         self._blocks = blocks
         self._states = states
@@ -70,6 +79,10 @@ class MemoryLedgerPeer:
     def get_model(self, digest: bytes) -> Vector | None:
         """Return the model with this digest, or None. **Shapes**: (D,). **Raises** DataError if it is damaged."""
         return _read_model(self._models, digest, self._genesis)
+
+    def get_step(self, digest: bytes, size_bytes: int) -> bytes | None:
+        """Return the step with this digest, or None."""
+        return None if self._steps is None else self._steps.get(digest)
 
     def close(self) -> None:
         """End every ``follow``."""

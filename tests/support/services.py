@@ -6,6 +6,7 @@ import json
 import shutil
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from pathlib import Path
@@ -15,23 +16,27 @@ from numpy.typing import NDArray
 
 from flobc.adapters.filesystem.decryption_key_store import FileReadingKeys, FileSecrets
 from flobc.adapters.filesystem.record_log import FileLastHeader
-from flobc.adapters.filesystem.stores import FilePayloads
+from flobc.adapters.filesystem.stores import FileModels, FilePayloads
 from flobc.adapters.memory_stores import (
     MemoryBlocks,
     MemoryCheckpoints,
+    MemoryModelIndex,
     MemoryModels,
     MemoryPayloads,
     MemorySeals,
     MemoryStates,
+    MemorySteps,
 )
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.data_shards import build_shards
 from flobc.chain.genesis_builder import build_federation
+from flobc.chain.model_history import ModelHistory
 from flobc.config.run_settings import RunSettings, build_train_settings
 from flobc.learning.tasks import get_task
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.chain_followers import LightFollower
 from flobc.node.learning_engine import LearningEngine
+from flobc.node.model_updates import ModelUpdater
 from flobc.node.payload_encryption import PayloadReader, ReadingStores
 from flobc.node.peer_fetching import FetchedModels
 from flobc.node.scorer import LocalScorer
@@ -49,7 +54,7 @@ from flobc.runtime.metrics import StopHeight
 from flobc_ledger.pruning import Pruner
 from flobc_ledger.recorder import Recorder
 from flobc_ledger.service import LedgerService
-from flobc_trainer.service import TrainerHost, TrainerService
+from flobc_trainer.service import TrainerHost, TrainerService, follow_models
 from flobc_trainer.update_spool import TrainerStorage, recall_headers
 from flobc_validator.service import ServiceParts, ValidatorService
 from tests.support.memory_peers import MemoryLedgerPeer
@@ -136,8 +141,29 @@ class ServiceSimulation:
         self._validator_models = [self._build_models() for _ in self.federation.validators]
         self.validator_payloads = [MemoryPayloads() for _ in self.federation.validators]
         self.validator_seals = [MemorySeals() for _ in self.federation.validators]
+        self._validator_steps = [MemorySteps() for _ in self.federation.validators]
+        self.fetched: Counter[str] = Counter()
+        """How many steps and whole models all trainers have fetched."""
+        self._open_ledger(MemoryModels())
+
+    def _open_ledger(self, models: MemoryModels) -> None:
         self.blocks = MemoryBlocks(build_initial_state(self.genesis).head_digest)
-        self.states, self.models, self.checkpoints = MemoryStates(), MemoryModels(), MemoryCheckpoints()
+        self.states, self.models, self.checkpoints = MemoryStates(), models, MemoryCheckpoints()
+        self.steps, self.index = MemorySteps(), MemoryModelIndex()
+
+    @property
+    def stores(self) -> LedgerStores:
+        return LedgerStores(self.blocks, self.states, self.models, self.checkpoints, self.steps, self.index)
+
+    def open_models(self) -> ModelHistory:
+        """The models of a ledger; the simulation stands for the validators."""
+        return ModelHistory(self.genesis, self.stores, self)
+
+    def get_model(self, digest: bytes) -> NDArray[np.float32] | None:
+        return self.fetch_model(digest)
+
+    def get_step(self, digest: bytes, size_bytes: int) -> bytes | None:
+        return next((step for steps in self._validator_steps if (step := steps.get(digest)) is not None), None)
 
     def ask(self) -> Checkpoint | None:
         """A checkpoint of the first validator that has one."""
@@ -175,7 +201,9 @@ class ServiceSimulation:
             payloads = self.validator_payloads[index]
             reading = self.open_reading_stores(index)
             reader = PayloadReader(self.genesis, [self.federation.validators[index]], stores=reading)
-            engine = LearningEngine(self.task, self.genesis, models, payloads.get, reader=reader)
+            engine = LearningEngine(
+                self.task, self.genesis, models, payloads.get, reader=reader, steps=self._validator_steps[index]
+            )
             topics, snapshots = self.open_topics(), Snapshots(self.directory / f"snapshot-{index}", loop)
             self.snapshots[index] = snapshots
             snapshot = snapshots.load(build_initial_state(self.genesis).chain)
@@ -220,8 +248,8 @@ class ServiceSimulation:
 
     def start_ledger(self) -> None:
         def build(loop: EventLoop) -> Callable[[], None]:
-            stores = LedgerStores(self.blocks, self.states, self.models, self.checkpoints)
-            recorder = Recorder(self.genesis, stores, self.fetch_model, loop, lambda _: None)
+            stores = self.stores
+            recorder = Recorder(stores, self.open_models(), loop, lambda _: None)
             log = self.open_topics().log
             history = Pruner(self.genesis, stores, log, self.ask, self.keep_blocks)
             recorder.make_room = history.make_room
@@ -244,14 +272,16 @@ class ServiceSimulation:
 
     def start_trainers(self, indices: Sequence[int], seed: int = 0, *, joint: bool = False) -> None:
         """Start a process of these trainers; another ``seed`` lets them train otherwise than before."""
-        ledger = MemoryLedgerPeer(self.genesis, self.blocks, self.states, self.models)
+        ledger = MemoryLedgerPeer(self.genesis, self.blocks, self.states, self.open_models(), self.steps)
 
         def build(loop: EventLoop) -> Callable[[], None]:
             follower = LightFollower(self.genesis, ledger, loop.scheduler)
             updates, keeps = self.open_topics().updates, [self.open_storage(index) for index in indices]
             if not recall_headers([keep.signed for keep in keeps], follower.state.chain, updates, loop):
                 return ledger.close  # stopped already
-            models = FetchedModels(MemoryModels(3), ledger.get_model, loop.stopping)
+            updater = ModelUpdater(self.genesis, ledger)
+            models = follow_models(updater, follower, loop)
+            updater.on_fetch = lambda form, _: self.fetched.update([form])
             engine = LearningEngine(self.task, self.genesis, models, lambda _: None)
             training = build_train_settings(self.task.default_settings, json.loads(self.genesis.training))
             learning = TrainerContext(engine, training, self.settings.seed + seed)
@@ -282,7 +312,7 @@ class ServiceSimulation:
         (place / "spool").mkdir(parents=True, exist_ok=True)
         identity = self.identities[index]
         signed = FileLastHeader(place / "signed", build_initial_state(self.genesis).chain, identity.public_key)
-        return TrainerStorage(FilePayloads(place / "spool"), signed)
+        return TrainerStorage(FilePayloads(place / "spool"), signed, FileModels(place / "residuals"))
 
     def lose_volume(self, index: int) -> None:
         """Leave nothing of what a trainer kept."""
@@ -290,8 +320,7 @@ class ServiceSimulation:
 
     def wipe_ledger(self) -> None:
         """Begin with the first model alone, as a ledger whose Redis was wiped; whoever used it must be stopped."""
-        self.blocks = MemoryBlocks(build_initial_state(self.genesis).head_digest)
-        self.states, self.models, self.checkpoints = MemoryStates(), self._build_models(), MemoryCheckpoints()
+        self._open_ledger(self._build_models())
 
     def stop_trainers(self, first: int) -> None:
         """Stop the process that begins with this trainer."""

@@ -1,4 +1,4 @@
-"""Write codecs.json and aggregation.json, the language-neutral vectors of spec/AGG.md.
+"""Write the language-neutral vectors of spec/AGG.md: codecs, aggregation rules, server optimisers and steps.
 
 Usage: python tests/vectors/make_numerics.py [--check]
 With --check nothing is written; the exit code is 1 when a file differs from what the code gives.
@@ -20,9 +20,11 @@ sys.path.insert(0, str(HERE.parents[1]))
 from flobc.errors import PayloadFault  # noqa: E402
 from flobc.numerics.aggregation_rules import RuleSpec, apply_rule  # noqa: E402
 from flobc.numerics.codecs.chunking import decode_update, encode_update  # noqa: E402
-from flobc.numerics.codecs.registry import CODEC_NAMES  # noqa: E402
+from flobc.numerics.codecs.registry import CODEC_NAMES, get_codec  # noqa: E402
+from flobc.numerics.codecs.steps import StepCoding  # noqa: E402
 from flobc.numerics.flat_vectors import Layout, build_candidate  # noqa: E402
 from flobc.numerics.server_optimizers import Moments, OptimizerSpec, apply_optimizer  # noqa: E402
+from flobc.protocol.merkle import compute_step_digest  # noqa: E402
 
 # values, and how many of them are learnt parameters; the others are running statistics
 CODEC_INPUTS = {
@@ -45,6 +47,16 @@ INVALID_CHUNKS = [
     ("int8", 2, "6400ff", "exponent 255"),
     ("int8", 2, "800086", "mantissa -128"),
     ("int8", 2, "3f0086", "a shorter form exists"),
+    ("sparse", 16, "0000803f0300", "two entries in one slot"),
+    ("sparse", 16, "0000803f0210", "position 16"),
+    ("sparse", 32, "0000803f035304", "positions 1 and 3 the other way round"),
+    ("sparse", 16, "0000803f0150", "an unused bit"),
+    ("sparse", 16, "003f803f0110", "an unused low level"),
+    ("sparse", 16, "803f00000100", "only the low level"),
+    ("sparse", 32, "803f803f034104", "equal levels"),
+    ("sparse", 16, "0000007f0110", "level 2^127"),
+    ("sparse", 16, "0000ff0f0110", "a level below 2^-95"),
+    ("sparse", 16, "000080bf0110", "a negative level"),
     ("float32", 1, "0000c07f", "NaN"),
     ("float32", 1, "000080ff", "minus infinity"),
     ("float32", 1, "0000007f", "2^127"),
@@ -106,7 +118,7 @@ def build_codecs() -> dict[str, object]:
             invalid.append({"codec": codec, "count": count, "chunk": data, "why": why, "fault": fault.code})
         else:
             raise SystemExit(f"{codec} chunk {data} should be refused ({why}) and was not.")
-    return {"spec": "AGG-8 to AGG-15", "valid": valid, "invalid": invalid}
+    return {"spec": "AGG-8 to AGG-18", "valid": valid, "invalid": invalid}
 
 
 def encode_floats(values: np.ndarray) -> str:
@@ -173,6 +185,30 @@ def build_optimizers() -> dict[str, object]:
     return {"spec": "AGG-40 to AGG-44", "layout": asdict(layout), "model": model, "cases": cases}
 
 
+def build_steps() -> dict[str, object]:
+    """Each codec for as many steps as there are updates. The target is the model plus the update."""
+    layout, cases = Layout(TRAINED, SIGNED, len(MODEL)), []
+    for name in CODEC_NAMES:
+        coding = StepCoding(layout, get_codec(name, 1), layout.size)
+        model, residual, steps = np.array(MODEL, np.float32), None, []
+        for update in UPDATES:
+            target = build_candidate(model, np.array(update, np.float32), layout)
+            step, residual = coding.encode(target.copy(), model, residual)
+            model = coding.apply(model, step)
+            steps.append(
+                {
+                    "target": encode_floats(target),
+                    "step": step.hex(),
+                    "digest": compute_step_digest(step).hex(),
+                    "model": encode_floats(model),
+                    "residual": None if residual is None else encode_floats(residual),
+                }
+            )
+        cases.append({"codec": name, "density_shift": 1, "steps": steps})
+    first = encode_floats(np.array(MODEL, np.float32))
+    return {"spec": "AGG-50 to AGG-52", "layout": asdict(layout), "model": first, "cases": cases}
+
+
 def render(document: dict[str, object]) -> str:
     """Give JSON with one entry a line, so that a change shows as the lines it changed."""
     lines = []
@@ -194,6 +230,7 @@ def main() -> int:
         "codecs.json": build_codecs(),
         "aggregation.json": build_aggregation(),
         "optimizers.json": build_optimizers(),
+        "steps.json": build_steps(),
     }
     for name, document in documents.items():
         path, text = HERE / name, render(document)

@@ -111,6 +111,12 @@ COST = Row(
         Query(f"avg by ({CHAIN}) ({rate('flobc_update_received_bytes_total', VALIDATORS_ONLY)})", "{{release}}"),
         unit="Bps",
     ),
+    Panel(
+        "Steps and whole models",
+        "What trainers and ledgers fetch. Whole models should be rare: at a start, and for a ledger's snapshots.",
+        Query(f"sum by ({CHAIN}, job, form) ({rate('flobc_model_received_bytes_total')})", "{{job}} {{form}}"),
+        unit="Bps",
+    ),
 )
 WORTH = Row(
     "Model quality",

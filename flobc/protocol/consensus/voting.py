@@ -33,6 +33,8 @@ from flobc.protocol.sync_schemes import is_k_allowed
 
 MAX_COORDINATE_BYTES = 4
 """Largest number of bytes per coordinate in any codec. It limits the payloads that nodes accept (ROUND-2)."""
+MAX_CHUNK_EXTRA_BYTES = 2
+"""What a chunk can need beyond that: a sparse block of one coordinate takes six bytes."""
 
 
 def count_payload_chunks(genesis: Genesis) -> int:
@@ -44,7 +46,7 @@ def count_payload_bytes(genesis: Genesis) -> int:
     """Return the size of the largest possible payload (ROUND-2, PRIV-1)."""
     # While a plan replaces all validators, an update has boxes for the old and the new ones.
     keys_bytes = count_keys_bytes(2 * MAX_VALIDATORS) if genesis.params.payloads == "encrypted" else 0
-    return MAX_COORDINATE_BYTES * genesis.model.size + keys_bytes
+    return MAX_COORDINATE_BYTES * genesis.model.size + MAX_CHUNK_EXTRA_BYTES * genesis.model.num_chunks + keys_bytes
 
 
 def is_well_formed(state: ChainState, header: UpdateHeader) -> bool:

@@ -194,7 +194,7 @@ class Recorder:
         header = item.block.header
         if item.parent is not None and item.parent.height > blocks.height:
             self.skip_to(item.parent)
-        if header.height > max(stored, newest.height) - self._models.interval:
+        if header.height >= stored and header.height > newest.height - self._models.interval:
             self._models.add(header)
         if header.height >= stored and header.model == newest.model:
             self._models.require(header)

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.filesystem.object_store import FolderStore
-from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.archive import archive_chain, list_parts
 from flobc.chain.readers.remote_ledgers import LedgerReader, RemoteReader
 from flobc.chain.verify_segments import Segment, verify_segments
@@ -27,14 +26,12 @@ class PrunedPeer(MemoryLedgerPeer):
     """A ledger that has deleted its oldest blocks."""
 
     def __init__(self, simulation: ServiceSimulation) -> None:
-        super().__init__(simulation.genesis, simulation.blocks, simulation.states, simulation.models)
+        super().__init__(simulation.genesis, simulation.blocks, simulation.states, simulation.open_models())
         self._simulation = simulation
 
     def get_checkpoint(self) -> Checkpoint | None:  # type: ignore[override]
         simulation = self._simulation
-        return get_readers_checkpoint(
-            LedgerStores(simulation.blocks, simulation.states, simulation.models, simulation.checkpoints)
-        )
+        return get_readers_checkpoint(simulation.stores)
 
 
 class SimulationReader(RemoteReader):

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryCheckpoints, MemoryPayloads, MemorySeals
-from flobc.adapters.redis.stores import LedgerStores
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, TransientError
 from flobc.protocol.consensus.state import build_initial_state
@@ -176,7 +175,7 @@ def test_a_ledger_that_keeps_all_blocks_deletes_none_after_a_gap(
     wait_for_pruning(simulation)
     simulation.stop_ledgers()
     blocks = MemoryBlocks(build_initial_state(simulation.genesis).head_digest)
-    stores = LedgerStores(blocks, simulation.states, simulation.models, MemoryCheckpoints())
+    stores = replace(simulation.stores, blocks=blocks, checkpoints=MemoryCheckpoints())
     monkeypatch.setattr(MemoryBlocks, "height", property(lambda _: 1))
     with pytest.raises(DataError, match="no longer has the records after this ledger's newest block, 1"):
         pruning.Pruner(simulation.genesis, stores, simulation.open_topics().log, simulation.ask).find_start()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import numpy as np
@@ -14,29 +14,44 @@ from hypothesis import given
 from hypothesis import strategies as st
 from numpy.typing import NDArray
 
-from flobc.adapters.memory_stores import MemoryBlocks, MemoryCheckpoints, MemoryModels, MemoryStates
+from flobc.adapters.memory_stores import (
+    MemoryBlocks,
+    MemoryCheckpoints,
+    MemoryModelIndex,
+    MemoryModels,
+    MemoryStates,
+    MemorySteps,
+)
 from flobc.adapters.redis.stores import LedgerStores
+from flobc.chain.model_history import SHORTEST_INTERVAL, ModelHistory
 from flobc.errors import StoreFullError, TransientError
 from flobc.ports.topics import Entry, Topic
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import build_initial_state
-from flobc.protocol.messages import OptimizerState
 from flobc.runtime.event_loop import EventLoop, Topics
 from flobc_ledger.pruning import Pruner
-from flobc_ledger.recorder import GROW_MS, KEPT_MODELS, RETRY_MS, Recorder
+from flobc_ledger.recorder import GROW_MS, RETRY_MS, Recorder
 from flobc_ledger.service import LedgerService
-from tests.support.dialogue import Chain, digest
+from tests.support.dialogue import Chain
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.memory_topics import MemoryBroker
+from tests.support.stepped_chain import SteppedChain
 
-ROUNDS = KEPT_MODELS + 4
-MODEL = np.arange(4, dtype=np.float32)
+ROUNDS = 2 * SHORTEST_INTERVAL + 4
+
+
+HELD = SteppedChain("int8", 4)
+"""The steps, models and residuals of both chains below, which begin alike."""
 
 
 def play(rounds: int) -> Chain:
     chain = Chain()
-    for _ in range(rounds):
-        chain.play_round()
+    chain.genesis = HELD.genesis
+    chain.state = build_initial_state(chain.genesis)
+    for height in range(1, rounds + 1):
+        header = HELD.headers[height] if height <= HELD.height else HELD.grow()
+        chain.close_round()
+        chain.commit(header.model, model_step=header.model_step, optimizer=header.optimizer)
     return chain
 
 
@@ -54,33 +69,43 @@ class Simulation:
     calls: int = 0
     fail_at: frozenset[int] = frozenset()
     fetched: list[bytes] = field(default_factory=list)
-    everything_is_held: bool = True
     missing: frozenset[bytes] = frozenset()
 
     def __post_init__(self) -> None:
         self.blocks = MemoryBlocks(build_initial_state(self.chain.genesis).head_digest)
         self.states, self.models = MemoryStates(), MemoryModels()
-        self.checkpoints = MemoryCheckpoints()
+        self.checkpoints, self.steps, self.index = MemoryCheckpoints(), MemorySteps(), MemoryModelIndex()
 
     @property
     def stores(self) -> LedgerStores:
-        watched: Any = [Watched(self, store) for store in (self.blocks, self.states, self.models)]
-        return LedgerStores(*watched, self.checkpoints)
+        return LedgerStores(*(Watched(self, store) for store in vars(self.unwatched).values()))
+
+    @property
+    def unwatched(self) -> LedgerStores:
+        return LedgerStores(self.blocks, self.states, self.models, self.checkpoints, self.steps, self.index)
+
+    def build_recorder(self, loop: EventLoop, on_recorded: Callable[[int], None]) -> Recorder:
+        return Recorder(self.stores, ModelHistory(self.chain.genesis, self.stores, self), loop, on_recorded)
+
+    def has_model(self, block: Block) -> bool:
+        """Whether a block's model follows from the stores alone."""
+        nobody = SteppedChain()
+        return ModelHistory(self.chain.genesis, self.unwatched, nobody).get(block.header.model) is not None
 
     def open_history(self, log: Topic) -> Pruner:
         """A ledger's history, whose own calls never fail."""
-        stores = LedgerStores(self.blocks, self.states, self.models, self.checkpoints)
-        return Pruner(self.chain.genesis, stores, log, lambda: None)
+        return Pruner(self.chain.genesis, self.unwatched, log, lambda: None)
 
-    @property
-    def newest(self) -> list[Block]:
-        """The blocks whose models are nobody's past yet."""
-        return self.chain.blocks[-KEPT_MODELS:]
+    def get_model(self, digest: bytes) -> NDArray[np.float32] | None:
+        return self._fetch(digest, HELD.vectors)
 
-    def fetch(self, model: bytes) -> NDArray[np.float32] | None:
+    def get_step(self, digest: bytes, size_bytes: int) -> bytes | None:
+        return self._fetch(digest, HELD.steps)
+
+    def _fetch(self, digest: bytes, held: dict[bytes, Any]) -> Any:
         self.count()
-        self.fetched.append(model)
-        return None if model in self.missing else MODEL
+        self.fetched.append(digest)
+        return None if digest in self.missing else held[digest]
 
     def count(self) -> None:
         self.calls += 1
@@ -93,8 +118,7 @@ class Simulation:
         for block in self.chain.blocks:
             assert self.blocks.get(block.height) == block
             assert self.states.get(block.header.state) is not None
-        for block in self.newest:
-            assert self.models.get(block.header.model) is not None
+        assert self.has_model(self.chain.blocks[-1])
         assert self.models.get(self.chain.genesis.initial_model) is not None
 
 
@@ -116,10 +140,8 @@ class Watched:
                 block = arguments[0]
                 self._simulation.writes.append(("block", block.header.state))
                 assert self._simulation.states.get(block.header.state) is not None, "a block stands before its state"
-                if block in self._simulation.newest and self._simulation.everything_is_held:
-                    assert self._simulation.models.get(block.header.model) is not None, (
-                        "a block stands before its model"
-                    )
+                if block == self._simulation.chain.blocks[-1]:
+                    assert self._simulation.has_model(block), "a block stands before its model"
             return result
 
         return call
@@ -149,7 +171,7 @@ def build_service(simulation: Simulation, loop: HandLoop) -> tuple[LedgerService
     topics = Topics(broker.open("log"), broker.open("updates"))
     for record in simulation.chain.log:
         topics.log.append(b"", record)
-    recorder = Recorder(simulation.chain.genesis, simulation.stores, simulation.fetch, loop, simulation.recorded.append)
+    recorder = simulation.build_recorder(loop, simulation.recorded.append)
     history = simulation.open_history(topics.log)
     service = LedgerService(topics.log, recorder, loop, history, history.find_start())
     return service, lambda: service._on_log(topics.log.read(0.0))
@@ -169,20 +191,35 @@ def test_blocks_stand_in_their_order_after_their_state_and_model() -> None:
     record_all(simulation)
     simulation.require_complete()
     assert simulation.recorded == [block.height for block in LONG.blocks]
-    assert len(set(simulation.models._models)) == KEPT_MODELS + 1
+
+
+def follow(loop: HandLoop, records: list[bytes], service: LedgerService, wait_ms: int) -> None:
+    """Let a ledger see the records one by one, as a running one does."""
+    for record in records:
+        service._on_log([Entry(0, service._follower.offset, record)])
+        loop.scheduler.advance(wait_ms)
+        if service._recorder._fetching is not None:
+            service._recorder._fetching.join()
 
 
 @pytest.mark.parametrize("is_held", [True, False])
-def test_moments_are_kept_with_their_models_but_no_block_waits_for_them(is_held: bool) -> None:
-    """AGG-44."""
-    chain, moments = Chain(), [digest("moment", height) for height in range(ROUNDS)]
-    for steps, moment in enumerate(moments, 1):
-        chain.close_round()
-        chain.commit(optimizer=OptimizerState(steps, (moment,)))
-    simulation = Simulation(chain, missing=frozenset(() if is_held else moments))
-    record_all(simulation)
+def test_a_running_ledger_fetches_steps_and_no_block_waits_for_the_optimisers_state(is_held: bool) -> None:
+    """AGG-44, AGG-53."""
+    headers = [block.header for block in LONG.blocks]
+    residuals = [header.optimizer.residual for header in headers]
+    simulation = Simulation(LONG, missing=frozenset(() if is_held else residuals))
+    with hand_loop() as loop:
+        follow(loop, LONG.log, build_service(simulation, loop)[0], RETRY_MS)
     simulation.require_complete()
-    assert [moment for moment in moments if simulation.models.has(moment)] == moments[-KEPT_MODELS:] * is_held
+    snapshots = headers[SHORTEST_INTERVAL - 1 :: SHORTEST_INTERVAL]
+    states = {header.optimizer.residual for header in snapshots}
+    assert set(simulation.fetched) == {INITIAL, *states, *(header.model_step for header in headers)}
+    assert set(simulation.models._values) == {
+        INITIAL,
+        *(each.model for each in snapshots),
+        *(states if is_held else ()),
+    }
+    assert all(map(simulation.has_model, LONG.blocks[-SHORTEST_INTERVAL:]))
 
 
 def count_calls() -> int:
@@ -199,7 +236,7 @@ def test_any_call_may_fail(call: int) -> None:
     assert simulation.recorded == [1, 2, 3]
 
 
-@given(st.frozensets(st.integers(1, 60), max_size=40))
+@given(st.frozensets(st.integers(1, 90), max_size=40))
 def test_any_calls_may_fail(calls: frozenset[int]) -> None:
     simulation = Simulation(fail_at=calls)
     record_all(simulation)
@@ -207,83 +244,78 @@ def test_any_calls_may_fail(calls: frozenset[int]) -> None:
     assert simulation.recorded == [1, 2, 3]
 
 
-class SmallModels(MemoryModels):
-    """A store with room for some models only; its server refuses any write beyond."""
+class SmallSteps(MemorySteps):
+    """A store with room for some steps only; its server refuses any write beyond."""
 
     room = 4
 
-    def put(self, digest: bytes, model: NDArray[np.int32]) -> None:
-        if not self.has(digest) and len(self._models) >= self.room:
+    def put(self, digest: bytes, step: bytes) -> None:
+        if not self.has(digest) and len(self._values) >= self.room:
             raise StoreFullError("no room left", 0.1)
-        super().put(digest, model)
+        super().put(digest, step)
 
 
-def test_in_a_full_store_old_models_make_room(caplog: pytest.LogCaptureFixture) -> None:
-    simulation = Simulation(LONG, everything_is_held=False)
-    simulation.models = SmallModels()
+def test_in_a_full_store_old_steps_make_room(caplog: pytest.LogCaptureFixture) -> None:
+    simulation = Simulation(LONG)
+    simulation.steps = SmallSteps()
     with hand_loop() as loop:
-        service, _ = build_service(simulation, loop)
-        for record in LONG.log:  # block after block, as a ledger that runs sees them
-            service._on_log([Entry(0, service._follower.offset, record)])
-            loop.scheduler.advance(2 * RETRY_MS)
-        loop.scheduler.advance(10 * RETRY_MS)
+        follow(loop, LONG.log, build_service(simulation, loop)[0], 2 * RETRY_MS)
     assert simulation.recorded == [block.height for block in LONG.blocks]
-    assert set(simulation.models._models) >= {INITIAL, LONG.blocks[-1].header.model}
+    simulation.require_complete()
     assert "it keeps only the newest" in caplog.text
+    assert not {block.header.model for block in LONG.blocks} & set(simulation.fetched)
 
 
-def test_a_store_with_room_again_keeps_as_many_models_as_before() -> None:
-    simulation = Simulation(LONG, everything_is_held=False)
-    simulation.models = SmallModels()
+def test_a_store_with_room_again_keeps_as_many_steps_as_before() -> None:
+    simulation = Simulation(LONG)
+    simulation.steps = SmallSteps()
+    half = len(LONG.log) // 2
     with hand_loop() as loop:
         service, _ = build_service(simulation, loop)
-        for number, record in enumerate(LONG.log):
-            if number == len(LONG.log) // 2:
-                assert len(simulation.models._models) <= SmallModels.room
-                simulation.models.room = 100
-            service._on_log([Entry(0, service._follower.offset, record)])
-            loop.scheduler.advance(GROW_MS // 4)
-    assert len(simulation.models._models) > SmallModels.room + 2
+        follow(loop, LONG.log[:half], service, 2 * RETRY_MS)
+        simulation.steps.room = 100
+        follow(loop, LONG.log[half:], service, GROW_MS // 4)
+    assert len(simulation.steps._values) >= SHORTEST_INTERVAL
 
 
 def test_a_store_that_is_full_of_blocks_says_so_and_goes_on_when_it_has_room(caplog: pytest.LogCaptureFixture) -> None:
-    simulation = Simulation(everything_is_held=False)
-    simulation.models = SmallModels()
-    simulation.models.room = 1
+    simulation = Simulation()
+    simulation.steps = SmallSteps()
+    simulation.steps.room = 0
     with hand_loop() as loop:
         _, read = build_service(simulation, loop)
         read()
         loop.scheduler.advance(20 * RETRY_MS)
-        assert simulation.recorded == [1, 2]
+        assert 3 not in simulation.recorded
         assert "Blocks and trainers wait until Redis gets more memory" in caplog.text
-        simulation.models.room = 9
+        simulation.steps.room = 9
         loop.scheduler.advance(2 * RETRY_MS)
     assert simulation.recorded == [1, 2, 3]
 
 
 def test_waits_for_the_newest_model_alone() -> None:
     """Whoever makes the next block builds on it; an older one that nobody holds any more is nobody's base."""
-    simulation, holds = Simulation(everything_is_held=False), {INITIAL}
-    fetch, simulation.fetch = simulation.fetch, lambda model: fetch(model) if model in holds else None  # type: ignore[method-assign]
+    newest = SHORT.blocks[-1].header.model
+    simulation = Simulation(missing=frozenset({*HELD.steps, *HELD.vectors} - {INITIAL}))
     with hand_loop() as loop:
         _, read = build_service(simulation, loop)
         read()
         loop.scheduler.advance(10 * RETRY_MS)
         assert simulation.recorded == [1, 2]
-        holds.add(simulation.chain.blocks[2].header.model)
+        simulation.missing -= {newest}
         loop.scheduler.advance(2 * RETRY_MS)
     assert simulation.recorded == [1, 2, 3]
-    assert set(simulation.models._models) == holds
+    assert set(simulation.models._values) == {INITIAL, newest}
 
 
 def test_a_restart_writes_nothing_twice_and_forgets_no_model() -> None:
     """The log is read from its beginning, and what is at its beginning is old: newer models must stay."""
     simulation = Simulation(LONG)
     record_all(simulation)
-    held, writes, fetched = set(simulation.models._models), list(simulation.writes), len(simulation.fetched)
+    held, writes, fetched = set(simulation.models._values), list(simulation.writes), len(simulation.fetched)
     record_all(simulation)
     simulation.require_complete()
-    assert set(simulation.models._models) == held
+    assert set(simulation.models._values) == held
     assert simulation.writes == writes
     assert len(simulation.fetched) == fetched
 
@@ -292,8 +324,9 @@ def test_a_restart_brings_back_the_head_models_that_was_lost() -> None:
     simulation = Simulation()
     record_all(simulation)
     simulation.models.keep_only(frozenset())
+    simulation.steps.keep_only(frozenset())
     record_all(simulation)
-    assert set(simulation.models._models) == {INITIAL, simulation.chain.blocks[-1].header.model}
+    simulation.require_complete()
 
 
 def test_a_store_that_lost_blocks_gets_all_of_them_again() -> None:
@@ -301,9 +334,7 @@ def test_a_store_that_lost_blocks_gets_all_of_them_again() -> None:
     simulation, told = Simulation(), []
     first, second, third = simulation.chain.blocks
     with hand_loop() as loop:
-        recorder = Recorder(
-            simulation.chain.genesis, simulation.stores, simulation.fetch, loop, simulation.recorded.append
-        )
+        recorder = simulation.build_recorder(loop, simulation.recorded.append)
         recorder.on_behind = lambda: told.append("behind")
         for block in (first, second):
             recorder.add(block, _find_state(block))
@@ -326,7 +357,7 @@ def test_two_ledgers_on_one_store(turns: list[bool], calls: frozenset[int]) -> N
     simulation, other = Simulation(fail_at=calls), []
     with hand_loop() as first, hand_loop() as second:
         _, read = build_service(simulation, first)
-        recorder = Recorder(simulation.chain.genesis, simulation.stores, simulation.fetch, second, other.append)
+        recorder = simulation.build_recorder(second, other.append)
         read()
         blocks: list[tuple[Block, bytes]] = [(block, b"") for block in simulation.chain.blocks]
         for is_first in turns:
@@ -390,7 +421,7 @@ def test_real_threads_write_one_chain() -> None:
             if height == ROUNDS:
                 loop.stop()
 
-        recorder = Recorder(LONG.genesis, stores, lambda _: MODEL, loop, on_recorded)
+        recorder = Recorder(stores, ModelHistory(LONG.genesis, stores, HELD), loop, on_recorded)
         history = simulation.open_history(topics.log)
         service = LedgerService(topics.log, recorder, loop, history, history.find_start())
         service.start(lambda: None)
@@ -401,13 +432,13 @@ def test_real_threads_write_one_chain() -> None:
         assert heights == list(range(1, ROUNDS + 1))
         done[number].set()
 
-    stores = LedgerStores(_Locked(simulation.blocks), simulation.states, simulation.models, simulation.checkpoints)  # type: ignore[arg-type]
+    stores = replace(simulation.unwatched, blocks=_Locked(simulation.blocks))
     threads = [threading.Thread(target=live, args=(number,), daemon=True) for number in range(2)]
     for thread in threads:
         thread.start()
     assert all(event.wait(60) for event in done)
     assert [simulation.blocks.get(height) for height in range(1, ROUNDS + 1)] == LONG.blocks
-    assert simulation.models.get(LONG.blocks[-1].header.model) is not None
+    assert simulation.has_model(LONG.blocks[-1])
 
 
 class _Locked:
@@ -439,7 +470,7 @@ def test_says_when_it_has_read_all_that_was_there() -> None:
         read()
         service._on_log([])
     assert told == ["caught up"]
-    assert digest("model", 1) == simulation.chain.blocks[0].header.model
+    assert simulation.recorded == []
 
 
 def test_a_store_that_is_away_is_asked_no_more_often_the_longer_it_is_away() -> None:

@@ -1,0 +1,138 @@
+"""Whole chains with the codec ``sparse``, and with only some trainers in each round."""
+
+from __future__ import annotations
+
+import dataclasses
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from flobc import run
+from flobc.chain.model_replay import ModelReplay
+from flobc.config.parameters import build_settings, read_values
+from flobc.config.run_settings import SPARSE_FROM, settle_codec
+from flobc.errors import UsageError, VerificationError
+from flobc.node.aggregation import find_result_defect
+from flobc.protocol.blocks import Closing
+from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.roles.trainer import keeps_residual
+from tests.support.dialogue import Chain, build_params, digest
+
+pytestmark = pytest.mark.e2e
+
+TASK = "examples.numpy_task:task"
+
+
+def run_sparse(**parameters):
+    return run(**{"task": TASK, "codec": "sparse", "density": 0.25, "task_noise": "seeded", "rounds": 6, **parameters})
+
+
+@pytest.mark.parametrize("participation", ["100%", "50%"])
+@pytest.mark.parametrize("codec", [{}, {"codec": "int8", "density": None}], ids=["sparse", "int8"])
+def test_residuals_survive_a_restart(tmp_path: Path, participation: str, codec: dict) -> None:
+    """AGG-15, AGG-52: the resumed run makes the same blocks, and anyone can recompute them."""
+    given = {"participation": participation, **codec}
+    whole = run_sparse(**given)
+    run_sparse(rounds=3, directory=tmp_path, **given)
+    resumed = run_sparse(directory=tmp_path, **given)
+    assert resumed.state.head_digest == whole.state.head_digest
+    assert resumed.verify(full=True).recomputed == (1, 2, 3, 4, 5, 6)
+    assert all(len(list(folder.iterdir())) <= 2 for folder in tmp_path.glob("residuals/*"))
+
+
+def test_a_lost_residual_is_reported_and_changes_only_later_updates(tmp_path: Path, caplog) -> None:
+    run_sparse(rounds=3, directory=tmp_path)
+    for path in tmp_path.glob("residuals/0/*"):
+        path.write_bytes(b"torn")
+    resumed, whole = run_sparse(directory=tmp_path), run_sparse()
+    assert caplog.text.count("Trainer 0 lacks the residual of its update from base 2") == 1
+    assert resumed.blocks[2] == whole.blocks[2]
+    assert resumed.blocks[3].header.model != whole.blocks[3].header.model
+    assert resumed.verify(full=True).complete
+
+
+@pytest.mark.parametrize("scheme", ["bsp", "bap"])
+def test_only_the_residual_of_a_used_or_open_update_is_kept(scheme: str) -> None:
+    """AGG-15."""
+    chain = Chain(params=build_params(scheme, majority_ratio_ppm=600_000))
+    used, rejected, late = map(chain.update, range(3))
+    chain.votes(rejected, *[-500_000] * 3)
+    chain.fix_updates(used, score=100_000)
+    chain.commit()
+    assert [keeps_residual(chain.state, header) for header in (used, rejected, late)] == [True, False, scheme == "bap"]
+
+
+def test_a_block_cannot_name_another_step_or_residual() -> None:
+    """AGG-50, AGG-52."""
+    result = run_sparse(rounds=1)
+    (block,) = result.blocks
+    genesis = result.state.genesis
+    parent = build_initial_state(genesis).head.header
+
+    def forge(**changes):
+        return dataclasses.replace(block, header=dataclasses.replace(block.header, **changes))
+
+    without = dataclasses.replace(block.header.optimizer, residual=None)
+    assert find_result_defect(genesis.params, parent, block) is None
+    for forged in (forge(model_step=None), forge(optimizer=without)):
+        assert find_result_defect(genesis.params, parent, forged)[0] == "AGG-50"
+    other = dataclasses.replace(block.header.optimizer, residual=digest("residual"))
+    for forged, rule in ((forge(model_step=digest("step")), "AGG-50"), (forge(optimizer=other), "AGG-44")):
+        with pytest.raises(VerificationError) as caught:
+            ModelReplay(result.open_chain()).advance(forged)
+        assert caught.value.rule == rule
+
+
+def test_a_step_changes_only_its_share_of_the_model() -> None:
+    """AGG-50."""
+    result = run(task="synthetic:parameters=8192", codec="sparse", rounds=1)
+    first = result.stores.models.get(result.state.genesis.initial_model)
+    assert np.count_nonzero(result.vector != first) == 8192 // 16
+
+
+@pytest.mark.parametrize(
+    ("given", "trained", "codec"),
+    [
+        ({}, SPARSE_FROM - 1, "int16"),
+        ({}, SPARSE_FROM, "sparse"),
+        ({"aggregator": "multi_krum"}, SPARSE_FROM, "sparse"),
+        ({"aggregator": "median"}, SPARSE_FROM, "int16"),
+        ({"dp_epsilon": 8}, SPARSE_FROM, "int16"),
+        ({"preset": "fedavg"}, SPARSE_FROM, "float32"),
+        ({"codec": "sparse"}, 10, "sparse"),
+    ],
+)
+def test_the_default_codec_follows_the_model(given: dict, trained: int, codec: str) -> None:
+    assert settle_codec(build_settings(read_values(given)).params, trained).codec == codec
+
+
+@pytest.mark.parametrize(
+    ("given", "message"),
+    [
+        ({"aggregator": "median"}, "median does not work with the codec sparse"),
+        ({"aggregator": "trimmed_mean"}, "trimmed_mean does not work with the codec sparse"),
+        ({"codec": "int16"}, "--density has no effect with --codec int16"),
+        ({"density": 1}, "0.5, 0.25, 0.125 or a further half"),
+    ],
+)
+def test_what_does_not_fit_the_codec_is_refused(tmp_path: Path, given: dict, message: str) -> None:
+    """AGG-19."""
+    with pytest.raises(UsageError, match=message):
+        run_sparse(directory=tmp_path / "run", **given)
+    assert not (tmp_path / "run").exists()
+
+
+def test_privacy_costs_the_same_with_sparse_updates() -> None:
+    """PRIV-15: the codec only processes what already has its noise."""
+    given = {"task": "digits:softmax", "dp_epsilon": 8, "rounds": 3}
+    dense, sparse = run(**given).verify(full=True), run(codec="sparse", **given).verify(full=True)
+    assert sparse.epsilon == dense.epsilon <= 8
+
+
+def test_a_large_federation_costs_what_its_sample_costs() -> None:
+    """SYNC-17."""
+    result = run(task="synthetic:examples=3000,parameters=64", trainers=200, participation="2%", rounds=8)
+    assert [(len(block.body.decisions), block.header.closing) for block in result.blocks] == [(4, Closing.COMPLETE)] * 8
+    assert len(result.stores.payloads.list_headers()) == 4 * 8
+    assert result.verify(full=True).complete

@@ -1,0 +1,197 @@
+"""The codec ``sparse`` and steps, beside a slow reference that follows the words of spec/AGG.md."""
+
+from __future__ import annotations
+
+import math
+import struct
+import tracemalloc
+from fractions import Fraction
+
+import numpy as np
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from flobc.errors import PayloadFault
+from flobc.numerics.aggregation_rules import RULE_NAMES, RuleSpec, apply_rule
+from flobc.numerics.codecs.chunking import EncodedSource, decode_update, encode_update
+from flobc.numerics.codecs.registry import CODEC_NAMES, get_codec
+from flobc.numerics.codecs.sparsification import BLOCK, SparseCodec
+from flobc.numerics.codecs.steps import StepCoding
+from flobc.numerics.flat_vectors import LARGEST, SMALLEST, Layout
+from flobc.numerics.replay_detection import read_sketch, take_sketch
+from flobc.numerics.thread_pool import inline, spread
+
+shifts = st.integers(1, 8)
+seeds = st.integers(0, 2**32 - 1)
+KINDS = {
+    "normal": lambda rng, n: rng.standard_normal(n),
+    "heavy tails": lambda rng, n: rng.standard_cauchy(n),
+    "ties": lambda rng, n: rng.integers(-2, 3, n),
+    "all equal": lambda rng, n: np.full(n, 0.3),
+    "nearly equal": lambda rng, n: 1 + 1e-4 * rng.random(n),
+    "mostly zeros": lambda rng, n: rng.standard_normal(n) * (rng.random(n) < 0.01),
+    "tiny": lambda rng, n: rng.standard_normal(n) * 2.0**-95,
+}
+kinds = st.sampled_from(list(KINDS))
+
+
+def draw(kind: str, seed: int, count: int) -> np.ndarray:
+    return KINDS[kind](np.random.default_rng(seed), count).astype(np.float32)
+
+
+def cut_level(sizes: list[float]) -> int:
+    return struct.unpack("<I", struct.pack("<f", sum(sizes) / len(sizes)))[0] >> 16 if sizes else 0
+
+
+def encode_block(values: list[float], shift: int) -> tuple[bytes, list[float]]:
+    slots = math.ceil(len(values) / 2**shift)
+    candidates = [at for at, value in enumerate(values) if abs(value) >= 2.0**-95]
+    kept = sorted(sorted(candidates, key=lambda at: (-abs(values[at]), at))[:slots])
+    sizes = [abs(values[at]) for at in kept]
+    border = sum(sizes) / len(sizes) if sizes else 0.0
+    low = cut_level([size for size in sizes if size < border])
+    high = cut_level([size for size in sizes if size >= border])
+    if low == high:
+        low = border = 0
+    bitmap = fields = 0
+    decoded = [0.0] * len(values)
+    for j, at in enumerate(kept):
+        is_high = abs(values[at]) >= border
+        bitmap |= 1 << (at // 2**shift + j)
+        fields |= (at % 2**shift + is_high * 2**shift + (values[at] < 0) * 2 ** (shift + 1)) << j * (shift + 2)
+        level = struct.unpack("<f", struct.pack("<I", (high if is_high else low) << 16))[0]
+        decoded[at] = math.copysign(level, values[at])
+    parts = (bitmap.to_bytes(math.ceil(slots / 4), "little"), fields.to_bytes(-(-slots * (shift + 2) // 8), "little"))
+    return struct.pack("<HH", low, high) + b"".join(parts), decoded
+
+
+@given(kinds, seeds, st.sampled_from([1, 2, 17, 300, BLOCK, BLOCK + 33]), shifts)
+def test_the_encoder_follows_the_specification(kind: str, seed: int, count: int, shift: int) -> None:
+    """AGG-8, AGG-15, AGG-17, AGG-18."""
+    delta, old = draw(kind, seed, count), draw(kind, seed + 1, count)
+    wanted = (delta + np.float32(1 - 2.0**-shift) * old).astype(np.float32)
+    wanted[np.abs(wanted) < 2.0**-95] = 0
+    blocks = [encode_block(wanted[at : at + BLOCK].tolist(), shift) for at in range(0, count, BLOCK)]
+    decoded = [value for _, values in blocks for value in values]
+    layout, codec = Layout.uniform(count), SparseCodec(shift)
+    encoded = encode_update(delta, layout, codec, count, residual=old)
+    assert encoded.chunks == (b"".join(data for data, _ in blocks),)
+    assert decode_update(encoded.chunks, layout, codec, count).update.tolist() == decoded
+    assert encoded.residual.tolist() == (wanted - np.float32(decoded)).tolist()
+    assert encoded.norm == math.isqrt(math.floor(sum(Fraction(value) ** 2 for value in decoded) * 2**48))
+    assert np.linalg.norm(encoded.residual.astype(float)) <= np.linalg.norm(wanted.astype(float))
+
+
+@given(kinds, seeds, st.integers(1, 200), shifts, st.data())
+def test_changed_bytes_are_refused_or_the_only_ones_for_their_values(
+    kind: str, seed: int, count: int, shift: int, data: st.DataObject
+) -> None:
+    """AGG-17: every single flipped bit, and a few at once."""
+    layout, codec = Layout.uniform(count), SparseCodec(shift)
+    (chunk,) = encode_update(draw(kind, seed, count), layout, codec, count).chunks
+    bits = range(8 * len(chunk))
+    several = data.draw(st.lists(st.sets(st.sampled_from(bits), min_size=2, max_size=4), max_size=20))
+    for flips in (*({bit} for bit in bits), *several):
+        changed = (int.from_bytes(chunk, "little") ^ sum(1 << bit for bit in flips)).to_bytes(len(chunk), "little")
+        try:
+            decoded = decode_update([changed], layout, codec, count)
+        except PayloadFault:
+            continue
+        assert encode_update(decoded.update, layout, codec, count).chunks == (changed,)
+
+
+@pytest.mark.parametrize("content", [b"\xff", b"\x55", b""])
+def test_a_malformed_payload_allocates_nothing_large(content: bytes) -> None:
+    """AGG-17, ROUND-8. A model of 100 million parameters takes 400 MB."""
+    size, chunk_size = 800 * 131_072, 131_072
+    chunks = [content * SparseCodec().count_bytes(chunk_size)] * 800
+    layout = Layout.uniform(size)
+    tracemalloc.start()
+    try:
+        with inline(), pytest.raises(PayloadFault) as fault:
+            read_sketch(EncodedSource([chunks], layout, "sparse", chunk_size), size)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert fault.value.code == ("bad_encoding" if content else "bad_length")
+    assert peak < 4 * size / 20
+
+
+@pytest.mark.parametrize("rule", RULE_NAMES)
+@given(seed=seeds, kind=kinds, discount=st.sampled_from([0, 1, 777, 65_536]))
+def test_rules_give_the_same_bytes_from_entries_as_from_whole_vectors(
+    rule: str, seed: int, kind: str, discount: int
+) -> None:
+    """AGG-9, AGG-19."""
+    layout, chunk_size = Layout(5_000, 5_010, 5_020), 2_100
+    encoded = [encode_update(draw(kind, seed + at, layout.size), layout, "sparse", chunk_size) for at in range(5)]
+    source = EncodedSource([each.chunks for each in encoded], layout, "sparse", chunk_size)
+    arrays = [decode_update(each.chunks, layout, "sparse", chunk_size).update for each in encoded]
+    given = {
+        "weights": [300_000, 1, 0, 200_000, 400_000],
+        "discounts": [65_536, 65_536, 65_536, discount, 65_536],
+        "norms": [each.norm for each in encoded],
+        "layout": layout,
+    }
+    model = np.abs(draw("normal", seed, layout.size))
+    expected = apply_rule(RuleSpec(rule, byzantine=0), model, arrays, **given)
+    assert apply_rule(RuleSpec(rule, byzantine=0), model, source, **given).model.tobytes() == expected.model.tobytes()
+    assert [source.compute_norm(at) for at in range(5)] == given["norms"]
+    assert read_sketch(source, layout.trained).tolist() == take_sketch(arrays[0], layout.trained).tolist()
+
+
+def test_the_memory_of_the_mean_hardly_grows_with_the_updates() -> None:
+    layout = Layout.uniform(5_000_000)
+    model = draw("normal", 0, layout.size)
+    encoded = encode_update(model, layout, "sparse", 131_072)
+
+    def measure(count: int) -> int:
+        source = EncodedSource([encoded.chunks] * count, layout, "sparse", 131_072)
+        given = {"weights": [1_000] * count, "discounts": [65_536] * count, "norms": [encoded.norm] * count}
+        tracemalloc.start()
+        try:
+            with inline():
+                apply_rule(RuleSpec("weighted_mean"), model, source, layout=layout, **given)
+            return tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
+
+    measure(1)  # compiles
+    assert measure(40) - measure(10) < model.nbytes / 3
+
+
+extreme = st.sampled_from([0.0, LARGEST, -LARGEST, SMALLEST, 2.0**-109, 2.0**-95, -(2.0**-95), 1.0, 2.0**100])
+
+
+@pytest.mark.parametrize("name", CODEC_NAMES)
+@given(st.lists(st.tuples(*[extreme] * 4), min_size=2, max_size=30))
+def test_every_target_has_a_step_and_gives_a_valid_model(name: str, models: list[tuple[float, ...]]) -> None:
+    """AGG-1, AGG-50 to AGG-52: no updates can make a round impossible to finish."""
+    coding = StepCoding(Layout(2, 3, 4), get_codec(name), 3)
+    parent, *targets = (np.array([*model[:3], abs(model[3])], np.float32) for model in models)
+    residual = None
+    for target in targets:
+        step, residual = coding.encode(target, parent, residual)
+        assert len(step) == coding.size_bytes
+        copy = parent.copy()
+        parent = coding.apply(parent, step)
+        assert coding.apply(copy, step, copy).tobytes() == parent.tobytes()
+        assert all(value == 0 or SMALLEST <= abs(value) <= LARGEST for value in parent.tolist())
+        assert parent[3] >= 0
+        assert (residual is not None) == coding.codec.error_feedback
+        assert residual is None or all(value == 0 or SMALLEST <= abs(value) < LARGEST for value in residual.tolist())
+
+
+@pytest.mark.parametrize("name", CODEC_NAMES)
+def test_steps_do_not_depend_on_the_threads_and_reach_their_target(name: str) -> None:
+    """AGG-9, AGG-52."""
+    coding = StepCoding(Layout.uniform(300_000), get_codec(name), 10_000)
+    model, target = draw("normal", 0, 300_000), draw("normal", 1, 300_000)
+    with inline():
+        alone = coding.encode(target.copy(), model, None)[0]
+    with spread():
+        assert coding.encode(target.copy(), model, None)[0] == alone
+    for _ in range(60 if name == "sparse" else 3):
+        model = coding.apply(model, coding.encode(target.copy(), model, None)[0])
+    assert np.abs(model - target).max() < 0.01
