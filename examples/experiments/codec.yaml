@@ -7,10 +7,10 @@ seeds: 3
 notes:
   - >
     The task is that of the experiments heterogeneity and robustness. "fedavg" is plain federated averaging with float32. All
-    other rows have the default rules, with joint scoring and Nesterov momentum. A bit counts in both directions.
+    other rows have the default rules, with joint scoring and Nesterov momentum. "sparse" sends 1 of 16 coordinates, and "sparser"
+    1 of 64. Bits are counted in both directions together.
   - >
-    "honest-alone" is dense federated averaging without the three attackers. Each attack has the factor that did the most harm to
-    dense updates in the experiment robustness.
+    "honest-alone" is dense federated averaging without the three attackers. The attacks are those of the experiment robustness.
 simulation:
   run: {task: "fashion-mnist:small", trainers: 10, validators: 4, rounds: 40}
 parts:
@@ -29,10 +29,10 @@ parts:
           - &fedavg {name: fedavg, simulation: {run: {preset: fedavg}, data: {validator_partition: iid}}}
           - {name: int16, simulation: {run: {codec: int16}}}
           - &sparse {name: sparse, simulation: {run: {codec: sparse}}}
-          - {name: sparse-1/64, simulation: {run: {codec: sparse, density: 0.015625}}}
+          - {name: sparser, simulation: {run: {codec: sparse, density: 0.015625}}}
     measures: [settled_accuracy, final_accuracy, rounds_to_baseline, bits_per_parameter, rejected_share]
     charts:
-      - {kind: curves, title: Test accuracy against bytes, x: bytes, lines: codec, panels: data}
+      - {kind: curves, title: Test accuracy against bytes, x: bytes, lines: codec, panels: data, scale: log}
       - {kind: curves, title: Test accuracy by round, x: round, lines: codec, panels: data}
   - name: minority
     title: Three of ten sites have other images, and only one validator has such images
@@ -46,18 +46,19 @@ parts:
     measures: [worst_site_accuracy, final_accuracy, rejected_share]
   - name: attackers
     title: Three of ten trainers attack a sparse chain
-    seeds: 1
+    seeds: 2
     simulation: {run: {codec: sparse}}
     axes:
       - *data
       - name: attack
         points:
-          - {name: honest-alone, simulation: {run: {preset: fedavg, codec: float32}, attacks: {trainers: ["absent@0.3"]}}}
-          - {name: sign_flip, simulation: {attacks: {trainers: ["sign_flip:factor=1@0.3"]}}}
+          - name: honest-alone
+            simulation: {run: {preset: fedavg, codec: float32}, data: {validator_partition: iid}, attacks: {trainers: ["absent@0.3"]}}
+          - {name: sign_flip, worst_of: ["sign_flip:factor=1@0.3", "sign_flip:factor=3@0.3"]}
           - {name: label_flip, simulation: {attacks: {trainers: ["label_flip@0.3"]}}}
-          - {name: noise, simulation: {attacks: {trainers: ["gaussian:std=0.05@0.3"]}}}
-          - {name: ipm, simulation: {attacks: {trainers: ["ipm:epsilon=0.5@0.3"]}}}
-          - {name: alie, simulation: {attacks: {trainers: ["alie:z=1.5@0.3"]}}}
+          - {name: noise, worst_of: ["gaussian:std=0.01@0.3", "gaussian:std=0.05@0.3"]}
+          - {name: ipm, worst_of: ["ipm:epsilon=0.5@0.3", "ipm:epsilon=2@0.3"]}
+          - {name: alie, worst_of: ["alie:z=0.5@0.3", "alie:z=1.5@0.3"]}
           - {name: min_max, simulation: {attacks: {trainers: ["min_max@0.3"]}}}
     measures: [settled_accuracy, attackers_weight, rejected_share, stopped]
     charts:

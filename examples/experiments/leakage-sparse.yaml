@@ -66,8 +66,8 @@ paper:
     at_most: 5
 notes:
   - >
-    Outsiders get more than the step here: the exact mean of the round's sparse updates, which follows from the moments of the
-    server optimiser. Ledgers and validators serve these to every client.
+    Outsiders and trainers estimate the round's mean from the public steps. The exact mean of sparse updates could be taken
+    apart, so only validators get the moments of the server optimiser, from which it follows.
   - >
     The attacks are those of the experiment leakage. They were published for dense updates, and none of them searches for the
     coordinates of a single trainer. That they find nothing does not prove that there is nothing to find.

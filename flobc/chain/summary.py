@@ -242,6 +242,7 @@ def describe_block(block: Block) -> dict[str, object]:
         "header": summary.head,
         "parent": header.parent.hex(),
         "model_digest": header.model.hex(),
+        "step_digest": None if header.model_step is None else header.model_step.hex(),
         "state_digest": header.state.hex(),
         "rule": header.rule or None,
         "backstop": summary.backstop,

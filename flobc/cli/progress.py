@@ -6,7 +6,7 @@ import time
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
@@ -36,6 +36,7 @@ from flobc.protocol.blocks import Backstop
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import short_id
 from flobc.report.text_formatting import show_count
+from flobc.report.traffic import compute_traffic
 
 if TYPE_CHECKING:
     from flobc.experiments.trials import ResourceUsage, Trial  # loads torch
@@ -147,25 +148,27 @@ class TrialProgress(TrialObserver):
 
 
 def answer_end(
-    console: Console, settings: RunSettings, seconds: float, values: dict[str, Any], **shown: object
+    console: Console, settings: RunSettings, state: ChainState, seconds: float, values: dict[str, Any], **shown: object
 ) -> None:
     """Print the summary of a verified run or simulation.
 
     ``values`` holds the results. ``shown`` adds lines for users, which the JSON output does not have.
     """
     tests = {name.replace("_", " ", 1): value for name, value in values.items() if name.startswith("test_")}
+    traffic = compute_traffic(state.genesis, len(state.validators))
     fields = {
         "height": values["height"],
         "head": values["head"],
         **{name: show_share(value) for name, value in tests.items() if name != "test loss" or len(tests) == 1},
         "verified": "yes: every certificate, and every step from the genesis to the head",
         "updates": f"{values['accepted']} accepted, {values['rejected']} rejected",
+        "traffic": traffic,
         "seed": settings.seed,
         "seconds": f"{seconds:.1f}",
         **{name.replace("_", " "): value for name, value in shown.items()},
     }
     description = {"seconds": round(seconds, 3), "verified": True, "seed": settings.seed, "task": settings.task}
-    console.answer(values | description, fields.items())
+    console.answer(values | description | {"traffic": asdict(traffic)}, fields.items())
 
 
 MAX_ROWS = 20

@@ -93,7 +93,7 @@ class Axis(FileModel):
 
 
 class Chart(FileModel):
-    """A chart. ``x`` names an axis of the part; for curves it is ``round`` or ``time``.
+    """A chart. ``x`` names an axis of the part; for curves it is ``round``, ``time`` or ``bytes``.
 
     ``lines`` names the axis whose points become lines, ``panels`` the axis whose points become panels. In a heat map
     and for images, ``y`` names the axis for the rows. ``only`` selects one point of each other axis.
@@ -208,7 +208,7 @@ _IGNORED = {
     "images": ("measure", "x", "lines"),
 }
 """Keys that each kind of chart does not use."""
-CURVE_XS = ("round", "time")
+CURVE_XS = ("round", "time", "bytes")
 
 
 @dataclass(frozen=True, eq=False)

@@ -26,6 +26,7 @@ from flobc.node.seeds import derive_seed
 from flobc.protocol.genesis import get_quorum
 from flobc.protocol.messages import Seal, decode_record
 from flobc.report.confidence_intervals import NOT_NEGATIVE, PERCENT, Range
+from flobc.report.traffic import compute_traffic
 from flobc.simulation.attackers import build_attacks
 from flobc.simulation.engine import EngineDeps
 from flobc.simulation.faulty_engine import FaultyEngine
@@ -209,6 +210,7 @@ MEASURES: dict[str, Measure] = {
         ),
     ),
     "payload_bytes": Measure("payload a round", "B", _per_round(lambda trial: sum(trial.get_column("payload_bytes")))),
+    "bits_per_parameter": Measure("bits a parameter, round and trainer", "", _of_record("bits_per_parameter")),
     "log_bytes": Measure("log a round", "B", _per_round(lambda trial: sum(trial.get_column("log_bytes")))),
     "backdoor_success": Measure("backdoor success", "%", _of_record("backdoor", _PERCENT)),
     "attackers_trust": Measure("attackers' share of trust", "%", _of_trainers("trust_share", bool, sum)),
@@ -302,8 +304,11 @@ def measure_simulation(simulation: SimulationSpec, task: Task, directory: Path |
         results = build_results(simulation, simulated, shards)
         is_over = simulated.clock.now_ms >= simulation.scenario.run.time_limit  # otherwise no node could continue
         vector = stores.models.get(simulated.state.head.header.model)
+        traffic = compute_traffic(federation.genesis, len(federation.genesis.validators))
         return {
             **_describe(results, recorder),
+            "trainer_bytes": traffic.sent_bytes + traffic.received_bytes,
+            "bits_per_parameter": traffic.bits_per_parameter,
             "status": ("time over" if is_over else "stopped") if stopped else "finished",
             "reason": stopped,
             "backdoor": None if vector is None else measure_backdoor(simulation, task, vector, shards.test),

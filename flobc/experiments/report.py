@@ -16,6 +16,7 @@ from flobc.experiments.statistics import (
     PartResults,
     Points,
     Verdict,
+    build_bytes_curve,
     build_round_curve,
     build_time_curve,
     build_trust_curves,
@@ -30,7 +31,7 @@ from flobc.version import __version__
 _ACCURACY = "test accuracy (%)"
 _TRUST = "share of all trust (%)"
 _ROUND = "round"
-_TIME = "virtual time (s)"
+_CURVE_LABELS = {"round": _ROUND, "time": "virtual time (s)", "bytes": "sent and received by one trainer (MB)"}
 
 
 def draw_chart(chart: Chart, part_results: PartResults, path: Path) -> bool:
@@ -72,9 +73,8 @@ def _build_labels(chart: Chart, part_results: PartResults) -> AxisLabels:
     log_x = chart.scale in ("log", "log_log")
     log_y = chart.scale == "log_log"
     if chart.kind == "curves":
-        timed = chart.x == "time"
-        x = _TIME if timed else _ROUND
-        return AxisLabels(chart.title, x, _ACCURACY, whole_x=not timed, log_x=log_x, log_y=log_y)
+        x = _CURVE_LABELS[str(chart.x)]
+        return AxisLabels(chart.title, x, _ACCURACY, whole_x=x == _ROUND, log_x=log_x, log_y=log_y)
     axis = part_results.part.get_axis(str(chart.x))
     names = () if axis.numbers else tuple(point.name for point in axis.points)
     return AxisLabels(chart.title, axis.name, MEASURES[str(chart.measure)].label, names, log_x=log_x, log_y=log_y)
@@ -95,7 +95,10 @@ def _vary(name: str | None, part_results: PartResults, chosen: dict[str, str]) -
 def _build_curves(chart: Chart, part_results: PartResults, chosen: dict[str, str]) -> Iterator[Line]:
     for name, points in _vary(chart.lines, part_results, chosen):
         results = list(part_results.get_seeds(part_results.select_points(points)).values())
-        curve = build_time_curve(results, chart.until) if chart.x == "time" else build_round_curve(results)
+        if chart.x == "time":
+            curve = build_time_curve(results, chart.until)
+        else:
+            curve = build_bytes_curve(results) if chart.x == "bytes" else build_round_curve(results)
         if curve.xs:
             yield _build_line(name, curve)
 

@@ -79,7 +79,7 @@ def group_by_part(experiment: Experiment, results: Mapping[tuple[str, Points, in
 
 @dataclass(frozen=True)
 class Curve:
-    """A line of a chart. At each position in ``xs`` (a round or a time) it has a mean over all seeds."""
+    """A line of a chart. At each position in ``xs`` (a round, a time or a size) it has a mean over all seeds."""
 
     xs: tuple[float, ...]
     estimates: tuple[Estimate, ...]
@@ -93,6 +93,12 @@ def build_round_curve(results: Sequence[TrialResult]) -> Curve:
         tuple(map(float, heights)),
         tuple(estimate_mean([curve[height] for curve in tests], PERCENT) for height in heights),
     )
+
+
+def build_bytes_curve(results: Sequence[TrialResult]) -> Curve:
+    """Return the test accuracy in percent by the megabytes that one trainer has sent and received."""
+    curve = build_round_curve([result for result in results if "trainer_bytes" in result.record])
+    return replace(curve, xs=tuple(height * results[0].record["trainer_bytes"] / 1e6 for height in curve.xs))
 
 
 def build_time_curve(results: Sequence[TrialResult], until_s: float | None) -> Curve:

@@ -14,6 +14,7 @@ from flobc.chain.summary import BACKSTOPS, describe_mark, explain_outcome
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
 from flobc.protocol.trust import WEIGHT_ONE
+from flobc.report.text_formatting import show_size
 
 WIDTH = 640
 HEIGHT = 240
@@ -128,7 +129,6 @@ def _widen(low: float, high: float) -> tuple[float, float]:
 HERE = Path(__file__).parent
 SHORT_DIGITS = 12
 NOTHING = "-"
-_BYTE_UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
 
 
 def build_environment() -> Environment:
@@ -165,15 +165,6 @@ def show_millionths(value: float | None) -> str:
 def show_percent(share: float | None) -> str:
     """Return a share from 0 to 1 in per cent, or a dash for None."""
     return NOTHING if share is None else f"{100 * share:.1f} %"
-
-
-def show_size(size: float) -> str:
-    """Return a number of bytes in a readable unit."""
-    exponent = 0
-    while size >= 1024 and exponent < len(_BYTE_UNITS) - 1:
-        size = size / 1024
-        exponent = exponent + 1
-    return f"{size:.1f} {_BYTE_UNITS[exponent]}" if exponent else f"{size:.0f} bytes"
 
 
 _SIZES = {"WIDTH": WIDTH, "HEIGHT": HEIGHT, "LEFT": LEFT, "RIGHT": RIGHT, "TOP": TOP, "BOTTOM": BOTTOM}

@@ -63,6 +63,11 @@ class Retention:
         self._open: dict[bytes, int] = {}
         self._settled: deque[set[bytes]] = deque()
 
+    @property
+    def models(self) -> frozenset[bytes]:
+        """The digests of the certified models that stay. Unlike the methods, this may be used on any thread."""
+        return frozenset(self._models.copy().values())
+
     def on_block(self, header: Header) -> None:
         """Register the model, the step and the optimiser's state of a new certified block."""
         self._models[header.height] = header.model

@@ -7,6 +7,8 @@ import io
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+_BYTE_UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
+
 
 def build_table(titles: Sequence[str], rows: Iterable[Sequence[str]]) -> list[str]:
     """Return the lines of a Markdown table."""
@@ -26,3 +28,12 @@ def build_csv(titles: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> str:
 def show_count(count: int, thing: str) -> str:
     """Return a number with its noun, such as ``1 trainer`` or ``2 trainers``."""
     return f"{count} {thing}" if count == 1 else f"{count} {thing}s"
+
+
+def show_size(size: float) -> str:
+    """Return a number of bytes in a readable unit."""
+    exponent = 0
+    while size >= 1024 and exponent < len(_BYTE_UNITS) - 1:
+        size = size / 1024
+        exponent = exponent + 1
+    return f"{size:.1f} {_BYTE_UNITS[exponent]}" if exponent else f"{size:.0f} bytes"

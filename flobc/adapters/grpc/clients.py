@@ -332,12 +332,18 @@ class LedgerClient:
 class BlobClient:
     """Fetches models, steps and payloads from one or more validators.
 
-    Methods return None and raise errors in the same cases as those of ``LedgerClient``.
+    Methods return None and raise errors in the same cases as those of ``LedgerClient``. With ``sign``, each request
+    for a model contains the credential that this function returns for its digest (PRIV-19).
     """
 
     def __init__(
-        self, addresses: Addresses, tls: TlsSettings | None = None, timeouts: Timeouts = DEFAULT_TIMEOUTS
+        self,
+        addresses: Addresses,
+        tls: TlsSettings | None = None,
+        timeouts: Timeouts = DEFAULT_TIMEOUTS,
+        sign: Callable[[bytes], bytes] = lambda _digest: b"",
     ) -> None:
+        self._sign = sign
         self._servers: Connections[BlobsStub] = Connections(addresses, BlobsStub, tls, timeouts)
         self._stream_s = timeouts.stream_s
 
@@ -345,9 +351,8 @@ class BlobClient:
         """Return the model with this digest, already checked, or None. **Shapes**: (D,)."""
 
         def request(stub: BlobsStub, first: int) -> Any:
-            return stub.GetModel(
-                blobs_pb2.BlobsGetModelRequest(digest=digest, first_piece=first), timeout=self._stream_s
-            )
+            asked = blobs_pb2.BlobsGetModelRequest(digest=digest, first_piece=first, credential=self._sign(digest))
+            return stub.GetModel(asked, timeout=self._stream_s)
 
         return _download_model(self._servers, digest, request)
 

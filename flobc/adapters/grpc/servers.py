@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 
 import grpc
@@ -195,7 +196,10 @@ class LedgerServer(ServiceServer):
 
 
 class BlobServer(ServiceServer):
-    """Serves a validator's payloads, models and steps. ``get_checkpoint`` returns its newest checkpoint."""
+    """Serves a validator's payloads, models and steps. ``get_checkpoint`` returns its newest checkpoint.
+
+    ``may_read`` gets the digest and the credential of a request for a model. It runs on the server's thread.
+    """
 
     def __init__(
         self,
@@ -208,9 +212,10 @@ class BlobServer(ServiceServer):
         get_checkpoint: GetCheckpoint = _have_none,
         *,
         steps: Readable[bytes] | None = None,
+        may_read: Callable[[bytes, bytes], bool] = lambda _digest, _credential: True,
     ) -> None:
         super().__init__(BLOBS.full_name, tls, meter, tracer)
-        self._parts = (genesis, payloads, models, steps, get_checkpoint)
+        self._parts = (genesis, payloads, models, steps, get_checkpoint, may_read)
 
     def _add_to(self, server: grpc.aio.Server) -> None:
         add_service(BLOBS, BlobServicer(*self._parts), server)

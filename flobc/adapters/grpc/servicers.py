@@ -204,9 +204,11 @@ class BlobServicer:
         models: Readable[Vector],
         steps: Readable[bytes] | None,
         get_checkpoint: GetCheckpoint,
+        may_read: Callable[[bytes, bytes], bool],
     ) -> None:
         self._genesis = genesis
         self._get_checkpoint = get_checkpoint
+        self._may_read = may_read
         self._payloads = SharedReads(payloads.get)
         self._models = SharedReads(models.get)
         self._steps = SharedSteps(steps)
@@ -228,7 +230,9 @@ class BlobServicer:
     async def GetModel(self, request: blobs_pb2.BlobsGetModelRequest, context: grpc.aio.ServicerContext) -> None:
         """Stream a model."""
         digest = require_digest("model's digest", request.digest)
-        model = require_held(await self._models.get(digest), f"model {digest.hex()[:12]}")
+        # The same answer in both cases: a model that is not certified here yet is not known to be public.
+        held = await self._models.get(digest) if self._may_read(digest, request.credential) else None
+        model = require_held(held, f"model {digest.hex()[:12]}")
         contents = pieces_pb2.ModelContents(digest=digest, size=model.size, chunk_size=self._genesis.model.chunk_size)
         await send_model(context, blobs_pb2.BlobsGetModelResponse, model, contents, request.first_piece)
 

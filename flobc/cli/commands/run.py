@@ -191,7 +191,8 @@ def print_end(settings: RunSettings, result: RunResult, root: Path, seconds: flo
         "directory": str(root),
         **describe_spending(compute_spending(result.state)),
     }
-    answer_end(console, settings, seconds, summary, privacy=describe_privacy(settings, summary), directory=root)
+    privacy = describe_privacy(settings, summary)
+    answer_end(console, settings, result.state, seconds, summary, privacy=privacy, directory=root)
     if not console.json:
         print()
         print_table(TRAINER_TITLES, (describe_trainer(*trainer) for trainer in trainers))

@@ -81,6 +81,7 @@ def simulate(
     answer_end(
         console,
         simulation.settings,
+        result.state,
         time.monotonic() - started_s,
         summary,
         virtual_time=f"{results.virtual_ms / 1000:.1f} s",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +22,7 @@ from flobc.protocol.consensus.state import decode_state
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import short_id
 from flobc.protocol.parameter_fields import PPM
+from flobc.report.traffic import compute_traffic
 from flobc.runtime.disk_usage import UsageRecord, find_records, show_record
 from flobc.runtime.participation_monitor import read_health_issues
 
@@ -43,14 +45,16 @@ def status(location: ChainLocation, console: Console) -> None:
     data = describe_chain(reader, path)
     records = {} if path is None else find_records(path)
     spent = read_spending(reader)
-    shown = [*describe_fields(data), *((store, show_record(record)) for store, record in records.items())]
+    traffic = compute_traffic(reader.genesis, len(reader.find_configuration().validators))
+    shown = [*describe_fields(data), ("traffic", traffic)]
+    shown += [(store, show_record(record)) for store, record in records.items()]
     first_spent = sorted(spent.items())[:MAX_SPENT]
     shown += [(f"epsilon spent by {short_id(key)}", f"{epsilon:.4g}") for key, epsilon in first_spent]
     notices = find_status_notices(reader)
     names = {} if path is None else find_annotations(path).names
     shown += [("notice", sentence) for sentence in list_sentences(notices, names)]
     data["notices"] = [describe_notice(notice, names) for notice in notices]
-    console.answer({**data, **describe_stores(records), **describe_spending(spent)}, shown)
+    console.answer({**data, "traffic": asdict(traffic), **describe_stores(records), **describe_spending(spent)}, shown)
 
 
 def find_status_notices(reader: ChainReader) -> list[Notice]:
@@ -98,6 +102,7 @@ def describe_chain(reader: ChainReader, path: Path | None) -> dict[str, object]:
         "quorum": configuration.quorum,
         "sync": params.sync.scheme,
         "majority_ratio": params.sync.majority_ratio_ppm / PPM,
+        "participation": params.sync.participation_ppm / PPM,
         "round_timeout_s": params.sync.round_timeout_ms / 1000,
         "trust": params.trust.policy,
         "aggregator": params.aggregation.rule,

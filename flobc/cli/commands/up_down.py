@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from pathlib import Path
 
 from flobc.chain.local_system_directory import is_system_directory, list_processes, load_plan
@@ -26,6 +27,7 @@ from flobc.config.value_types import whole
 from flobc.errors import UsageError
 from flobc.ops.local.system import create_system, start_system, stop_system
 from flobc.report.text_formatting import show_count
+from flobc.report.traffic import compute_traffic
 
 COMMON_OPTIONS = (
     "--dir",
@@ -103,9 +105,12 @@ def up(
             )
         raise
     explorer = f"http://{plan.explorer}" if plan.explorer else None
-    data = {"directory": str(root), "processes": list_processes(root), "explorer": explorer}
+    genesis = load_genesis(root)
+    traffic = compute_traffic(genesis, len(genesis.validators))
+    data = {"directory": str(root), "processes": list_processes(root), "explorer": explorer, "traffic": asdict(traffic)}
     lines = (
         f"The system in {root} is running: Kafka {plan.kafka}, Redis {plan.redis}, ledger {plan.ledgers[0]}.",
+        f"Traffic: {traffic}.",
         *([f"Open it in a browser: {explorer}"] if explorer else []),
         f"Show its state with: flobc status {root}   Stop it with: flobc down --dir {root}",
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
@@ -20,6 +21,7 @@ from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import UpdateHeader
+from flobc.protocol.roles.optimizer_access import is_optimizer_state_private
 from flobc.protocol.trust import WEIGHT_ONE
 
 
@@ -36,6 +38,7 @@ class PublicRound:
     """The last round of a chain: its block, the model before it, and this model plus the round's aggregate.
 
     Everybody can compute them. A server optimiser hides nothing, because its moments follow from the public models.
+    With the codec ``sparse``, steps are rounded, and so the aggregate is an estimate.
     """
 
     block: Block
@@ -61,8 +64,12 @@ def read_last_round(genesis: Genesis, log: Iterable[bytes], get_model: Callable[
     before = load(parent.model)
     after = load(block.header.model)
     if block.header.optimizer.steps > parent.optimizer.steps:
-        old = load(parent.optimizer.moments[0]) if parent.optimizer.moments else np.zeros_like(before)
-        change = _find_pseudo_gradient(genesis, old, load(block.header.optimizer.moments[0]))
+        if is_optimizer_state_private(genesis.params):
+            headers = [step.before.head.header for step in steps] + [block.header]
+            change = _estimate_pseudo_gradient(genesis, [load(header.model) for header in headers])
+        else:
+            old = load(parent.optimizer.moments[0]) if parent.optimizer.moments else np.zeros_like(before)
+            change = _find_pseudo_gradient(genesis, old, load(block.header.optimizer.moments[0]))
         trained = genesis.model.count("train")
         after = np.concatenate([(before + change)[:trained], after[trained:]], dtype=np.float32)
     return PublicRound(block, before, after)
@@ -73,6 +80,28 @@ def _find_pseudo_gradient(genesis: Genesis, old: Vector, new: Vector) -> NDArray
     optimizer = build_optimizer(genesis.params.optimizer)
     added = new.astype(np.float64) - optimizer.momentum * old.astype(np.float64)
     return added / (1 - optimizer.momentum) if optimizer.name in ("adam", "yogi") else added
+
+
+def _estimate_pseudo_gradient(genesis: Genesis, models: list[Vector]) -> NDArray[np.float64]:
+    """Return the last round's aggregate from all models, as if no step had been rounded (AGG-41, AGG-42).
+
+    For adaptive optimisers it is the last step itself, which has about the direction of the aggregate.
+    """
+    optimizer = build_optimizer(genesis.params.optimizer)
+    beta = optimizer.momentum
+    moment = change = np.zeros(len(models[0]))
+    for before, after in itertools.pairwise(models):
+        step = after.astype(np.float64) - before
+        if not step.any():  # the block accepted nothing, and the moment stayed
+            continue
+        if optimizer.name == "momentum":
+            change = step / optimizer.learning_rate - beta * moment
+        elif optimizer.name == "nesterov":
+            change = (step / optimizer.learning_rate - beta * beta * moment) / (1 + beta)
+        else:
+            change = step
+        moment = beta * moment + change
+    return change
 
 
 def list_changes(
@@ -107,7 +136,7 @@ def _read_update(engine: UpdateEngine, holdings: PartyView, update: bytes) -> Ve
     if payload is None:
         return None
     try:
-        return decode_update(engine.read(payload), engine.layout, genesis.params.codec, genesis.model.chunk_size).update
+        return decode_update(engine.read(payload), engine.layout, engine.steps.codec, genesis.model.chunk_size).update
     except (NotFoundError, PayloadFault):
         return None
 

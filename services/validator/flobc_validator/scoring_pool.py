@@ -44,6 +44,7 @@ from flobc.protocol.individual_scoring import LOSS_LIMIT
 from flobc.protocol.messages import Losses, RoundResult, Vote
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
+from flobc.protocol.roles.optimizer_access import build_credential
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.main import LoggedOutput, set_up_logging
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
@@ -273,7 +274,8 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
         validate_same_code(genesis)
         prepare_worker()  # after the task has loaded its library
         peers = find_validator_addresses(settings.validators)
-        client = BlobClient(peers, settings.build_tls()) if peers else None
+        sign = functools.partial(build_credential, load_key_file(settings.key), get_chain_id(genesis))
+        client = BlobClient(peers, settings.build_tls(), sign=sign) if peers else None
         payloads = FilePayloads(settings.data / "payloads", flush=False)
         engine = LearningEngine(
             task,

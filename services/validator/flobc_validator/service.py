@@ -52,6 +52,7 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Request, UpdateHeader, compute_update_id, encode_record
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
+from flobc.protocol.roles.optimizer_access import is_optimizer_state_private, is_validator_credential
 from flobc.protocol.roles.validator import is_wanted, takes_part
 from flobc.runtime.disk_usage import lock_data_directory
 from flobc.runtime.event_loop import EventLoop, Topics, open_topics
@@ -94,7 +95,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
     loop.on_stop.append(scorer.close)
     health_issues = HealthIssues(loop.metrics, settings.data / FILE_NAME)
     scorer.on_nonfinite_loss = build_loss_monitor(loop, health_issues, settings.index)
-    steps = FileSteps(settings.data / "steps")
+    access = VectorAccess(genesis)
     server = BlobServer(
         genesis,
         payloads,
@@ -103,7 +104,8 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
         loop.metrics,
         loop.tracer,
         snapshots.get_checkpoint,
-        steps=steps,
+        steps=FileSteps(settings.data / "steps"),
+        may_read=access.may_read,
     )
     server.set_serving(False)
     topics = None
@@ -131,6 +133,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
             service = ValidatorService(parts, loop)
             service.on_membership = build_membership_monitor(health_issues, settings.index, identity.public_key)
             service.on_certified = scorer.on_certified
+            access.service = service
             missing = {"log", "scorer"}
             drop_unused_secrets(settings, genesis, reading)
 
@@ -273,6 +276,23 @@ class ServiceParts:
     reading: ReadingStores | None = None
 
 
+class VectorAccess:
+    """Decides who may fetch a stored vector (PRIV-19). Until ``service`` is set, only the first model is known."""
+
+    def __init__(self, genesis: Genesis) -> None:
+        self._genesis = genesis
+        self.service: ValidatorService | None = None
+
+    def may_read(self, digest: bytes, credential: bytes) -> bool:
+        """Return whether the vector is public, or ``credential`` is a validator's. Any thread may call this."""
+        if not is_optimizer_state_private(self._genesis.params) or digest == self._genesis.initial_model:
+            return True
+        service = self.service
+        return service is not None and (
+            digest in service.certified_models or is_validator_credential(service.state, digest, credential)
+        )
+
+
 class ValidatorService:
     """Connects one validator with its topics and its stores. The methods run on the loop.
 
@@ -330,6 +350,16 @@ class ValidatorService:
         self._on_caught_up = _nothing
         self._is_caught_up = False
         self._is_looked_over = False
+
+    @property
+    def state(self) -> ChainState:
+        """The chain's state, as far as the log is read. Any thread may read it."""
+        return self._follower.state
+
+    @property
+    def certified_models(self) -> frozenset[bytes]:
+        """The digests of the blocks' models that the validator keeps. Any thread may read them."""
+        return self._retention.models
 
     def start(self, on_caught_up: Callable[[], None]) -> None:
         """Start to read the log. When all of its current records are read, start to read the updates topic too."""

@@ -16,8 +16,8 @@ from flobc.explorer.svg_charts import (
     list_ticks,
     show_millionths,
     show_percent,
-    show_size,
 )
+from flobc.report.text_formatting import show_size
 
 VALUES = st.floats(-1e9, 1e9, allow_nan=False)
 

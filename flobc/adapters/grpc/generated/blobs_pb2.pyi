@@ -23,12 +23,14 @@ class GetPayloadResponse(_message.Message):
     def __init__(self, header: _Optional[bytes] = ..., chunk: _Optional[bytes] = ...) -> None: ...
 
 class BlobsGetModelRequest(_message.Message):
-    __slots__ = ("digest", "first_piece")
+    __slots__ = ("digest", "first_piece", "credential")
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     FIRST_PIECE_FIELD_NUMBER: _ClassVar[int]
+    CREDENTIAL_FIELD_NUMBER: _ClassVar[int]
     digest: bytes
     first_piece: int
-    def __init__(self, digest: _Optional[bytes] = ..., first_piece: _Optional[int] = ...) -> None: ...
+    credential: bytes
+    def __init__(self, digest: _Optional[bytes] = ..., first_piece: _Optional[int] = ..., credential: _Optional[bytes] = ...) -> None: ...
 
 class BlobsGetModelResponse(_message.Message):
     __slots__ = ("contents", "piece")

@@ -1,0 +1,34 @@
+"""Who may fetch the state of the server optimiser from a validator (PRIV-19).
+
+The moments and the residual of two blocks give the exact weighted mean of a round's updates. With dense updates, the
+models give the same mean. A sparse update, however, has only two magnitudes in each block of coordinates, and most of
+its coordinates are 0. An exact mean of such updates can be taken apart again, which would undo their encryption. The
+step does not allow this, because it has only two magnitudes itself.
+"""
+
+from __future__ import annotations
+
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.encoding import tagged
+from flobc.protocol.identity import PUBLIC_KEY_BYTES, Identity, verify_signature
+from flobc.protocol.params import ChainParams
+from flobc.protocol.roles.validator import takes_part
+
+_TAG = "VectorRequest"
+
+
+def is_optimizer_state_private(params: ChainParams) -> bool:
+    """Return whether only validators may read the moments and the residual of a chain."""
+    return params.payloads == "encrypted" and params.codec == "sparse"
+
+
+def build_credential(identity: Identity, chain: bytes, digest: bytes) -> bytes:
+    """Return what proves that the owner of a key asks for the vector ``digest``: the key, then its signature."""
+    return identity.public_key + identity.sign(tagged(_TAG, chain + digest))
+
+
+def is_validator_credential(state: ChainState, digest: bytes, credential: bytes) -> bool:
+    """Return whether a validator that is in force or incoming made ``credential`` for the vector ``digest``."""
+    key = credential[:PUBLIC_KEY_BYTES]
+    signature = credential[PUBLIC_KEY_BYTES:]
+    return takes_part(state, key) and verify_signature(key, tagged(_TAG, state.chain + digest), signature)

@@ -1,0 +1,35 @@
+"""How many bytes a trainer sends and receives in one round."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from flobc.learning.model_spec import build_step_coding
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.parameter_fields import count_keys_bytes
+from flobc.report.text_formatting import show_size
+
+
+@dataclass(frozen=True)
+class Traffic:
+    """The payload of one update and of one step. Headers, proofs and certificates add a few kilobytes."""
+
+    codec: str
+    sent_bytes: int
+    received_bytes: int
+    bits_per_parameter: float
+    """Both directions together, for each number that the chain's model has."""
+
+    def __str__(self) -> str:
+        return (
+            f"{show_size(self.sent_bytes)} sent and {show_size(self.received_bytes)} received per round and trainer; "
+            f"codec {self.codec}, {self.bits_per_parameter:.3g} bits per parameter"
+        )
+
+
+def compute_traffic(genesis: Genesis, validators: int) -> Traffic:
+    """Return the traffic of a trainer that takes part in every round, if the chain has so many validators."""
+    step_bytes = build_step_coding(genesis).size_bytes
+    update_bytes = step_bytes + (count_keys_bytes(validators) if genesis.params.payloads == "encrypted" else 0)
+    bits = 8 * (update_bytes + step_bytes) / genesis.model.size
+    return Traffic(genesis.params.codec, update_bytes, step_bytes, round(bits, 4))
