@@ -16,6 +16,7 @@ from flobc.node.retention import LINGERING_ROUNDS, compute_updates_window_s
 from flobc.numerics.codecs.registry import Codec, get_codec
 from flobc.numerics.server_optimizers import MOMENTS
 from flobc.protocol.genesis import get_quorum
+from flobc.protocol.roles.optimizer_access import is_optimizer_state_private
 from flobc.protocol.roles.validator import MAX_BASES
 from flobc.protocol.sync_schemes import SyncParams
 from flobc_ledger.pruning import STEPS
@@ -76,6 +77,11 @@ class Deployment:
         return MOMENTS[PARAMS.optimizer.name] * self.model_bytes + self.residual_bytes
 
     @property
+    def served_state_bytes(self) -> int:
+        """The size of the optimiser's state that a ledger stores with a snapshot: none if it is private (PRIV-19)."""
+        return 0 if is_optimizer_state_private(settle_codec(PARAMS, self.parameters)) else self.state_bytes
+
+    @property
     def update_bytes(self) -> int:
         """The size of an update with its header, and about that of a step."""
         return self.codec.count_bytes(self.parameters) + 400
@@ -123,11 +129,11 @@ def compute_kafka_disk(chain: Deployment) -> float:
 def compute_redis_memory(chain: Deployment) -> float:
     """Redis's memory: the kept blocks and an eighth more, their states, the first model, and the newest models.
 
-    These are up to three snapshots, two of them with the optimiser's state, and the steps of two intervals between
-    snapshots.
+    These are up to three snapshots, two of them with the optimiser's state if it is public, and the steps of two
+    intervals between snapshots.
     """
     entry_bytes = compute_block_bytes(chain) + compute_state_bytes(chain) + ENTRY_BYTES
-    models_bytes = 4 * chain.model_bytes + 2 * chain.state_bytes + 2 * chain.interval * chain.update_bytes
+    models_bytes = 4 * chain.model_bytes + 2 * chain.served_state_bytes + 2 * chain.interval * chain.update_bytes
     return chain.max_blocks * entry_bytes + models_bytes
 
 
@@ -172,9 +178,9 @@ def compute_trainer_traffic(chain: Deployment) -> float:
 def compute_validator_traffic(chain: Deployment) -> float:
     """A validator's traffic per round: all updates and the log from Kafka, and a step to each ledger.
 
-    For each snapshot, a ledger also gets the optimiser's state.
+    For each snapshot, a ledger also gets the optimiser's state, if it is public.
     """
-    to_ledger = chain.update_bytes + chain.state_bytes / chain.interval
+    to_ledger = chain.update_bytes + chain.served_state_bytes / chain.interval
     return chain.trainers * chain.update_bytes + compute_log_bytes(chain) + chain.ledgers * to_ledger
 
 
@@ -182,7 +188,7 @@ def compute_ledger_traffic(chain: Deployment) -> float:
     """A ledger's traffic per round: the log, a step from a validator and to each of its trainers, and Redis's."""
     steps = 1 + chain.trainers / chain.ledgers
     own = compute_log_bytes(chain) + steps * (chain.update_bytes + compute_block_bytes(chain))
-    return own + chain.state_bytes / chain.interval + compute_redis_traffic(chain) / chain.ledgers
+    return own + chain.served_state_bytes / chain.interval + compute_redis_traffic(chain) / chain.ledgers
 
 
 def compute_kafka_traffic(chain: Deployment) -> float:
@@ -193,7 +199,7 @@ def compute_kafka_traffic(chain: Deployment) -> float:
 
 def compute_redis_traffic(chain: Deployment) -> float:
     """Redis's traffic per round and ledger: the block, its state, the step three times, and a part of a snapshot."""
-    snapshot = (2 * chain.model_bytes + chain.state_bytes) / chain.interval
+    snapshot = (2 * chain.model_bytes + chain.served_state_bytes) / chain.interval
     return chain.ledgers * (compute_block_bytes(chain) + compute_state_bytes(chain) + 3 * chain.update_bytes + snapshot)
 
 

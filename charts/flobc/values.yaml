@@ -104,7 +104,7 @@ trainers:
   firstIndex: 0
   # The Secret with the keys `trainer-N`; "" for the one that the genesis Job creates. Trainers without a key create one.
   existingKeysSecret: ""
-  # The size of each pod's volume for keys and unsent updates.
+  # The size of each pod's volume for keys, unsent updates, and three times the model.
   storage: 1Gi
   # The storage class of the volumes; "" means the cluster's default.
   storageClassName: ""
@@ -395,8 +395,8 @@ redis:
     storage: 5Gi
     # The storage class of the volume; "" means the cluster's default.
     storageClassName: ""
-    # Resource requests and limits of the pod. Redis uses half of the memory limit (maxmemory) for the first model, up to 16
-    # newer models, and 6 kB per kept block with ten nodes. When it is full, ledgers keep fewer models and blocks.
+    # Resource requests and limits of the pod. Redis uses half of the memory limit (maxmemory) for 6 models (22 with a
+    # dense codec), and 6 kB per kept block with ten nodes. When it is full, ledgers keep fewer models and blocks.
     resources:
       requests: {cpu: 50m, memory: 128Mi}
       limits: {memory: 1Gi}

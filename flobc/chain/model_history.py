@@ -129,7 +129,7 @@ class ModelHistory:
         return True
 
     def add_optimizer_state(self, header: Header) -> None:
-        """Store the moments and the residual of a snapshot, as far as validators have them and there is room.
+        """Store the moments and the residual of a snapshot, as far as validators serve them and there is room.
 
         Nodes do not need them here. With them, a verifier can recompute the blocks after the snapshot.
         """

@@ -114,7 +114,7 @@ def test_a_validator_killed_between_keeping_its_seal_and_sending_it_sends_that_v
 
 
 @pytest.mark.slow
-def test_all_ledgers_killed_between_a_model_and_its_head_go_on_from_there(system: FaultySystem) -> None:
+def test_all_ledgers_killed_between_a_step_and_its_head_go_on_from_there(system: FaultySystem) -> None:
     """The head is written last: what stands in the store names nothing that is not there."""
     proxy = system.detours["ledger-0"]
     system.kill("ledger-1")
@@ -128,7 +128,8 @@ def test_all_ledgers_killed_between_a_model_and_its_head_go_on_from_there(system
     try:
         stores = build_stores(client, system.genesis)
         assert stores.blocks.height == height - 1
-        held = client.call("HKEYS", client.key("model", "held"))
+        entries = stores.index.list_entries()
+        has_step = stores.steps.has(entries[-1].step)
     finally:
         client.close()
     start_s = time.monotonic()
@@ -136,7 +137,11 @@ def test_all_ledgers_killed_between_a_model_and_its_head_go_on_from_there(system
         system.start(f"ledger-{index}")
     system.wait_for_height(height + MOVING_BLOCKS)
     system.report_recovery("all ledgers killed before a head was written", time.monotonic() - start_s)
-    assert system.get_block(height).header.model.hex().encode() in held
+    assert (entries[-1].height, entries[-1].step, has_step) == (
+        height,
+        system.get_block(height).header.model_step,
+        True,
+    )
     system.check()
 
 

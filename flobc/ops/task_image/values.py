@@ -9,6 +9,9 @@ from __future__ import annotations
 import math
 from typing import Any
 
+from flobc.chain.model_history import choose_interval
+from flobc.config.run_settings import build_default, settle_codec
+from flobc.numerics.codecs.registry import get_codec
 from flobc.ops.task_image.trial import Measurement
 
 MIB = 1 << 20
@@ -18,22 +21,28 @@ HEADROOM = 1.5
 _STEP_BYTES = 64 * MIB
 _RUNNING_BYTES = 128 * MIB
 """What a running service holds beyond the trial, such as connections and compiled kernels; measured: 90 MiB."""
-_STORED_MODELS = 33
-"""Redis holds the first model, and 16 models with one moment each."""
+_STORED_MODELS = 6
+"""Redis holds the first model, three snapshots, and with a dense codec the moments of two."""
 _BLOCKS_BYTES = 192 * MIB
 """What the chart's 20,000 kept blocks take in Redis with about 14 nodes."""
 
 
 def build_values(task: str, image: str, measured: Measurement, trainers: int) -> dict[str, Any]:
-    """Return the values for a chain with up to ``trainers`` trainers. No volume is smaller than its default."""
+    """Return the values for a chain with up to ``trainers`` trainers and the default codec.
+
+    No volume is smaller than its default.
+    """
     model_bytes = 4 * measured.parameters
+    params = settle_codec(build_default().params, measured.parameters)
+    update_bytes = get_codec(params.codec, params.density_shift).count_bytes(measured.parameters)
+    steps_bytes = 2 * choose_interval(model_bytes // max(update_bytes, 1)) * update_bytes
     tmp = _show(max(2 * measured.tmp_bytes, GIB))
     # The genesis Job's /tmp is memory, and holds the first model.
     genesis_tmp_bytes = max(2 * (measured.tmp_bytes + model_bytes), 256 * MIB)
     # The Job and a validator are two processes each, of which only one loads the task.
     genesis_bytes = measured.services_bytes + measured.genesis_bytes + measured.tmp_bytes + 2 * model_bytes
-    validator_bytes = measured.services_bytes + measured.scoring_bytes + (18 + 2 * trainers) * model_bytes
-    redis_bytes = max(4 * (_BLOCKS_BYTES + _STORED_MODELS * model_bytes), GIB)
+    validator_bytes = measured.services_bytes + measured.scoring_bytes + 7 * model_bytes + trainers * update_bytes
+    redis_bytes = max(4 * (_BLOCKS_BYTES + _STORED_MODELS * model_bytes + steps_bytes), GIB)
     return {
         "image": {"references": {"trainer": image, "validator": image}},
         "chain": {"task": task},
@@ -41,14 +50,14 @@ def build_values(task: str, image: str, measured: Measurement, trainers: int) ->
         "trainers": {
             "resources": _build_resources(measured.training_bytes + _RUNNING_BYTES + 10 * model_bytes),
             "tmpSize": tmp,
-            "storage": _show(max(2 * model_bytes, GIB)),
+            "storage": _show(max(6 * model_bytes + 4 * update_bytes, GIB)),
         },
         "validators": {
             "resources": _build_resources(validator_bytes + _RUNNING_BYTES),
             "tmpSize": tmp,
-            "storage": _show(max((14 + 3 * trainers) * model_bytes, 2 * GIB)),
+            "storage": _show(max(2 * (11 * model_bytes + 3 * trainers * update_bytes), 2 * GIB)),
         },
-        "ledgers": {"resources": _build_resources(320 * MIB + 2 * model_bytes)},
+        "ledgers": {"resources": _build_resources(320 * MIB + 3 * model_bytes)},
         "redis": {
             "bundled": {
                 "resources": {"limits": {"memory": _show(redis_bytes)}},

@@ -7,15 +7,19 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from blake3 import blake3
 
 from flobc.errors import PayloadFault
 from flobc.numerics.aggregation_rules import RuleSpec, Shares, apply_rule
 from flobc.numerics.codecs.chunking import decode_update, encode_update
+from flobc.numerics.codecs.registry import get_codec
+from flobc.numerics.codecs.steps import StepCoding
 from flobc.numerics.flat_vectors import Layout
 
 FOLDER = Path(__file__).parents[2] / "vectors"
 CODECS = json.loads((FOLDER / "codecs.json").read_text(encoding="utf-8"))
 AGGREGATION = json.loads((FOLDER / "aggregation.json").read_text(encoding="utf-8"))
+STEPS = json.loads((FOLDER / "steps.json").read_text(encoding="utf-8"))
 
 
 def read_floats(text):
@@ -60,6 +64,20 @@ def test_aggregation(case):
     )
     assert result.model.tolist() == read_floats(case["model"]).tolist()
     assert result.shares == Shares(case["rule_used"], tuple(case["shares"]), tuple(case["treatments"]))
+
+
+@pytest.mark.parametrize("case", STEPS["cases"], ids=lambda case: case["codec"])
+def test_steps(case):
+    """AGG-50 to AGG-52."""
+    layout = Layout(**STEPS["layout"])
+    coding = StepCoding(layout, get_codec(case["codec"], case["density_shift"]), layout.size)
+    model, residual = read_floats(STEPS["model"]), None
+    for expected in case["steps"]:
+        step, residual = coding.encode(read_floats(expected["target"]).copy(), model, residual)
+        assert (step.hex(), blake3(step).hexdigest()) == (expected["step"], expected["digest"])
+        assert (None if residual is None else residual.tobytes().hex()) == expected["residual"]
+        model = coding.apply(model, step)
+        assert model.tobytes().hex() == expected["model"]
 
 
 def test_files_are_what_the_script_gives():

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
 
 import psutil
 import pytest
 
+from flobc import run
 from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.prometheus import Metrics
@@ -18,6 +21,7 @@ from flobc.errors import NotFoundError, TransientError, UsageError
 from flobc.learning.tasks import get_task
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.scorer import LocalScorer
+from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.roles.duty_types import EvaluateBase
 from flobc.runtime.settings import ValidatorSettings
 from flobc_validator.scoring_pool import ScoringProcesses
@@ -70,3 +74,27 @@ def test_a_worker_that_cannot_have_its_shard_says_why(tmp_path: Path) -> None:
             processes.prepare()
     finally:
         processes.close()
+
+
+@pytest.mark.parametrize("has_payloads", [True, False])
+def test_a_late_validator_computes_the_newest_blocks_from_their_updates(tmp_path: Path, has_payloads: bool) -> None:
+    """It has no peers here, so it gets a model only by computing it."""
+    result = run(task=RUN.task, codec="sparse", payloads="open", rounds=2, directory=tmp_path / "run")
+    genesis, data = result.state.genesis, tmp_path / "data"
+    models = FileModels(data / "models")
+    models.put(genesis.initial_model, result.federation.initial_model)
+    if has_payloads:
+        shutil.copytree(tmp_path / "run" / "payloads", data / "payloads")
+    processes = ScoringProcesses(build_settings(data), genesis, Metrics())
+    try:
+        parent = build_initial_state(genesis).head.header
+        for block in result.blocks:
+            processes.on_certified(block, parent, genesis.params)
+            parent = block.header
+        processes.keep_models(frozenset())  # as after a block that makes the first model too old
+        with nullcontext() if has_payloads else pytest.raises(NotFoundError):
+            processes.evaluate(EvaluateBase(parent.height, parent.model))
+    finally:
+        processes.close()
+    assert len(parent.vectors) == 3
+    assert [models.has(digest) for digest in parent.vectors] == [has_payloads] * 3
