@@ -18,10 +18,10 @@ def build_model() -> nn.Module:
 
 
 def load(source: DataSource) -> Splits:
-    """Load 8,000 images for trainers, 256 for validators and 1,500 for the test."""
+    """Load 8,000 images for trainers, 256 for validators and 1,000 for the test."""
     whole = load_images("fashion-mnist", source)
     rng = np.random.default_rng(0)
-    parts = zip((whole.train, whole.validation, whole.test), (8_000, 256, 1_500), strict=True)
+    parts = zip((whole.train, whole.validation, whole.test), (8_000, 256, 1_000), strict=True)
     return Splits(*(part[rng.permutation(len(part))[:size]] for part, size in parts))
 
 

@@ -1,0 +1,36 @@
+# Run it in the repository: flobc experiment examples/pretrained_resnet.yaml
+title: Sparse fine-tuning of a pretrained ResNet-18
+question: >
+  Updates of AdamW are flat: most coordinates have about the same size. How much accuracy does the codec sparse lose, if all
+  11 million weights of a pretrained model are fine-tuned?
+seeds: 3
+notes:
+  - >
+    The task is examples/pretrained_resnet.py: the weights timm/resnet18.a1_in1k, and 8,000 images of Fashion-MNIST. Each of
+    four trainers takes 4 steps of 64 images in a round. The test has 1,000 images.
+  - >
+    "fedavg" is plain federated averaging with float32. "sparse" has the default server optimiser and density. Validators do not
+    score updates here, which saves a quarter of the time.
+simulation:
+  run: {task: "examples.pretrained_resnet:task", trainers: 4, validators: 1, rounds: 40}
+parts:
+  - name: codecs
+    title: Accuracy against bytes
+    baseline: {codec: fedavg}
+    axes:
+      - name: codec
+        points:
+          - {name: fedavg, simulation: {run: {preset: fedavg}}}
+          - {name: sparse, simulation: {run: {codec: sparse, scoring: none}}}
+    measures: [settled_accuracy, rounds_to_baseline, bits_per_parameter]
+    charts:
+      - {kind: curves, title: Test accuracy against bytes, x: bytes, lines: codec, scale: log}
+      - {kind: curves, title: Test accuracy by round, x: round, lines: codec}
+paper:
+  - claim: With sparse updates and steps, accuracy is at most 1 point below dense FedAvg.
+    source: ours
+    part: codecs
+    measure: settled_accuracy
+    of: {codec: sparse}
+    less: {codec: fedavg}
+    at_least: -1
