@@ -14,12 +14,12 @@ READY := $(if $(filter .venv,$(VENV)),.venv/.ready)
 IMAGES := $(foreach role,ledger explorer validator trainer,flobc-$(role):$(TAG))
 LOCKS := requirements/uv.txt requirements/lock.txt requirements/torch.txt
 
-.PHONY: help setup demo run kafka test test-all test-flower soak e2e-cluster cluster-tools check bench proto docs site charts dashboards images kind-up up scale load down lock clean
+.PHONY: help setup demo run kafka test test-all test-flower soak e2e-cluster cluster-tools check bench bench-wide-area proto docs site charts dashboards images kind-up up scale load down lock clean
 .DEFAULT_GOAL := help
 
 help: ## show this list
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-13s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
-	@echo "  ARGS=\"...\" is handed to the command of demo, run, kafka, test, test-all, test-flower, soak and bench"
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
+	@echo "  ARGS=\"...\" is handed to the command of demo, run, kafka, test, test-all, test-flower, soak, bench and bench-wide-area"
 
 setup: ## make or repair .venv (the other targets do it by themselves)
 	@command -v $(PYTHON) >/dev/null || { echo "FLoBC needs Python 3.11 or newer, and there is no $(PYTHON) here: install it (Debian, Ubuntu: sudo apt install python3 python3-venv) and try again." >&2; exit 1; }
@@ -79,6 +79,9 @@ check: $(READY) ## style, types, import rule, spelling, sizes, generated code
 
 bench: $(READY) ## our figures beside a peer's, measured in one run
 	@$(BIN)/python -m bench.run $(ARGS)
+
+bench-wide-area: $(READY) ## rounds between organisations, over slow links; needs root
+	@$(BIN)/python -m bench.wide_area $(ARGS)
 
 proto: $(READY) ## generate the gRPC code from proto/
 	@$(BIN)/python -m tools.generate_proto

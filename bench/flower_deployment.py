@@ -29,6 +29,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from importlib import metadata
 from pathlib import Path
@@ -54,6 +55,10 @@ class Deployment:
     programs: list[subprocess.Popen[bytes]] = field(default_factory=list)
     nodes: list[int] = field(default_factory=list)
     peak_rss_bytes: int = 0
+    programs_folder: Path = PROGRAMS
+    environment: dict[str, str] = field(default_factory=dict)
+    is_detached: bool = False
+    """Whether each program gets its own session, like FLoBC's services. Linux may share the cores by session."""
 
     @property
     def log(self) -> Path:
@@ -62,8 +67,9 @@ class Deployment:
     def start_program(self, program: str, *arguments: str) -> subprocess.Popen[bytes]:
         environment = {
             **os.environ,
+            **self.environment,
             processes.MARK: self.mark,
-            "PATH": f"{PROGRAMS}{os.pathsep}{os.environ['PATH']}",  # Flower starts its own programs by name
+            "PATH": f"{self.programs_folder}{os.pathsep}{os.environ['PATH']}",  # Flower starts its own programs by name
             "PYTHONPATH": str(ROOT),
             "FLWR_HOME": str(self.folder),
         }
@@ -72,27 +78,41 @@ class Deployment:
         environment.pop("PYTHONDONTWRITEBYTECODE", None)
         with self.log.open("ab") as log:
             started = subprocess.Popen(
-                [str(PROGRAMS / program), *arguments], cwd=self.folder, env=environment, stdout=log, stderr=log
+                [str(self.programs_folder / program), *arguments],
+                cwd=self.folder,
+                env=environment,
+                stdout=log,
+                stderr=log,
+                start_new_session=self.is_detached,
             )
         self.programs.append(started)
         return started
 
-    def start(self, clients: int) -> None:
-        """Start the SuperLink, then the SuperNodes. **Raises** SystemExit if the SuperLink does not answer."""
+    def start(
+        self,
+        clients: int,
+        host: str = "127.0.0.1",
+        enter: Callable[[int | None], AbstractContextManager[None]] = lambda _: nullcontext(),
+    ) -> None:
+        """Start the SuperLink at ``host``, then the SuperNodes. **Raises** SystemExit if the SuperLink does not answer.
+
+        ``enter`` enters the network namespace of a client, or that of the SuperLink for None.
+        """
         link, *ports = find_ports(1 + clients)
-        address = f"127.0.0.1:{link}"
+        address = f"{host}:{link}"
         connection = f'[superlink.bench]\naddress = "{address}"\ninsecure = true\n'
         (self.folder / "config.toml").write_text(connection, encoding="utf-8")
-        superlink = self.start_program(
-            "flower-superlink", "--insecure", "--port", str(link), "--disable-runtime-dependency-installation"
-        )
-        self.wait_until(lambda: superlink.poll() is not None or is_open(link), START_TIMEOUT_S)
-        if not is_open(link):
-            raise SystemExit(f"Flower's SuperLink did not start: {self.get_last_line()}")
+        with enter(None):
+            arguments = ["--host", host, "--port", str(link), "--disable-runtime-dependency-installation"]
+            superlink = self.start_program("flower-superlink", "--insecure", *arguments)
+            self.wait_until(lambda: superlink.poll() is not None or is_open(host, link), START_TIMEOUT_S)
+            if not is_open(host, link):
+                raise SystemExit(f"Flower's SuperLink did not start: {self.get_last_line()}")
         for client, port in enumerate(ports):
             config = f"partition-id={client} num-partitions={clients}"
             arguments = ["--superlink", address, "--port", str(port), "--node-config", config]
-            self.nodes.append(self.start_program("flower-supernode", "--insecure", *arguments).pid)
+            with enter(client):
+                self.nodes.append(self.start_program("flower-supernode", "--insecure", *arguments).pid)
 
     def submit_run(self, options: argparse.Namespace, rounds: int, report: Path) -> None:
         values = f"clients={options.clients} parameters={options.parameters} rounds={rounds} report='{report}'"
@@ -148,9 +168,9 @@ def find_ports(count: int) -> list[int]:
     return ports
 
 
-def is_open(port: int) -> bool:
+def is_open(host: str, port: int) -> bool:
     with socket.socket() as client:
-        return client.connect_ex(("127.0.0.1", port)) == 0
+        return client.connect_ex((host, port)) == 0
 
 
 def read_rounds(report: Path) -> list[Round]:

@@ -1,0 +1,1 @@
+"""The benchmark of rounds between organisations: ``python -m bench.wide_area``."""
