@@ -11,11 +11,12 @@ from dataclasses import dataclass
 
 from flobc.adapters.kafka.admin import SEGMENT_BYTES
 from flobc.chain.model_history import choose_interval
-from flobc.config.run_settings import SPARSE_FROM, get_preset, settle_codec
+from flobc.config.run_settings import COMPRESS_FROM, get_preset, settle_codec
 from flobc.node.retention import LINGERING_ROUNDS, compute_updates_window_s
 from flobc.numerics.codecs.registry import Codec, get_codec
 from flobc.numerics.server_optimizers import MOMENTS
 from flobc.protocol.genesis import get_quorum
+from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.optimizer_access import is_optimizer_state_private
 from flobc.protocol.roles.validator import MAX_BASES
 from flobc.protocol.sync_schemes import SyncParams
@@ -62,9 +63,14 @@ class Deployment:
         return 4 * self.parameters
 
     @property
+    def params(self) -> ChainParams:
+        """The default params for the model, if it is trained with SGD."""
+        return settle_codec(PARAMS, self.parameters, is_sgd=True)
+
+    @property
     def codec(self) -> Codec:
         """The default codec for the model."""
-        return get_codec(settle_codec(PARAMS, self.parameters).codec, PARAMS.density_shift)
+        return get_codec(self.params.codec, PARAMS.density_shift)
 
     @property
     def residual_bytes(self) -> int:
@@ -79,7 +85,7 @@ class Deployment:
     @property
     def served_state_bytes(self) -> int:
         """The size of the optimiser's state that a ledger stores with a snapshot: none if it is private (PRIV-19)."""
-        return 0 if is_optimizer_state_private(settle_codec(PARAMS, self.parameters)) else self.state_bytes
+        return 0 if is_optimizer_state_private(self.params) else self.state_bytes
 
     @property
     def update_bytes(self) -> int:
@@ -244,8 +250,8 @@ ASSUMPTIONS = """
 The table assumes:
 
 - the default parameters: scheme `bsp`, one update of each trainer per round, and the codec `sparse` from
-  {sparse_from:,} parameters on, `int16` below ([compression](compression.md)). `int16` takes 32 times the bytes of
-  `sparse`;
+  {sparse_from:,} parameters on, `int16` below ([compression](compression.md)). Updates and steps of `sign` take 2.1
+  times the bytes of `sparse`, and those of `int16` 32 times;
 - one ledger, which keeps the newest {kept:,} blocks (`FLOBC_KEEP_BLOCKS`). If all blocks are kept, Redis and Kafka's
   log grow without limit, by {redis_kb:.0f} kB and {log_kb:.0f} kB per block with 7 trainers and 3 validators;
 - Kafka deletes old updates (`kafka.keepUpdates: false` in the chart's values, or `flobc up --forget-updates`);
@@ -301,7 +307,10 @@ def build_page() -> str:
     ten = Deployment(1, 7, 3, 1)
     redis_bytes = compute_block_bytes(ten) + compute_state_bytes(ten) + ENTRY_BYTES
     text = ASSUMPTIONS.format(
-        sparse_from=SPARSE_FROM, kept=ten.kept_blocks, redis_kb=redis_bytes / 1000, log_kb=compute_log_bytes(ten) / 1000
+        sparse_from=COMPRESS_FROM,
+        kept=ten.kept_blocks,
+        redis_kb=redis_bytes / 1000,
+        log_kb=compute_log_bytes(ten) / 1000,
     )
     parts = (compute_block_bytes, compute_state_bytes, compute_log_bytes)
     formulas = [*parts, *(formula for formulas in ROLES.values() for formula in formulas)]

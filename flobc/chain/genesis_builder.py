@@ -21,6 +21,7 @@ from flobc.node.seeds import derive_seed
 from flobc.numerics.flat_vectors import check_model
 from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, ModelSpec, TensorSpec, validate_codec
 from flobc.protocol.identity import Identity
+from flobc.protocol.params import ChainParams
 
 
 @dataclass(frozen=True)
@@ -67,6 +68,16 @@ def build_federation(
     return Federation(task, training, genesis, initial, trainers, validators)
 
 
+def choose_params(settings: RunSettings, task: Task, spec: ModelSpec) -> ChainParams:
+    """Return the params of a new chain: those of ``settings``, with the codec that suits the task if that is ``auto``.
+
+    If a task has the attribute ``has_own_loop`` and it is true, the task may use any optimizer.
+    """
+    optimizer = build_train_settings(task.default_settings, settings.training).optimizer
+    is_sgd = optimizer == "sgd" and not getattr(task, "has_own_loop", False)
+    return settle_codec(settings.params, spec.count("train"), is_sgd=is_sgd)
+
+
 def build_genesis(
     settings: RunSettings, task: Task, trainers: Iterable[bytes], validators: Iterable[bytes]
 ) -> tuple[Genesis, Vector]:
@@ -81,7 +92,7 @@ def build_genesis(
         require_gradients(task)
     spec = build_model_spec(task.model_info(), settings.chunk_size)
     initial = compute_first_model(task, spec, settings.seed)
-    params = settle_codec(settings.params, spec.count("train"))
+    params = choose_params(settings, task, spec)
     validate_codec(params)  # now, so that nothing is written for a chain that cannot run
     genesis = Genesis(
         version=PROTOCOL_VERSION,

@@ -251,30 +251,33 @@ when a model suddenly begins to learn.
 """
 
 
-SPARSE_FROM = 500_000
-"""From this number of trained parameters on, a dense update has a megabyte, and ``auto`` means ``sparse``."""
+COMPRESS_FROM = 500_000
+"""From this number of trained parameters on, an update of ``int16`` has a megabyte, and ``auto`` compresses more."""
 
 
-def settle_codec(params: ChainParams, trained: int) -> ChainParams:
+def settle_codec(params: ChainParams, trained: int, *, is_sgd: bool) -> ChainParams:
     """Return the params with a real codec in place of ``auto``, for a model with so many trained parameters.
 
-    Small models stay dense, because ``sparse`` needs a few more rounds, and their rounds wait for round trips instead
-    of bytes. So do chains with differential privacy, whose updates are mostly noise (docs/adr/0028).
+    Rounds of small models wait for round trips, not for bytes, so they keep ``int16``. So do chains with differential
+    privacy, whose updates are mostly noise. ``sparse`` needs the uneven updates of SGD (docs/adr/0028).
 
-    >>> [settle_codec(build_default().params, trained).codec for trained in (50_000, 11_000_000)]
+    >>> [settle_codec(build_default().params, trained, is_sgd=True).codec for trained in (50_000, 11_000_000)]
     ['int16', 'sparse']
+    >>> settle_codec(build_default().params, 11_000_000, is_sgd=False).codec
+    'sign'
     """
     if params.codec != AUTO:
         return params
-    is_dense = trained < SPARSE_FROM or params.privacy.noise or params.aggregation.rule in COORDINATE_RULES
-    return replace(params, codec="int16" if is_dense else "sparse")
+    if trained < COMPRESS_FROM or params.privacy.noise or params.aggregation.rule in COORDINATE_RULES:
+        return replace(params, codec="int16")
+    return replace(params, codec="sparse" if is_sgd else "sign")
 
 
 def build_default() -> RunSettings:
     """Return the default preset: six trainers and four validators, of which one may fail.
 
     Rounds are bulk synchronous. Updates are weighted by examples and judged together, and only harm lowers trust
-    (docs/adr/0030). The server optimiser is Nesterov momentum (docs/adr/0031). The codec follows the model's size.
+    (docs/adr/0030). The server optimiser is Nesterov momentum (docs/adr/0031). The codec follows the task.
     """
     params = ChainParams(
         sync=SyncParams(scheme="bsp"),

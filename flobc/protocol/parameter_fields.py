@@ -10,7 +10,7 @@ from typing import Any, Literal, get_args
 from flobc.errors import UsageError
 
 PPM = 1_000_000
-CodecName = Literal["float32", "int16", "int8", "sparse"]
+CodecName = Literal["float32", "int16", "int8", "sign", "sparse"]
 CODECS: tuple[CodecName, ...] = get_args(CodecName)
 
 

@@ -239,8 +239,8 @@ class ChainParams:
     admission: AdmissionParams = _group(AdmissionParams, "admission")
     codec: CodecName = declare(
         "int16",
-        "how updates and steps are encoded; sparse: only the largest coordinates; auto: sparse for large models, if "
-        "the other parameters allow it, and otherwise int16",
+        "how updates and steps are encoded; sign: one bit per coordinate; sparse: only the largest coordinates; auto: "
+        "for large models sparse with SGD and sign with other optimizers, and otherwise int16",
         choices=(AUTO, *CODECS),
     )
     density_shift: U8 = declare(

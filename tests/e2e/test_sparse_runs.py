@@ -7,12 +7,15 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from torch import nn
 
-from flobc import run
+from flobc import TorchTask, TrainSettings, run
+from flobc.chain.genesis_builder import choose_params
 from flobc.chain.model_replay import ModelReplay
 from flobc.config.parameters import build_settings, read_values
-from flobc.config.run_settings import SPARSE_FROM, settle_codec
+from flobc.config.run_settings import COMPRESS_FROM, build_default, settle_codec
 from flobc.errors import UsageError, VerificationError
+from flobc.learning.model_spec import build_model_spec
 from flobc.node.aggregation import find_result_defect
 from flobc.protocol.blocks import Closing
 from flobc.protocol.consensus.state import build_initial_state
@@ -29,7 +32,7 @@ def run_sparse(**parameters):
 
 
 @pytest.mark.parametrize("participation", ["100%", "50%"])
-@pytest.mark.parametrize("codec", [{}, {"codec": "int8", "density": None}], ids=["sparse", "int8"])
+@pytest.mark.parametrize("codec", [{}, {"codec": "sign", "density": None}], ids=["sparse", "sign"])
 def test_residuals_survive_a_restart(tmp_path: Path, participation: str, codec: dict) -> None:
     """AGG-15, AGG-52: the resumed run makes the same blocks, and anyone can recompute them."""
     given = {"participation": participation, **codec}
@@ -94,17 +97,25 @@ def test_a_step_changes_only_its_share_of_the_model() -> None:
 @pytest.mark.parametrize(
     ("given", "trained", "codec"),
     [
-        ({}, SPARSE_FROM - 1, "int16"),
-        ({}, SPARSE_FROM, "sparse"),
-        ({"aggregator": "multi_krum"}, SPARSE_FROM, "sparse"),
-        ({"aggregator": "median"}, SPARSE_FROM, "int16"),
-        ({"dp_epsilon": 8}, SPARSE_FROM, "int16"),
-        ({"preset": "fedavg"}, SPARSE_FROM, "float32"),
+        ({}, COMPRESS_FROM - 1, "int16"),
+        ({}, COMPRESS_FROM, "sparse"),
+        ({"aggregator": "multi_krum"}, COMPRESS_FROM, "sparse"),
+        ({"aggregator": "median"}, COMPRESS_FROM, "int16"),
+        ({"dp_epsilon": 8}, COMPRESS_FROM, "int16"),
+        ({"preset": "fedavg"}, COMPRESS_FROM, "float32"),
         ({"codec": "sparse"}, 10, "sparse"),
     ],
 )
 def test_the_default_codec_follows_the_model(given: dict, trained: int, codec: str) -> None:
-    assert settle_codec(build_settings(read_values(given)).params, trained).codec == codec
+    assert settle_codec(build_settings(read_values(given)).params, trained, is_sgd=True).codec == codec
+
+
+@pytest.mark.parametrize(
+    ("optimizer", "loop", "codec"), [("sgd", None, "sparse"), ("adamw", None, "sign"), ("sgd", lambda *_: None, "sign")]
+)
+def test_only_sgd_makes_a_chain_sparse_by_default(optimizer: str, loop, codec: str) -> None:
+    task = TorchTask("wide", lambda: nn.Linear(1_000, 500), None, TrainSettings(optimizer=optimizer), train_model=loop)
+    assert choose_params(build_default(), task, build_model_spec(task.model_info(), 1 << 17)).codec == codec
 
 
 @pytest.mark.parametrize(

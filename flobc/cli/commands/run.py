@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flobc import api
+from flobc.chain.genesis_builder import choose_params
 from flobc.chain.privacy_budget import compute_spending, describe_spending
 from flobc.chain.problem_notices import list_sentences
 from flobc.chain.readers import open_chain
@@ -51,7 +52,7 @@ from flobc.cli.run_directories import check_run_directory, claim_run, list_runs,
 from flobc.cli.run_options import OwnData, add_own_data, check_settings, complete, own_data_options, parameter_options
 from flobc.cli.shared_options import DIR, PORT
 from flobc.config.parameters import PARAMETERS, Given, build_settings, change_settings, find_conflict
-from flobc.config.run_settings import RunSettings, end_schedule, settle_codec
+from flobc.config.run_settings import RunSettings, end_schedule
 from flobc.config.value_types import text
 from flobc.errors import DataError, UsageError
 from flobc.process_memory import keep_freed_memory
@@ -278,9 +279,11 @@ def find_unfinished(fresh: RunSettings, console: Console) -> Path | None:
     root = runs[-1][1]
     if not is_run_directory(root) or find_holder(root) is not None or load_height(root) >= fresh.rounds:
         return None
+    from flobc.learning.tasks import get_task  # noqa: PLC0415
+
     try:
         genesis = load_genesis(root)
-        params = settle_codec(fresh.params, genesis.model.count("train"))
+        params = choose_params(fresh, get_task(fresh.task), genesis.model)
         is_other = load_settings(root, genesis.params) != dataclasses.replace(fresh, params=params)
     except DataError as error:
         console.warn(f"{error} A new run begins.")

@@ -108,6 +108,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
             raise UsageError(
                 f"The loss must be one of {', '.join(sorted(OBJECTIVES))} or an Objective, not {self.loss!r}."
             )
+        self.has_own_loop = self.train_model is not None
         self._objective = OBJECTIVES[self.loss] if isinstance(self.loss, str) else self.loss
         self._factory = ModelFactory(self.name, self.build_model, self._size_layers)
         self._local = threading.local()

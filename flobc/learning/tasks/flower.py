@@ -82,6 +82,7 @@ class FlowerTask:
     """
 
     default_settings = TrainSettings()
+    has_own_loop = True
     is_serial = True
 
     def __init__(self, app: FlowerApp, partitions: int = 0, names: MetricNames | None = None) -> None:

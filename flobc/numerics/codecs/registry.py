@@ -6,11 +6,12 @@ from typing import TypeAlias
 
 from flobc.errors import UsageError
 from flobc.numerics.codecs.quantization import INT8, INT16, BlockCodec, Float32Codec
+from flobc.numerics.codecs.signs import SignCodec
 from flobc.numerics.codecs.sparsification import DEFAULT_SHIFT, SparseCodec
 
-Codec: TypeAlias = BlockCodec | Float32Codec | SparseCodec
+Codec: TypeAlias = BlockCodec | Float32Codec | SignCodec | SparseCodec
 
-_DENSE = {codec.name: codec for codec in (Float32Codec(), INT16, INT8)}
+_DENSE = {codec.name: codec for codec in (Float32Codec(), INT16, INT8, SignCodec())}
 CODEC_NAMES = (*_DENSE, "sparse")
 
 

@@ -24,6 +24,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import PayloadFault
+from flobc.numerics.codecs.levels import add_squares, get_level, load_block, round_level
 from flobc.numerics.codecs.quantization import (
     LARGEST_PATTERN,
     MIN_PATTERN,
@@ -120,7 +121,6 @@ def _count_block_bytes(length: int, shift: int) -> int:
 @kernel
 def _encode_chunks(wanted: EncoderInput, places: Int64s, shift: int, memory: tuple[Float32s, Int32s, Int32s]) -> int:
     """Write ``wanted`` to chunks that contain zeros. Return the first chunk with a value that is not allowed, or -1."""
-    # An older residual fades, because it points to where the model should have gone many rounds ago.
     decay = np.float32(1.0 - 1.0 / (1 << shift))
     for index in range(len(places)):
         address, first, count = places[index]
@@ -128,7 +128,7 @@ def _encode_chunks(wanted: EncoderInput, places: Int64s, shift: int, memory: tup
             length = min(BLOCK, first + count - start)
             values = view_part(memory[0], 0, length)
             sizes = view_part(memory[1], 0, length)
-            peak = _load_block(wanted, start, decay, values, sizes)
+            peak = load_block(wanted, start, decay, values, sizes)
             if peak >= LARGEST_PATTERN:
                 return index
             positions = _select(sizes, peak, -(-length >> shift), memory[2])
@@ -139,24 +139,6 @@ def _encode_chunks(wanted: EncoderInput, places: Int64s, shift: int, memory: tup
                 rest[i] = values[i]
             address += len(data)
     return -1
-
-
-@kernel
-def _load_block(wanted: EncoderInput, start: int, decay: np.float32, values: Float32s, sizes: Int32s) -> np.int32:
-    """Fill ``values`` with the numbers to encode, and ``sizes`` with their magnitudes' bits. Return the largest."""
-    length = len(values)
-    vector = view_part(wanted.vector, start, length)
-    base = view_part(wanted.base, start, length)
-    rest = view_part(wanted.rest, start, length)
-    peak = np.int32(0)
-    for i in range(length):
-        value = vector[i] - base[i] if len(base) else vector[i]
-        value = value + decay * rest[i] if len(rest) else value
-        size = np.int32(np.float32(value).view(np.int32) & np.int32(0x7FFFFFFF))
-        values[i] = value if size >= MIN_PATTERN else np.float32(0)
-        sizes[i] = size
-        peak = max(peak, size)
-    return peak
 
 
 @kernel
@@ -217,15 +199,9 @@ def _find_levels(values: Float32s, positions: Int32s) -> tuple[float, int, int]:
         above += size * is_high
         below += size * (1 - is_high)
         count += is_high
-    high = np.float32(above / count).view(np.int32) >> 16
-    low = np.float32(below / (len(positions) - count)).view(np.int32) >> 16 if count < len(positions) else high
-    return (border, int(low), int(high)) if low < high else (0.0, 0, int(high))
-
-
-@kernel
-def _get_level(bits: int) -> np.float32:
-    """Return the value of a bfloat16."""
-    return np.int32(bits << 16).view(np.float32)
+    high = round_level(above / count)
+    low = round_level(below / (len(positions) - count)) if count < len(positions) else high
+    return (border, low, high) if low < high else (0.0, 0, high)
 
 
 @kernel
@@ -244,7 +220,7 @@ def _write_block(values: Float32s, positions: Int32s, shift: int, data: _Bytes) 
         value = values[np.uint64(position)]
         is_high = _widen(abs(value) >= border)
         is_negative = _widen(value < 0)
-        values[np.uint64(position)] = value - _get_level(low + is_high * (high - low) | is_negative << 15)
+        values[np.uint64(position)] = value - get_level(low + is_high * (high - low) | is_negative << 15)
         pending |= (position & ((1 << shift) - 1) | is_high << shift | is_negative << (shift + 1)) << filled
         filled += shift + 2
         while filled >= 8:
@@ -309,25 +285,15 @@ def _read_block(
             return -1 - _BAD_POSITION
         is_high = pending >> shift & 1
         into[0][j] = start + position
-        into[1][j] = _get_level(low + is_high * (high - low) | (pending >> (shift + 1) & 1) << 15)
+        into[1][j] = get_level(low + is_high * (high - low) | (pending >> (shift + 1) & 1) << 15)
         highs += is_high
         last = position
         pending >>= shift + 2
         filled -= shift + 2
     if pending or data[at:].any():
         return -1 - _BAD_PADDING
-    are_used = _add_squares(low, count - highs, squares) and _add_squares(high, highs, squares)
+    are_used = add_squares(low, count - highs, squares) and add_squares(high, highs, squares)
     return int(count) if are_used and (low < high or not count) else -1 - _BAD_LEVEL
-
-
-@kernel
-def _add_squares(level: int, count: int, squares: Squares) -> bool:
-    """Add ``count`` squares of a level to ``squares``. Return whether a block with so many such entries is valid."""
-    if not count or not MIN_PATTERN <= level << 16 < LARGEST_PATTERN:
-        return not count and not level
-    mantissa = (level & 127 | 128) << 7
-    squares[(level >> 7) + 1] += np.uint64(count * mantissa * mantissa)
-    return True
 
 
 @kernel

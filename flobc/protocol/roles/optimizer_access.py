@@ -1,9 +1,9 @@
 """Who may fetch the state of the server optimiser from a validator (PRIV-19).
 
-The moments and the residual of two blocks give the exact weighted mean of a round's updates. With dense updates, the
-models give the same mean. A sparse update, however, has only two magnitudes in each block of coordinates, and most of
-its coordinates are 0. An exact mean of such updates can be taken apart again, which would undo their encryption. The
-step does not allow this, because it has only two magnitudes itself.
+The moments and the residual of two blocks give the exact weighted mean of a round's updates. With most codecs, the
+models give the same mean. An update of the codecs ``sign`` and ``sparse``, however, has only one or two magnitudes in
+each block of coordinates. An exact mean of such updates can be taken apart again, which would undo their encryption.
+The step does not allow this, because it has as few magnitudes itself.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _TAG = "VectorRequest"
 
 def is_optimizer_state_private(params: ChainParams) -> bool:
     """Return whether only validators may read the moments and the residual of a chain."""
-    return params.payloads == "encrypted" and params.codec == "sparse"
+    return params.payloads == "encrypted" and params.codec in ("sign", "sparse")
 
 
 def build_credential(identity: Identity, chain: bytes, digest: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""PRIV-19: only validators can ask for the optimiser's state of a chain with encrypted, sparse updates."""
+"""PRIV-19: only validators can ask for the optimiser's state if it would reveal encrypted updates."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from tests.support.dialogue import Chain, digest
 MOMENT = digest("a moment")
 
 
-@pytest.mark.parametrize("codec", ["float32", "int16", "int8", "sparse"])
+@pytest.mark.parametrize("codec", ["float32", "int16", "int8", "sign", "sparse"])
 @pytest.mark.parametrize("payloads", ["open", "encrypted"])
 def test_the_state_is_private_only_if_it_reveals_more_than_the_models(codec: str, payloads: str) -> None:
     params = replace(Chain().state.params, codec=codec, payloads=payloads)
-    assert is_optimizer_state_private(params) == ((codec, payloads) == ("sparse", "encrypted"))
+    assert is_optimizer_state_private(params) == (codec in ("sign", "sparse") and payloads == "encrypted")
 
 
 def test_a_credential_holds_for_one_validator_chain_and_vector() -> None:

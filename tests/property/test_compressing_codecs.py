@@ -1,4 +1,4 @@
-"""The codec ``sparse`` and steps, beside a slow reference that follows the words of spec/AGG.md."""
+"""The codecs ``sign`` and ``sparse`` and steps, beside a slow reference that follows the words of spec/AGG.md."""
 
 from __future__ import annotations
 
@@ -83,12 +83,37 @@ def test_the_encoder_follows_the_specification(kind: str, seed: int, count: int,
     assert np.linalg.norm(encoded.residual.astype(float)) <= np.linalg.norm(wanted.astype(float))
 
 
-@given(kinds, seeds, st.integers(1, 200), shifts, st.data())
+@given(kinds, seeds, st.sampled_from([1, 7, 8, 33, 256, 300, 1_000]))
+def test_the_encoder_of_signs_follows_the_specification(kind: str, seed: int, count: int) -> None:
+    """AGG-8, AGG-15, AGG-34."""
+    delta, old = draw(kind, seed, count), draw(kind, seed + 1, count)
+    wanted = (delta + np.float32(0.75) * old).astype(np.float32)
+    wanted[np.abs(wanted) < 2.0**-95] = 0
+    data, decoded = b"", []
+    for at in range(0, count, 256):
+        values = wanted[at : at + 256].tolist()
+        bits = cut_level([abs(value) for value in values])
+        level = struct.unpack("<f", struct.pack("<I", bits << 16))[0]
+        signs = sum((value < 0) << index for index, value in enumerate(values))
+        if level < 2.0**-95:
+            bits = level = signs = 0
+        data += struct.pack("<H", bits) + signs.to_bytes(-(-len(values) // 8), "little")
+        decoded += [-level if value < 0 else level for value in values]
+    layout = Layout.uniform(count)
+    encoded = encode_update(delta, layout, "sign", count, residual=old)
+    assert encoded.chunks == (data,)
+    assert decode_update(encoded.chunks, layout, "sign", count).update.tolist() == decoded
+    assert encoded.residual.tolist() == (wanted - np.float32(decoded)).tolist()
+    assert encoded.norm == math.isqrt(math.floor(sum(Fraction(value) ** 2 for value in decoded) * 2**48))
+
+
+@pytest.mark.parametrize("name", ["sign", "sparse"])
+@given(kind=kinds, seed=seeds, count=st.integers(1, 300), shift=shifts, data=st.data())
 def test_changed_bytes_are_refused_or_the_only_ones_for_their_values(
-    kind: str, seed: int, count: int, shift: int, data: st.DataObject
+    name: str, kind: str, seed: int, count: int, shift: int, data: st.DataObject
 ) -> None:
-    """AGG-17: every single flipped bit, and a few at once."""
-    layout, codec = Layout.uniform(count), SparseCodec(shift)
+    """AGG-17, AGG-34: every single flipped bit, and a few at once."""
+    layout, codec = Layout.uniform(count), get_codec(name, shift)
     (chunk,) = encode_update(draw(kind, seed, count), layout, codec, count).chunks
     bits = range(8 * len(chunk))
     several = data.draw(st.lists(st.sets(st.sampled_from(bits), min_size=2, max_size=4), max_size=20))
@@ -192,6 +217,7 @@ def test_steps_do_not_depend_on_the_threads_and_reach_their_target(name: str) ->
         alone = coding.encode(target.copy(), model, None)[0]
     with spread():
         assert coding.encode(target.copy(), model, None)[0] == alone
-    for _ in range(60 if name == "sparse" else 3):
+    for _ in range(60 if name in ("sign", "sparse") else 3):
         model = coding.apply(model, coding.encode(target.copy(), model, None)[0])
-    assert np.abs(model - target).max() < 0.01
+    # A lone outlier of a block of signs moves only by the block's mean.
+    assert np.quantile(np.abs(model - target), 0.99 if name == "sign" else 1) < 0.01

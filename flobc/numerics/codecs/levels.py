@@ -1,0 +1,51 @@
+"""What the codecs ``sign`` and ``sparse`` share: a *level* is the magnitude of many coordinates, as a bfloat16."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from flobc.numerics.codecs.quantization import LARGEST_PATTERN, MIN_PATTERN, EncoderInput, Squares
+from flobc.numerics.numba_support import Float32s, Int32s, kernel, view_part
+
+
+@kernel
+def load_block(wanted: EncoderInput, start: int, decay: np.float32, values: Float32s, sizes: Int32s) -> np.int32:
+    """Fill ``values`` with the numbers to encode, and ``sizes`` with their magnitudes' bits. Return the largest.
+
+    The residual is multiplied by ``decay``, because it points to where the model should have gone rounds ago.
+    """
+    length = len(values)
+    vector = view_part(wanted.vector, start, length)
+    base = view_part(wanted.base, start, length)
+    rest = view_part(wanted.rest, start, length)
+    peak = np.int32(0)
+    for i in range(length):
+        value = vector[i] - base[i] if len(base) else vector[i]
+        value = value + decay * rest[i] if len(rest) else value
+        size = np.int32(np.float32(value).view(np.int32) & np.int32(0x7FFFFFFF))
+        values[i] = value if size >= MIN_PATTERN else np.float32(0)
+        sizes[i] = size
+        peak = max(peak, size)
+    return peak
+
+
+@kernel
+def round_level(size: float) -> int:
+    """Return the bits of a magnitude that is rounded to float32, and then towards 0 to bfloat16."""
+    return int(np.float32(size).view(np.int32) >> 16)
+
+
+@kernel
+def get_level(bits: int) -> np.float32:
+    """Return the value of a bfloat16."""
+    return np.int32(bits << 16).view(np.float32)
+
+
+@kernel
+def add_squares(level: int, count: int, squares: Squares) -> bool:
+    """Add ``count`` squares of a level to ``squares``. Return whether so many coordinates may have this level."""
+    if not count or not MIN_PATTERN <= level << 16 < LARGEST_PATTERN:
+        return not count and not level
+    mantissa = (level & 127 | 128) << 7
+    squares[(level >> 7) + 1] += np.uint64(count * mantissa * mantissa)
+    return True

@@ -1,0 +1,153 @@
+"""The codec ``sign``: the sign of every coordinate, and one magnitude for each block (AGG-34).
+
+Adaptive optimisers such as AdamW make updates whose coordinates all have about the same size. Their signs hold most of
+such an update, and its largest coordinates hold little. What the signs leave out is the residual, which the sender adds
+to its next update.
+
+**Source**: Karimireddy, Rebjock, Stich and Jaggi, arXiv 1901.09847. Blocks, in both directions: Zheng, Huang and Kwok,
+arXiv 1905.10936.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import PayloadFault
+from flobc.numerics.codecs.levels import add_squares, get_level, load_block, round_level
+from flobc.numerics.codecs.quantization import (
+    LARGEST_PATTERN,
+    MIN_PATTERN,
+    EncoderInput,
+    Ranges,
+    Squares,
+    locate_chunks,
+)
+from flobc.numerics.flat_vectors import Sum
+from flobc.numerics.numba_support import Float32s, Int32s, Int64s, array_at, kernel, view_part
+
+_widen: Any = np.int64
+"""In a kernel, ``int`` keeps a narrow or unsigned type."""
+
+BLOCK = 256
+DECAY = np.float32(0.75)
+_LEVEL_BYTES = 2
+_WORD = 32
+
+
+@dataclass(frozen=True)
+class SignCodec:
+    """One bit for each coordinate. The methods are those of ``BlockCodec``.
+
+    >>> SignCodec().count_bytes(4096)
+    544
+    """
+
+    name: str = "sign"
+    error_feedback: bool = True
+
+    def count_bytes(self, count: int) -> int:
+        """Return the size of ``count`` encoded coordinates in bytes."""
+        return -(-count // 8) + _LEVEL_BYTES * -(-count // BLOCK)
+
+    def encode(self, wanted: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
+        """See ``BlockCodec``."""
+        chunks = [bytearray(self.count_bytes(stop - start)) for start, stop in ranges]
+        places = locate_chunks(chunks, ranges, wanted, self.count_bytes)
+        bad = _encode_chunks(wanted, places, np.empty(BLOCK, np.float32), np.empty(BLOCK, np.int32))
+        if bad >= 0:
+            raise wanted.cut(*ranges[bad]).explain_fault()
+        encoded = [bytes(chunk) for chunk in chunks]
+        self.decode(encoded, ranges, decoded, squares)
+        return encoded
+
+    def decode(self, chunks: Sequence[bytes], ranges: Ranges, decoded: Sum, squares: Squares) -> None:
+        """See ``BlockCodec``."""
+        chunks = [bytes(data) for data in chunks]
+        places = locate_chunks(chunks, ranges, decoded[:2], self.count_bytes)
+        bad = _decode_chunks(places, decoded, squares, np.empty(BLOCK, np.int32))
+        if bad >= 0:
+            raise PayloadFault(
+                "bad_encoding", f"block {bad} of a sign chunk has a level that is out of range, or unused bits"
+            )
+
+
+@kernel
+def _open_block(address: int, offset: int, length: int) -> npt.NDArray[np.uint8]:
+    """Return the bytes of the block that has ``length`` coordinates, from the chunk's coordinate ``offset`` on."""
+    first = offset // BLOCK * (_LEVEL_BYTES + BLOCK // 8)
+    return array_at(address + first, _LEVEL_BYTES + -(-length // 8), np.uint8)
+
+
+@kernel
+def _encode_chunks(wanted: EncoderInput, places: Int64s, memory: Float32s, sizes: Int32s) -> int:
+    """Write ``wanted`` to chunks that contain zeros. Return the first chunk with a value that is not allowed, or -1."""
+    for index in range(len(places)):
+        address, first, count = places[index]
+        for offset in range(0, count, BLOCK):
+            length = min(BLOCK, count - offset)
+            values = view_part(memory, 0, length)
+            if load_block(wanted, first + offset, DECAY, values, view_part(sizes, 0, length)) >= LARGEST_PATTERN:
+                return index
+            total = 0.0
+            for i in range(length):
+                total += abs(values[i])
+            level = round_level(total / length)
+            level = level if level << 16 >= MIN_PATTERN else 0
+            if level:
+                _write_block(values, level, _open_block(address, offset, length))
+            size = get_level(level)
+            rest = view_part(wanted.rest, first + offset, length)
+            for i in range(len(rest)):
+                rest[i] = values[i] + size if values[i] < 0 else values[i] - size
+    return -1
+
+
+@kernel
+def _write_block(values: Float32s, level: int, data: npt.NDArray[np.uint8]) -> None:
+    data[0], data[1] = level & 255, level >> 8
+    for start in range(0, len(values), _WORD):
+        part = view_part(values, start, min(_WORD, len(values) - start))
+        word = np.uint32(0)
+        for i in range(len(part)):  # a word at a time, so that the compiler uses vector instructions
+            word = np.uint32(word | np.uint32(np.uint32(part[i] < 0) << np.uint32(i)))
+        for byte in range(-(-len(part) // 8)):
+            data[_LEVEL_BYTES + start // 8 + byte] = word >> (8 * byte) & 255
+
+
+@kernel
+def _decode_chunks(places: Int64s, decoded: Sum, squares: Squares, memory: Int32s) -> int:
+    """Add the numbers of all chunks to ``decoded``. Return -1, or the first invalid block of a chunk."""
+    for index in range(len(places)):
+        address, first, count = places[index]
+        for offset in range(0, count, BLOCK):
+            length = min(BLOCK, count - offset)
+            data = _open_block(address, offset, length)
+            level = _widen(data[0]) | _widen(data[1]) << 8
+            has_unused_bits = data[-1] >> ((length - 1) % 8 + 1) if level else data.any()
+            if has_unused_bits or not add_squares(level, length if level else 0, squares[index]):
+                return int(offset // BLOCK)
+            out = view_part(decoded.out, first + offset, length)
+            if len(out):
+                _read_block(data, np.int32(level << 16), view_part(memory, 0, length))
+                values = memory.view(np.float32)
+                model = view_part(decoded.model, first + offset, length)
+                for i in range(length):
+                    out[i] = model[i] + values[i] * decoded.scale if len(model) else values[i]
+    return -1
+
+
+@kernel
+def _read_block(data: npt.NDArray[np.uint8], size: np.int32, into: Int32s) -> None:
+    """Write the bits of a block's numbers to ``into``; ``size`` has the bits of their magnitude."""
+    for start in range(0, len(into), _WORD):
+        part = view_part(into, start, min(_WORD, len(into) - start))
+        word = np.uint32(0)
+        for byte in range(-(-len(part) // 8)):
+            word = np.uint32(word | np.uint32(data[_LEVEL_BYTES + start // 8 + byte]) << (8 * byte))
+        for i in range(len(part)):
+            part[i] = size | np.int32(np.uint32(np.uint32(word >> np.uint32(i)) << np.uint32(31)))
