@@ -4,7 +4,7 @@ There is one resolution, with hashes, for every supported platform and Python. I
 `tools/setup.py` installs them one after another. The services' images get their own subsets:
 
     uv.txt      the installer, fetched by pip
-    torch.txt   torch's ordinary wheel and the GPU libraries that only this wheel needs
+    torch.txt   the ordinary wheels of torch and torchvision, and the GPU libraries that only they need
     lock.txt    everything else, including torch's pure-Python dependencies
     learner.txt lock.txt without development tools, but with tracing, for the images of trainers and validators
     ledger.txt  `requirements/ledger.in` with dependencies, without torch

@@ -128,12 +128,15 @@ class Installer:
 
     def install_torch(self) -> None:
         """Install torch's CPU wheel if one is available, otherwise the ordinary wheel with its GPU libraries."""
-        version = re.findall(r"(?m)^torch==(\S+)", (ROOT / TORCH_LOCK).read_text())[0]
+        # torchvision works only with the kind of torch for which it was built
+        versions = dict(re.findall(r"(?m)^(torch|torchvision)==(\S+)", (ROOT / TORCH_LOCK).read_text()))
+        version = versions["torch"]
+        wheels = [f"{name}=={number}+cpu" for name, number in versions.items()]
         label = f"installing torch {version}"
         source = find_cpu_wheel(version, self.wheel_folders)
         if source:
             try:
-                return self.install(f"{label} (CPU wheel)", f"torch=={version}+cpu", *source)
+                return self.install(f"{label} (CPU wheel)", *wheels, *source)
             except StepError as error:
                 print(f"  the CPU wheel is not available, so the ordinary one is installed:\n{error}")
         if sys.platform == "linux" and shutil.disk_usage(ROOT).free < ORDINARY_TORCH_BYTES:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -10,14 +11,15 @@ from typing import Any
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.stores import encode_model
 from flobc.chain.block_checks import read_certified_block
-from flobc.chain.contribution import build_card_section
 from flobc.chain.export import require_free, writing
+from flobc.chain.model_card import build_card
 from flobc.chain.model_replay import ModelReplay, load_model
 from flobc.chain.model_signature import sign_folder
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.party_files import new_directory, require_new
-from flobc.learning.task import ExplainedTask, ExportableTask, Task, Vector
+from flobc.learning.site_results import measure_sites
+from flobc.learning.task import DataSource, ExplainedTask, ExportableTask, PartitionedTask, Task, Vector, measure
 from flobc.node.aggregation import UpdateEngine
 from flobc.protocol.blocks import Block, Header, compute_header_digest
 from flobc.protocol.consensus.state import build_initial_state
@@ -91,17 +93,19 @@ def export_folder(
     task: Task | None = None,
     *,
     key: Path | None = None,
+    source: DataSource | None = None,
 ) -> dict[str, Any]:
     """Write the model of ``height`` as a folder. Return the manifest.
 
     If the model's library has a folder format, the folder has this format. Otherwise it contains the file
     ``model.safetensors``. It also contains the genesis, and the files ``flobc.vector`` and ``flobc.json``, the vector
-    and the manifest of :func:`export_model`. The model card ``README.md`` states what each trainer contributed. After
-    an error, there is no incomplete folder.
+    and the manifest of :func:`export_model`. The model card ``README.md`` describes the chain. With ``source``, it
+    also has the results on the task's test set. After an error, there is no incomplete folder.
 
     With ``key``, the folder is signed (:mod:`flobc.chain.model_signature`).
 
-    **Raises** the errors of :func:`export_model`, and UsageError if ``out`` is not empty or the key cannot be used.
+    **Raises** the errors of :func:`export_model`, and UsageError if ``out`` is not empty, the key cannot be used, or
+    the folder loads as another model.
     """
     require_new(out)
     block, model = _load_model(reader, height, rebuild=True)
@@ -111,10 +115,14 @@ def export_folder(
             task.save_folder(model, reader.genesis.model, partial)
         else:
             write_atomically(partial / "model.safetensors", [_encode_tensors(reader.genesis, model, None)])
-        _write_card(partial / "README.md", manifest, build_card_section(reader, manifest["height"]))
+        card = partial / "README.md"
+        begun = card.read_text(encoding="utf-8") if card.exists() else ""
+        write_atomically(card, [build_card(reader, manifest, _measure(task, model, source), begun).encode()])
         write_atomically(partial / "genesis", [encode(reader.genesis)])
         write_atomically(partial / "flobc.vector", [encode_model(model)])
         files = sorted(path for path in partial.rglob("*") if path.is_file())
+        for path in files:
+            shutil.copymode(card, path)  # safetensors writes files that only their owner can read
         manifest["files"] = {str(path.relative_to(partial)): sha256(path.read_bytes()).hexdigest() for path in files}
         write_atomically(partial / "flobc.json", [json.dumps(manifest, indent=2).encode(), b"\n"])
         if key is not None:
@@ -122,14 +130,17 @@ def export_folder(
     return manifest
 
 
-def _write_card(path: Path, manifest: dict[str, Any], section: str) -> None:
-    """Write the model card with this section. If the model's library has written a card, add the section to it."""
-    opening = (
-        f"# Model of height {manifest['height']}\n\nThis model was trained with FLoBC on the chain "
-        f"`{manifest['chain']}`. The file `flobc.json` contains its certificate and says how to check it."
-    )
-    card = path.read_text(encoding="utf-8").rstrip() if path.exists() else opening
-    write_atomically(path, [f"{card}\n\n{section}".encode()])
+def _measure(task: Task | None, model: Vector, source: DataSource | None) -> list[dict[str, Any]]:
+    """Return the model's results on the whole test set and at each site, or nothing without data."""
+    if task is None or source is None or isinstance(task, PartitionedTask):
+        return []
+    try:
+        splits = task.load(source)
+    except DataError:
+        return []
+    whole = measure(task, model, splits.test)
+    sites = measure_sites(task, model, splits.test, splits.test_groups, whole)
+    return [{"site": "all", "examples": len(splits.test), **whole}, *sites]
 
 
 def _load_model(reader: ChainReader, height: int | None, rebuild: bool) -> tuple[Block | None, Vector]:

@@ -19,11 +19,11 @@ from flobc.cli.shared_options import NAME, PATH
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS, Given, Parameter
 from flobc.config.run_settings import RunSettings, build_train_settings, validate_settings
-from flobc.config.value_types import accept_plain, expand_path, text
+from flobc.config.value_types import accept_plain, choice, expand_path, text
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.learning.data.loader import TABLES, DataOptions, count_groups
-from flobc.learning.task_uri import TaskUri
+from flobc.learning.task_uri import IMAGE_MODELS, TUNINGS, TaskUri, is_pretrained
 from flobc.learning.tasks import shipped_names
 
 _MAX_TRAINERS = 50
@@ -66,6 +66,8 @@ class OwnData:
     drop: tuple[str, ...]
     class_weight: str | None
     model: str | None
+    text: str | None
+    tune: str | None
     schema: Path | None
 
 
@@ -74,6 +76,7 @@ label_option = partial(option, "--label", NAME, "the column to predict")
 partition_by_option = partial(option, "--partition-by", NAME, "a column such as hospital; each party gets whole groups")
 group_by_option = partial(option, "--group-by", NAME, "a column such as patient_id; rows with one value stay together")
 drop_option = partial(option, "--drop", NAME, "columns not to learn from, separated by commas", multiple=True)
+text_option = partial(option, "--text", NAME, "the column of free text, for a pretrained model")
 own_data_options = bundle(
     "own",
     OwnData,
@@ -89,7 +92,14 @@ own_data_options = bundle(
         "balanced, or weights in the loss such as fraud=20",
         section=_OWN,
     ),
-    option("--model", NAME, "mlp or linear; for images also cnn or resnet18", section=_OWN),
+    option(
+        "--model",
+        text("a model", metavar="MODEL"),
+        "mlp or linear; for images also cnn or resnet18; or a pretrained model: OWNER/NAME or a folder",
+        section=_OWN,
+    ),
+    text_option(section=_OWN),
+    option("--tune", choice(*TUNINGS), "what to train of a pretrained model (default: lora)", section=_OWN),
     option("--schema", PATH, "how columns are encoded, from flobc data describe; beside the data", section=_OWN),
 )
 """Gives a command ``own: OwnData``."""
@@ -125,7 +135,14 @@ def add_own_data(given: Given, own: OwnData, what: str | None = None, *, counts_
             raise UsageError(f"--data already says what to train on; leave {PARAMETERS[name].flag} out.")
     implied: dict[str, Any] = {}
     task = name_task(own, data)
-    options = DataOptions(task.label, task.partition_by, own.schema, group_by=task.group_by, drop=task.drop)
+    options = DataOptions(
+        task.label,
+        task.partition_by,
+        own.schema,
+        group_by=task.group_by,
+        drop=task.drop,
+        text=task.text if is_pretrained(task.model) else None,
+    )
     groups = count_groups(data, options)
     if groups:
         implied["partition"] = "groups"
@@ -157,8 +174,19 @@ def name_task(own: OwnData, data: Path) -> TaskUri:
         raise UsageError(
             f"Put the schema {schema.name} into {data.parent}, because each party looks for it beside its data."
         )
-    chosen = {name: getattr(own, name) or "" for name in ("label", "partition_by", "group_by", "class_weight", "model")}
-    return TaskUri(data.name, schema=schema.name if schema else "", drop=own.drop, **chosen)
+    chosen = {
+        name: getattr(own, name) or "" for name in ("label", "partition_by", "group_by", "class_weight", "text", "tune")
+    }
+    model = name_model(own.model or "", data.parent)
+    return TaskUri(data.name, schema=schema.name if schema else "", drop=own.drop, model=model, **chosen)
+
+
+def name_model(model: str, directory: Path) -> str:
+    """Return the name of a model in a task. A folder beside the data keeps a name that all parties can use."""
+    if model in ("", *IMAGE_MODELS) or not expand_path(model).is_dir():
+        return model
+    folder = expand_path(model)
+    return f"./{folder.name}" if folder.parent == directory else str(folder)
 
 
 def complete(settings: RunSettings) -> RunSettings:

@@ -12,6 +12,14 @@ from flobc.errors import UsageError
 PREFIX = "data"
 BALANCED = "balanced"
 """The value of ``class_weight`` that computes the weights from the training data."""
+IMAGE_MODELS = ("cnn", "mlp", "linear", "resnet18")
+TABLE_MODELS = ("mlp", "linear")
+"""The models that start from random weights. The first is the default."""
+TEXT_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
+"""A small pretrained model for English, which messages suggest."""
+ALL_WEIGHTS = "all"
+TUNINGS = ("lora", ALL_WEIGHTS)
+"""The values of ``tune``. The first is the default."""
 ENCODING = "encoding"
 """Name of the frozen tensor that holds the encoding of the data as UTF-8 JSON."""
 
@@ -24,10 +32,12 @@ class TaskUri:
     - ``partition_by``: the column that says whose data a row is.
     - ``schema``: a file with the encoding of the columns (``flobc data describe``).
     - ``size``: the size of images in pixels.
-    - ``model``: the name of the model.
+    - ``model``: the name of the model. A name with a slash is a pretrained model, on the hub or in a folder.
     - ``group_by``: the column whose rows with one value stay together in training, validation or test.
     - ``drop``: the columns not to learn from. The name may have this option several times.
     - ``class_weight``: ``balanced``, or the weights of classes in the loss, such as ``fraud=20``.
+    - ``text``: the column that a pretrained model reads.
+    - ``tune``: what is trained of a pretrained model: ``lora`` or ``all`` weights.
     """
 
     path: str
@@ -39,10 +49,26 @@ class TaskUri:
     group_by: str = ""
     drop: tuple[str, ...] = ()
     class_weight: str = ""
+    text: str = ""
+    tune: str = ""
+
+    def __post_init__(self) -> None:
+        if self.tune not in ("", *TUNINGS):
+            raise UsageError(f"--tune must be {' or '.join(TUNINGS)}, not {self.tune!r}.")
+        for name in ("text", "tune"):
+            if getattr(self, name) and not is_pretrained(self.model):
+                raise UsageError(f"--{name} needs a pretrained model; name one, such as --model {TEXT_MODEL}.")
+        if self.size and is_pretrained(self.model):
+            raise UsageError("A pretrained model sets the size of its images itself; leave out size.")
 
     def __str__(self) -> str:
         named = {item.name: getattr(self, item.name) for item in fields(self)[1:] if getattr(self, item.name)}
-        return f"{PREFIX}:{self.path}{'?' if named else ''}{urlencode(named, doseq=True)}"
+        return f"{PREFIX}:{self.path}{'?' if named else ''}{urlencode(named, doseq=True, safe='/@')}"
+
+
+def is_pretrained(model: str) -> bool:
+    """Return whether a model's name means a pretrained one."""
+    return "/" in model
 
 
 def parse_data_name(text: str) -> TaskUri:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
@@ -29,8 +28,8 @@ from flobc.chain.summary import (
 )
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.errors import NotFoundError, UsageError
-from flobc.learning.data.partitioning import list_members
-from flobc.learning.task import AdvisingTask, Examples, ExportableTask, Vector, measure
+from flobc.learning.site_results import measure_sites
+from flobc.learning.task import AdvisingTask, Examples, ExportableTask, Vector
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
@@ -190,23 +189,8 @@ class RunResult:
         A site is a party's file, or a group of the data. Without groups, there are no rows. A metric is NaN if a site's
         examples do not define it, such as the AUC of a single class.
         """
-        if self.test_groups is None:
-            return []
-        names, members = np.unique(self.test_groups, return_inverse=True)
-        return [
-            {"site": name, "examples": len(rows), **self._measure_site(self.test_set[rows])}
-            for name, rows in zip(names.tolist(), list_members(members), strict=True)
-        ]
-
-    def _measure_site(self, examples: Examples) -> dict[str, float]:
-        task = self.federation.task
-        undefined = dict.fromkeys(self.tests[max(self.tests)].values, math.nan)
-        try:
-            return undefined | measure(task, self.vector, examples)
-        except UsageError:  # the metrics worked on the whole test set, so this site lacks a class that one needs
-            evaluation = task.evaluate(self.vector, examples)
-            known = {"loss": evaluation.loss, "accuracy": evaluation.accuracy}
-            return {name: known.get(name, math.nan) for name in undefined}
+        metrics = self.tests[max(self.tests)].values
+        return measure_sites(self.federation.task, self.vector, self.test_set, self.test_groups, metrics)
 
     @cached_property
     def advice(self) -> list[str]:

@@ -10,7 +10,7 @@ import click
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.cli.click_extensions import Group, argument, option
 from flobc.cli.output import Console, show_value
-from flobc.cli.run_options import drop_option, group_by_option, label_option, partition_by_option
+from flobc.cli.run_options import drop_option, group_by_option, label_option, partition_by_option, text_option
 from flobc.cli.shared_options import DIR, FILE, NAME, PATH, data_dir_option
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS
@@ -37,6 +37,7 @@ def data() -> None:
 @partition_by_option()
 @group_by_option()
 @drop_option()
+@text_option()
 @option("--out", FILE, "write the encoding to this new file")
 def describe(
     file: Path,
@@ -44,6 +45,7 @@ def describe(
     partition_by: str | None,
     group_by: str | None,
     drop: tuple[str, ...],
+    text: str | None,
     out: Path | None,
     console: Console,
 ) -> None:
@@ -53,7 +55,7 @@ def describe(
     """
     if out is not None and out.exists():
         raise UsageError(f"{out} exists already and is never overwritten; choose another name.")
-    loaded = load_own(file, DataOptions(label or "", partition_by or "", group_by=group_by or "", drop=drop))
+    loaded = load_own(file, DataOptions(label or "", partition_by or "", group_by=group_by or "", drop=drop, text=text))
     if loaded.encoding["format"] != FORMAT:
         raise UsageError(f"{file} is not a table; only tables need a schema.")
     encoding = read_encoding(loaded.encoding, str(file))

@@ -22,7 +22,7 @@ from flobc.cli.release_location import ReleaseLocation, release_options
 from flobc.cli.run_directories import check_parent_folder
 from flobc.cli.shared_options import FILE, PATH, chain_id_option, force_option, timeout_option
 from flobc.config.directories import get_data_directory
-from flobc.config.value_types import whole
+from flobc.config.value_types import path, whole
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.learning.task import DataDependentTask, DataSource, ExplainedTask, ExportableTask, Task
 from flobc.learning.tasks import get_task
@@ -81,12 +81,13 @@ def export(
         require_chain_id(reader.genesis, chain_id)
         if height:
             require_height(height, "--height", reader.height)
-        task = find_task(reader.genesis, read_source(location.path), console)
+        source = read_source(location.path)
+        task = find_task(reader.genesis, source or DataSource(get_data_directory()), console)
         if out.suffix:
             manifest = export_model(reader, out, height, force=force, task=task)
         else:
-            manifest = export_folder(reader, out, height, task, key=sign)
-    size = sum(path.stat().st_size for path in ([out] if out.suffix else out.iterdir()))
+            manifest = export_folder(reader, out, height, task, key=sign, source=source)
+    size = sum(file.stat().st_size for file in ([out] if out.suffix else out.iterdir()))
     fields = (("written", out), ("height", manifest["height"]), ("bytes", size))
     console.answer({"out": str(out), **manifest}, fields)
 
@@ -106,11 +107,11 @@ def wait_for_block(location: ChainLocation, height: int | None, wait_s: float, c
     wait_until(has_block, f"block {wanted}", wait_s)
 
 
-def read_source(path: Path | None) -> DataSource:
-    """Return where a run's data is, which some tasks need to build their model."""
-    if path is None or not is_run_directory(path):
-        return DataSource(get_data_directory())
-    settings = load_settings(path, load_genesis(path).params)
+def read_source(root: Path | None) -> DataSource | None:
+    """Return where a run's data is, or None for a chain that is no run on this machine."""
+    if root is None or not is_run_directory(root):
+        return None
+    settings = load_settings(root, load_genesis(root).params)
     return find_source(settings.data_directory, settings.seed)
 
 
@@ -147,13 +148,14 @@ def _describe_model(task: Task) -> None:
 
 
 @model.command(example="model predict churn.safetensors customers.csv --out predicted.csv")
-@argument("model_file", FILE)
+@argument("model_file", path("MODEL"))
 @argument("file", PATH)
 @option("--out", FILE, "write the table with its predictions to this new file (default: stdout)")
 def predict(model_file: Path, file: Path, out: Path | None, console: Console) -> None:
     """Predict the label of each line of a table, or of images, with an exported model.
 
-    FILE is an export of a model that was trained with --data. PATH is a table with the model's columns, or images.
+    MODEL is the exported file or folder of a model that was trained with --data. PATH is a table with the model's
+    columns, or images.
     """
     from flobc.learning.tasks.predict import predict as run_model  # noqa: PLC0415 - loads torch
 

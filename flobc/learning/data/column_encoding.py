@@ -6,6 +6,7 @@ kind         recognised by                                            becomes
 ``number``   every cell is a number, a time of day or a duration      one column, standardised
 ``date``     every cell is a date or a time                           the time, standardised, and the season
 ``category`` texts that repeat                                        a column of 0 and 1 per frequent value
+``text``     the column that a pretrained model reads                 tokens, by the model's tokenizer
 ``unused``   empty, constant, row numbers, names, or the user's wish  nothing
 ===========  =======================================================  ==============================================
 
@@ -27,7 +28,7 @@ import numpy.typing as npt
 from flobc.errors import DataError
 from flobc.learning.data.csv_tables import Table, is_row_number_column
 
-Kind = Literal["number", "date", "category", "unused"]
+Kind = Literal["number", "date", "category", "text", "unused"]
 Numbers = npt.NDArray[np.float64]
 Result = TypeVar("Result")
 
@@ -50,6 +51,8 @@ _DAY_S = 86_400.0
 HOURS = "hours"
 _HOURS = re.compile(r"(?:([+-]?\d+) days?,? )?([+-]?)(\d+):([0-5]\d)(?::([0-5]\d(?:\.\d+)?))?")
 """A time of day, or a duration as Python and pandas write it, such as ``2 days, 3:30:00`` or ``-1 days +23:00:00``."""
+_WORD = re.compile(r"[^\W\d]{2}")
+_WORDS = re.compile(r"\S\s+\S")
 _THOUSANDS = re.compile(r"[+-]?\d{1,3}(,\d{3})+(\.\d*)?")
 
 
@@ -76,7 +79,7 @@ class Column:
     @property
     def width(self) -> int:
         """Number of columns that the model gets for this one."""
-        own = {"number": 1, "date": 3, "category": len(self.values), "unused": 0}
+        own = {"number": 1, "date": 3, "category": len(self.values), "text": 0, "unused": 0}
         return own[self.kind] + self.gaps
 
     def describe(self) -> str:
@@ -87,6 +90,8 @@ class Column:
             return f"mean {self.mean:g}{unit}, standard deviation {self.scale:g}{unit}{marked}"
         if self.kind == "date":
             return f"time and season{marked}"
+        if self.kind == "text":
+            return "tokens of a pretrained model"
         shown = ", ".join(value or "(missing)" for value in self.values[:4])
         return self.why or f"{len(self.values)} values: {shown}{', ...' if len(self.values) > 4 else ''}"
 
@@ -123,6 +128,26 @@ def recognise(table: Table, name: str) -> Column:
     return Column(name, "category")
 
 
+def find_text_column(table: Table, names: Sequence[str]) -> str:
+    """Return which of the columns ``names`` holds free text. **Raises** DataError if none or several do."""
+    cells = {name: [cell for cell in table.columns[name] if cell.lower() not in MISSING] for name in names}
+    worded = [name for name in names if _is_mostly(cells[name], _WORD)]
+    varied = [name for name in worded if 2 * len(set(cells[name])) > len(cells[name])]
+    spaced = [name for name in worded if _is_mostly(cells[name], _WORDS)]
+    found = [name for name in varied if name in spaced] or spaced or varied or (worded if len(names) == 1 else [])
+    if len(found) != 1:
+        problem = "several columns" if found else "no column"
+        raise DataError(
+            f"{table.name} has {problem} of free text for the pretrained model; name one with --text: "
+            f"{', '.join((found or list(names))[:20])}."
+        )
+    return found[0]
+
+
+def _is_mostly(cells: Sequence[str], pattern: re.Pattern[str]) -> bool:
+    return 2 * sum(pattern.search(cell) is not None for cell in cells) > len(cells)
+
+
 def fit(column: Column, table: Table) -> Column:
     """Return the column with the values that the encoding takes from ``table``, which holds only training data."""
     cells = table.columns[column.name]
@@ -132,7 +157,7 @@ def fit(column: Column, table: Table) -> Column:
             counts[normalise(cell)] += count
         frequent = sorted(counts, key=lambda value: (-counts[value], value))[:MAX_VALUES]
         return Column(column.name, "category", values=tuple(sorted(frequent)))
-    if column.kind == "unused":
+    if column.kind in ("text", "unused"):
         return column
     numbers = read_numbers(column, table)
     known = numbers[~np.isnan(numbers)]

@@ -42,17 +42,22 @@ def measure(source: Path | IO[bytes], name: str) -> tuple[int, bool]:
         return min(image.size), image.mode not in _GREY
 
 
-def read_pixels(picture: Image.Image, size: int, channels: int) -> Pixels:
-    """Return an image's middle square, scaled to ``size``. Transparent parts become white.
-
-    **Shapes**: (channels, size, size), with values from 0 to 1.
-    """
+def flatten(picture: Image.Image, channels: int) -> Image.Image:
+    """Return an image with 8 bits for each of 1 or 3 channels. Transparent parts become white."""
     if picture.mode.startswith("I"):  # 16 bits per pixel, which Pillow would cut off instead of scaling them
         picture = Image.fromarray((np.asarray(picture, dtype=np.float32) / 257).clip(0, 255).astype(np.uint8))
     if picture.has_transparency_data:
         picture = picture.convert("RGBA")
         picture = Image.alpha_composite(Image.new("RGBA", picture.size, "white"), picture)
-    fitted = ImageOps.fit(picture.convert("L" if channels == 1 else "RGB"), (size, size))
+    return picture.convert("L" if channels == 1 else "RGB")
+
+
+def read_pixels(picture: Image.Image, size: int, channels: int) -> Pixels:
+    """Return an image's middle square, scaled to ``size``.
+
+    **Shapes**: (channels, size, size), with values from 0 to 1.
+    """
+    fitted = ImageOps.fit(flatten(picture, channels), (size, size))
     pixels = np.asarray(fitted, dtype=np.float32).reshape(size, size, channels) / np.float32(255)
     return np.ascontiguousarray(pixels.transpose(2, 0, 1))
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
@@ -45,6 +45,7 @@ from flobc.learning.data.repeated_ids import (
 )
 from flobc.learning.data.table_encoding import (
     TableEncoding,
+    choose_text_column,
     drop_unlabelled,
     fit_encoding,
     read_encoding,
@@ -74,6 +75,9 @@ class DataOptions:
     ``partition_by`` names the column that says whose data a row is, and ``schema`` a file with the encoding.
     Rows with the same value in the column ``group_by`` stay in one part. The model does not learn from the columns
     ``drop``; an item may be several names with commas between them.
+
+    For a pretrained model, ``text`` is the column to read; if it is empty, the column is found. ``encode_picture``
+    converts an RGB image of Pillow to the model's input.
     """
 
     label: str = ""
@@ -82,6 +86,8 @@ class DataOptions:
     size: int = 0
     group_by: str = ""
     drop: tuple[str, ...] = ()
+    text: str | None = None
+    encode_picture: Callable[[Any], npt.NDArray[np.float32]] | None = None
 
 
 @dataclass(frozen=True)
@@ -118,6 +124,8 @@ def load_own(path: Path, data_options: DataOptions) -> LoadedData:
         raise DataError(f"{path} holds both {' and '.join(kinds)} files; keep one kind.")
     if files[0].suffix == ".npz":
         _require_no_table_options(path, data_options)
+        if data_options.encode_picture is not None:
+            raise DataError(f"{path.name} holds arrays, but a pretrained model needs image files or a table of texts.")
         return _load_arrays(path.name, files)
     if files[0].suffix not in TABLES:
         raise DataError(
@@ -145,7 +153,11 @@ def _find_part(file: Path) -> str:
 def _require_no_table_options(path: Path, data_options: DataOptions) -> None:
     if data_options.schema is not None:
         raise DataError(f"{path.name} is no table, so it cannot be encoded by a schema; leave out --schema.")
-    for option, value in (("--group-by", data_options.group_by), ("--drop", data_options.drop)):
+    for option, value in (
+        ("--group-by", data_options.group_by),
+        ("--drop", data_options.drop),
+        ("--text", data_options.text),
+    ):
         if value:
             raise DataError(f"{path.name} is no table, so it has no columns; leave out {option}.")
 
@@ -194,9 +206,15 @@ def _load_table(
         require_same_spelling(table, label, labels)
         if given is not None:
             require_trained_classes(table, label, labels, rows[0], rows[1:])
-        columns = recognise_columns(table, name, {data_options.partition_by: "says whose data it is", **excluded})
+        unused = {data_options.partition_by: "says whose data it is", **excluded}
+        text = data_options.text
+        columns = (
+            recognise_columns(table, name, unused) if text is None else choose_text_column(table, name, unused, text)
+        )
         schema = fit_encoding(label, columns, table.select(rows[0].tolist()))
         warnings += compare_files(table, schema, labels)
+    elif data_options.text and data_options.text != schema.text:
+        raise DataError(f"The schema does not have {data_options.text!r} as its text; leave out --text.")
     else:
         warnings += compare_with_schema(table, schema, "the schema")
     parts = [schema.encode_examples(table.select(part.tolist())) for part in rows]
@@ -224,7 +242,7 @@ def _list_excluded(table: Table, label: str, data_options: DataOptions, schema: 
     }
     if data_options.group_by:
         options[data_options.group_by] = "--group-by"
-    inputs = [] if schema is None else [column.name for column in schema.columns if column.width]
+    inputs = [] if schema is None else schema.inputs
     for name, option in options.items():
         if name not in table.columns:
             raise DataError(
@@ -295,6 +313,8 @@ def _describe_table(whole: Table, table: Table, encoding: TableEncoding, labels:
             f"{share:.1%} of the rows are {label.classes[frequent]!r}, so a model that always says this has an "
             f"accuracy of {share:.4f}; the balanced accuracy is the mean of all classes"
         )
+    if encoding.text is not None:
+        notes.append(f"the model reads the column {encoding.text}")
     if len(table) < len(whole):
         notes.append(f"left out: {len(whole) - len(table)} rows without {label.name}")
     unused = [f"{column.name} ({column.why})" for column in encoding.columns if column.why]
@@ -410,11 +430,14 @@ def _standardise(
     scaled = ((values - np.array(encoding["mean"])) / np.array(encoding["scale"])).astype(np.float32)
     encoded = Examples(scaled, examples.labels)
     splits = _build_splits([encoded[part] for part in rows], rows, groups)
+    return LoadedData(splits, encoding, (_describe_arrays(name, len(values), encoding),))
+
+
+def _describe_arrays(name: str, count: int, encoding: Mapping[str, Any]) -> str:
     classes = encoding.get("classes", [])
     what = f"{len(classes)} classes ({', '.join(classes[:5])}{', ...' if len(classes) > 5 else ''})"
-    size = "x".join(map(str, values.shape[1:]))
-    note = f"{name}: {len(values)} examples of {size} values; predicts {what if classes else 'a number'}"
-    return LoadedData(splits, encoding, (note,))
+    size = "x".join(map(str, encoding["shape"]))
+    return f"{name}: {count} examples of {size} values; predicts {what if classes else 'a number'}"
 
 
 def _load_pictures(name: str, listed: Sequence[ImageFile], data_options: DataOptions) -> LoadedData:
@@ -427,6 +450,13 @@ def _load_pictures(name: str, listed: Sequence[ImageFile], data_options: DataOpt
             f"{name} holds neither tables or arrays, nor images of at least two classes in a folder each; check the "
             "path."
         )
+    labels = np.array([classes.index(picture.label) for picture in listed], dtype=np.int64)
+    rows = divide(labels, given=np.array([PARTS.get(picture.part, "train") for picture in listed]))
+    if data_options.encode_picture is not None:
+        inputs = [encode_pictures([listed[row] for row in part], data_options.encode_picture) for part in rows]
+        parts = [Examples({"pixel_values": array}, labels[part]) for array, part in zip(inputs, rows, strict=True)]
+        described = {"format": ARRAYS, "shape": list(inputs[0].shape[1:]), "classes": classes, "pictures": True}
+        return LoadedData(Splits(*parts), described, (_describe_arrays(name, len(listed), described),))
     measured = [image_decoding.measure(picture.source, picture.name) for picture in listed]
     size = data_options.size or image_decoding.choose_size([side for side, _ in measured], _LARGEST_IMAGE)
     channels = 3 if any(coloured for _, coloured in measured) else 1
@@ -435,8 +465,26 @@ def _load_pictures(name: str, listed: Sequence[ImageFile], data_options: DataOpt
         pixels[row] = image_decoding.read_pixels(
             image_decoding.open_picture(picture.source, picture.name), size, channels
         )
-    labels = np.array([classes.index(picture.label) for picture in listed], dtype=np.int64)
-    rows = divide(labels, given=np.array([PARTS.get(picture.part, "train") for picture in listed]))
     # constants, so that parties with different images encode theirs alike
     encoding = {"mean": 0.5, "scale": 0.25, "classes": classes, "pictures": True}
     return _standardise(name, Examples(pixels, labels), encoding, rows)
+
+
+def encode_pictures(
+    listed: Sequence[ImageFile], encode: Callable[[Any], npt.NDArray[np.float32]]
+) -> npt.NDArray[np.float32]:
+    """Return the inputs of a pretrained model for at least one image. **Shapes**: (N, ...). **Raises** DataError."""
+    from flobc.learning.data.image_decoding import flatten, open_picture  # noqa: PLC0415 - tables do not need Pillow
+
+    inputs = np.empty(0, np.float32)
+    for row, picture in enumerate(listed):
+        pixels = encode(flatten(open_picture(picture.source, picture.name), channels=3))
+        if row == 0:
+            inputs = np.empty((len(listed), *pixels.shape), np.float32)
+        if pixels.shape != inputs.shape[1:]:
+            raise DataError(
+                f"The model's image processor gives {picture.name} the shape {pixels.shape}, but {listed[0].name} "
+                f"{inputs.shape[1:]}; choose a model that brings all images to one size."
+            )
+        inputs[row] = pixels
+    return inputs

@@ -23,6 +23,7 @@ from flobc.learning.data.column_encoding import (
     NO_NUMBER,
     Column,
     encode,
+    find_text_column,
     fit,
     map_cells,
     normalise,
@@ -31,6 +32,7 @@ from flobc.learning.data.column_encoding import (
 )
 from flobc.learning.data.csv_tables import Table
 from flobc.learning.task import Examples
+from flobc.learning.task_uri import TEXT_MODEL
 
 _MAX_NUMBERED_CLASSES = 20
 """Whole numbers as labels are classes if there are at most this many, with a few examples each."""
@@ -60,17 +62,30 @@ class TableEncoding:
         """Number of inputs of the model."""
         return sum(column.width for column in self.columns)
 
-    def encode(self, table: Table) -> npt.NDArray[np.float32]:
+    @property
+    def inputs(self) -> list[str]:
+        """The names of the columns from which the model learns."""
+        return [column.name for column in self.columns if column.width or column.kind == "text"]
+
+    @property
+    def text(self) -> str | None:
+        """The name of the column that a pretrained model reads, if there is one. It is then the only input."""
+        return next((column.name for column in self.columns if column.kind == "text"), None)
+
+    def encode(self, table: Table) -> npt.NDArray[Any]:
         """Return the inputs of the model. Columns are found by name, so their order does not matter.
 
-        **Shapes**: (N, width). **Raises** DataError if a column is missing or holds something else.
+        **Shapes**: (N, width) numbers, or (N,) texts. **Raises** DataError if a column is missing or holds
+        something else.
         """
-        for column in self.columns:
-            if column.width and column.name not in table.columns:
+        for name in self.inputs:
+            if name not in table.columns:
                 raise DataError(
-                    f"{table.name} has no column {column.name!r}{suggest(column.name, table.columns)} The model needs "
+                    f"{table.name} has no column {name!r}{suggest(name, table.columns)} The model needs "
                     "the columns with which it was trained."
                 )
+        if self.text is not None:
+            return np.array(table.columns[self.text], dtype=np.dtypes.StringDType())
         return np.column_stack([encode(column, table) for column in self.columns if column.width])
 
     def encode_labels(self, table: Table) -> npt.NDArray[Any]:
@@ -185,17 +200,36 @@ def recognise_columns(table: Table, label: str, unused: Mapping[str, str]) -> tu
     )
 
 
+def choose_text_column(table: Table, label: str, unused: Mapping[str, str], text: str) -> tuple[Column, ...]:
+    """Like :func:`recognise_columns`, for a model that reads only the column ``text``. If that is empty, it is found.
+
+    **Raises** DataError if there is no such column, or it must not be learnt from.
+    """
+    names = [name for name in table.columns if name != label]
+    free = [name for name in names if name not in unused]
+    text = text or find_text_column(table, free)
+    if text not in free:
+        raise DataError(
+            f"{table.name} has no column {text!r} to learn from{suggest(text, free)} Give --text one of: "
+            f"{', '.join(free[:20])}."
+        )
+    return tuple(
+        Column(name, "text") if name == text else Column(name, "unused", why=unused.get(name, "not the text"))
+        for name in names
+    )
+
+
 def fit_encoding(label: Label, columns: Sequence[Column], training: Table) -> TableEncoding:
     """Return the encoding with means, scales and categories of the training data, and of no other data.
 
     **Raises** DataError if there is no column to learn from.
     """
     fitted = tuple(fit(column, training) for column in columns)
-    if not any(column.width for column in fitted):
+    if not TableEncoding(label, fitted).inputs:
         reasons = ", ".join(f"{column.name!r} ({column.why})" for column in fitted[:10])
         has_text = any(column.why == FREE_TEXT for column in fitted)
         unused = f", because FLoBC does not use {reasons}" if fitted else ""
-        advice = "To learn from free text, write a task (docs/tasks.md)" if has_text else "Add a column"
+        advice = f"To learn from free text, add --model {TEXT_MODEL}" if has_text else "Add a column"
         raise DataError(
             f"{training.name} has no column to learn {label.name} from{unused}. {advice}, or choose another --label."
         )

@@ -3,13 +3,22 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import torch
 from torch import Tensor, nn
 
-from flobc.errors import UsageError
+from flobc.errors import DataError, UsageError
+from flobc.learning.pytorch.huggingface_files import (
+    Run,
+    build_probe_inputs,
+    has_adapter,
+    is_of_transformers,
+    save_checked,
+)
 from flobc.learning.pytorch.model_factory import ModelFactory, compute_digest, view_as_floats
-from flobc.learning.task import Vector
+from flobc.learning.task import Examples, Vector
+from flobc.learning.task_uri import ENCODING
 from flobc.protocol.genesis import ModelSpec, place_tensors
 
 
@@ -45,6 +54,12 @@ class ExportMixin:
 
     _factory: ModelFactory
 
+    def _load_few(self) -> Examples:
+        raise NotImplementedError
+
+    def _run_few(self, module: nn.Module) -> Any:
+        raise NotImplementedError
+
     def restore_model(self, vector: Vector, model: ModelSpec) -> nn.Module:
         """Return a certified model as a module of ``build_model``, in evaluation mode."""
         return restore_module(self._factory, model, vector)
@@ -54,8 +69,26 @@ class ExportMixin:
         return encode_module(self.restore_model(vector, model))
 
     def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
-        """Write a certified model as a folder, which ``from_pretrained`` of transformers or peft can load."""
-        save_folder(self.restore_model(vector, model), directory)
+        """Write a certified model as a folder that its library loads, or else as the file ``model.safetensors``.
+
+        **Raises** UsageError if a model of transformers has other outputs after it was loaded from the folder.
+        """
+        module = self.restore_model(vector, model)
+        if not is_of_transformers(module):
+            _save_other(module, directory)
+            return
+        if ENCODING in dict(module.named_buffers(recurse=False)):
+            delattr(module, ENCODING)  # transformers would report it as unknown; the manifest has it
+        save_checked(module, lambda: self._factory.build(seed=0), self._choose_run(module), directory)
+
+    def _choose_run(self, module: nn.Module) -> Run:
+        """Return how to compute outputs: from the task's examples, or from random inputs if it has none here."""
+        try:
+            self._load_few()
+        except DataError:
+            inputs = build_probe_inputs(module)
+            return lambda loaded: loaded(**inputs)
+        return self._run_few
 
 
 def _size_layers(module: nn.Module, spec: ModelSpec) -> None:
@@ -76,13 +109,10 @@ def encode_module(module: nn.Module) -> bytes:
     return save({name: tensor.clone().contiguous() for name, tensor in state.items() if isinstance(tensor, Tensor)})
 
 
-def save_folder(module: nn.Module, directory: Path) -> None:
-    """Write a folder that the model's own library can load. For a model with adapters, write only the adapters.
-
-    If the library has no such format, write the file ``model.safetensors``.
-    """
+def _save_other(module: nn.Module, directory: Path) -> None:
+    """Write a module with its own ``save_pretrained``, or as ``model.safetensors``. An adapter needs both."""
     save = getattr(module, "save_pretrained", None)
     if callable(save):
         save(directory)
-    else:
+    if not callable(save) or has_adapter(module):
         (directory / "model.safetensors").write_bytes(encode_module(module))

@@ -26,7 +26,7 @@ from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
 
 from flobc.errors import FlobcError, UsageError, describe_origin
-from flobc.learning.pytorch.determinism import AnyGenerator, own_randomness, seed_generator, separate_seed
+from flobc.learning.pytorch.determinism import AnyGenerator, one_thread, own_randomness, seed_generator, separate_seed
 from flobc.learning.task import ModelInfo, TensorInfo, Vector, compute_tensor_digest
 
 ModelBuilder = Callable[[], nn.Module]
@@ -56,7 +56,8 @@ class ModelFactory:
 
         **Raises** UsageError if the builder fails or does not return a module.
         """
-        with own_randomness(seed):
+        # One thread, because a builder may compute frozen tensors, whose last bits would depend on the threads.
+        with own_randomness(seed), one_thread():
             if self._pattern is not None:
                 return self._copy(self._pattern)
             try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -24,7 +25,14 @@ from flobc.learning.pytorch.determinism import GeneratorStates
 from flobc.learning.pytorch.device import get_device
 from flobc.learning.pytorch.export import ExportMixin
 from flobc.learning.pytorch.flat_parameters import FlatModule
-from flobc.learning.pytorch.model_factory import ModelBuilder, ModelFactory, describe_module, find_dtype, read_vector
+from flobc.learning.pytorch.model_factory import (
+    ModelBuilder,
+    ModelFactory,
+    compute_digest,
+    describe_module,
+    find_dtype,
+    read_vector,
+)
 from flobc.learning.pytorch.model_probe import ModelTraits, list_candidates, list_marks, probe, take_few
 from flobc.learning.pytorch.per_sample_gradients import PerSampleGradientMixin
 from flobc.learning.pytorch.training import Keep, LocalTraining, normalise_by_examples, sum_scores
@@ -42,6 +50,8 @@ from flobc.learning.task import (
 
 if TYPE_CHECKING:
     from flobc.learning.pytorch.vmap_training import BatchedModel
+
+logger = logging.getLogger(__name__)
 
 # Dropout masks and the order of batches come from different random sequences, on every device.
 _NOISE_STREAM = 0x5EED
@@ -157,9 +167,19 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
                 self._info = None  # the tensors may have been listed without examples
 
     def initial_vector(self, seed: int) -> Vector:
-        """Return the vector of a module built with ``seed``."""
+        """Return the vector of a module built with ``seed``, or with 0 if its frozen tensors depend on the seed.
+
+        All parties build their frozen tensors with the seed 0. The other tensors must come from the same module,
+        because a builder may compute both together, as PiSSA does.
+        """
         info = self.model_info()
-        return read_vector(self._factory.build(seed), info)
+        module = self._factory.build(seed)
+        state = module.state_dict()
+        frozen = (tensor for tensor in info.tensors if tensor.kind == "frozen")
+        if any(compute_digest(state[tensor.name]) != tensor.digest for tensor in frozen):
+            logger.info("%s has random frozen tensors, so its first model is the same for all seeds.", self.name)
+            module = self._factory.build(seed=0)
+        return read_vector(module, info)
 
     def load(self, source: DataSource) -> Splits:
         """Return the loader's data set. **Raises** DataError when the loader fails."""
@@ -396,6 +416,11 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         if self._few is None:
             raise DataError(f"The data of {self.name} is empty; check the loader.")
         return self._few
+
+    def _run_few(self, module: nn.Module) -> Any:
+        """Return a module's outputs for a few examples. **Raises** DataError if the task finds no data."""
+        batch = load_batch(self._load_few(), torch.device("cpu"), self.input_shape, find_dtype(module))
+        return batch.feed(module, self._objective.feeds_labels)
 
     def _size_layers(self, module: nn.Module) -> None:
         """Run the module on a few examples, so that lazy layers get their sizes. **Raises** DataError."""

@@ -12,6 +12,8 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -19,7 +21,7 @@ import torch
 from torch import Tensor, nn
 
 from flobc.did_you_mean import suggest
-from flobc.errors import UsageError
+from flobc.errors import DataError, UsageError
 from flobc.learning.data.loader import UNBALANCED, DataOptions, LoadedData, find_most_frequent, load_own, read_schema
 from flobc.learning.data.table_encoding import read_encoding
 from flobc.learning.metrics import Array, Scorer
@@ -27,19 +29,28 @@ from flobc.learning.models import build_image_cnn, build_mlp, build_resnet18, bu
 from flobc.learning.objectives import OBJECTIVES, Objective, find_scores
 from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import DataSource, Examples, Splits, TrainSettings, Vector
-from flobc.learning.task_uri import ENCODING, TaskUri, resolve
+from flobc.learning.task_uri import (
+    ENCODING,
+    IMAGE_MODELS,
+    TABLE_MODELS,
+    TEXT_MODEL,
+    TUNINGS,
+    TaskUri,
+    is_pretrained,
+    resolve,
+)
+from flobc.learning.tasks.pretrained import IMAGES, TEXTS, PretrainedModel, choose_settings
 from flobc.learning.tasks.rare_classes import (
     build_ranking_metrics,
     build_weighted_objective,
     compute_class_weights,
     describe_missed_classes,
 )
+from flobc.protocol.genesis import ModelSpec
 
 logger = logging.getLogger(__name__)
 
 HIDDEN = (64, 32)
-_IMAGE_MODELS = ("cnn", "mlp", "linear", "resnet18")
-_TABLE_MODELS = ("mlp", "linear")
 # A fixed number of steps, so that a round on a large table is quick, and small shards are not learnt by heart.
 SETTINGS = TrainSettings(optimizer="adam", learning_rate=0.002, batch_size=32, epochs=None, steps=10)
 
@@ -56,7 +67,9 @@ class DataTask(TorchTask):
     """A task whose model, loss and encoding follow from the data that it loads."""
 
     def __init__(self, options: TaskUri) -> None:
-        super().__init__(str(options), self._build_module, self._load_splits, SETTINGS)
+        settings = choose_settings(options.tune) if is_pretrained(options.model) else SETTINGS
+        super().__init__(str(options), self._build_module, self._load_splits, settings)
+        self._pretrained: PretrainedModel | None = None
         self._options = options
         self._data: LoadedData | None = None
         self._notes: Sequence[str] = ()
@@ -79,7 +92,33 @@ class DataTask(TorchTask):
                     self.load(self._source)
                 assert self._data is not None
                 encoding = self._data.encoding
-            return {**encoding, "model": self._choose_model(encoding)}
+            tune = {"tune": self._options.tune or TUNINGS[0]} if is_pretrained(self._options.model) else {}
+            return {**encoding, "model": self._choose_model(encoding), **tune}
+
+    def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
+        """Write a certified model as a folder. Its tokenizer cuts texts where the training did."""
+        super().save_folder(vector, model, directory)
+        if self._pretrained is not None and has_text(self.get_encoding()):
+            self._pretrained.tokenizer.save_pretrained(directory)
+
+    def _find_pretrained(self, source: DataSource) -> PretrainedModel | None:
+        with self._lock:
+            if self._pretrained is None and is_pretrained(self._options.model):
+                self._pretrained = PretrainedModel(self._options.model, source.directory)
+            return self._pretrained
+
+    def _load_few(self) -> Examples:
+        """Return a few examples. A party with only the schema of a table of texts gets made-up ones."""
+        try:
+            return super()._load_few()
+        except DataError:
+            pretrained = self._find_pretrained(self._source)
+            if pretrained is None or not self._options.schema:
+                raise
+        classes = list_classes(self.get_encoding())
+        labels = np.arange(2) if classes else np.arange(2, dtype=np.float32)
+        self._set_objective(classes, labels)
+        return Examples(pretrained.encode_texts(np.array(["a text", "a longer text"])), labels)
 
     def _load_splits(self, source: DataSource) -> Splits:
         options = self._options
@@ -87,8 +126,14 @@ class DataTask(TorchTask):
         data_options = DataOptions(
             options.label, options.partition_by, schema, int(options.size or 0), options.group_by, options.drop
         )
+        pretrained = self._find_pretrained(source)
+        if pretrained is not None:
+            data_options = replace(data_options, text=options.text, encode_picture=pretrained.encode_picture)
         data = load_own(resolve(options.path, source.directory), data_options)
+        self._choose_model(data.encoding)
         with self._lock:
+            if pretrained is not None and has_text(data.encoding):
+                data = _tokenize(data, pretrained)
             if self._data is None:  # a task may load its data several times
                 for warning in data.warnings:
                     logger.warning("%s", warning)
@@ -131,14 +176,40 @@ class DataTask(TorchTask):
         return describe_missed_classes(self, vector, test, classes, is_weighted=bool(self._options.class_weight))
 
     def _choose_model(self, encoding: Mapping[str, Any]) -> str:
-        models = _IMAGE_MODELS if len(encoding.get("shape", ())) == 3 else _TABLE_MODELS
-        chosen = self._options.model or models[0]
-        if chosen not in models:
-            raise UsageError(f"This data has no model {chosen!r}{suggest(chosen, models)} Use {', '.join(models)}.")
-        return chosen
+        """Return the name of the model. **Raises** UsageError if it cannot read data with this encoding."""
+        chosen = self._options.model
+        if is_pretrained(chosen) and "columns" in encoding and not has_text(encoding):
+            raise UsageError(f"The schema has no text for {chosen}; write one with flobc data describe --text COLUMN.")
+        if is_pretrained(chosen):
+            return chosen
+        if has_text(encoding):
+            raise UsageError(f"The schema has a text, which needs a pretrained model, such as --model {TEXT_MODEL}.")
+        models = IMAGE_MODELS if len(encoding.get("shape", ())) == 3 else TABLE_MODELS
+        if chosen not in ("", *models):
+            raise UsageError(
+                f"This data has no model {chosen!r}{suggest(chosen, models)} Use {', '.join(models)}, or a pretrained "
+                "model as OWNER/NAME."
+            )
+        return chosen or models[0]
 
     def _build_module(self) -> nn.Module:
-        return build_module(self.get_encoding())
+        return build_module(self.get_encoding(), self._find_pretrained(self._source))
+
+
+def _tokenize(data: LoadedData, pretrained: PretrainedModel) -> LoadedData:
+    """Return the data with tokens instead of texts, and with a note if texts are cut."""
+    texts = {name: getattr(data.splits, name) for name in ("train", "validation", "test")}
+    inputs = {name: pretrained.encode_texts(part.features) for name, part in texts.items()}
+    parts: dict[str, Any] = {name: Examples(inputs[name], part.labels) for name, part in texts.items()}
+    full = sum(int(part["attention_mask"][:, -1].sum()) for part in inputs.values())
+    limit = pretrained.tokenizer.model_max_length
+    notes = [f"texts are cut after {limit} tokens; {full} reach that length"] if full else []
+    return replace(data, splits=replace(data.splits, **parts), notes=(*data.notes, *notes))
+
+
+def has_text(encoding: Mapping[str, Any]) -> bool:
+    """Return whether this is the encoding of a table with a column for a pretrained model."""
+    return any(column["kind"] == "text" for column in encoding.get("columns", ()))
 
 
 def list_classes(encoding: Mapping[str, Any]) -> list[str]:
@@ -146,17 +217,24 @@ def list_classes(encoding: Mapping[str, Any]) -> list[str]:
     return list(encoding.get("label", encoding).get("classes", ()))
 
 
-def build_module(encoding: Mapping[str, Any]) -> nn.Module:
-    """Return the untrained model for data with this encoding, which it holds as the tensor ``encoding``."""
+def build_module(encoding: Mapping[str, Any], pretrained: PretrainedModel | None = None) -> nn.Module:
+    """Return the first model for data with this encoding, which it holds as the tensor ``encoding``."""
+    if pretrained is None:
+        module = _build_untrained(encoding)
+    else:
+        outputs = list_classes(encoding) or [encoding["label"]["name"]]
+        module = pretrained.build_module(TEXTS if has_text(encoding) else IMAGES, outputs, encoding["tune"])
+    text = json.dumps(encoding, sort_keys=True, ensure_ascii=False, separators=(",", ":")).encode()
+    module.register_buffer(ENCODING, torch.frombuffer(bytearray(text), dtype=torch.uint8))
+    return module
+
+
+def _build_untrained(encoding: Mapping[str, Any]) -> nn.Module:
     shape = encoding["shape"] if "shape" in encoding else [read_encoding(encoding, "The task").width]
     outputs = len(list_classes(encoding)) or 1
     size = int(np.prod(shape))
     if encoding["model"] == "cnn":
-        module = build_image_cnn(outputs, *shape)
-    elif encoding["model"] == "resnet18":
-        module = build_resnet18(outputs, shape[0])
-    else:
-        module = build_softmax(size, outputs) if encoding["model"] == "linear" else build_mlp(size, HIDDEN, outputs)
-    text = json.dumps(encoding, sort_keys=True, ensure_ascii=False, separators=(",", ":")).encode()
-    module.register_buffer(ENCODING, torch.frombuffer(bytearray(text), dtype=torch.uint8))
-    return module
+        return build_image_cnn(outputs, *shape)
+    if encoding["model"] == "resnet18":
+        return build_resnet18(outputs, shape[0])
+    return build_softmax(size, outputs) if encoding["model"] == "linear" else build_mlp(size, HIDDEN, outputs)

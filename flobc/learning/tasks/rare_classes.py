@@ -15,7 +15,7 @@ from torch.nn import functional
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.learning.metrics import Array, Scorer
-from flobc.learning.objectives import OBJECTIVES, Objective
+from flobc.learning.objectives import OBJECTIVES, Objective, find_scores
 from flobc.learning.task import Examples, Task, Vector
 from flobc.learning.task_uri import BALANCED
 
@@ -65,10 +65,11 @@ def build_weighted_objective(weights: tuple[float, ...]) -> Objective:
     return Objective(partial(_compute_weighted_loss, weights), OBJECTIVES["cross_entropy"].correct)
 
 
-def _compute_weighted_loss(weights: tuple[float, ...], outputs: Tensor, labels: Tensor) -> Tensor:
+def _compute_weighted_loss(weights: tuple[float, ...], outputs: Any, labels: Tensor) -> Tensor:
     # Torch's own mean divides by the batch's weights. That would cancel them in a batch of one class or one example.
-    weight = torch.tensor(weights, dtype=outputs.dtype, device=outputs.device)
-    return functional.cross_entropy(outputs, labels, weight, reduction="none").mean()
+    scores = find_scores(outputs)
+    weight = torch.tensor(weights, dtype=scores.dtype, device=scores.device)
+    return functional.cross_entropy(scores, labels, weight, reduction="none").mean()
 
 
 def build_ranking_metrics(positive: int) -> dict[str, Scorer]:

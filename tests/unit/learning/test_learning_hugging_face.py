@@ -1,15 +1,20 @@
 """Models of transformers and adapters of peft, from a folder, as tasks of a few lines."""
 
+import dataclasses
+
 import numpy as np
 import pytest
 import torch
 
 from flobc.errors import UsageError
 from flobc.learning.data.partitioning import split_three_ways
-from flobc.learning.integrations.huggingface import build_hugging_face_task, import_library, tokenize
+from flobc.learning.integrations.huggingface import build_hugging_face_task, tokenize
 from flobc.learning.model_spec import build_model_spec
 from flobc.learning.pytorch.determinism import own_randomness, single_threaded
-from flobc.learning.task import DataSource, TrainSettings
+from flobc.learning.pytorch.huggingface_files import import_library
+from flobc.learning.pytorch.task import TorchTask
+from flobc.learning.task import DataSource, Examples, Splits, TrainSettings
+from tests.support.pretrained import SMALL, write_bert
 
 pytestmark = pytest.mark.slow
 
@@ -109,3 +114,80 @@ def test_invalid_kind_and_missing_library(folder):
         task.initial_vector(0)
     with pytest.raises(UsageError, match=r"pip install 'flobc\[huggingface\]'"):
         import_library("no_such_library")
+
+
+def load_tokens(source, is_language=False):
+    tokens = np.random.default_rng(0).integers(3, 30, (48, 6))
+    tokens[:, -1] = 1  # the end of a text
+    examples = Examples({"input_ids": tokens}, tokens if is_language else tokens[:, 0] % 2)
+    return Splits(examples[:32], examples[32:40], examples[40:])
+
+
+def train_and_save(task, directory):
+    """Export a trained model, and return its outputs for some tokens, with these tokens."""
+    splits = task.load(DataSource())
+    trained = task.train(task.initial_vector(5), splits.train, SETTINGS, 1).vector
+    spec = build_model_spec(task.model_info(), 1024)
+    task.save_folder(trained, spec, directory)
+    tokens = torch.from_numpy(splits.test.features["input_ids"])
+    return task.restore_model(trained, spec)(input_ids=tokens).logits, tokens
+
+
+@pytest.mark.parametrize("architecture", ["bert", "t5"])
+def test_the_adapter_holds_the_layers_that_the_checkpoint_lacks(tmp_path, architecture):
+    peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
+    base = tmp_path / "base"
+    if architecture == "bert":
+        write_bert(base)
+    else:
+        config = transformers.T5Config(
+            vocab_size=30, d_model=16, d_kv=8, d_ff=16, num_layers=1, num_heads=2, decoder_start_token_id=0
+        )
+        transformers.T5ForConditionalGeneration(config).save_pretrained(base)
+    task = build_hugging_face_task("t", base, load_tokens, adapter=peft.LoraConfig(task_type="SEQ_CLS"))
+    expected, tokens = train_and_save(task, tmp_path / "out")
+    loaded = peft.AutoPeftModelForSequenceClassification.from_pretrained(tmp_path / "out").eval()
+    torch.testing.assert_close(loaded(input_ids=tokens).logits, expected)
+
+
+def test_invalid_export_that_loads_as_another_model(tmp_path):
+    peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
+    base = write_bert(tmp_path / "base")
+
+    def build():
+        model = transformers.AutoModelForSequenceClassification.from_pretrained(base)
+        return peft.get_peft_model(model, peft.LoraConfig(task_type="SEQ_CLS"))
+
+    with pytest.raises(UsageError, match=r"differ from those of the chain's model .* draws bert.pooler.dense.bias"):
+        train_and_save(TorchTask("own", build, load_tokens), tmp_path / "out")
+
+
+def test_pissa_starts_as_the_pretrained_model_and_is_exported_for_the_unchanged_base(tmp_path):
+    peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
+    pretrained = transformers.LlamaForCausalLM(
+        transformers.LlamaConfig(vocab_size=30, **SMALL | {"hidden_size": 64})
+    ).eval()
+    pretrained.save_pretrained(tmp_path / "base")
+    adapter = peft.LoraConfig(task_type="CAUSAL_LM", init_lora_weights="pissa_niter_1")
+    task = build_hugging_face_task(
+        "t", tmp_path / "base", lambda source: load_tokens(source, is_language=True), kind="CausalLM", adapter=adapter
+    )
+    expected, tokens = train_and_save(task, tmp_path / "out")
+    first = task.restore_model(task.initial_vector(5), build_model_spec(task.model_info(), 1024))
+    torch.testing.assert_close(first(input_ids=tokens).logits, pretrained(input_ids=tokens).logits)
+    for loader in (peft.AutoPeftModelForCausalLM, transformers.AutoModelForCausalLM):
+        torch.testing.assert_close(loader.from_pretrained(tmp_path / "out")(input_ids=tokens).logits, expected)
+
+
+def test_a_checkpoint_is_read_once_and_an_export_needs_no_data(tmp_path):
+    peft = pytest.importorskip("peft")
+    base = write_bert(tmp_path / "base")
+    task = build_hugging_face_task("t", base, load_tokens, adapter=peft.LoraConfig(task_type="SEQ_CLS"))
+    spec = build_model_spec(task.model_info(), 1024)
+    base.rename(tmp_path / "away")
+    vector = task.initial_vector(1)
+    assert not np.array_equal(vector, task.initial_vector(2))
+    (tmp_path / "away").rename(base)
+    without_data = dataclasses.replace(task, load_splits=lambda source: (tmp_path / "absent").read_text())
+    without_data.save_folder(vector, spec, tmp_path / "out")
+    assert (tmp_path / "out" / "tokenizer.json").exists()

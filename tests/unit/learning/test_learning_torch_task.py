@@ -16,6 +16,7 @@ from torch.nn import functional
 
 from examples import torch_task as rings
 from flobc.errors import DataError, UsageError
+from flobc.learning.model_spec import build_model_spec
 from flobc.learning.models import ChannelsLastConv2d, ChannelsLastFlatten, build_mlp, build_paper_cnn, build_resnet18
 from flobc.learning.pytorch.batches import Batch, split_for_evaluation
 from flobc.learning.pytorch.determinism import GeneratorStates, build_generator, own_randomness, single_threaded
@@ -578,3 +579,28 @@ def test_smaller_batches_of_evaluation_give_the_same_loss(monkeypatch):
     parts = task.evaluate(task.initial_vector(0), examples)
     assert sizes[-4:] == [16, 16, 16, 12]
     assert (parts.loss, parts.accuracy) == pytest.approx((whole.loss, whole.accuracy))
+
+
+def test_the_first_model_belongs_to_the_frozen_tensors():
+    def build():
+        module = nn.Linear(3, 2)
+        module.register_buffer("rest", 1 - module.weight.detach())
+        return module
+
+    task = TorchTask("parts", build, lambda source: None)
+    first = task.restore_model(task.initial_vector(7), build_model_spec(task.model_info(), 16))
+    torch.testing.assert_close(first.weight + first.rest, torch.ones(2, 3))
+
+
+def test_frozen_tensors_are_built_by_one_thread():
+    def build():
+        module = nn.Linear(3, 2)
+        module.register_buffer("threads", torch.tensor(float(torch.get_num_threads())))
+        return module
+
+    infos = []
+    for threads in (2, 1):
+        torch.set_num_threads(threads)
+        infos.append(TorchTask("threads", build, lambda source: None).model_info())
+        assert torch.get_num_threads() == threads
+    assert infos[0] == infos[1]

@@ -1,0 +1,160 @@
+"""Pretrained models without code: from a table of texts or a folder of images to a folder that the usual tools read."""
+
+import csv
+import json
+import shutil
+import stat
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+
+from flobc import DataSource, get_task, run
+from flobc.chain.model_export import export_folder
+from flobc.cli.main import main
+from flobc.errors import DataError, UsageError
+from flobc.learning.tasks.predict import predict
+from tests.support.pretrained import write_bert, write_stripes, write_topics
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+
+MINILM = "sentence-transformers/all-MiniLM-L6-v2"
+
+
+@pytest.fixture(autouse=True)
+def _in_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture
+def transformers():
+    return pytest.importorskip("transformers")
+
+
+def compute_scores(model, examples):
+    with torch.no_grad():
+        return model.eval()(**{name: torch.from_numpy(array) for name, array in examples.features.items()}).logits
+
+
+def test_texts_become_a_pipeline_in_two_commands(transformers, capfd):
+    write_topics(Path("topics.csv"))
+    options = f"--label topic --partition-by site --model {MINILM} --validators 1 --rounds 2 --workers 1 --dir run"
+    assert main(f"run --data topics.csv {options} --json".split()) == 0
+    shown = capfd.readouterr()
+    summary = json.loads(shown.out)
+    assert summary["accuracy_by_height"]["0"] < 0.6
+    assert summary["test_accuracy"] > 0.9
+    assert main(["model", "export", "run", "--out", "written"]) == 0
+    assert not any(word in shown.err + capfd.readouterr().err for word in ("LOAD REPORT", "Loading weights"))
+
+    folder = Path("written").rename("moved")
+    answers = transformers.pipeline("text-classification", "moved")(["the judge and the jury", "pasta with cheese"])
+    assert [answer["label"] for answer in answers] == ["law", "food"]
+    Path("new.csv").write_text("message\nthe judge and the jury\npasta with cheese\n")
+    predictions = predict(folder, Path("new.csv"))
+    assert predictions.values == ["law", "food"]
+    assert predictions.probabilities["law"][0] == pytest.approx(answers[0]["score"], abs=1e-4)
+    adapted = pytest.importorskip("peft").AutoPeftModelForSequenceClassification.from_pretrained("moved", num_labels=3)
+    tokens = transformers.AutoTokenizer.from_pretrained("moved")("pasta with cheese", return_tensors="pt")
+    assert adapted(**tokens).logits.softmax(1).max().item() == pytest.approx(answers[1]["score"], abs=1e-4)
+
+    revision = json.loads((folder / "adapter_config.json").read_text())["revision"]
+    card = (folder / "README.md").read_text()
+    assert len(revision) == 40
+    assert f"`{MINILM}` at revision `{revision}`" in card
+    assert card.startswith(f"---\nlibrary_name: transformers\nbase_model: {MINILM}\n")
+    for site in summary["sites"]:
+        assert f"| {site['site']} | {site['examples']} | {site['loss']:.4f} | {site['accuracy']:.4f} |" in card
+    assert "| scoring | joint |" in card
+    assert "no differential privacy" in card
+    assert {stat.S_IMODE(file.stat().st_mode) for file in folder.iterdir()} == {Path("new.csv").stat().st_mode & 0o777}
+
+
+def test_images_are_learnt_on_a_backbone_of_timm(transformers):
+    images = write_stripes(Path("images"), count=10)
+    task = "data:images?model=timm/resnet18.a1_in1k"
+    result = run(task=task, trainers=1, validators=1, workers=1, rounds=2, steps=8, batch_size=6)
+    assert result.test_accuracy > 0.8
+    export_folder(result.open_chain(), Path("out"), task=result.federation.task)
+    predictions = predict(Path("out"), images / "down" / "0.png")
+    answer = transformers.pipeline("image-classification", "out")(str(images / "down" / "0.png"))[0]
+    assert answer["label"] == predictions.values[0] == "down"
+    assert answer["score"] == pytest.approx(predictions.probabilities["down"][0], abs=1e-4)
+
+
+@pytest.mark.parametrize("name", ["distilbert/distilgpt2", "facebook/dinov2-small", "microsoft/resnet-50"])
+def test_the_export_of_other_architectures_has_the_outputs_of_the_chain(transformers, name):
+    is_text = "gpt" in name
+    data = f"{write_topics(Path('topics.csv'))}?label=topic&" if is_text else f"{write_stripes(Path('images'), 2)}?"
+    result = run(task=f"data:{data}model={name}", trainers=1, validators=1, rounds=1, steps=1, preset="fedavg")
+    assert result.history[0]["accepted"] == 1
+    export_folder(result.open_chain(), Path("out"), task=result.federation.task)
+    loader = (
+        transformers.AutoModelForSequenceClassification if is_text else transformers.AutoModelForImageClassification
+    )
+    few = result.test_set[:2]
+    expected = compute_scores(result.model, few)
+    torch.testing.assert_close(compute_scores(loader.from_pretrained("out"), few), expected, atol=1e-4, rtol=1e-4)
+
+
+@pytest.mark.parametrize("options", ["--label topic --class-weight law=2", "--label length --tune all"])
+def test_the_file_and_the_folder_predict_like_the_chain(options):
+    write_topics(Path("topics.csv"))
+    write_bert(Path("bert"))
+    assert main(f"run topics.csv {options} --model bert --trainers 2 --rounds 1 --preset fedavg --dir run".split()) == 0
+    for out in ("folder", "file.safetensors"):
+        assert main(["model", "export", "run", "--out", out]) == 0
+    from_file = predict(Path("file.safetensors"), Path("topics.csv"))
+    shutil.rmtree("bert")
+    assert main(["model", "predict", "folder", "topics.csv", "--out", "predicted.csv"]) == 0
+    rows = list(csv.DictReader(Path("predicted.csv").read_text().splitlines()))
+    column = "probability law" if from_file.probabilities else "predicted length"
+    expected = from_file.probabilities["law"] if from_file.probabilities else list(map(float, from_file.values))
+    assert np.ptp(expected) > 0
+    assert [float(row[column]) for row in rows] == pytest.approx(expected, abs=2e-5)
+
+
+def test_a_party_with_only_the_schema_describes_the_same_model():
+    write_topics(Path("topics.csv"))
+    write_bert(Path("bert"))
+    assert main(["data", "describe", "topics.csv", "--label", "topic", "--text", "message", "--out", "s.json"]) == 0
+    name = "data:topics.csv?schema=s.json&model=./bert"
+    with_data = get_task(name).model_info()
+    Path("topics.csv").unlink()
+    task = get_task(name)
+    task.describe_with(DataSource())
+    assert task.model_info() == with_data
+    with pytest.raises(UsageError, match="needs a pretrained model"):
+        get_task("data:topics.csv?schema=s.json").model_info()
+
+
+def test_long_texts_are_cut_and_counted():
+    write_bert(Path("bert"))
+    rows = "".join(f"{'soup and ' * count}rice,{count % 2}\n" for count in range(10))
+    Path("long.csv").write_text(f"text,label\n{rows}")
+    task = get_task("data:long.csv?model=./bert")
+    assert task.load(DataSource()).train.features["input_ids"].shape == (6, 12)
+    assert "texts are cut after 12 tokens; 5 reach that length" in task.notes
+
+
+@pytest.mark.parametrize(
+    ("name", "message"),
+    [
+        ("topics.csv?label=topic&model=./missing", "There is no folder .*missing with a pretrained model"),
+        ("topics.csv?label=topic&model=./images", "Cannot load the pretrained model .*images"),
+        ("topics.csv?label=topic&model=./bert&text=messages", "did you mean 'message'"),
+        ("topics.csv?label=topic&model=./bert&drop=message", "no column of free text"),
+        ("topics.csv?label=topic&text=message", "--text needs a pretrained model"),
+        ("topics.csv?label=topic&model=./bert&tune=head", "must be lora or all"),
+        ("two.csv?model=./bert", "several columns of free text .* --text: title, body"),
+        ("images?model=./bert", "Cannot load the pretrained model .*image processor"),
+    ],
+)
+def test_invalid_model_or_text(name, message):
+    write_topics(Path("topics.csv"))
+    write_bert(Path("bert"))
+    write_stripes(Path("images"), 2)
+    Path("two.csv").write_text("title,body,label\n" + "".join(f"on {n},about {n},{n % 2}\n" for n in range(20)))
+    with pytest.raises((UsageError, DataError), match=message):
+        get_task(f"data:{name}").load(DataSource())
