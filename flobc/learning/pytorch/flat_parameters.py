@@ -116,6 +116,10 @@ class FlatModule:
         """Load ``vector`` and undo all changes of earlier calls. Seed the module's own generators with ``seed``."""
         if self.size >= LARGE_MODEL:
             release_freed_memory()  # the gaps that earlier calls left add up to several copies of the model
+        self.restore(vector, seed)
+
+    def restore(self, vector: Vector, seed: int) -> None:
+        """Do the same as :meth:`load`, but keep freed memory, because the next call follows at once."""
         self._state.restore(seed)
         self._keep_views()
         if self._host is not None:

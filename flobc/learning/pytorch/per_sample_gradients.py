@@ -1,9 +1,16 @@
-"""Compute the gradient of each example's loss with ``torch.func``, for training with differential privacy."""
+"""Compute the gradient of each example's loss, for training with differential privacy.
+
+**Theory of operation.** The model always gets a batch of one example, so no example can affect the gradient of another
+one. ``torch.func.vmap`` computes many such batches at once, but only for pure functions that do not branch on values.
+All other models, such as transformers with masks and recurrent networks, get one example after another. Before each
+example, the module is restored, and its random numbers are seeded from the model and this example alone.
+"""
 
 from __future__ import annotations
 
+import hashlib
+import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial
 from typing import Any
 
 import numpy as np
@@ -69,25 +76,25 @@ class PerSampleGradientMixin:
             )
         few = self._load_few()
         traits = self._find_traits(few)
-        if traits.moving or not traits.is_function(training=False):
+        if traits.moving:
             raise UsageError(
-                f"{self.name} cannot train with differential privacy, because its model draws random numbers or keeps "
-                "state, so the gradient of an example may depend on others. Remove that from the model."
+                f"{self.name} cannot train with differential privacy, because its model writes to the tensor "
+                f"{min(traits.moving)}, which would reveal examples without noise. Remove that from the model."
             )
         try:
             vector = self.initial_vector(0)
             alone = np.concatenate(list(self.iterate_gradients(vector, few)))
             replica = self._replica(vector, few, seed=0)
             batch = load_batch(few, replica.flat.device, self.input_shape, replica.dtype)
-            together = _compute_batch_gradient(replica.module.eval(), self._list_names(), self._objective, batch)
+            # A batch gets other random numbers than its single examples, so their gradients cannot be compared.
+            together = None if traits.draws_evaluation else self._differentiate(replica, vector, batch)[0]
         except (DataError, RuntimeError, ValueError, TypeError, IndexError) as error:
             raise UsageError(
-                f"{self.name} cannot train with differential privacy, because torch cannot compute the gradients of "
-                f"single examples ({describe_origin(error)}). The model must treat each example by itself, and "
-                "must not branch on values."
+                f"{self.name} cannot train with differential privacy, because its model or loss fails on a batch of "
+                f"one example ({describe_origin(error)}). Let it treat each example by itself."
             ) from error
         tolerance = _HALF_TOLERANCE if replica.dtype.itemsize < 4 else _TOLERANCE
-        if not _is_separable(alone, together.cpu().numpy(), tolerance):
+        if not _is_separable(alone, together, tolerance):
             raise UsageError(
                 f"{self.name} cannot train with differential privacy, because the gradients of single examples vanish "
                 "or do not add up to that of their batch. Its loss or model probably compares examples, as Cox's and "
@@ -101,14 +108,47 @@ class PerSampleGradientMixin:
         """
         replica = self._replica(vector, examples, seed=0)
         batch = load_batch(examples, replica.flat.device, self.input_shape, replica.dtype)
-        module = replica.module.eval()
         shape = describe_features(examples.features)
+        traits = self._find_traits(examples)
         if shape not in self._part_sizes:
-            activations = _count_activations(module, self._objective, next(batch.split(1)))
-            self._part_sizes[shape] = max(1, _NUMBERS_PER_PART // (len(vector) + activations))
-        names = self._list_names()
-        for part in batch.split(self._part_sizes[shape]):
-            yield _compute_gradients(module, names, self._objective, part).cpu().numpy()
+            is_pure = traits.is_function(training=False)
+            self._part_sizes[shape] = self._choose_part_size(replica, next(batch.split(1))) if is_pure else 0
+        if self._part_sizes[shape]:
+            names = self._list_names()
+            for part in batch.split(self._part_sizes[shape]):
+                yield _compute_gradients(replica.module.eval(), names, self._objective, part).cpu().numpy()
+            return
+        model = hashlib.sha256(vector.tobytes()).digest()
+        for row, one in enumerate(batch.split(1)):
+            digest = hashlib.sha256(model + examples[row : row + 1].digest().encode()).digest()
+            yield self._differentiate(replica, vector, one, int.from_bytes(digest[:8]), draws=traits.draws_evaluation)
+
+    def _choose_part_size(self, replica: FlatModule, example: Batch) -> int:
+        """Return how many examples ``vmap`` should get at once, or 0 if it cannot compute this model."""
+        module = replica.module.eval()
+        try:
+            with warnings.catch_warnings():
+                warnings.filterwarnings("ignore", "There is a performance drop")
+                _compute_gradients(module, self._list_names(), self._objective, example)
+        except Exception:  # vmap raises many kinds of errors; a fault of the model itself occurs again in the loop
+            return 0
+        activations = _count_activations(module, self._objective, example)
+        return max(1, _NUMBERS_PER_PART // (len(replica.flat) + activations))
+
+    def _differentiate(
+        self, replica: FlatModule, vector: Vector, batch: Batch, seed: int = 0, *, draws: bool = False
+    ) -> npt.NDArray[np.float32]:
+        """Return the gradient of a batch's loss, which no earlier call affects. **Shapes**: (1, D)."""
+        replica.restore(vector, seed)
+        module = replica.module.eval()
+        with replica.seeded(seed, draws or replica.recomputes, dropout_seed=seed), replica.drawing():
+            loss = self._objective.loss(batch.feed(module, self._objective.feeds_labels), batch.labels)
+            if not loss.requires_grad:
+                return np.zeros((1, len(vector)), np.float32)
+            replica.differentiate(loss)
+        with torch.no_grad():
+            replica.collect()
+        return replica.gradient.cpu().numpy()[None].copy()
 
     def _list_names(self) -> list[str]:
         return [tensor.name for tensor, _, _ in self.model_info().layout]
@@ -141,15 +181,17 @@ def _count_activations(module: nn.Module, objective: Objective, example: Batch) 
     return int(counter.numbers)
 
 
-def _is_separable(alone: npt.NDArray[np.float32], together: npt.NDArray[np.float32], tolerance: float) -> bool:
+def _is_separable(alone: npt.NDArray[np.float32], together: npt.NDArray[np.float32] | None, tolerance: float) -> bool:
     """Return whether the gradient of a batch is a weighted sum of its examples' gradients, of which some are not 0.
 
     Any weights are accepted, because the mean over tokens weights each text by its length. Without any gradient, a
-    training would publish only noise. **Shapes**: ``alone`` (N, D), ``together`` (D,).
+    training would publish only noise. **Shapes**: ``alone`` (N, D), ``together`` (D,) or None if it is unknown.
     """
     is_finite = np.isfinite(alone).all(axis=1)
     if not (is_finite & alone.any(axis=1)).any():
         return False
+    if together is None:
+        return True
     if not (is_finite.all() and np.isfinite(together).all()):
         return True  # an example has a missing value; training leaves it out
     step = max(1, len(together) // _COMPARED) | 1  # odd, because most layers have an even width
@@ -157,14 +199,6 @@ def _is_separable(alone: npt.NDArray[np.float32], together: npt.NDArray[np.float
     whole = together[::step].astype(np.float64)
     rest = whole - single @ np.linalg.lstsq(single, whole)[0]
     return bool(np.linalg.norm(rest) <= tolerance * max(np.linalg.norm(whole), np.linalg.norm(single) / len(alone)))
-
-
-def _compute_batch_gradient(module: nn.Module, names: list[str], objective: Objective, batch: Batch) -> Tensor:
-    """Return the gradient of the whole batch's loss for the tensors ``names``. **Shapes**: (D,)."""
-    gradients = grad(partial(_compute_loss, module, objective))(
-        _read_weights(module, names), batch.inputs, batch.labels
-    )
-    return torch.cat([view_as_floats(gradients[name]).reshape(-1).float() for name in names])
 
 
 def _read_weights(module: nn.Module, names: list[str]) -> dict[str, Tensor]:

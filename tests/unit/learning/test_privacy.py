@@ -11,11 +11,15 @@ from torch.nn import functional
 from flobc.config.parameters import build_settings
 from flobc.errors import UsageError
 from flobc.learning.data.partitioning import split_three_ways
+from flobc.learning.integrations.huggingface import build_hugging_face_task
+from flobc.learning.model_spec import build_model_spec
 from flobc.learning.objectives import OBJECTIVES, Objective
 from flobc.learning.privacy.dp_sgd import STEPS, Mechanism, add_clipped, draw_noise, require_gradients, train_privately
+from flobc.learning.pytorch.batches import load_batch
 from flobc.learning.pytorch.task import TorchTask
-from flobc.learning.task import Examples, TrainSettings
+from flobc.learning.task import Examples, Splits, TrainSettings
 from flobc.learning.tasks import get_task
+from tests.support.pretrained import SMALL
 
 KEY = bytes(range(32))
 
@@ -120,7 +124,7 @@ def test_shipped_models_can_train_privately(name):
     require_gradients(get_task(name))
 
 
-class BatchMean(nn.Module):
+class Branching(nn.Module):
     def forward(self, features):
         if features.mean() > 0:  # branches on values
             features = -features
@@ -141,7 +145,103 @@ class Counting(nn.Linear):
 
     def forward(self, features):
         self.calls += 1
-        return super().forward(features) + self.calls
+        return super().forward(features) * self.calls
+
+
+class Teaching(nn.Linear):
+    def __init__(self, *sizes):
+        super().__init__(*sizes)
+        self.teacher = nn.Parameter(self.weight.detach().clone(), requires_grad=False)
+
+    def forward(self, features):
+        self.teacher += features.mean(0)
+        return super().forward(features)
+
+
+class Noisy(nn.Linear):
+    def forward(self, features):
+        return super().forward(features + torch.randn_like(features))
+
+
+class Recurrent(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.layer = nn.GRU(1, 3, batch_first=True)
+
+    def forward(self, features):
+        lengths = 3 + (features[:, 0] > 0).long()
+        packed = nn.utils.rnn.pack_padded_sequence(features[..., None], lengths, True, enforce_sorted=False)
+        return self.layer(packed)[1][0]
+
+
+class Masked(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.first = nn.Linear(1, 4)
+        self.encoder = nn.TransformerEncoder(nn.TransformerEncoderLayer(4, 2, 8, batch_first=True), 1)
+
+    def forward(self, features):
+        is_padding = (features > 0) & (torch.arange(6) > 2)
+        return self.encoder(self.first(features[..., None]), src_key_padding_mask=is_padding)[:, 0, :3]
+
+
+def compute_reference(task, vector, examples):
+    """Return the gradient of each example, each from a new module."""
+    rows = []
+    for row in range(len(examples)):
+        module = task.restore_model(vector, build_model_spec(task.model_info(), 1024))
+        batch = load_batch(examples[row : row + 1], torch.device("cpu"), None)
+        objective = OBJECTIVES[task.loss]
+        objective.loss(batch.feed(module, objective.feeds_labels), batch.labels).backward()
+        rows.append(torch.cat([each.grad.reshape(-1) for each in module.parameters() if each.requires_grad]))
+    return torch.stack(rows).numpy()
+
+
+@pytest.mark.parametrize("build_model", [Branching, Recurrent, Masked, lambda: Counting(6, 3)])
+def test_models_that_vmap_cannot_compute_get_one_example_after_another(build_model):
+    """PRIV-12"""
+    task = build_task(build_model)
+    require_gradients(task)
+    vector = task.initial_vector(1)
+    examples = make_examples(5)
+    found = np.concatenate(list(task.iterate_gradients(vector, examples)))
+    np.testing.assert_allclose(found, compute_reference(task, vector, examples), atol=1e-5)
+
+
+def test_random_numbers_of_a_model_depend_on_no_other_example():
+    """PRIV-12"""
+    task = build_task(lambda: Noisy(6, 3))
+    require_gradients(task)
+    vector = np.zeros(21, np.float32)
+    examples = Examples(np.eye(6, dtype=np.float32)[[0, 1, 0]], [0, 0, 0])
+    first, second, third = np.concatenate(list(task.iterate_gradients(vector, examples)))
+    assert np.array_equal(first, third)
+    assert first[5] != second[5]  # this feature is 0 in both, so its gradient is only noise
+    assert np.array_equal(next(task.iterate_gradients(vector, examples[1:]))[0], second)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "has_adapter"), [("bert", False), ("bert", True), ("gpt2", False), ("llama", True)])
+def test_transformers_train_privately(name, has_adapter):
+    """PRIV-12"""
+    peft, transformers = pytest.importorskip("peft"), pytest.importorskip("transformers")
+    builders = {
+        "bert": lambda: transformers.BertForSequenceClassification(transformers.BertConfig(vocab_size=30, **SMALL)),
+        "gpt2": lambda: transformers.GPT2LMHeadModel(
+            transformers.GPT2Config(vocab_size=30, n_embd=16, n_layer=1, n_head=2)
+        ),
+        "llama": lambda: transformers.LlamaForCausalLM(transformers.LlamaConfig(vocab_size=30, **SMALL)),
+    }
+    tokens = np.random.default_rng(0).integers(3, 30, (12, 8))
+    mask = (np.arange(8) < 5 + np.arange(12)[:, None] % 4).astype(np.int64)
+    labels = tokens[:, 0] % 2 if name == "bert" else np.where(mask, tokens, -100)
+    examples = Examples({"input_ids": tokens, "attention_mask": mask}, labels)
+    adapter = peft.LoraConfig(task_type="SEQ_CLS" if name == "bert" else "CAUSAL_LM") if has_adapter else None
+    task = build_hugging_face_task(name, builders[name], lambda _: Splits(*[examples] * 3), adapter=adapter)
+    require_gradients(task)
+    vector = task.initial_vector(1)
+    found = np.concatenate(list(task.iterate_gradients(vector, examples[:4])))
+    np.testing.assert_allclose(found, compute_reference(task, vector, examples[:4]), atol=1e-5)
 
 
 @pytest.mark.parametrize(
@@ -149,8 +249,8 @@ class Counting(nn.Linear):
     [
         (lambda: nn.Sequential(nn.Linear(6, 3), nn.BatchNorm1d(3)), "running_mean is a statistic of all examples"),
         (lambda: nn.Sequential(nn.Linear(6, 3), Centring()), "do not add up"),
-        (BatchMean, "gradients of single examples"),
-        (lambda: Counting(6, 3), "keeps state"),
+        (lambda: Teaching(6, 3), "writes to the tensor teacher"),
+        (lambda: nn.Sequential(linear(), nn.BatchNorm1d(3, track_running_stats=False)), "fails on a batch of one"),
     ],
 )
 def test_invalid_models_are_refused(build_model, reason):
