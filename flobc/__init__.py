@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from flobc.learning.objectives import Objective
     from flobc.learning.privacy.secret_seed import get_public_seed
     from flobc.learning.pytorch.dataset_adapters import collect_examples
+    from flobc.learning.pytorch.personalized_task import PersonalizedTask
     from flobc.learning.pytorch.task import TorchTask
     from flobc.learning.task import (
         DataSource,
@@ -43,6 +44,7 @@ __all__ = [
     "FlobcError",
     "ModelInfo",
     "Objective",
+    "PersonalizedTask",
     "RunResult",
     "RunSettings",
     "SimulationResult",
@@ -81,6 +83,7 @@ _MODULES = {
     "Objective": "flobc.learning.objectives",
     "get_public_seed": "flobc.learning.privacy.secret_seed",
     "collect_examples": "flobc.learning.pytorch.dataset_adapters",
+    "PersonalizedTask": "flobc.learning.pytorch.personalized_task",
     "TorchTask": "flobc.learning.pytorch.task",
     "DataSource": "flobc.learning.task",
     "Evaluation": "flobc.learning.task",

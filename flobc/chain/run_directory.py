@@ -7,6 +7,7 @@
     DIR/payloads/       every update's chunks     DIR/models/   the newest models
     DIR/seals/          each validator's last seal             DIR/rounds.jsonl  test results per round
     DIR/noise.key       the secret behind all noise that trainers add to their updates
+    DIR/local/          what each trainer keeps for itself, if the task has such a state
     DIR/machines.txt    processor and package versions of each machine that worked on the run
 """
 
@@ -252,6 +253,7 @@ class Stores:
     - ``keep_test``: function that stores the result of a model's test.
     - ``noise_key``: the key from which all noise of trainings follows. The trainers' keys follow from the seed,
       which others can guess (PRIV-14). It is None in simulations and with ``--task-noise seeded``.
+    - ``state_directory``: where trainers keep their own states. It is None for a run in memory.
     """
 
     log: RecordLog
@@ -262,6 +264,7 @@ class Stores:
     keeps_payloads: bool = True
     keep_test: Callable[[TestReport], None] = lambda _: None
     noise_key: Identity | None = None
+    state_directory: Path | None = None
 
 
 def build_memory_stores(genesis: Genesis, *, keeps_payloads: bool = True) -> Stores:
@@ -289,6 +292,7 @@ def open_file_stores(root: Path, genesis: Genesis) -> Iterator[Stores]:
             FileBlocks(root / "blocks", head),
             FileSeals(root / "seals", log.sync),
             keep_test=functools.partial(append_test, root),
+            state_directory=root / "local",
         )
     finally:
         log.sync()

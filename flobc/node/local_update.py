@@ -14,6 +14,7 @@ import numpy as np
 
 from flobc.errors import PayloadFault, UsageError
 from flobc.learning.batched_task import train_many
+from flobc.learning.local_state import StatefulTask, StateSlot
 from flobc.learning.model_spec import build_layout
 from flobc.learning.privacy.dp_sgd import Mechanism, train_privately
 from flobc.learning.privacy.secret_seed import SecretSeed
@@ -63,6 +64,7 @@ class Training:
     - ``continues``: whether the next training may start from the trained vector.
     - ``seed``: the public seed, for the order of batches.
     - ``secret``: 32 bytes from which all noise follows, that of a private update and that of the task's own code.
+    - ``state``: where the trainer's own state is stored, if the task has one.
     """
 
     model: bytes
@@ -75,6 +77,7 @@ class Training:
     ahead: bool = False
     continues: bool = True
     secret: bytes = field(default=b"", repr=False)
+    state: StateSlot | None = None
 
     def get_start(self, base: Vector) -> Vector:
         """Return the vector to start from; ``base`` is the certified model. **Shapes**: (D,)."""
@@ -118,6 +121,8 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
             )
             for each in trainings
         ]
+    elif trainings[0].state is not None:
+        vectors = [_train_with_state(cast(StatefulTask, task), base, each) for each in trainings]
     else:
         starts = [each.get_start(base) for each in trainings]
         shards = [each.shard for each in trainings]
@@ -127,6 +132,15 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
     if len(vectors) != len(trainings):
         raise UsageError(f"{task.name} trained {len(vectors)} models instead of {len(trainings)}; fix its train_many.")
     return [_finish_training(coding, base, training, *_take_next(vectors)) for training in trainings]
+
+
+def _train_with_state(task: StatefulTask, base: Vector, training: Training) -> Vector:
+    slot = cast(StateSlot, training.state)
+    start = training.get_start(base)
+    seed = training.build_task_seed()
+    result, state = task.train_with_state(start, training.shard, training.settings, seed, slot.read())
+    slot.write(state)
+    return result.vector
 
 
 def _take_next(vectors: list[Vector]) -> tuple[Vector, bool]:

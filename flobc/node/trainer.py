@@ -16,11 +16,13 @@ import contextlib
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
+from pathlib import Path
 
 import numpy as np
 
 from flobc.errors import PayloadFault, UsageError
 from flobc.learning.attacks import Attack, AttackerKnowledge, OmniscientAttack
+from flobc.learning.local_state import StateSlot
 from flobc.learning.task import Examples, TrainSettings, Vector
 from flobc.node.batched_training import AddTraining, train_jointly
 from flobc.node.chain_followers import Environment
@@ -57,6 +59,7 @@ class TrainerContext:
         hold: Gets each vector that the trainer needs again later, and returns it or a copy, for example in a file.
         max_updates: How many updates each trainer's privacy budget allows, or None if there is no budget (PRIV-17).
         noise_key: The key from which all noise of a training follows. If it is None, each trainer uses its own.
+        state_directory: Where trainers keep their own states, or None if the task has none.
     """
 
     engine: LearningEngine
@@ -68,6 +71,7 @@ class TrainerContext:
     hold: Callable[[Vector], Vector] = lambda vector: vector
     max_updates: int | None = None
     noise_key: Identity | None = None
+    state_directory: Path | None = None
 
 
 @dataclass(frozen=True)
@@ -233,6 +237,8 @@ class TrainerNode:
             ahead=learning.ahead,
             continues=rules.is_k_wanted(state.params, duty.k + 1),
             secret=derive_noise_secret(noise_key, state.chain, key, duty.base_height, duty.k),
+            state=learning.state_directory
+            and StateSlot(learning.state_directory, member.index, duty.base_height + 1, duty.k),
         )
 
         def finish(base: Vector, trained: TrainedUpdate) -> LocalResult:

@@ -51,6 +51,7 @@ from flobc.simulation.memory_budget import HELD_BYTES, has_room, move_to_file, r
 from flobc.simulation.result_tables import ResultCollector, explain_stop
 from flobc.simulation.scenario import Scenario
 from flobc.simulation.stragglers import Speeds
+from flobc.simulation.trainer_states import TrainerStates
 from flobc.simulation.trainers import Trainers, TrainingPool
 
 _KEPT_IF_LARGE_BYTES = 1 << 26
@@ -122,6 +123,7 @@ class SimulationEngine:
         self.log = SharedLog(stores.log, build_initial_state(genesis), remembers=self.lags)
         self.log.on_commit.append(self._record_block)
         self.collector = ResultCollector(settings, federation, self.attacks, deps.observer, self.clock)
+        self._states = TrainerStates(federation.task, stores.state_directory, settings.trainers)
         self._trainers = self._build_trainers()
         self._nodes: Sequence[ValidatorNode] = ()
         self._scorers: list[LocalScorer] = []
@@ -160,6 +162,7 @@ class SimulationEngine:
     def close(self) -> None:
         """Stop the workers and drop their jobs."""
         self._executor.shutdown(wait=True, cancel_futures=True)
+        self._states.close()
 
     def _build_trainers(self) -> Trainers:
         federation = self._deps.federation
@@ -181,6 +184,7 @@ class SimulationEngine:
                 hold=(lambda vector: vector) if self._holds_updates else move_to_file,
                 max_updates=count_affordable(federation.genesis.params.privacy, self._settings.dp_epsilon),
                 noise_key=stores.noise_key,
+                state_directory=self._states.directory,
             ),
             identities=federation.trainers,
             shards=shards.trainers,
@@ -365,7 +369,8 @@ class SimulationEngine:
             if self.collector.on_test(report):
                 self._rounds = min(self._rounds, self.state.height)
 
-        self.clock.submit("test", lambda: measure(task, vector, test), TEST_MS, keep)
+        measure_model = self._states.choose_test(height) or functools.partial(measure, task)
+        self.clock.submit("test", lambda: measure_model(vector, test), TEST_MS, keep)
 
     def _has_stalled(self) -> bool:
         """Return whether the validators' median of the monitored metric has not improved for ``patience`` rounds."""

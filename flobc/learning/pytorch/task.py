@@ -199,7 +199,15 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
                 self._watched_steps = max(steps, self._watched_steps)
                 return result
 
-    def _train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
+    def _train(
+        self,
+        vector: Vector,
+        examples: Examples,
+        settings: TrainSettings,
+        seed: int,
+        only: Sequence[slice] | None = None,
+    ) -> TrainResult:
+        """Train all weights, or with FLoBC's own loop ``only`` those at some coordinates."""
         replica = self._replica(vector, examples, seed)
         traits = self._find_traits(examples)
         batch = load_batch(examples, replica.flat.device, self.input_shape, replica.dtype)
@@ -209,10 +217,10 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         noise_seed = seed if isinstance(seed, SecretSeed) else dropout_seed
         draws = traits.draws_training or self.train_model is not None
         with replica.seeded(noise_seed, draws, dropout_seed=dropout_seed):
-            if self.train_model is not None:
+            if self.train_model is not None and only is None:
                 train_with(self.train_model, replica, batches, settings)
                 return TrainResult(replica.read(), len(examples), math.nan)
-            loss = LocalTraining(replica, self._objective, settings).run(batches.select())
+            loss = LocalTraining(replica, self._objective, settings, only).run(batches.select())
         return TrainResult(replica.read(), len(examples), loss)  # after the optimizer has freed its memory
 
     def _train_watched(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:

@@ -6,7 +6,7 @@ three seconds in every process.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from typing import Any
 
@@ -89,15 +89,19 @@ def build_optimizer(parameters: list[Tensor], gradients: list[Tensor], settings:
 
 
 class LocalTraining:
-    """Optimizer and loss of one call of ``train``."""
+    """Optimizer and loss of one call of ``train``. It changes all weights, or ``only`` those at some coordinates."""
 
-    def __init__(self, replica: FlatModule, objective: Objective, settings: TrainSettings) -> None:
+    def __init__(
+        self, replica: FlatModule, objective: Objective, settings: TrainSettings, only: Sequence[slice] | None = None
+    ) -> None:
         self._replica = replica
         self._objective = objective
         self._settings = settings
         mu = settings.proximal_mu
-        self._anchors = [parameter.clone() for parameter in replica.trained] if mu else []
-        self._optimizer = build_optimizer(replica.trained, replica.gradients, settings)
+        self._weights = replica.trained if only is None else [replica.flat[place] for place in only]
+        self._gradients = replica.gradients if only is None else [replica.gradient[place] for place in only]
+        self._anchors = [parameter.clone() for parameter in self._weights] if mu else []
+        self._optimizer = build_optimizer(self._weights, self._gradients, settings)
         self._loss = torch.zeros((), dtype=torch.float64, device=replica.flat.device)
         self._seen = 0
 
@@ -141,9 +145,8 @@ class LocalTraining:
         gradient.mul_((self._settings.clip_norm / (gradient.norm() + 1e-6)).clamp(max=1.0))
 
     def _add_proximal_gradient(self) -> None:
-        replica = self._replica
         mu = self._settings.proximal_mu
-        for parameter, gradient, anchor in zip(replica.trained, replica.gradients, self._anchors, strict=True):
+        for parameter, gradient, anchor in zip(self._weights, self._gradients, self._anchors, strict=True):
             gradient.add_(parameter - anchor, alpha=mu)
 
 

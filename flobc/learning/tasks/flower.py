@@ -90,12 +90,20 @@ class FlowerTask:
         self._app = app
         self._fixed = partitions
         self._partitions = partitions
+        self._plans: dict[int, ServerPlan] = {}
         self.name = app.name
 
-    @cached_property
+    @property
     def _plan(self) -> ServerPlan:
-        with _calling(0):
-            return self._app.start_server(self._partitions)
+        return self._get_plan(self._partitions)
+
+    def _get_plan(self, clients: int) -> ServerPlan:
+        """Return the plan of a ServerApp that sees this many clients."""
+        if clients not in self._plans:
+            with _calling(0):
+                if clients not in self._plans:  # another thread may have been first
+                    self._plans[clients] = self._app.start_server(clients)
+        return self._plans[clients]
 
     @cached_property
     def _info(self) -> ModelInfo:
@@ -119,7 +127,27 @@ class FlowerTask:
 
     @property
     def notes(self) -> Sequence[str]:
-        """A sentence about what becomes of the app's strategy, if it has an aggregation of its own."""
+        """Sentences about what the chain computes otherwise than the app's ServerApp would."""
+        plan = self._plan
+        notes = list(self._describe_aggregation())
+        if plan.listener:
+            notes.append(
+                f"the chain never calls aggregate_evaluate of the app's strategy {plan.listener}, because no node "
+                "gets all clients' results; whatever the strategy derives from them keeps its first value"
+            )
+        if plan.own_loop:
+            notes.append(f"{plan.own_loop} runs only until the first training; what it does between rounds is left out")
+        selected = plan.count_selected()
+        if plan.needed > plan.clients:
+            notes.append(f"the app's strategy needs {plan.needed} clients and sees as many, but {plan.clients} train")
+        elif self._partitions and selected < plan.clients:
+            notes.append(
+                f"the app's strategy selects {selected} of {plan.clients} clients, but on a chain all train; the "
+                "others get the configuration of the first selected one"
+            )
+        return notes
+
+    def _describe_aggregation(self) -> Sequence[str]:
         name = self._plan.replaced
         if self._plan.optimizer:
             options = " ".join(f"--{key.replace('_', '-')} {value}" for key, value in self._plan.optimizer.items())
@@ -159,7 +187,13 @@ class FlowerTask:
         return Splits(clients, clients, Examples(node, np.full(partitions, _AT_SERVER)))
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
-        """Let the ClientApp train on its partition. **Raises** UsageError if it returns another model."""
+        """Let the ClientApp train on its partition, with an empty ``context.state``."""
+        return self.train_with_state(vector, examples, settings, seed, b"")[0]
+
+    def train_with_state(
+        self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, state: bytes
+    ) -> tuple[TrainResult, bytes]:
+        """Let the ClientApp train with this ``context.state``. **Raises** UsageError if it returns another model."""
         if settings != self.default_settings:
             raise UsageError(
                 f"{self.name} is a Flower app, which has training settings of its own; change them in the task, for "
@@ -167,8 +201,10 @@ class FlowerTask:
             )
         (node,) = _list_nodes(examples)
         with _calling(seed):
-            arrays, metrics = self._app.train(self._unpack(vector), self._plan.get_training(settings.round or 1), node)
-        return TrainResult(self.pack(arrays), count_examples(metrics), find_training_loss(metrics))
+            plan = self._get_plan(node["num-partitions"])
+            instructions = plan.get_training(settings.round or 1, node["partition-id"])
+            arrays, metrics, state = self._app.train(self._unpack(vector), instructions, node, state)
+        return TrainResult(self.pack(arrays), count_examples(metrics), find_training_loss(metrics)), state
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
         """Let the app evaluate the model. Without accuracy among the app's metrics, the accuracy is NaN.
@@ -183,7 +219,13 @@ class FlowerTask:
         """Return ``loss``, ``accuracy`` if the app has one, and all its other metrics. See :meth:`evaluate`."""
         return self._evaluate(vector, examples)[0]
 
-    def _evaluate(self, vector: Vector, examples: Examples) -> tuple[dict[str, float], int]:
+    def measure_with_states(self, vector: Vector, examples: Examples, states: Sequence[bytes]) -> dict[str, float]:
+        """Return the same as :meth:`measure`. Each client evaluates with the ``context.state`` of its trainer."""
+        return self._evaluate(vector, examples, states)[0]
+
+    def _evaluate(
+        self, vector: Vector, examples: Examples, states: Sequence[bytes] = ()
+    ) -> tuple[dict[str, float], int]:
         """Return the mean of each metric over all evaluations, weighted by their examples, and the examples' number."""
         arrays = self._unpack(vector)
         nodes = _list_nodes(examples)
@@ -191,7 +233,8 @@ class FlowerTask:
             if examples.labels[0] == _AT_CLIENT:
                 parts = self._evaluate_at_clients(arrays, nodes) or self._evaluate_at_server(arrays, needs_loss=True)
             else:
-                parts = self._evaluate_at_server(arrays, needs_loss=False) or self._evaluate_at_clients(arrays, nodes)
+                parts = self._evaluate_at_server(arrays, needs_loss=False)
+                parts = parts or self._evaluate_at_clients(arrays, nodes, states)
         if not parts:
             raise UsageError(
                 f"Validators score updates by their loss, but {self.name} returns none when it evaluates its model; "
@@ -208,11 +251,16 @@ class FlowerTask:
         values = {name: [part.get(name, np.nan) for part in renamed] for name in names}
         return {name: float(np.average(each, weights=weights)) for name, each in values.items()}, sum(weights)
 
-    def _evaluate_at_clients(self, arrays: Arrays, nodes: Iterable[dict[str, Any]]) -> list[Metrics]:
+    def _evaluate_at_clients(
+        self, arrays: Arrays, nodes: Iterable[dict[str, Any]], states: Sequence[bytes] = ()
+    ) -> list[Metrics]:
         """Return the metrics of each partition, or nothing if clients return no loss."""
         parts: list[Metrics] = []
         for node in nodes:
-            metrics = self._app.evaluate(arrays, self._plan.evaluation, node)
+            partition = node["partition-id"]
+            instructions = self._get_plan(node["num-partitions"]).get_evaluation(partition)
+            state = states[partition] if partition < len(states) else b""
+            metrics = self._app.evaluate(arrays, instructions, node, state)
             if metrics is None or self._names.find_loss(metrics) is None:
                 return []
             parts.append(metrics)

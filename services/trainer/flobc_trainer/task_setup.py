@@ -10,6 +10,7 @@ from flobc.chain.genesis_builder import read_training, validate_same_model
 from flobc.config.privacy_defaults import count_affordable
 from flobc.errors import UsageError
 from flobc.learning.batched_task import prefers_many
+from flobc.learning.local_state import StatefulTask
 from flobc.learning.privacy.dp_sgd import require_gradients
 from flobc.learning.pytorch.device import set_device
 from flobc.learning.task import Examples, Task
@@ -19,7 +20,7 @@ from flobc.node.batched_training import BatchedTraining
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.trainer import TrainerContext
 from flobc.ports.stores import ModelStore
-from flobc.protocol.genesis import Genesis
+from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import TrainerSettings
 
@@ -70,7 +71,14 @@ def build_learning(engine: LearningEngine, settings: TrainerSettings) -> Trainer
             f"This trainer has the privacy budget {budget:g}, but the chain trains without differential privacy. Use "
             "another chain, or set FLOBC_DP_EPSILON=inf to accept that its updates may reveal its data."
         )
-    return TrainerContext(engine, training, settings.seed, max_updates=count_affordable(privacy, budget))
+    states = settings.data / "local" / get_chain_id(engine.genesis).hex()
+    return TrainerContext(
+        engine,
+        training,
+        settings.seed,
+        max_updates=count_affordable(privacy, budget),
+        state_directory=states if isinstance(engine.task, StatefulTask) else None,
+    )
 
 
 def build_joint(engine: LearningEngine, shards: Sequence[Examples], loop: EventLoop) -> BatchedTraining | None:

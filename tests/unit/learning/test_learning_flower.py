@@ -179,6 +179,7 @@ def test_a_client_that_keeps_a_state_causes_one_warning(caplog: pytest.LogCaptur
         task.train(task.initial_vector(0), shard, task.default_settings, 0)
     (warning,) = caplog.messages
     assert "tiny-central keeps 'past' in context.state" in warning
+    assert "validators score updates with an empty one" in warning
 
 
 def test_invalid_secure_aggregation(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -335,3 +336,45 @@ def test_options_and_presets_override_the_apps_server_optimiser(tmp_path: Path) 
 def test_invalid_hyperparameter_of_the_apps_strategy(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match=r"strategy does not fit .*server.tau"):
         build_settings({"task": write_app(tmp_path, "FedAdam(tau=0.0)")})
+
+
+PERSONAL = f"flower:{APPS / 'personal'}"
+
+
+@pytest.mark.parametrize("kind", ["messages", "classic"])
+def test_each_client_gets_its_own_configuration_from_a_strategy_that_sees_the_true_clients(kind: str) -> None:
+    task = get_task(f'{PERSONAL} kind="{kind}"')
+    shards = build_shards(RunSettings(trainers=3, validators=1), task)
+    for partition, shard in enumerate(shards.trainers):
+        trained = task.train(task.initial_vector(0), shard, task.default_settings, 0).vector
+        assert trained.tolist() == [partition, 3, 1, 0]  # its place, all clients, whether the id is its own, its memory
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_a_clients_state_lasts_between_rounds_and_restarts_and_reaches_its_test(tmp_path: Path, workers: int) -> None:
+    options = {"task": PERSONAL, "trainers": 2, "validators": 1, "preset": "fedavg", "workers": workers}
+    assert run(rounds=2, directory=tmp_path / "run", **options).vector[3] == 1
+    resumed = run(rounds=4, directory=tmp_path / "run", **options)
+    assert resumed.vector[3] == 3
+    assert [row["remembered"] for row in resumed.history] == [1, 2, 3, 4]
+
+
+@pytest.mark.parametrize(
+    ("options", "trainers", "note"),
+    [
+        ("", 4, "never calls aggregate_evaluate of the app's strategy ByPlace"),
+        ('kind="classic"', 4, "never calls aggregate_evaluate of the app's strategy ClassicByPlace"),
+        ('kind="half"', 6, "selects 3 of 6 clients"),
+        ('kind="half"', 1, "needs 2 clients and sees as many, but 1 train"),
+    ],
+)
+def test_a_run_says_what_the_strategy_does_not_get(options: str, trainers: int, note: str) -> None:
+    task = get_task(f"{PERSONAL} {options}")
+    (said,) = build_shards(RunSettings(trainers=trainers), task).describe(task)
+    assert note in said
+
+
+def test_invalid_server_that_waits_for_more_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flobc.learning.integrations.flower.strategy_adapter._PATIENCE_S", 0)
+    with pytest.raises(UsageError, match="waits for more clients than the 3"):
+        get_task(f'{PERSONAL} kind="waiting" num-partitions=3').model_info()

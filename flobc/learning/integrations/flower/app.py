@@ -14,7 +14,7 @@ from __future__ import annotations
 import inspect
 import logging
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -22,13 +22,16 @@ from typing import Any, NoReturn
 
 from flwr.app import Context, Message, RecordDict
 from flwr.common.config import get_fused_config_from_dir, get_project_config, parse_config_args
+from flwr.common.serde import recorddict_from_proto, recorddict_to_proto
 from flwr.compat.common import recorddict_compat as classic
 from flwr.compat.common.typing import Code, GetParametersIns, Parameters
+from flwr.proto.recorddict_pb2 import RecordDict as StoredRecordDict
 from flwr.server.strategy import FedAvg as ClassicFedAvg
 from flwr.serverapp import server_app as server_module
 from flwr.serverapp.strategy import Strategy
 from flwr.supercore.object_ref import load_app
 from flwr.supercore.task_identity import TaskIdentity
+from google.protobuf.message import DecodeError
 
 from flobc.did_you_mean import suggest
 from flobc.errors import DataError, UsageError
@@ -38,7 +41,6 @@ from flobc.learning.integrations.flower.strategy_adapter import (
     NODES,
     RUN,
     SERVER_NODE,
-    TRAIN,
     AnsweringGrid,
     Arrays,
     ClassicPlan,
@@ -49,6 +51,7 @@ from flobc.learning.integrations.flower.strategy_adapter import (
     ServerPlan,
     StrategyPlan,
     TrainingReached,
+    get_node_id,
     read_metrics,
 )
 
@@ -101,7 +104,7 @@ class FlowerApp:
     def start_server(self, partitions: int = 0) -> ServerPlan:
         """Run the ServerApp until it wants to train, and return its plan. **Raises** UsageError if it never does.
 
-        ``partitions`` is the number of clients that the server can ask before the training; 0: unknown.
+        ``partitions`` is the number of clients that the server sees; 0: unknown.
 
         Some apps create a folder for their results, and name it after the current second. If this folder exists,
         because the same app has just started elsewhere too, this method waits and tries again.
@@ -114,22 +117,23 @@ class FlowerApp:
 
     def _start_server(self, partitions: int) -> ServerPlan:
         own: list[Mapping[str, Any]] = []
+        clients = partitions or NODES
 
         def catch_strategy(*arguments: Any, **named: Any) -> NoReturn:
             given = _START.bind(*arguments, **named).arguments
-            raise TrainingReached(lambda: StrategyPlan(self._at_server, given))
+            raise TrainingReached(lambda: StrategyPlan(self._at_server, given, clients))
 
         def catch_classic(*, server: Any = None, strategy: Any = None, **_: Any) -> NoReturn:
             chosen_strategy = strategy or getattr(server, "strategy", None) or ClassicFedAvg()
-            raise TrainingReached(lambda: ClassicPlan(self._at_server, chosen_strategy, self._get_parameters))
+            raise TrainingReached(lambda: ClassicPlan(self._at_server, chosen_strategy, self._get_parameters, clients))
 
-        def catch_message(first: Message) -> NoReturn:
+        def catch_message(first: Sequence[Message]) -> NoReturn:
             if own:
-                raise TrainingReached(lambda: OwnStartPlan(self._at_server, own[-1], first))
-            raise TrainingReached(lambda: MessagePlan(self._at_server, first))
+                raise TrainingReached(lambda: OwnStartPlan(self._at_server, own[-1], first, clients))
+            raise TrainingReached(lambda: MessagePlan(self._at_server, first, clients))
 
         context = Context(RUN, SERVER_NODE, {}, RecordDict(), dict(self._run_config))
-        grid = AnsweringGrid(partitions or NODES, partial(self._call, self._at_asked), catch_message)
+        grid = AnsweringGrid(clients, partial(self._call, self._at_asked), catch_message)
         with (
             self._at_server.used(),
             _recording_own_starts(own),
@@ -142,18 +146,31 @@ class FlowerApp:
                 return reached.build_plan()
         raise UsageError(f"The ServerApp of {self.name} ended without training; FLoBC needs its first model.")
 
-    def train(self, arrays: Arrays, instructions: Instructions, node: NodeConfig) -> tuple[Arrays, Metrics]:
-        """Return the model that the ClientApp trained, and its metrics."""
-        reply = self._call(self._at_clients, instructions.build(arrays), instructions.kind, node)
+    def train(
+        self, arrays: Arrays, instructions: Instructions, node: NodeConfig, state: bytes
+    ) -> tuple[Arrays, Metrics, bytes]:
+        """Return the model that the ClientApp trained, its metrics, and its new ``context.state``."""
+        context = self._build_context(node, state)
+        reply = self._send(self._at_clients, instructions.build(arrays), instructions.kind, context)
+        if context.state and not self._has_warned:
+            self._has_warned = True
+            logger.warning(
+                "The ClientApp of %s keeps %s in context.state. Each trainer keeps its state, but validators score "
+                "updates with an empty one. If they reject good updates for that reason, use --preset fedavg.",
+                self.name,
+                ", ".join(map(repr, context.state)),
+            )
         records = list(reply.array_records.values())
         if len(records) != 1:
             raise UsageError(f"The ClientApp of {self.name} returned {len(records)} groups of arrays, not one model.")
-        return {name: array.numpy() for name, array in records[0].items()}, _read_reply(reply)
+        kept = recorddict_to_proto(context.state).SerializeToString() if context.state else b""
+        return {name: array.numpy() for name, array in records[0].items()}, _read_reply(reply), kept
 
-    def evaluate(self, arrays: Arrays, instructions: Instructions, node: NodeConfig) -> Metrics | None:
-        """Return the metrics of the ClientApp's evaluation, or None if it has none."""
+    def evaluate(self, arrays: Arrays, instructions: Instructions, node: NodeConfig, state: bytes) -> Metrics | None:
+        """Return the metrics of the ClientApp's evaluation, or None if it has none. Its new state is dropped."""
+        context = self._build_context(node, state)
         try:
-            reply = self._call(self._at_clients, instructions.build(arrays), instructions.kind, node)
+            reply = self._send(self._at_clients, instructions.build(arrays), instructions.kind, context)
         except ValueError as error:
             if str(error).startswith(f"No {EVALUATE} function registered"):
                 return None
@@ -173,20 +190,19 @@ class FlowerApp:
         return response.parameters
 
     def _call(self, variables: ModuleGlobals, content: RecordDict, kind: str, node: NodeConfig) -> RecordDict:
-        """Call the ClientApp. Its state is empty at each call, because a training must depend only on its inputs."""
-        client = SERVER_NODE + 1 + int(node["partition-id"])
-        message = Message(content, dst_node_id=client, message_type=kind)
-        context = Context(RUN, client, dict(node), RecordDict(), dict(self._run_config))
+        """Call the ClientApp with an empty state."""
+        return self._send(variables, content, kind, self._build_context(node, b""))
+
+    def _build_context(self, node: NodeConfig, state: bytes) -> Context:
+        try:
+            records = recorddict_from_proto(StoredRecordDict.FromString(state))
+        except DecodeError as error:
+            raise DataError(f"The stored state of a client of {self.name} is damaged; restore or delete it.") from error
+        return Context(RUN, get_node_id(int(node["partition-id"])), dict(node), records, dict(self._run_config))
+
+    def _send(self, variables: ModuleGlobals, content: RecordDict, kind: str, context: Context) -> RecordDict:
         with variables.used():
-            reply = self._client(message, context)
-        if context.state and kind.startswith(TRAIN) and not self._has_warned:
-            self._has_warned = True
-            logger.warning(
-                "The ClientApp of %s keeps %s in context.state while it trains. A chain empties this state after each "
-                "round, because an update must depend only on the model, the data and the seed.",
-                self.name,
-                ", ".join(map(repr, context.state)),
-            )
+            reply = self._client(Message(content, dst_node_id=context.node_id, message_type=kind), context)
         if reply.has_error():
             raise DataError(f"The ClientApp of {self.name} could not {kind}: {reply.error.reason}")
         return reply.content

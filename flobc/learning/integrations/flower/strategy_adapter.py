@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import copy
+import logging
+import time
 from abc import abstractmethod
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from types import MappingProxyType, ModuleType
@@ -17,7 +19,8 @@ from flwr.app import Array, ArrayRecord, ConfigRecord, Message, MetricRecord, Re
 from flwr.compat.common import recorddict_compat as classic
 from flwr.compat.common.typing import EvaluateIns, Parameters
 from flwr.server import strategy as classic_strategies
-from flwr.server.client_manager import ClientManager
+from flwr.server.client_manager import SimpleClientManager
+from flwr.server.client_proxy import ClientProxy
 from flwr.server.strategy import FedAvg as ClassicFedAvg
 from flwr.serverapp import strategy as strategies
 from flwr.serverapp.strategy import FedAvg, Strategy
@@ -26,6 +29,8 @@ from flwr.supercore.run import Run
 from flobc.errors import UsageError
 from flobc.learning.integrations.flower.module_globals import ModuleGlobals
 from flobc.learning.pytorch.determinism import own_randomness
+
+logger = logging.getLogger(__name__)
 
 NodeConfig = dict[str, Any]
 Arrays = dict[str, npt.NDArray[Any]]
@@ -36,12 +41,35 @@ EVALUATE = "evaluate"
 RUN = 1
 SERVER_NODE = 1
 NODES = 1_000
-"""Number of clients that a strategy sees. It never reaches any of them."""
-_FEW_NODES = 100
-"""The same for strategies that say how many clients they need. They prepare a message for each, which takes time."""
+"""Number of clients that a ServerApp sees before the number of trainers is known, to get its first model."""
+_PATIENCE_S = 5
+"""A ServerApp that asks for its clients again and again for so long waits for more of them."""
+_FEW_QUESTIONS = 4
 _PLACES = 12
 """The chain's hyperparameters have so many decimal places."""
 _NEEDS = ("min_available_nodes", "min_train_nodes", "min_evaluate_nodes")
+_CLASSIC_NEEDS = ("min_available_clients", "min_fit_clients", "min_evaluate_clients")
+
+
+def get_node_id(partition: int) -> int:
+    """Return the id of the client with this partition. The strategy and the client's context have the same one."""
+    return SERVER_NODE + 1 + partition
+
+
+def _list_wrapped(strategy: Any) -> list[Any]:
+    """Return a strategy and those that it wraps, as the strategies for differential privacy do."""
+    inner = getattr(strategy, "strategy", None)
+    return [strategy] if inner is None else [strategy, *_list_wrapped(inner)]
+
+
+def _count_needed(strategy: Any, needs: Sequence[str]) -> int:
+    return max(int(getattr(each, need, 0)) for each in _list_wrapped(strategy) for need in needs)
+
+
+def _find_listener(strategy: Any) -> str | None:
+    """Return the name of a strategy in which the app's own code gets the results of the clients' evaluations."""
+    own = (each for each in _list_wrapped(strategy) if not type(each).aggregate_evaluate.__module__.startswith("flwr."))
+    return next((type(each).__name__ for each in own), None)
 
 
 @dataclass(frozen=True)
@@ -103,7 +131,7 @@ def _find_optimizer(strategy: Any, library: ModuleType, method: str) -> dict[str
 
 
 class ServerPlan:
-    """What a ServerApp wants its clients to do.
+    """What a ServerApp wants each of its ``clients`` to do.
 
     Strategies may change their configuration from round to round. So this class asks for the rounds in order, and keeps
     the answers. ``variables`` are the ServerApp's.
@@ -111,34 +139,55 @@ class ServerPlan:
 
     replaced: str | None = None
     """The name of a strategy whose aggregation differs from that of FedAvg. The chain's aggregation replaces it."""
+    listener: str | None = None
+    """The name of a strategy with an ``aggregate_evaluate`` of its own, which a chain never calls."""
+    own_loop: str | None = None
+    """What the app uses instead of Flower's loop over the rounds. A chain runs it only until the first training."""
+    needed = 0
+    """How many clients the strategy waits for. It sees at least so many."""
     optimizer: Mapping[str, str | float] = MappingProxyType({})
     """The parameters with which the chain's server optimiser computes what the strategy computes, if there are any."""
 
-    def __init__(self, variables: ModuleGlobals, arrays: ArrayRecord) -> None:
+    def __init__(self, variables: ModuleGlobals, arrays: ArrayRecord, clients: int) -> None:
         self._variables = variables
         self.record = arrays
         self.arrays: Arrays = {name: array.numpy() for name, array in arrays.items()}
-        self._rounds: list[Instructions] = []
+        self.clients = clients
+        self._rounds: list[dict[int, Instructions]] = []
+        self._has_warned = False
 
-    def get_training(self, number: int) -> Instructions:
-        """Return the instructions for training in round ``number``, counted from 1."""
+    def get_training(self, number: int, partition: int) -> Instructions:
+        """Return a client's instructions for training in round ``number``, counted from 1.
+
+        All trainers of a chain train. A client that the strategy does not select gets those of the first selected one.
+        """
+        return _choose(self._get_round(number), partition)
+
+    def count_selected(self) -> int:
+        """Return how many clients the strategy selects to train in the first round."""
+        return len(self._get_round(1))
+
+    def _get_round(self, number: int) -> dict[int, Instructions]:
         while len(self._rounds) < number:
-            message = self._ask(TRAIN, len(self._rounds) + 1)
-            if message is None:
+            selected = self._ask(TRAIN, len(self._rounds) + 1)
+            if not selected:
                 raise UsageError(
                     f"The app's strategy selects no client to train in round {len(self._rounds) + 1}; set its "
                     "fraction of clients above 0."
                 )
-            self._rounds.append(_split(message))
+            self._rounds.append(selected)
         return self._rounds[number - 1]
 
+    def get_evaluation(self, partition: int) -> Instructions:
+        """Return a client's instructions for evaluating. Strategies that evaluate on no client send the model alone."""
+        if self._evaluations:
+            return _choose(self._evaluations, partition)
+        config = ConfigRecord({"server-round": 1})
+        return Instructions(EVALUATE, self.get_training(1, partition).arrays_name, {"config": config})
+
     @cached_property
-    def evaluation(self) -> Instructions:
-        """The instructions for evaluating. Strategies that evaluate on no client send the model alone."""
-        message = self._ask(EVALUATE, 1)
-        if message is not None:
-            return _split(message)
-        return Instructions(EVALUATE, self.get_training(1).arrays_name, {"config": ConfigRecord({"server-round": 1})})
+    def _evaluations(self) -> dict[int, Instructions]:
+        return self._ask(EVALUATE, 1)
 
     def evaluate_centrally(self, arrays: Arrays) -> Metrics | None:
         """Return the metrics of the ServerApp's own evaluation, or None if it has none."""
@@ -149,37 +198,54 @@ class ServerPlan:
         """Evaluate the model in the ServerApp, if it can."""
         return None
 
-    def _ask(self, kind: str, number: int) -> Message | None:
-        """Call ``_configure`` with random numbers of its own.
+    def _ask(self, kind: str, number: int) -> dict[int, Instructions]:
+        """Call ``_configure`` with random numbers of its own, and return the instructions by the clients' ids.
 
         Every process gets the same answer then, and the training that needs it first draws the same numbers as later.
         """
         with self._variables.used(), own_randomness(number):
-            return self._configure(kind, number)
+            return self._read(self._configure(kind, number))
+
+    def _read(self, messages: Iterable[Message]) -> dict[int, Instructions]:
+        instructions = {}
+        first = None
+        for message in messages:
+            instructions[message.metadata.dst_node_id] = own = _split(message)
+            model = [array.data for array in message.content[own.arrays_name].values()]
+            first = first or model
+            if model != first and not self._has_warned:
+                self._has_warned = True
+                logger.warning("The app's strategy sends different models to its clients; a chain sends all the same.")
+        return instructions
 
     @abstractmethod
-    def _configure(self, kind: str, number: int) -> Message | None:
-        """Return the message of a round to the first client, or None if no client is asked."""
+    def _configure(self, kind: str, number: int) -> Iterable[Message]:
+        """Return the messages of a round to the selected clients."""
+
+
+def _choose(instructions: Mapping[int, Instructions], partition: int) -> Instructions:
+    return instructions.get(get_node_id(partition)) or next(iter(instructions.values()))
 
 
 class StrategyPlan(ServerPlan):
     """The plan of a strategy for messages. ``arguments`` are those of its method ``start``."""
 
-    def __init__(self, variables: ModuleGlobals, arguments: Mapping[str, Any]) -> None:
-        super().__init__(variables, arguments["initial_arrays"])
+    def __init__(self, variables: ModuleGlobals, arguments: Mapping[str, Any], clients: int) -> None:
+        super().__init__(variables, arguments["initial_arrays"], clients)
         self._strategy: Strategy = arguments["self"]
         self.optimizer = _find_optimizer(self._strategy, strategies, "aggregate_train")
         if not self.optimizer and type(self._strategy).aggregate_train is not FedAvg.aggregate_train:
             self.replaced = type(self._strategy).__name__
+        self.listener = _find_listener(self._strategy)
+        self.needed = _count_needed(self._strategy, _NEEDS)
         self._evaluate_fn = arguments.get("evaluate_fn")
         self._configs = {
             kind: copy.deepcopy(arguments.get(f"{kind}_config") or ConfigRecord()) for kind in (TRAIN, EVALUATE)
         }
 
-    def _configure(self, kind: str, number: int) -> Message | None:
-        grid = _SilentGrid(max(_FEW_NODES, *(getattr(self._strategy, need, NODES) for need in _NEEDS)))
-        configure = getattr(self._strategy, f"configure_{kind}")
-        return next(iter(configure(number, self.record, self._configs[kind], grid)), None)
+    def _configure(self, kind: str, number: int) -> Iterable[Message]:
+        configure: Callable[..., Iterable[Message]] = getattr(self._strategy, f"configure_{kind}")
+        return configure(number, self.record, self._configs[kind], _SilentGrid(max(self.clients, self.needed)))
 
     def _evaluate(self, record: ArrayRecord) -> Metrics | None:
         evaluation = None if self._evaluate_fn is None else self._evaluate_fn(1, record)
@@ -187,36 +253,46 @@ class StrategyPlan(ServerPlan):
 
 
 class OwnStartPlan(StrategyPlan):
-    """The plan of a strategy with a method ``start`` of its own, which has already prepared the message ``first``."""
+    """The plan of a strategy with a method ``start`` of its own, which has already prepared the messages ``first``."""
 
-    def __init__(self, variables: ModuleGlobals, arguments: Mapping[str, Any], first: Message) -> None:
-        instructions = _split(first)
+    def __init__(
+        self, variables: ModuleGlobals, arguments: Mapping[str, Any], first: Sequence[Message], clients: int
+    ) -> None:
+        content = first[0].content
         available = {
-            "initial_arrays": first.content[instructions.arrays_name],
-            "train_config": next(iter(first.content.config_records.values()), None),
+            "initial_arrays": content[_split(first[0]).arrays_name],
+            "train_config": next(iter(content.config_records.values()), None),
         }
-        super().__init__(variables, {**arguments, **available})
-        self._rounds.append(instructions)
+        super().__init__(variables, {**arguments, **available}, clients)
+        self.own_loop = f"the method start of {type(self._strategy).__name__}"
+        self._rounds.append(self._read(first))
 
 
 class ClassicPlan(ServerPlan):
     """The plan of a strategy for ``NumPyClient`` and ``Client``."""
 
-    def __init__(self, variables: ModuleGlobals, strategy: Any, get_parameters: Callable[[], Parameters]) -> None:
+    def __init__(
+        self, variables: ModuleGlobals, strategy: Any, get_parameters: Callable[[], Parameters], clients: int
+    ) -> None:
         self._strategy = strategy
         self.optimizer = _find_optimizer(strategy, classic_strategies, "aggregate_fit")
         if not self.optimizer and type(strategy).aggregate_fit is not ClassicFedAvg.aggregate_fit:
             self.replaced = type(strategy).__name__
-        self._parameters = strategy.initialize_parameters(_Clients()) or get_parameters()
-        super().__init__(variables, classic.parameters_to_arrayrecord(self._parameters, keep_input=True))
+        self.listener = _find_listener(strategy)
+        self.needed = _count_needed(strategy, _CLASSIC_NEEDS)
+        self._manager = _Clients(max(clients, self.needed))
+        self._parameters = strategy.initialize_parameters(self._manager) or get_parameters()
+        super().__init__(variables, classic.parameters_to_arrayrecord(self._parameters, keep_input=True), clients)
 
-    def _configure(self, kind: str, number: int) -> Message | None:
+    def _configure(self, kind: str, number: int) -> Iterable[Message]:
         if kind == TRAIN:
-            asked = self._strategy.configure_fit(number, self._parameters, _Clients())
-            return _build(TRAIN, classic.fitins_to_recorddict(asked[0][1], keep_input=True)) if asked else None
-        asked = self._strategy.configure_evaluate(number, self._parameters, _Clients())
-        wanted = asked[0][1] if asked else EvaluateIns(self._parameters, {})
-        return _build(EVALUATE, classic.evaluateins_to_recorddict(wanted, keep_input=True))
+            asked = self._strategy.configure_fit(number, self._parameters, self._manager)
+            convert = classic.fitins_to_recorddict
+        else:
+            asked = self._strategy.configure_evaluate(number, self._parameters, self._manager)
+            asked = asked or [(_Client(0), EvaluateIns(self._parameters, {}))]
+            convert = classic.evaluateins_to_recorddict
+        return (Message(convert(wanted, keep_input=True), client.node_id, kind) for client, wanted in asked)
 
     def _evaluate(self, record: ArrayRecord) -> Metrics | None:
         evaluation = self._strategy.evaluate(1, classic.arrayrecord_to_parameters(record, keep_input=True))
@@ -224,23 +300,22 @@ class ClassicPlan(ServerPlan):
 
 
 class MessagePlan(ServerPlan):
-    """The plan of a ServerApp without strategy, which sends its messages itself. Every round gets the first message."""
+    """The plan of a ServerApp without strategy, which sends its messages itself. Every round gets the first ones."""
 
-    def __init__(self, variables: ModuleGlobals, first: Message) -> None:
-        super().__init__(variables, first.content[_split(first).arrays_name])
+    own_loop = "the ServerApp's own loop"
+
+    def __init__(self, variables: ModuleGlobals, first: Sequence[Message], clients: int) -> None:
+        super().__init__(variables, first[0].content[_split(first[0]).arrays_name], clients)
         self._first = first
 
-    def _configure(self, kind: str, number: int) -> Message | None:
+    def _configure(self, kind: str, number: int) -> Iterable[Message]:
         if kind != TRAIN:
-            return None
-        for config in self._first.content.config_records.values():
-            if "server-round" in config:
-                config["server-round"] = number
+            return ()
+        for message in self._first:
+            for config in message.content.config_records.values():
+                if "server-round" in config:
+                    config["server-round"] = number
         return self._first
-
-
-def _build(kind: str, content: RecordDict) -> Message:
-    return Message(content, dst_node_id=SERVER_NODE + 1, message_type=kind)
 
 
 def read_metrics(records: Iterable[Mapping[str, Any]]) -> Metrics:
@@ -260,11 +335,19 @@ class TrainingReached(BaseException):  # not an Exception, because a ServerApp m
         self.build_plan = build_plan
 
 
+def _build_waiting_error(clients: int) -> UsageError:
+    return UsageError(
+        f"The ServerApp waits for more clients than the {clients} that this chain has; use more --trainers, or lower "
+        "the number that the app requires."
+    )
+
+
 class _SilentGrid(serverapp.Grid):
     """A grid with clients that cannot be reached."""
 
     def __init__(self, nodes: int) -> None:
         self._nodes = nodes
+        self._asked_s: list[float] = []
 
     def set_run(self, run: Run) -> None:
         pass
@@ -279,7 +362,10 @@ class _SilentGrid(serverapp.Grid):
         return Message(content, dst_node_id, message_type, ttl=ttl, group_id=group_id)
 
     def get_node_ids(self) -> Iterable[int]:
-        return range(SERVER_NODE + 1, SERVER_NODE + 1 + self._nodes)
+        self._asked_s.append(time.monotonic())
+        if len(self._asked_s) > _FEW_QUESTIONS and self._asked_s[-1] - self._asked_s[0] > _PATIENCE_S:
+            raise _build_waiting_error(self._nodes)
+        return [get_node_id(partition) for partition in range(self._nodes)]
 
     def push_messages(self, messages: Iterable[Message]) -> Iterable[str]:
         raise UsageError("The app's strategy sends messages of its own while it configures a round; use another one.")
@@ -294,14 +380,14 @@ class _SilentGrid(serverapp.Grid):
 class AnsweringGrid(_SilentGrid):
     """A grid on which the ClientApp answers, until the ServerApp sends the first message to train.
 
-    ``call`` gets the content of the other messages, their types and the clients. ``end`` gets the first one to train.
+    ``call`` gets the content of the other messages, their types and the clients. ``end`` gets the first ones to train.
     """
 
     def __init__(
         self,
         nodes: int,
         call: Callable[[RecordDict, str, NodeConfig], RecordDict],
-        end: Callable[[Message], NoReturn],
+        end: Callable[[Sequence[Message]], NoReturn],
     ) -> None:
         super().__init__(nodes)
         self._call = call
@@ -310,13 +396,16 @@ class AnsweringGrid(_SilentGrid):
 
     def push_messages(self, messages: Iterable[Message]) -> Iterable[str]:
         """Let the clients answer, and return the names of their answers."""
+        self._asked_s.clear()
+        messages = list(messages)
+        training = [message for message in messages if message.metadata.message_type.startswith(TRAIN)]
+        if training:
+            self._end(training)
         sent = []
         for message in messages:
             kind = message.metadata.message_type
             content = message.content
-            if kind.startswith(TRAIN):
-                self._end(message)
-            node = {"partition-id": message.metadata.dst_node_id - SERVER_NODE - 1, "num-partitions": self._nodes}
+            node = {"partition-id": message.metadata.dst_node_id - get_node_id(0), "num-partitions": self._nodes}
             sent.append(str(len(self._replies)))
             self._replies[sent[-1]] = Message(self._call(content, kind, node), reply_to=message)
         return sent
@@ -326,23 +415,28 @@ class AnsweringGrid(_SilentGrid):
         return [self._replies[name] for name in message_ids]
 
 
-class _Clients(ClientManager):
-    """The clients that a classic strategy chooses from. It never calls them."""
+class _Client(ClientProxy):
+    """A client that a classic strategy can select, but cannot call."""
 
-    def num_available(self) -> int:
-        return NODES
+    def __init__(self, partition: int) -> None:
+        self.node_id = get_node_id(partition)
+        super().__init__(str(self.node_id))
 
-    def register(self, client: Any) -> bool:
-        return True
+    def _refuse(self, *_arguments: Any, **_named: Any) -> NoReturn:
+        raise UsageError("The app's strategy calls a client while it configures a round; use another one.")
 
-    def unregister(self, client: Any) -> None:
-        pass
+    get_properties = get_parameters = fit = evaluate = reconnect = _refuse
 
-    def all(self) -> dict[str, Any]:
-        return {}
+
+class _Clients(SimpleClientManager):
+    """The clients that a classic strategy chooses from. No further ones will come."""
+
+    def __init__(self, count: int) -> None:
+        super().__init__()
+        for partition in range(count):
+            self.register(_Client(partition))
 
     def wait_for(self, num_clients: int, timeout: int = 0) -> bool:
+        if num_clients > self.num_available():
+            raise _build_waiting_error(self.num_available())
         return True
-
-    def sample(self, num_clients: int, min_num_clients: int | None = None, criterion: Any = None) -> list[Any]:
-        return [None] * num_clients
