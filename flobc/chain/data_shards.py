@@ -56,12 +56,16 @@ class LazyShards(Sequence[Examples]):
 
 @dataclass(frozen=True)
 class Shards:
-    """The data of each trainer and validator. No node on the chain sees ``test``."""
+    """The data of each trainer and validator. No node on the chain sees ``test``.
+
+    ``splits`` is the whole data set, unless the task divides its data itself.
+    """
 
     trainers: Sequence[Examples]
     validators: Sequence[Examples]
     test: Examples
     test_groups: npt.NDArray[np.str_] | None = None
+    splits: Splits | None = None
 
     def describe(self, task: Task) -> list[str]:
         """Return sentences about the data: how the task read it, and which trainer has which groups of it."""
@@ -199,6 +203,7 @@ def build_shards(settings: RunSettings, task: Task) -> Shards:
         _deal_validation(splits, settings.validators, settings.validator_partition, settings.seed),
         splits.test,
         splits.test_groups,
+        splits,
     )
 
 

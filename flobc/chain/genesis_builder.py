@@ -136,7 +136,8 @@ def validate_same_model(task: Task, genesis: Genesis) -> None:
         if mine.name == ENCODING and mine != other:
             raise UsageError(
                 f"The data of {task.name} is encoded differently here than on the chain: it has changed, or belongs to "
-                "another party. Use the data with which the chain was created, or share a schema (docs/data.md)."
+                "another party. Use the data or schema with which the chain was created, or begin a new chain from "
+                "its exported model with --start-from (docs/data.md)."
             )
         if dataclasses.replace(mine, digest=other.digest) == other:
             if mine.digest == other.digest:

@@ -18,8 +18,8 @@ from flobc.chain.model_signature import sign_folder
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.party_files import new_directory, require_new
-from flobc.learning.site_results import measure_sites
-from flobc.learning.task import DataSource, ExplainedTask, ExportableTask, PartitionedTask, Task, Vector, measure
+from flobc.learning.site_results import measure_all
+from flobc.learning.task import DataSource, ExplainedTask, ExportableTask, PartitionedTask, Task, Vector
 from flobc.node.aggregation import UpdateEngine
 from flobc.protocol.blocks import Block, Header, compute_header_digest
 from flobc.protocol.consensus.state import build_initial_state
@@ -130,6 +130,11 @@ def export_folder(
     return manifest
 
 
+def read_model(reader: ChainReader, height: int | None = None) -> Vector:
+    """Return the certified model of ``height`` (default: the newest). **Raises** like :func:`export_model`."""
+    return _load_model(reader, height, rebuild=True)[1]
+
+
 def _measure(task: Task | None, model: Vector, source: DataSource | None) -> list[dict[str, Any]]:
     """Return the model's results on the whole test set and at each site, or nothing without data."""
     if task is None or source is None or isinstance(task, PartitionedTask):
@@ -138,9 +143,7 @@ def _measure(task: Task | None, model: Vector, source: DataSource | None) -> lis
         splits = task.load(source)
     except DataError:
         return []
-    whole = measure(task, model, splits.test)
-    sites = measure_sites(task, model, splits.test, splits.test_groups, whole)
-    return [{"site": "all", "examples": len(splits.test), **whole}, *sites]
+    return measure_all(task, model, splits.test, splits.test_groups)
 
 
 def _load_model(reader: ChainReader, height: int | None, rebuild: bool) -> tuple[Block | None, Vector]:

@@ -20,11 +20,15 @@ _MAX_NAME = 60
 
 @dataclass(frozen=True)
 class Annotations:
-    """Names and attacks of trainers by public key, and the height at which training ends; None if it is unknown."""
+    """Names and attacks of trainers by public key, and the height at which training ends; None if it is unknown.
+
+    ``run`` is the directory of a run in one process, which may get results per site when it ends.
+    """
 
     names: Mapping[bytes, str] = field(default_factory=dict)
     attacks: Mapping[bytes, str] = field(default_factory=dict)
     rounds: int | None = None
+    run: Path | None = field(default=None, compare=False)
 
 
 NO_ANNOTATIONS = Annotations()
@@ -52,6 +56,7 @@ def find_annotations(path: Path) -> Annotations:
         {key: f"trainer {index}" for index, key in enumerate(keys)},
         {keys[index]: attack.name for index, attack in attacks.items()},
         settings.rounds,
+        path,
     )
 
 

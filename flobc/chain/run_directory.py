@@ -7,6 +7,7 @@
     DIR/payloads/       every update's chunks     DIR/models/   the newest models
     DIR/seals/          each validator's last seal             DIR/rounds.jsonl  test results per round
     DIR/noise.key       the secret behind all noise that trainers add to their updates
+    DIR/encoding.json   how own data is encoded   DIR/sites.json  the last results at each site
     DIR/local/          what each trainer keeps for itself, if the task has such a state
     DIR/machines.txt    processor and package versions of each machine that worked on the run
 """

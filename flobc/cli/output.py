@@ -74,14 +74,16 @@ class _WarningHandler(logging.Handler):
 
 @contextmanager
 def show_task_warnings(console: Console) -> Iterator[None]:
-    """Context manager: print what tasks log about their data like the command's own warnings."""
-    logger = logging.getLogger("flobc.learning.tasks")
+    """Context manager: print what tasks log about their data and models like the command's own warnings."""
+    loggers = [logging.getLogger(name) for name in ("flobc.learning", "flobc.chain.stored_encoding")]
     handler = _WarningHandler(console)
-    logger.addHandler(handler)
+    for logger in loggers:
+        logger.addHandler(handler)
     try:
         yield
     finally:
-        logger.removeHandler(handler)
+        for logger in loggers:
+            logger.removeHandler(handler)
 
 
 def require_packages(what: str, extra: str, *modules: str) -> None:

@@ -22,8 +22,8 @@ SECTIONS = {
         ),
     ),
     "Data and models": (
-        LazyCommand("data", "flobc.cli.commands.data:data", "describe | split | fetch | list"),
-        LazyCommand("model", "flobc.cli.commands.model:model", "export | predict"),
+        LazyCommand("data", "flobc.cli.commands.data:data", "describe | merge | split | fetch | list"),
+        LazyCommand("model", "flobc.cli.commands.model:model", "export | evaluate | predict"),
         LazyCommand("list", "flobc.cli.commands.listing:listing", "tasks | presets"),
     ),
     "Inspect a chain": (

@@ -19,12 +19,13 @@ from flobc.cli.shared_options import NAME, PATH
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS, Given, Parameter
 from flobc.config.run_settings import RunSettings, build_train_settings, validate_settings
-from flobc.config.value_types import accept_plain, choice, expand_path, text
+from flobc.config.value_types import accept_plain, choice, expand_path, path, text
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.learning.data.loader import TABLES, DataOptions, count_groups
 from flobc.learning.task_uri import IMAGE_MODELS, TUNINGS, TaskUri, is_pretrained
 from flobc.learning.tasks import shipped_names
+from flobc.learning.tasks.export_files import read_exported_encoding
 
 _MAX_TRAINERS = 50
 """With more groups, each trainer gets several, unless ``--trainers`` says otherwise."""
@@ -69,6 +70,7 @@ class OwnData:
     text: str | None
     tune: str | None
     schema: Path | None
+    start_from: Path | None
 
 
 _OWN = "your own data, without code"
@@ -101,6 +103,7 @@ own_data_options = bundle(
     text_option(section=_OWN),
     option("--tune", choice(*TUNINGS), "what to train of a pretrained model (default: lora)", section=_OWN),
     option("--schema", PATH, "how columns are encoded, from flobc data describe; beside the data", section=_OWN),
+    option("--start-from", path("MODEL"), "an exported model to continue, with its encoding", section=_OWN),
 )
 """Gives a command ``own: OwnData``."""
 
@@ -143,6 +146,8 @@ def add_own_data(given: Given, own: OwnData, what: str | None = None, *, counts_
         drop=task.drop,
         text=task.text if is_pretrained(task.model) else None,
     )
+    if own.start_from is not None:
+        options = dataclasses.replace(options, encoding=read_exported_encoding(own.start_from))
     groups = count_groups(data, options)
     if groups:
         implied["partition"] = "groups"
@@ -156,11 +161,11 @@ def find_data(what: str) -> Path | None:
     is_task = what.partition(":")[0] in (*shipped_names(), "flower", "data")
     if is_task or what.endswith(".py") or ".py:" in what:
         return None
-    path = expand_path(what)
-    if path.exists():
-        return path
-    if path.suffix in (*TABLES, ".npz") or "/" in what:
-        raise UsageError(f"There is no file or folder {path}; check the path.")
+    data = expand_path(what)
+    if data.exists():
+        return data
+    if data.suffix in (*TABLES, ".npz") or "/" in what:
+        raise UsageError(f"There is no file or folder {data}; check the path.")
     return None
 
 
@@ -178,6 +183,11 @@ def name_task(own: OwnData, data: Path) -> TaskUri:
         name: getattr(own, name) or "" for name in ("label", "partition_by", "group_by", "class_weight", "text", "tune")
     }
     model = name_model(own.model or "", data.parent)
+    if own.start_from is not None:
+        known = read_exported_encoding(own.start_from)
+        model = model or known["model"]
+        chosen["tune"] = chosen["tune"] or known.get("tune", "")
+        chosen["start_from"] = own.start_from.name if own.start_from.parent == data.parent else str(own.start_from)
     return TaskUri(data.name, schema=schema.name if schema else "", drop=own.drop, model=model, **chosen)
 
 

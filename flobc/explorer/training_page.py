@@ -17,6 +17,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response, StreamingResponse
 
 from flobc.chain.model_export import export_model
+from flobc.chain.site_table import load_site_table
 from flobc.errors import DataError
 from flobc.explorer.pages import is_own_page, read_height
 from flobc.explorer.sqlite_index import Row
@@ -66,7 +67,8 @@ class TrainingPages:
             ),
         }
         step = self._explorer.queries.step
-        return HTMLResponse(self._explorer.render("training.html", step=step, **charts))
+        sites = load_site_table(self._explorer.annotations.run)
+        return HTMLResponse(self._explorer.render("training.html", step=step, sites=sites, **charts))
 
     async def compare(self, request: Request) -> Response:
         """This chain's curves beside the curves of another chain.

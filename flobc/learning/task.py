@@ -344,6 +344,9 @@ class ExplainedTask(NotingTask, Protocol):
     def get_encoding(self) -> Mapping[str, Any]:
         """How the inputs and outputs of the model are encoded, as JSON data. An exported model includes it."""
 
+    def keep_encoding(self, encoding: Mapping[str, Any]) -> None:
+        """Use an earlier result of ``get_encoding``, instead of deriving one from the data. Call this first."""
+
 
 @runtime_checkable
 class AdvisingTask(Protocol):

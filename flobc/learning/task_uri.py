@@ -38,6 +38,7 @@ class TaskUri:
     - ``class_weight``: ``balanced``, or the weights of classes in the loss, such as ``fraud=20``.
     - ``text``: the column that a pretrained model reads.
     - ``tune``: what is trained of a pretrained model: ``lora`` or ``all`` weights.
+    - ``start_from``: an exported model, whose weights and encoding the chain begins with.
     """
 
     path: str
@@ -51,6 +52,7 @@ class TaskUri:
     class_weight: str = ""
     text: str = ""
     tune: str = ""
+    start_from: str = ""
 
     def __post_init__(self) -> None:
         if self.tune not in ("", *TUNINGS):

@@ -7,7 +7,7 @@ import json
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +17,7 @@ from flobc.chain.offchain_metadata import Annotations, find_annotations
 from flobc.chain.privacy_budget import compute_spending
 from flobc.chain.problem_notices import NoticeWatch, list_sentences
 from flobc.chain.readers import ChainReader
+from flobc.chain.site_table import SiteTable, load_site_table
 from flobc.chain.summary import (
     BACKSTOPS,
     BlockSummary,
@@ -73,6 +74,7 @@ class ChainSummary:
     trust: dict[bytes, list[float | None]]
     epsilons: dict[bytes, float]
     virtual_ms: dict[int, int]
+    sites: SiteTable | None = None
 
     def get_name(self, key: bytes) -> str:
         """Return a trainer's name, or else the beginning of its key."""
@@ -138,6 +140,7 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
         trust={key: [shares.get(key) for shares in trust] for key in keys},
         epsilons=compute_spending(state),
         virtual_ms=_load_virtual_times(path),
+        sites=load_site_table(annotations.run),
     )
 
 
@@ -178,7 +181,7 @@ def write_chain_report(summary: ChainSummary, output: Path, command: str) -> Non
     """
     output.mkdir(parents=True, exist_ok=True)
     reasons = sorted({reason for row in summary.blocks for reason in row.rejected})
-    pictures = list(_draw_all(summary, reasons, output))
+    pictures = [*_draw_sites(summary.sites, output), *_draw_all(summary, reasons, output)]
     blocks = [block.to_row() | {"virtual_ms": summary.virtual_ms.get(block.height)} for block in summary.blocks]
     trainers = [
         {"name": summary.get_name(trainer.key), "attack": summary.annotations.attacks.get(trainer.key, "")}
@@ -214,6 +217,7 @@ def _describe(summary: ChainSummary, blocks: list[dict[str, Any]], trainers: lis
         "rule": summary.rule,
         "blocks": blocks,
         "trainers": [row | {"trust": curve} for row, curve in zip(trainers, curves, strict=True)],
+        "sites": summary.sites and asdict(summary.sites),
         "outcomes": summary.outcomes,
         "marks": summary.marks,
         "notices": summary.notices,
@@ -277,6 +281,26 @@ def _draw_all(summary: ChainSummary, reasons: Sequence[str], output: Path) -> It
             yield title, name
 
 
+def _draw_sites(sites: SiteTable | None, output: Path) -> Iterator[tuple[str, str]]:
+    """Write the picture of the first sites' results, if there are any. Yield its title and name."""
+    if sites is None or not sites.metrics:
+        return
+    metric = next((name for name in ("roc_auc", *sites.metrics) if name in sites.metrics and name != "loss"), "loss")
+    shown = [each for each in sites.results if metric in each.values][: 2 * MAX_TRAINERS]
+    title = f"{_name(metric).capitalize()} at each site"
+    labels = AxisLabels(title, _name(metric), "", tuple(f"{each.site}, {each.model}" for each in shown))
+    colours = ["C0" if each.model == "together" else "C1" for each in shown]
+    draw_bars(labels, [each.values[metric] for each in shown], None, output / "sites", colours)
+    yield title, "sites"
+
+
+def _build_sites(sites: SiteTable | None) -> list[str]:
+    if sites is None:
+        return []
+    meaning = f"The model of block {sites.height} on each site's own test examples. The chain does not certify this."
+    return ["## Sites", "", meaning, "", *build_table(sites.titles, sites.list_cells()), ""]
+
+
 def _name_contributions(summary: ChainSummary) -> list[tuple[str, contribution.Contribution]]:
     """Return the contributions to show, each with the name of its trainer."""
     shown = [] if isinstance(summary.statement, str) else contribution.choose_extremes(summary.statement.contributions)
@@ -313,7 +337,7 @@ def _build_page(summary: ChainSummary, pictures: Sequence[tuple[str, str]], comm
     lines = [f"# Chain {summary.chain[:12]}", "", *_build_summary(summary), ""]
     if summary.notices:
         lines += ["## Notices", "", *(f"- {sentence}" for sentence in summary.notices), ""]
-    lines += [*_build_outcomes(summary), *_build_rounds(summary)]
+    lines += [*_build_sites(summary.sites), *_build_outcomes(summary), *_build_rounds(summary)]
     lines += ["## Trainers", "", *_describe_trainers(summary), ""]
     lines += ["## Contributions", "", *_describe_contributions(summary), ""]
     for title, name in pictures:

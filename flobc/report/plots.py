@@ -182,12 +182,21 @@ def _draw_line(axes: Axes, line: Line, index: int) -> None:
         axes.fill_between(line.xs, low, high, color=colour, alpha=0.15, linewidth=0)
 
 
-def draw_bars(labels: AxisLabels, values: Sequence[float], errors: Sequence[float], path: Path) -> None:
-    """Write horizontal bars with error lines to ``path`` with the suffixes .png and .svg; ``labels`` names them."""
+def draw_bars(
+    labels: AxisLabels, values: Sequence[float], errors: Sequence[float] | None, path: Path, colours: Sequence[str] = ()
+) -> None:
+    """Write horizontal bars with error lines to ``path`` with the suffixes .png and .svg; ``labels`` names them.
+
+    By default, the colour of a bar shows its sign.
+    """
     with drawing(_PANEL_INCHES[0], _CELL_INCHES[1] * len(values) + 1) as figure:
         axes = figure.subplots()
         axes.barh(
-            range(len(values)), values, xerr=errors, color=["C1" if value < 0 else "C0" for value in values], ecolor=INK
+            range(len(values)),
+            values,
+            xerr=errors,
+            color=colours or ["C1" if value < 0 else "C0" for value in values],
+            ecolor=INK,
         )
         axes.set_yticks(range(len(values)), labels.names, parse_math=False)
         axes.invert_yaxis()

@@ -28,8 +28,8 @@ from flobc.chain.summary import (
 )
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.errors import NotFoundError, UsageError
-from flobc.learning.site_results import measure_sites
-from flobc.learning.task import AdvisingTask, Examples, ExportableTask, Vector
+from flobc.learning.site_results import measure_alone, measure_sites
+from flobc.learning.task import AdvisingTask, Examples, ExportableTask, Splits, Vector
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
@@ -65,6 +65,7 @@ class RunResult:
         attacks: The name of each attacker's attack, by the trainer's number.
         test_set: The examples on which the models are tested.
         test_groups: The site of each of these examples, of shape (N,), or None if the data has no groups.
+        splits: The whole data set, or None if the task divides its data itself.
     """
 
     state: ChainState
@@ -77,6 +78,7 @@ class RunResult:
     attacks: Mapping[int, str]
     test_set: Examples
     test_groups: npt.NDArray[np.str_] | None
+    splits: Splits | None = None
 
     def __repr__(self) -> str:
         last = self.tests[max(self.tests)]
@@ -191,6 +193,22 @@ class RunResult:
         """
         metrics = self.tests[max(self.tests)].values
         return measure_sites(self.federation.task, self.vector, self.test_set, self.test_groups, metrics)
+
+    @cached_property
+    def sites_alone(self) -> list[Row]:
+        """The same rows as ``sites``, for the model that each site gets if it trains alone.
+
+        Each site starts from the chain's first model, trains three times as long as in the run, and keeps the model
+        with the lowest loss on its own validation examples. It needs no differential privacy, so in a private run it
+        uses the task's own settings. The first use of this attribute does this training.
+        """
+        if self.splits is None:
+            return []
+        task = self.federation.task
+        settings = task.default_settings if self.state.params.privacy.noise else self.federation.training
+        rounds = [settings.at_round(height) for height in range(self.state.height)]
+        metrics = self.tests[max(self.tests)].values
+        return measure_alone(task, self.federation.initial_model, self.splits, rounds, metrics)
 
     @cached_property
     def advice(self) -> list[str]:

@@ -35,6 +35,7 @@ from flobc.chain.run_directory import (
     save_settings,
     validate_no_simulation,
 )
+from flobc.chain.stored_encoding import record_data, restore_encoding
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS, build_settings, change_settings, read_values
 from flobc.config.privacy_defaults import validate_budget
@@ -126,6 +127,8 @@ def run_federation(
     validate_settings(settings)
     validate_budget(settings)
     set_device(settings.device)
+    root = None if directory is None else Path(directory)
+    restore_encoding(root, task)
     shards = build_shards(settings, task)  # before the model, because some tasks build it from examples
     observer = observer or Observer()
     observer.on_data(shards.describe(task))
@@ -133,7 +136,6 @@ def run_federation(
     if not has_room(federation.genesis, settings.trainers):
         federation = dataclasses.replace(federation, initial_model=move_to_file(federation.initial_model))
     workers = settings.workers or count_workers(federation.genesis)
-    root = None if directory is None else Path(directory)
     trackers = [open_tracker(name, root) for name in settings.track]
     recorder = Recorder(observer, [callbacks] if callable(callbacks) else callbacks, trackers)
     is_serial = isinstance(task, SerialTask) and task.is_serial
@@ -142,6 +144,8 @@ def run_federation(
         tracking(trackers, settings, federation) as results,
         open_processes(settings, task, workers if is_serial else 1, is_named=is_named) as computing,
     ):
+        if root is not None:
+            record_data(root, task, shards.splits)
         simulation = SimulationEngine(settings, EngineDeps(federation, shards, stores, recorder, workers, computing))
         try:
             simulation.run(settings.rounds)
@@ -162,6 +166,7 @@ def run_federation(
             attacks={index: attack.name for index, attack in simulation.attacks.items()},
             test_set=shards.test,
             test_groups=shards.test_groups,
+            splits=shards.splits,
         )
 
 

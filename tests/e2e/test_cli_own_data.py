@@ -58,8 +58,12 @@ def test_a_table_becomes_predictions(table: Path, capsys: pytest.CaptureFixture[
     assert main(["model", "predict", "outcome.safetensors", "new.csv"]) == 0
     assert "warning: new.csv has 'OLD' in column 'treatment', where the training" in capsys.readouterr().err
     table.write_text(table.read_text().replace("new", "newer"))
+    Path("run/encoding.json").rename("encoding.json")
     assert main([*command, "--rounds", "9"]) == 2
     assert "is encoded differently here than on the chain" in capsys.readouterr().err
+    Path("encoding.json").rename("run/encoding.json")
+    assert main([*command, "--rounds", "9"]) == 0
+    assert "has 'newer' in column 'treatment'" in capsys.readouterr().err
 
 
 def check_services(root: Path) -> None:

@@ -158,3 +158,18 @@ def test_invalid_model_or_text(name, message):
     Path("two.csv").write_text("title,body,label\n" + "".join(f"on {n},about {n},{n % 2}\n" for n in range(20)))
     with pytest.raises((UsageError, DataError), match=message):
         get_task(f"data:{name}").load(DataSource())
+
+
+def test_a_pretrained_model_continues_from_its_exported_file(capsys):
+    write_topics(Path("topics.csv"))
+    write_bert(Path("bert"))
+    common = "run topics.csv --trainers 2 --rounds 1 --preset fedavg --json --dir"
+    assert main(f"{common} run --label topic --model bert".split()) == 0
+    last = json.loads(capsys.readouterr().out)["test_loss"]
+    assert main(["model", "export", "run", "--out", "first.safetensors"]) == 0
+    assert main(f"{common} next --start-from first.safetensors".split()) == 0
+    capsys.readouterr()
+    assert main(["model", "evaluate", "next", "--height", "0", "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["sites"][0]["loss"] == last
+    assert main(["model", "evaluate", "next", "--data", "topics.csv", "--partition-by", "site", "--json"]) == 0
+    assert [row["examples"] for row in json.loads(capsys.readouterr().out)["sites"]] == [300, 150, 150]

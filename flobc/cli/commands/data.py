@@ -9,26 +9,27 @@ import click
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.cli.click_extensions import Group, argument, option
-from flobc.cli.output import Console, show_value
+from flobc.cli.output import Console, Table, show_value
 from flobc.cli.run_options import drop_option, group_by_option, label_option, partition_by_option, text_option
 from flobc.cli.shared_options import DIR, FILE, NAME, PATH, data_dir_option
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import expand_path, text, whole
 from flobc.errors import UsageError
+from flobc.learning.data.column_statistics import compute_statistics, merge_statistics
 from flobc.learning.data.download import SOURCES, fetch_data_set
 from flobc.learning.data.loader import TABLES, DataOptions, load_own, split_table
 from flobc.learning.data.mnist_files import find_image_set
 from flobc.learning.data.partitioning import parse_scheme
 from flobc.learning.data.party_files import MANIFEST_NAME, read_examples, split_to_directory
-from flobc.learning.data.table_encoding import FORMAT, read_encoding
+from flobc.learning.data.table_encoding import TableEncoding, read_encoding
 from flobc.learning.task import DataSource, Examples
 from flobc.learning.tasks import get_task
 
 
 @click.group(cls=Group)
 def data() -> None:
-    """Describe, split, fetch and list data sets."""
+    """Describe, split, fetch and list data sets, and merge their statistics."""
 
 
 @data.command(example="data describe patients.csv --label outcome --out patients.schema.json")
@@ -39,6 +40,7 @@ def data() -> None:
 @drop_option()
 @text_option()
 @option("--out", FILE, "write the encoding to this new file")
+@option("--statistics", FILE, "write statistics for flobc data merge to this new file")
 def describe(
     file: Path,
     label: str | None,
@@ -47,26 +49,58 @@ def describe(
     drop: tuple[str, ...],
     text: str | None,
     out: Path | None,
+    statistics: Path | None,
     console: Console,
 ) -> None:
     """Show how flobc run would use a table, and write the encoding for other parties.
 
     PATH is a table, or a folder with one file per party.
     """
-    if out is not None and out.exists():
-        raise UsageError(f"{out} exists already and is never overwritten; choose another name.")
+    require_unused(out, statistics)
     loaded = load_own(file, DataOptions(label or "", partition_by or "", group_by=group_by or "", drop=drop, text=text))
-    if loaded.encoding["format"] != FORMAT:
+    if loaded.training is None:
         raise UsageError(f"{file} is not a table; only tables need a schema.")
     encoding = read_encoding(loaded.encoding, str(file))
     if out is not None:
-        write_atomically(out, [json.dumps(loaded.encoding, indent=2, ensure_ascii=False).encode(), b"\n"])
-    rows = [(column.name, column.kind, str(column.width), column.describe()) for column in encoding.columns]
-    table = (("column", "kind", "inputs", "encoding"), rows)
+        write_json(out, loaded.encoding)
+    if statistics is not None:
+        write_json(statistics, compute_statistics(loaded.training, encoding))
     description = {"notes": list(loaded.notes), "warnings": list(loaded.warnings), "schema": loaded.encoding}
-    console.answer(description, loaded.notes[0], table)
+    console.answer(description, loaded.notes[0], build_column_table(encoding))
     for warning in loaded.warnings:
         console.warn(warning)
+
+
+@data.command(example="data merge north.json south.json --out patients.schema.json")
+@argument("files", FILE, nargs=-1, required=True)
+@option("--out", FILE, "write the schema to this new file", required=True)
+def merge(files: tuple[Path, ...], out: Path, console: Console) -> None:
+    """Build one schema from the statistics of several parties, without their rows.
+
+    Each party writes its FILE with: flobc data describe --statistics FILE
+    """
+    require_unused(out)
+    encoding = merge_statistics(files)
+    write_json(out, encoding.to_json())
+    console.answer({"schema": encoding.to_json()}, (("written", out),), build_column_table(encoding))
+
+
+def require_unused(*paths: Path | None) -> None:
+    """Check that none of these files exists. **Raises** UsageError."""
+    for path in filter(None, paths):
+        if path.exists():
+            raise UsageError(f"{path} exists already and is never overwritten; choose another name.")
+
+
+def write_json(path: Path, content: object) -> None:
+    """Write a file that people can read and edit."""
+    write_atomically(path, [json.dumps(content, indent=2, ensure_ascii=False).encode(), b"\n"])
+
+
+def build_column_table(encoding: TableEncoding) -> Table:
+    """Return how each column is used."""
+    rows = [(column.name, column.kind, str(column.width), column.describe()) for column in encoding.columns]
+    return ("column", "kind", "inputs", "encoding"), rows
 
 
 @data.command(example="data split patients.csv --label outcome --parties 5 --out parties")

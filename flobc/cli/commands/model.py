@@ -1,30 +1,35 @@
-"""``flobc model``: export a chain's model, and predict with it."""
+"""``flobc model``: export a chain's model, evaluate it, and predict with it."""
 
 from __future__ import annotations
 
 import csv
 import io
+import tempfile
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import click
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.chain.data_shards import find_source
-from flobc.chain.model_export import export_folder, export_model
+from flobc.chain.genesis_builder import validate_same_model
+from flobc.chain.model_export import export_folder, export_model, read_model
+from flobc.chain.readers import ChainReader
 from flobc.chain.readers.decryption_keys import load_decryption_keys
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
+from flobc.chain.stored_encoding import has_changed, restore_encoding
 from flobc.chain.verification import require_chain_id
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options, require_height
 from flobc.cli.click_extensions import Group, argument, bundle, flag, option
-from flobc.cli.output import Console
+from flobc.cli.output import Console, replace_infinite, show_share
 from flobc.cli.release_location import ReleaseLocation, release_options
 from flobc.cli.run_directories import check_parent_folder
-from flobc.cli.shared_options import FILE, PATH, chain_id_option, force_option, timeout_option
+from flobc.cli.shared_options import FILE, NAME, PATH, chain_id_option, data_dir_option, force_option, timeout_option
 from flobc.config.directories import get_data_directory
 from flobc.config.value_types import path, whole
 from flobc.errors import DataError, TransientError, UsageError
-from flobc.learning.task import DataDependentTask, DataSource, ExplainedTask, ExportableTask, Task
+from flobc.learning.task import DataDependentTask, DataSource, ExplainedTask, ExportableTask, PartitionedTask, Task
 from flobc.learning.tasks import get_task
 from flobc.ops.polling import wait_until
 from flobc.protocol.genesis import Genesis
@@ -32,7 +37,7 @@ from flobc.protocol.genesis import Genesis
 
 @click.group(cls=Group)
 def model() -> None:
-    """Export a chain's model, and predict with it."""
+    """Export a chain's model, evaluate it, and predict with it."""
 
 
 @model.command(example="model export chain --out model.safetensors")
@@ -82,11 +87,13 @@ def export(
         if height:
             require_height(height, "--height", reader.height)
         source = read_source(location.path)
-        task = find_task(reader.genesis, source or DataSource(get_data_directory()), console)
+        task = find_task(reader.genesis, source or DataSource(get_data_directory()), console, location.path)
         if out.suffix:
             manifest = export_model(reader, out, height, force=force, task=task)
         else:
-            manifest = export_folder(reader, out, height, task, key=sign, source=source)
+            manifest = export_folder(
+                reader, out, height, task, key=sign, source=find_test_source(location.path, task, source)
+            )
     size = sum(file.stat().st_size for file in ([out] if out.suffix else out.iterdir()))
     fields = (("written", out), ("height", manifest["height"]), ("bytes", size))
     console.answer({"out": str(out), **manifest}, fields)
@@ -115,13 +122,24 @@ def read_source(root: Path | None) -> DataSource | None:
     return find_source(settings.data_directory, settings.seed)
 
 
-def find_task(genesis: Genesis, source: DataSource, console: Console) -> Task | None:
+def find_test_source(root: Path | None, task: Task | None, source: DataSource | None) -> DataSource | None:
+    """Return ``source``, or None if the run's data has changed, because its test set may then hold trained examples."""
+    if root is None or source is None or not isinstance(task, ExplainedTask):
+        return source
+    try:
+        return None if has_changed(root, task.load(source)) else source
+    except DataError:
+        return None
+
+
+def find_task(genesis: Genesis, source: DataSource, console: Console, root: Path | None = None) -> Task | None:
     """Return the chain's task, which provides the frozen tensors.
 
     If the task or the data that it needs is not available, warn and return None.
     """
     try:
         task = get_task(genesis.task)
+        restore_encoding(root, task)
         if isinstance(task, DataDependentTask):
             task.describe_with(source)
         if task.name == genesis.name:
@@ -145,6 +163,87 @@ def _describe_model(task: Task) -> None:
         # Such a task takes the kinds of its tensors from the genesis, so it needs no party's data.
         if isinstance(task, ExplainedTask) or not isinstance(task, ExportableTask):
             raise
+
+
+@model.command(example="model evaluate churn.safetensors --data new-customers.csv")
+@chain_argument
+@option("--data", PATH, "a table, a folder of tables, or a folder of images; all its examples are used")
+@option("--partition-by", NAME, "a column of --data such as hospital; each value gets its own results")
+@option("--height", whole(0, metavar="H"), "height of the model (default: the newest); 0 is the first model")
+@data_dir_option
+@reader_options
+def evaluate(
+    location: ChainLocation,
+    data: Path | None,
+    partition_by: str | None,
+    height: int | None,
+    data_dir: Path | None,
+    key_file: Path | None,
+    secrets: Path | None,
+    console: Console,
+) -> None:
+    """Measure a model on your own data, as a whole and at each site.
+
+    PATH is an exported model, or a chain as for export. Without --data, the chain's task loads its test set from
+    --data-dir. --data needs a model that was trained with --data.
+    """
+    from flobc.learning.tasks.evaluate import evaluate_export  # noqa: PLC0415 - loads torch
+
+    if partition_by and data is None:
+        raise UsageError("--partition-by needs --data; name a table.")
+    given = location.path
+    if given is not None and (given.suffix == ".safetensors" or (given / "flobc.json").exists()):
+        if data is None or height is not None:
+            raise UsageError(f"{given.name} is one exported model, so it needs --data and takes no --height.")
+        results = evaluate_export(given, data, partition_by or "")
+        print_results(results.rows, results.notes, console)
+        return
+    reader = load_decryption_keys(location.open(), key_file, secrets)
+    source = read_source(given) or DataSource(get_data_directory())
+    source = DataSource(data_dir or source.directory, source.seed)
+    task = get_task(reader.genesis.task)
+    restore_encoding(given, task)
+    if isinstance(task, DataDependentTask):
+        task.describe_with(source)
+    if data is None:
+        print_results(measure_chain(reader, height, task, source), [], console)
+        if find_test_source(given, task, source) is None:
+            console.warn(
+                "This is not the data with which the run began, so the model may have trained on its test set."
+            )
+        return
+    if not isinstance(task, ExplainedTask):
+        raise UsageError(f"The task {task.name} reads its data with its own code; use --data-dir instead of --data.")
+    with tempfile.TemporaryDirectory() as folder:
+        if task.get_encoding().get("tune"):  # a file would not find a pretrained model that is beside the data
+            export_folder(reader, file := Path(folder, "model"), height, task)
+        else:
+            export_model(reader, file := Path(folder, "model.safetensors"), height, task=task)
+        results = evaluate_export(file, data, partition_by or "")
+    print_results(results.rows, results.notes, console)
+
+
+def measure_chain(reader: ChainReader, height: int | None, task: Task, source: DataSource) -> list[dict[str, Any]]:
+    """Return the results of a certified model on the task's test set. **Raises** UsageError for another model."""
+    from flobc.learning.site_results import measure_all  # noqa: PLC0415 - as above
+
+    if isinstance(task, PartitionedTask):
+        splits = task.load_partitions(source, max(1, len(reader.genesis.trainers)))
+    else:
+        splits = task.load(source)
+    validate_same_model(task, reader.genesis)
+    return measure_all(task, read_model(reader, height), splits.test, splits.test_groups)
+
+
+def print_results(rows: list[dict[str, Any]], notes: list[str], console: Console) -> None:
+    """Print rows with a site, its number of examples, and metrics."""
+    known = [{name: replace_infinite(value) for name, value in row.items()} for row in rows]
+    metrics = list(rows[0])[2:]
+    cells = [
+        (row["site"], str(row["examples"]), *(show_share(replace_infinite(row[name])) for name in metrics))
+        for row in rows
+    ]
+    console.answer({"sites": known, "notes": notes}, "\n".join(notes) or None, (("site", "examples", *metrics), cells))
 
 
 @model.command(example="model predict churn.safetensors customers.csv --out predicted.csv")

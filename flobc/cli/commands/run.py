@@ -25,6 +25,7 @@ from flobc.chain.run_directory import (
     validate_room,
     validate_unused,
 )
+from flobc.chain.site_table import build_site_table, save_site_table
 from flobc.chain.summary import TrainerTotals
 from flobc.chain.verification import require_complete, verify_chain
 from flobc.cli.click_extensions import argument, command, flag, option
@@ -81,6 +82,7 @@ COMMON_OPTIONS = (
 """What ``flobc run --help`` shows."""
 _DIRECTORY = "directory"
 _WEB = "web pages"
+_SITES = "results"
 _MAX_SITES = 50
 
 
@@ -109,6 +111,7 @@ class RunPlan:
     section=_DIRECTORY,
 )
 @flag("--new", "start a new run; a run in --dir is renamed to DIR.old-N", section=_DIRECTORY)
+@flag("--compare-alone", "afterwards let each site train alone, and show its results too", section=_SITES)
 @flag("--web", "show the run as web pages until it ends, or at a terminal until Ctrl-C", section=_WEB)
 @option("--web-port", PORT, f"port of the pages; 0 for any free port (default: {DEFAULT_PORT})", section=_WEB)
 @flag("--no-web-wait", "stop the pages when the run ends, even at a terminal", section=_WEB)
@@ -118,6 +121,7 @@ def run(
     own: OwnData,
     directory: Path | None,
     new: bool,
+    compare_alone: bool,
     web: bool,
     web_port: int | None,
     no_web_wait: bool,
@@ -145,9 +149,23 @@ def run(
         if result.state.height < plan.settings.rounds:
             console.say(f"The run ended early, because {describe_patience(plan.settings)}.")
         check_chain(root, console)
-        print_end(plan.settings, result, root, time.monotonic() - started_s, console)
+        alone = train_alone(result, console) if compare_alone else []
+        if result.sites:
+            save_site_table(root, build_site_table(result.state.height, result.sites, alone))
+        print_end(plan.settings, result, alone, time.monotonic() - started_s, console)
         for sentence in list_warnings(result):
             console.warn(sentence)
+
+
+def train_alone(result: RunResult, console: Console) -> list[Row]:
+    """Return the results of each site alone, or warn that the data has no sites."""
+    if result.sites:
+        console.say(f"Training {show_count(len(result.sites), 'site')} alone ...")
+    if not result.sites_alone:
+        console.warn(
+            "--compare-alone has no effect, because the data has no sites; use --partition-by, or a file each."
+        )
+    return result.sites_alone
 
 
 def list_warnings(result: RunResult) -> list[str]:
@@ -170,7 +188,7 @@ def describe_patience(settings: RunSettings) -> str:
     return f"the validators' {settings.monitor} has not improved for {show_count(settings.patience, 'round')}"
 
 
-def print_end(settings: RunSettings, result: RunResult, root: Path, seconds: float, console: Console) -> None:
+def print_end(settings: RunSettings, result: RunResult, alone: Sequence[Row], seconds: float, console: Console) -> None:
     """Print the summary: a JSON object, or fields and tables of trainers and sites after the last block."""
     keys = [identity.public_key for identity in result.federation.trainers]
     admitted = TrainerTotals(result.blocks).summarize_admitted(result.state, keys)
@@ -182,30 +200,35 @@ def print_end(settings: RunSettings, result: RunResult, root: Path, seconds: flo
         "accuracy_by_height": {str(height): test.accuracy for height, test in result.tests.items()},
         "history": [{name: replace_infinite(value) for name, value in row.items()} for row in result.history],
         "sites": [{name: replace_infinite(value) for name, value in row.items()} for row in result.sites],
+        "sites_alone": [{name: replace_infinite(value) for name, value in row.items()} for row in alone],
         "accepted": sum(len(block.accepted) for block in result.blocks),
         "rejected": sum(len(block.rejected) for block in result.blocks),
         "trust": [dict(zip(TRAINER_TITLES, list_values(*trainer), strict=True)) for trainer in trainers],
         "notices": result.notices,
         "advice": result.advice,
-        "directory": str(root),
+        "directory": str(result.directory),
         **describe_spending(compute_spending(result.state)),
     }
-    answer_end(console, settings, seconds, summary, privacy=describe_privacy(settings, summary), directory=root)
+    answer_end(
+        console, settings, seconds, summary, privacy=describe_privacy(settings, summary), directory=result.directory
+    )
     if not console.json:
         print()
         print_table(TRAINER_TITLES, (describe_trainer(*trainer) for trainer in trainers))
         if result.sites:
             print()
-            print_sites(result.sites)
+            print_sites(result.sites, alone)
 
 
-def print_sites(sites: Sequence[Row]) -> None:
+def print_sites(sites: Sequence[Row], alone: Sequence[Row]) -> None:
     """Print each site's results on its own test examples. Of many sites, print those with the highest loss."""
     shown = sites if len(sites) <= _MAX_SITES else sorted(sites, key=lambda site: -site["loss"])[:_MAX_SITES]
     metrics = [name for name in sites[0] if name not in ("site", "examples")]
+    own = {site["site"]: site | {"site": f"{site['site']} alone"} for site in alone}
     rows = (
-        (site["site"], str(site["examples"]), *(show_share(replace_infinite(site[name])) for name in metrics))
+        (row["site"], str(row["examples"]), *(show_share(replace_infinite(row[name])) for name in metrics))
         for site in shown
+        for row in filter(None, (site, own.get(site["site"])))
     )
     print_table(("site", "test examples", *metrics), rows)
     if len(shown) < len(sites):

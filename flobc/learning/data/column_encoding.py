@@ -36,13 +36,15 @@ MISSING = frozenset({"", "na", "n/a", "nan", "null", "?"})
 NO_NUMBER = MISSING | {"none", "nil", "-", "--", "."}
 """In a column of texts, words such as "none" are a value like any other."""
 FREE_TEXT = "different in nearly every row, as names and free text are"
+CONSTANT = "the same in every row"
+EMPTY = "empty"
 MAX_VALUES = 50
 """Number of frequent values of a category that get a column of their own."""
 _MOSTLY = 0.9
 """If this share of the cells are numbers, and there are many different ones, the other cells are mistakes."""
 _FEW = 10
 """In fewer cells, texts that do not repeat may still be categories."""
-_FEW_GAPS = 0.05
+FEW_GAPS = 0.05
 _LARGEST = 10.0
 """Standardised values are cut at this limit, so that an outlier cannot spoil an update."""
 _FORMATS = ("%d.%m.%Y", "%Y/%m/%d", "%m/%d/%Y", "%d/%m/%Y")
@@ -101,13 +103,18 @@ def recognise(table: Table, name: str) -> Column:
 
     **Raises** DataError that names line and column if a few cells do not fit the others.
     """
+    values = set(table.columns[name])
+    if len(values) <= 1:
+        return Column(name, "unused", why=CONSTANT if any(map(normalise, values)) else EMPTY)
+    return recognise_kind(table, name)
+
+
+def recognise_kind(table: Table, name: str) -> Column:
+    """Like :func:`recognise`, but a column with only one value also gets the kind of that value."""
     cells = table.columns[name]
-    everything = Counter(cells)
-    counts = {cell: count for cell, count in everything.items() if cell.lower() not in MISSING}
+    counts = {cell: count for cell, count in Counter(cells).items() if cell.lower() not in MISSING}
     present = sum(counts.values())
     different = len(counts)
-    if len(everything) <= 1:
-        return Column(name, "unused", why="the same in every row" if present else "empty")
     numbers = parse_numbers(cells, table.decimal)
     wrong = _find_wrong(cells, numbers)
     if not wrong:
@@ -162,10 +169,10 @@ def fit(column: Column, table: Table) -> Column:
     numbers = read_numbers(column, table)
     known = numbers[~np.isnan(numbers)]
     if len(known) == 0:
-        return Column(column.name, "unused", why="empty in the training data")
+        return Column(column.name, "unused", why=f"{EMPTY} in the training data")
     # six digits, so that the last bits of a sum, which depend on the machine, do not change the encoding
     mean, scale = (float(f"{value:.6g}") for value in (known.mean(), known.std()))
-    gaps = len(numbers) - len(known) > _FEW_GAPS * len(numbers)
+    gaps = len(numbers) - len(known) > FEW_GAPS * len(numbers)
     return Column(column.name, column.kind, mean, scale or 1.0, gaps, column.format)
 
 

@@ -77,7 +77,7 @@ class DataOptions:
     ``drop``; an item may be several names with commas between them.
 
     For a pretrained model, ``text`` is the column to read; if it is empty, the column is found. ``encode_picture``
-    converts an RGB image of Pillow to the model's input.
+    converts an RGB image of Pillow to the model's input. ``encoding`` is an existing model's, which the data gets.
     """
 
     label: str = ""
@@ -87,6 +87,7 @@ class DataOptions:
     group_by: str = ""
     drop: tuple[str, ...] = ()
     text: str | None = None
+    encoding: Mapping[str, Any] | None = None
     encode_picture: Callable[[Any], npt.NDArray[np.float32]] | None = None
 
 
@@ -94,13 +95,15 @@ class DataOptions:
 class LoadedData:
     """Data that is ready to learn from, its encoding as JSON data, and sentences about it for people.
 
-    ``notes`` say how the data was read. ``warnings`` say why results on it may mislead.
+    ``notes`` say how the data was read. ``warnings`` say why results on it may mislead. ``training`` has the rows
+    for training, if the data is a table.
     """
 
     splits: Splits
     encoding: dict[str, Any]
     notes: tuple[str, ...]
     warnings: tuple[str, ...] = ()
+    training: Table | None = None
 
 
 def load_own(path: Path, data_options: DataOptions) -> LoadedData:
@@ -126,7 +129,7 @@ def load_own(path: Path, data_options: DataOptions) -> LoadedData:
         _require_no_table_options(path, data_options)
         if data_options.encode_picture is not None:
             raise DataError(f"{path.name} holds arrays, but a pretrained model needs image files or a table of texts.")
-        return _load_arrays(path.name, files)
+        return _load_arrays(path.name, files, data_options.encoding)
     if files[0].suffix not in TABLES:
         raise DataError(
             f"Cannot read {path}: expected {', '.join(TABLES)}, .npz or a folder. Save a table as .csv, or write a "
@@ -151,6 +154,8 @@ def _find_part(file: Path) -> str:
 
 
 def _require_no_table_options(path: Path, data_options: DataOptions) -> None:
+    if data_options.encoding is not None and data_options.encoding.get("format") != ARRAYS:
+        raise DataError(f"{path.name} is no table, but the model was trained on one; give it a table.")
     if data_options.schema is not None:
         raise DataError(f"{path.name} is no table, so it cannot be encoded by a schema; leave out --schema.")
     for option, value in (
@@ -185,7 +190,7 @@ def list_files(path: Path) -> list[Path]:
 def _load_table(
     whole: Table, data_options: DataOptions, *, by_file: bool = False, given: Names | None = None
 ) -> LoadedData:
-    schema = None if data_options.schema is None else read_schema(data_options.schema)
+    schema = _find_schema(whole, data_options)
     name = data_options.label or (schema.label.name if schema else "label" if "label" in whole.columns else "")
     table, rows_kept = drop_unlabelled(whole, name)
     groups = _find_groups(table, data_options.partition_by)
@@ -216,7 +221,9 @@ def _load_table(
     elif data_options.text and data_options.text != schema.text:
         raise DataError(f"The schema does not have {data_options.text!r} as its text; leave out --text.")
     else:
-        warnings += compare_with_schema(table, schema, "the schema")
+        warnings += compare_with_schema(
+            table, schema, "the schema" if data_options.schema else "the model's first data"
+        )
     parts = [schema.encode_examples(table.select(part.tolist())) for part in rows]
     splits = _build_splits(parts, rows, groups)
     notes = list(_describe_table(whole, table, schema, labels))
@@ -227,7 +234,22 @@ def _load_table(
             f"each {data_options.group_by} is in one part: {train} in training, {validation} in validation, {test} in "
             "the test"
         )
-    return LoadedData(splits, schema.to_json(), tuple(notes), tuple(warnings))
+    return LoadedData(splits, schema.to_json(), tuple(notes), tuple(warnings), table.select(rows[0].tolist()))
+
+
+def _find_schema(table: Table, data_options: DataOptions) -> TableEncoding | None:
+    """Return the encoding that a schema or an existing model prescribes, or None. **Raises** DataError."""
+    schema = None if data_options.schema is None else read_schema(data_options.schema)
+    if data_options.encoding is not None:
+        if data_options.encoding.get("format") == ARRAYS:
+            raise DataError(f"{table.name} is a table, but the model was trained on images or arrays; give it those.")
+        known = read_encoding(data_options.encoding, "The model")
+        if schema not in (None, known):
+            raise DataError(f"The model was trained with another schema than {data_options.schema}; use its schema.")
+        schema = known
+    if schema is not None and data_options.label not in ("", schema.label.name):
+        raise DataError(f"The encoding predicts {schema.label.name!r}, not {data_options.label!r}; leave out --label.")
+    return schema
 
 
 def _list_excluded(table: Table, label: str, data_options: DataOptions, schema: TableEncoding | None) -> dict[str, str]:
@@ -385,7 +407,7 @@ def divide(labels: npt.NDArray[Any], groups: Names | None = None, given: Names |
     return [train, taken.get("validation", validation), taken.get("test", test)]
 
 
-def _load_arrays(name: str, files: Sequence[Path]) -> LoadedData:
+def _load_arrays(name: str, files: Sequence[Path], known: Mapping[str, Any] | None) -> LoadedData:
     """Load ``.npz`` files as ``flobc data split`` writes them. Their features are rows of numbers, or images."""
     parts = [read_examples(file) for file in files]
     shapes = {None if isinstance(part.features, Mapping) else part.features.shape[1:] for part in parts}
@@ -397,6 +419,14 @@ def _load_arrays(name: str, files: Sequence[Path]) -> LoadedData:
     values = values[:, None] if values.ndim == 3 else values  # images without channels
     groups = np.repeat([file.stem for file in files], [len(part) for part in parts]) if len(files) > 1 else None
     rows = divide(examples.labels, groups)
+    if known is not None:
+        if list(values.shape[1:]) != known["shape"] or "mean" not in known:
+            raise DataError(f"{name} has examples of shape {values.shape[1:]}, but the model needs {known['shape']}.")
+        if "classes" in known:
+            labels = number_classes(name, examples.labels.astype(str), known["classes"])
+        else:
+            labels = ((examples.labels - known["target"][0]) / known["target"][1]).astype(np.float32)
+        return _standardise(name, Examples(values, labels), dict(known), rows, groups)
     # one mean for all pixels of an image, but one for each column of a table
     axis = 0 if values.ndim == 2 else None
     training = values[rows[0]].astype(np.float64)
@@ -405,6 +435,14 @@ def _load_arrays(name: str, files: Sequence[Path]) -> LoadedData:
     encoding = {"mean": mean.tolist(), "scale": np.where(scale > 0, scale, 1.0).tolist()}
     labels, targets = _encode_targets(examples.labels, rows[0])
     return _standardise(name, Examples(values, labels), encoding | targets, rows, groups)
+
+
+def number_classes(name: str, found: npt.NDArray[np.str_], classes: Sequence[str]) -> npt.NDArray[np.int64]:
+    """Return the number of each example's class. **Raises** DataError if ``classes`` lack one."""
+    names, places = np.unique(found, return_inverse=True)
+    for unknown in sorted(set(names.tolist()) - set(classes)):
+        raise DataError(f"{name} has the class {unknown!r}, but the model knows only {', '.join(classes[:10])}.")
+    return np.array([classes.index(each) for each in names.tolist()], np.int64)[places].reshape(found.shape)
 
 
 def _encode_targets(labels: npt.NDArray[Any], training: Indices) -> tuple[npt.NDArray[Any], dict[str, Any]]:
@@ -444,13 +482,16 @@ def _load_pictures(name: str, listed: Sequence[ImageFile], data_options: DataOpt
     """Load images and bring them to one size and one number of colours."""
     from flobc.learning.data import image_decoding  # noqa: PLC0415 - tables do not need Pillow
 
-    classes = sorted({picture.label for picture in listed})
-    if len(classes) < 2:
+    known = data_options.encoding
+    if known is not None and not known.get("pictures"):
+        raise DataError(f"{name} holds no arrays, but the model was trained on arrays; give it a .npz file.")
+    classes = known["classes"] if known else sorted({picture.label for picture in listed})
+    if len(classes) < 2 or not listed:
         raise DataError(
             f"{name} holds neither tables or arrays, nor images of at least two classes in a folder each; check the "
             "path."
         )
-    labels = np.array([classes.index(picture.label) for picture in listed], dtype=np.int64)
+    labels = number_classes(name, np.array([picture.label for picture in listed]), classes)
     rows = divide(labels, given=np.array([PARTS.get(picture.part, "train") for picture in listed]))
     if data_options.encode_picture is not None:
         inputs = [encode_pictures([listed[row] for row in part], data_options.encode_picture) for part in rows]
@@ -460,6 +501,8 @@ def _load_pictures(name: str, listed: Sequence[ImageFile], data_options: DataOpt
     measured = [image_decoding.measure(picture.source, picture.name) for picture in listed]
     size = data_options.size or image_decoding.choose_size([side for side, _ in measured], _LARGEST_IMAGE)
     channels = 3 if any(coloured for _, coloured in measured) else 1
+    if known is not None:
+        channels, size, _ = known["shape"]
     pixels = np.empty((len(listed), channels, size, size), dtype=np.float32)
     for row, picture in enumerate(listed):
         pixels[row] = image_decoding.read_pixels(

@@ -146,6 +146,13 @@ def compute_digest(tensor: Tensor) -> bytes:
     return compute_tensor_digest(dtype, tuple(parts.shape), np.ascontiguousarray(contents).data)
 
 
+def find_other_frozen(module: nn.Module, info: ModelInfo) -> str | None:
+    """Return the name of a frozen tensor whose digest differs from that in ``info``, or None."""
+    state = module.state_dict()
+    frozen = (tensor for tensor in info.tensors if tensor.kind == "frozen")
+    return next((tensor.name for tensor in frozen if compute_digest(state[tensor.name]) != tensor.digest), None)
+
+
 def read_vector(module: nn.Module, info: ModelInfo) -> Vector:
     """Return the flat vector of a newly built module."""
     state = module.state_dict()

@@ -28,9 +28,9 @@ from flobc.learning.pytorch.flat_parameters import FlatModule
 from flobc.learning.pytorch.model_factory import (
     ModelBuilder,
     ModelFactory,
-    compute_digest,
     describe_module,
     find_dtype,
+    find_other_frozen,
     read_vector,
 )
 from flobc.learning.pytorch.model_probe import ModelTraits, list_candidates, list_marks, probe, take_few
@@ -174,9 +174,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         """
         info = self.model_info()
         module = self._factory.build(seed)
-        state = module.state_dict()
-        frozen = (tensor for tensor in info.tensors if tensor.kind == "frozen")
-        if any(compute_digest(state[tensor.name]) != tensor.digest for tensor in frozen):
+        if find_other_frozen(module, info) is not None:
             logger.info("%s has random frozen tensors, so its first model is the same for all seeds.", self.name)
             module = self._factory.build(seed=0)
         return read_vector(module, info)

@@ -1,8 +1,7 @@
-"""Load the exported file or folder of a model that was trained with ``--data``."""
+"""Compute the outputs of an exported model that was trained with ``--data``."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Sequence
 from functools import cached_property
 from pathlib import Path
@@ -13,13 +12,13 @@ import numpy.typing as npt
 import torch
 from torch import Tensor, nn
 
-from flobc.errors import DataError
 from flobc.learning.data.image_folder import ImageFile
 from flobc.learning.data.loader import encode_pictures
 from flobc.learning.integrations.huggingface import find_model_class
 from flobc.learning.objectives import find_scores
 from flobc.learning.pytorch.huggingface_files import load_files
-from flobc.learning.task_uri import ENCODING, is_pretrained
+from flobc.learning.task_uri import is_pretrained
+from flobc.learning.tasks.export_files import load_exported_tensors, read_exported_encoding
 from flobc.learning.tasks.own_data import build_module, has_text
 from flobc.learning.tasks.pretrained import IMAGES, TEXTS, PretrainedModel, drop_padding
 
@@ -38,47 +37,22 @@ class ExportedModel:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._file = path / "model.safetensors" if path.is_dir() else path
-        self.encoding = self._read_encoding()
+        self.encoding = read_exported_encoding(path)
         self._pretrained = None
         if is_pretrained(self.encoding["model"]):
             name = str(path.absolute()) if path.is_dir() else self.encoding["model"]
             self._pretrained = PretrainedModel(name, path.parent)
 
-    def _read_encoding(self) -> dict[str, Any]:
-        from safetensors import safe_open  # noqa: PLC0415 - only needed here
-
-        try:
-            if self._path.is_dir():
-                encoding = json.loads((self._path / "flobc.json").read_bytes()).get(ENCODING)
-            else:
-                with safe_open(self._file, "np") as file:
-                    names = file.keys()
-                    encoding = json.loads(file.get_tensor(ENCODING).tobytes()) if ENCODING in names else None
-        except Exception as error:  # the library has error classes of its own
-            raise self._build_unreadable(error) from error
-        if encoding is None:
-            raise DataError(f"{self._path} does not say how its data is encoded; only models trained with --data do.")
-        return dict(encoding)
-
-    def _build_unreadable(self, error: Exception) -> DataError:
-        return DataError(f"Cannot read {self._path} as a model ({error}); write one with flobc model export.")
-
     @cached_property
     def module(self) -> nn.Module:
         """The model, in evaluation mode."""
-        from safetensors.torch import load_file  # noqa: PLC0415 - only needed here
-
         if self._pretrained is not None and self._path.is_dir():
             kind = TEXTS if has_text(self.encoding) else IMAGES
             module: nn.Module = load_files(find_model_class(kind), str(self._path))
             module.register_forward_pre_hook(drop_padding, with_kwargs=True)
             return module.eval()
         module = build_module(self.encoding, self._pretrained)
-        try:
-            module.load_state_dict(load_file(self._file))
-        except Exception as error:  # as above
-            raise self._build_unreadable(error) from error
+        load_exported_tensors(self._path, module)
         return module.eval()
 
     def score_rows(self, inputs: npt.NDArray[Any]) -> Tensor:

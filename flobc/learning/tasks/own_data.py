@@ -24,9 +24,10 @@ from flobc.did_you_mean import suggest
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.loader import UNBALANCED, DataOptions, LoadedData, find_most_frequent, load_own, read_schema
 from flobc.learning.data.table_encoding import read_encoding
-from flobc.learning.metrics import Array, Scorer
+from flobc.learning.metrics import Array, Metrics, Scorer
 from flobc.learning.models import build_image_cnn, build_mlp, build_resnet18, build_softmax
 from flobc.learning.objectives import OBJECTIVES, Objective, find_scores
+from flobc.learning.pytorch.model_factory import find_other_frozen, read_vector
 from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import DataSource, Examples, Splits, TrainSettings, Vector
 from flobc.learning.task_uri import (
@@ -39,6 +40,7 @@ from flobc.learning.task_uri import (
     is_pretrained,
     resolve,
 )
+from flobc.learning.tasks.export_files import load_exported_tensors, read_exported_encoding
 from flobc.learning.tasks.pretrained import IMAGES, TEXTS, PretrainedModel, choose_settings
 from flobc.learning.tasks.rare_classes import (
     build_ranking_metrics,
@@ -70,9 +72,10 @@ class DataTask(TorchTask):
         settings = choose_settings(options.tune) if is_pretrained(options.model) else SETTINGS
         super().__init__(str(options), self._build_module, self._load_splits, settings)
         self._pretrained: PretrainedModel | None = None
+        self._kept: Mapping[str, Any] | None = None
         self._options = options
         self._data: LoadedData | None = None
-        self._notes: Sequence[str] = ()
+        self._notes: tuple[str, ...] = ()
 
     @property
     def notes(self) -> Sequence[str]:
@@ -82,9 +85,12 @@ class DataTask(TorchTask):
     def get_encoding(self) -> Mapping[str, Any]:
         """Return how the data is encoded, and the name of the model.
 
-        This comes from the schema, if there is one. Otherwise **raises** DataError if the data cannot be loaded.
+        This comes from an existing model or the schema, if there is one. Otherwise **raises** DataError if the data
+        cannot be loaded.
         """
         with self._lock:
+            if (known := self._find_known(self._source)) is not None:
+                return known
             if self._data is None and self._options.schema:
                 encoding = read_schema(resolve(self._options.schema, self._source.directory)).to_json()
             else:
@@ -94,6 +100,37 @@ class DataTask(TorchTask):
                 encoding = self._data.encoding
             tune = {"tune": self._options.tune or TUNINGS[0]} if is_pretrained(self._options.model) else {}
             return {**encoding, "model": self._choose_model(encoding), **tune}
+
+    def keep_encoding(self, encoding: Mapping[str, Any]) -> None:
+        """Use an earlier result of :meth:`get_encoding`, instead of deriving one from the data."""
+        self._kept = encoding
+
+    def _find_known(self, source: DataSource) -> Mapping[str, Any] | None:
+        """Return the encoding of the existing model, or None. **Raises** UsageError if options ask for another one."""
+        options = self._options
+        if self._kept is None and options.start_from:
+            path = resolve(options.start_from, source.directory)
+            known = read_exported_encoding(path)
+            is_large = is_pretrained(known["model"])
+            if is_large and path.is_dir():
+                raise UsageError(f"{path} is a folder for transformers; start from an export as a .safetensors file.")
+            asked = (options.model, options.tune or TUNINGS[0]) if is_large else (options.model or known["model"], None)
+            if asked != (known["model"], known.get("tune")):
+                tune = f" and tune {known['tune']}" if is_large else ""
+                raise UsageError(f"{path.name} was trained with model {known['model']}{tune}; give the same.")
+            self._kept = known
+        return self._kept
+
+    def initial_vector(self, seed: int) -> Vector:
+        """Return an untrained model, or the exported one that the task starts from. **Shapes**: (D,)."""
+        if not self._options.start_from:
+            return super().initial_vector(seed)
+        info = self.model_info()
+        module = self._factory.build(seed=0)
+        load_exported_tensors(resolve(self._options.start_from, self._source.directory), module)
+        if (name := find_other_frozen(module, info)) is not None:
+            raise UsageError(f"{self._options.start_from} has another {name} than its pretrained model has now.")
+        return read_vector(module, info)
 
     def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
         """Write a certified model as a folder. Its tokenizer cuts texts where the training did."""
@@ -113,7 +150,8 @@ class DataTask(TorchTask):
             return super()._load_few()
         except DataError:
             pretrained = self._find_pretrained(self._source)
-            if pretrained is None or not self._options.schema:
+            is_known = self._options.schema or self._find_known(self._source)
+            if pretrained is None or not is_known or not has_text(self.get_encoding()):
                 raise
         classes = list_classes(self.get_encoding())
         labels = np.arange(2) if classes else np.arange(2, dtype=np.float32)
@@ -126,6 +164,7 @@ class DataTask(TorchTask):
         data_options = DataOptions(
             options.label, options.partition_by, schema, int(options.size or 0), options.group_by, options.drop
         )
+        data_options = replace(data_options, encoding=self._find_known(source))
         pretrained = self._find_pretrained(source)
         if pretrained is not None:
             data_options = replace(data_options, text=options.text, encode_picture=pretrained.encode_picture)
@@ -137,10 +176,13 @@ class DataTask(TorchTask):
             if self._data is None:  # a task may load its data several times
                 for warning in data.warnings:
                     logger.warning("%s", warning)
-            self._data = data
+            self._data = replace(data, training=None)
             classes = list_classes(data.encoding)
             labels = data.splits.train.labels
-            self._notes = (*data.notes, *self._set_objective(classes, labels), *self._set_metrics(classes, labels))
+            self.metrics, notes = choose_metrics(classes, labels)
+            self._notes = (*data.notes, *self._set_objective(classes, labels), *notes)
+            if options.start_from:
+                self._notes += (f"starts from {options.start_from}; test examples on which it was trained flatter it",)
         return data.splits
 
     def _set_objective(self, classes: Sequence[str], labels: Array) -> list[str]:
@@ -152,21 +194,6 @@ class DataTask(TorchTask):
         self._objective = build_weighted_objective(weights)
         shown = [f"{name} {weight:.3g}" for name, weight in zip(classes, weights, strict=True)]
         return [f"class weights in the loss: {', '.join(shown[:10])}{', ...' if len(shown) > 10 else ''}"]
-
-    def _set_metrics(self, classes: Sequence[str], labels: Array) -> list[str]:
-        """Choose the metrics for these training labels, and return notes about them."""
-        if not classes or not len(labels) or labels.ndim != 1:
-            return []
-        share, frequent = find_most_frequent(labels)
-        metrics: dict[str, str | Scorer] = {"accuracy": "accuracy"}
-        notes = []
-        if share > UNBALANCED:
-            metrics["balanced_accuracy"] = "balanced_accuracy"
-        if len(classes) == 2:
-            metrics |= build_ranking_metrics(1 - frequent)
-            notes.append(f"average_precision is that of {classes[1 - frequent]!r}; guessing gives {1 - share:.4f}")
-        self.metrics = metrics
-        return notes
 
     def list_advice(self, vector: Vector, test: Examples) -> Sequence[str]:
         """Return a warning if the model ``vector``, of shape (D,), hardly ever predicts some class of ``test``."""
@@ -205,6 +232,21 @@ def _tokenize(data: LoadedData, pretrained: PretrainedModel) -> LoadedData:
     limit = pretrained.tokenizer.model_max_length
     notes = [f"texts are cut after {limit} tokens; {full} reach that length"] if full else []
     return replace(data, splits=replace(data.splits, **parts), notes=(*data.notes, *notes))
+
+
+def choose_metrics(classes: Sequence[str], labels: Array) -> tuple[Metrics, list[str]]:
+    """Return the metrics that fit these labels, and notes about them."""
+    if not classes or not len(labels) or labels.ndim != 1:
+        return (), []
+    share, frequent = find_most_frequent(labels)
+    metrics: dict[str, str | Scorer] = {"accuracy": "accuracy"}
+    notes = []
+    if share > UNBALANCED:
+        metrics["balanced_accuracy"] = "balanced_accuracy"
+    if len(classes) == 2:
+        metrics |= build_ranking_metrics(1 - frequent)
+        notes.append(f"average_precision is that of {classes[1 - frequent]!r}; guessing gives {1 - share:.4f}")
+    return metrics, notes
 
 
 def has_text(encoding: Mapping[str, Any]) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -17,6 +18,7 @@ from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.chain.local_system_directory import NAMES
 from flobc.chain.offchain_metadata import Annotations, find_annotations, load_names
 from flobc.chain.readers import open_chain
+from flobc.chain.site_table import build_site_table, save_site_table
 from flobc.errors import DataError
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
@@ -90,3 +92,15 @@ def test_invalid_names(tmp_path: Path, text: str) -> None:
     (tmp_path / NAMES).write_text(text)
     with pytest.raises(DataError, match="write them as"):
         load_names(tmp_path / NAMES)
+
+
+def test_the_training_page_shows_the_results_at_each_site(root: Path, tmp_path: Path) -> None:
+    root = shutil.copytree(root, tmp_path / "run")
+    together = {"site": "<west>", "examples": 20, "loss": 0.5, "roc_auc": float("nan")}
+    with viewing(root, find_annotations(root)) as client:
+        assert "Sites" not in client.get("/training").text
+        save_site_table(root, build_site_table(1, [together], [together | {"roc_auc": 0.75}]))
+        page = client.get("/training").text
+    cells = '<td class="n">20</td><td class="n">0.5000</td><td class="n">'
+    assert f"<td>&lt;west&gt;</td><td>together</td>{cells}-</td>" in page
+    assert f"<td>&lt;west&gt;</td><td>alone</td>{cells}0.7500</td>" in page

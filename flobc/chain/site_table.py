@@ -1,0 +1,91 @@
+"""Store a run's results at each site, for the report and the explorer. The chain does not certify them."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any
+
+from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
+from flobc.errors import DataError
+
+SITES = "sites.json"
+_MAX_BYTES = 1 << 26
+Rows = Sequence[Mapping[str, Any]]
+
+
+@dataclass(frozen=True)
+class SiteResult:
+    """The results of a model on a site's test examples. ``model`` is ``together`` or ``alone``."""
+
+    site: str
+    model: str
+    examples: int
+    values: dict[str, float]
+
+
+@dataclass(frozen=True)
+class SiteTable:
+    """Each site's results for the model of ``height``, each followed by those of the site alone if they are known."""
+
+    height: int
+    results: tuple[SiteResult, ...]
+
+    @property
+    def metrics(self) -> list[str]:
+        """The names of the loss and the metrics."""
+        return list(dict.fromkeys(name for result in self.results for name in result.values))
+
+    @property
+    def titles(self) -> list[str]:
+        """The titles of the columns."""
+        return ["site", "model", "test examples", *self.metrics]
+
+    def list_cells(self) -> list[list[str]]:
+        """Return the rows as texts. A dash stands for a metric that a site's examples do not define."""
+        metrics = self.metrics
+        return [
+            [each.site, each.model, str(each.examples)]
+            + [f"{each.values[name]:.4f}" if name in each.values else "-" for name in metrics]
+            for each in self.results
+        ]
+
+
+def build_site_table(height: int, together: Rows, alone: Rows = ()) -> SiteTable:
+    """Return the table for the rows of ``RunResult.sites`` and ``RunResult.sites_alone``."""
+    results = [
+        SiteResult(row["site"], model, row["examples"], _list_values(row))
+        for model, rows in (("together", together), ("alone", alone))
+        for row in rows
+    ]
+    return SiteTable(height, tuple(sorted(results, key=lambda result: result.site)))
+
+
+def _list_values(row: Mapping[str, Any]) -> dict[str, float]:
+    return {name: value for name, value in row.items() if name not in ("site", "examples") and math.isfinite(value)}
+
+
+def save_site_table(root: Path, table: SiteTable) -> None:
+    """Write the table into a run's directory. A table of the same height with more results is kept."""
+    stored = load_site_table(root)
+    if stored is None or stored.height != table.height or len(stored.results) <= len(table.results):
+        write_atomically(root / SITES, [json.dumps(asdict(table), indent=1).encode(), b"\n"])
+
+
+def load_site_table(root: Path | None) -> SiteTable | None:
+    """Return the table in a run's directory, or None. **Raises** DataError if the file is damaged."""
+    if root is None or (data := read_regular(root / SITES, _MAX_BYTES)) is None:
+        return None
+    try:
+        stored = json.loads(data)
+        return SiteTable(int(stored["height"]), tuple(map(_read_result, stored["results"])))
+    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError) as error:
+        raise DataError(f"{root / SITES} is damaged ({error}); delete it.") from error
+
+
+def _read_result(stored: Mapping[str, Any]) -> SiteResult:
+    values = {name: float(value) for name, value in stored["values"].items()}
+    return SiteResult(str(stored["site"]), str(stored["model"]), int(stored["examples"]), _list_values(values))

@@ -1,0 +1,156 @@
+"""Several hospitals: each alone against together, a shared schema, own evaluations, and training that continues."""
+
+import csv
+import json
+from pathlib import Path
+
+import numpy as np
+import pytest
+from sklearn.metrics import log_loss, roc_auc_score
+
+from flobc import run
+from flobc.cli.main import main
+from flobc.learning.data.loader import DataOptions, load_own
+from flobc.learning.tasks.predict import predict
+from tests.support.pretrained import write_stripes
+
+pytestmark = pytest.mark.e2e
+
+RUN = "run --data sites --label ill --validators 1 --workers 1 --model linear --learning-rate 0.05"
+
+
+@pytest.fixture(autouse=True)
+def _sites(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name, count in (("north", 300), ("south", 300), ("west", 100)):
+        write_site(f"sites/{name}.csv", count, is_flipped=name == "west")
+
+
+def write_site(name, count, is_flipped=False, shift=0.0, ward="a", words=("no", "yes")):
+    first, second = np.random.default_rng(list(name.encode())).normal(size=(count, 2)).round(3).T
+    labels = [words[int(each)] for each in (first + second > 0) ^ is_flipped]
+    Path(name).parent.mkdir(exist_ok=True)
+    with Path(name).open("w", newline="") as file:
+        rows = zip(first + shift, second, [ward] * count, labels, strict=True)
+        csv.writer(file).writerows([("first", "second", "ward", "ill"), *rows])
+
+
+@pytest.fixture
+def flobc(capsys):
+    def call(line, status=0):
+        capsys.readouterr()
+        code = main([*line.split(), "--json"])
+        shown = capsys.readouterr()
+        assert code == status, shown.err
+        return {} if status else json.loads(shown.out), shown.err
+
+    return call
+
+
+def by_site(rows, metric="accuracy"):
+    return {row["site"].removesuffix(".csv"): row[metric] for row in rows}
+
+
+@pytest.mark.slow
+def test_a_site_that_is_better_alone_shows_in_the_summary_and_the_report(flobc):
+    summary, _ = flobc(f"{RUN} --rounds 2 --dir run --compare-alone")
+    assert by_site(summary["sites"])["west"] < 0.3
+    assert min(by_site(summary["sites_alone"]).values()) > 0.85
+    alone = summary["sites_alone"][2]
+    flobc("chain report run --out report")
+    assert f"| west.csv | alone | {alone['examples']} | {alone['loss']:.4f} |" in Path("report/report.md").read_text()
+    assert Path("report/sites.png").exists()
+
+
+def test_a_block_and_its_export_are_evaluated_like_the_predictions(flobc):
+    summary, _ = flobc(f"{RUN} --rounds 2 --dir run")
+    flobc("model export run --out m.safetensors")
+    assert flobc("model evaluate run")[0]["sites"][1:] == summary["sites"]
+    assert flobc("model evaluate run --height 0")[0]["sites"][0]["accuracy"] == summary["accuracy_by_height"]["0"]
+    rows = flobc("model evaluate m.safetensors --data sites")[0]["sites"]
+    assert flobc("model evaluate run --data sites")[0]["sites"] == rows
+    predictions = predict(Path("m.safetensors"), Path("sites/west.csv"))
+    is_ill = np.array(predictions.columns["ill"]) == "yes"
+    assert by_site(rows, "examples") == {"all": 700, "north": 300, "south": 300, "west": 100}
+    assert by_site(rows, "roc_auc")["west"] == pytest.approx(roc_auc_score(is_ill, predictions.probabilities["yes"]))
+    assert by_site(rows, "loss")["west"] == pytest.approx(log_loss(is_ill, predictions.probabilities["yes"]), rel=1e-4)
+    Path("new.csv").write_text("first,second\n1,2\n")
+    assert "new.csv has no column 'ill'" in flobc("model evaluate m.safetensors --data new.csv", 2)[1]
+    assert "needs --data" in flobc("model evaluate m.safetensors", 2)[1]
+
+
+def test_training_continues_with_new_rows_and_from_an_export(flobc):
+    flobc(f"{RUN} --rounds 1 --dir run")
+    assert "has changed" not in flobc("run --dir run --rounds 2")[1]
+    write_site("sites/north.csv", 320)
+    write_site("sites/east.csv", 200)
+    summary, said = flobc("run --dir run --rounds 3")
+    assert "The data has changed since the run began" in said
+    assert by_site(summary["sites"])["east"] > 0.85
+    flobc("model export run --out model")
+    assert "measured nothing" in Path("model/README.md").read_text()
+    continued, _ = flobc("run --data sites --start-from model --rounds 1 --validators 1 --dir next")
+    assert continued["accuracy_by_height"]["0"] == summary["test_accuracy"]
+    assert len(continued["trust"]) == 4
+    assert "trained with model linear" in flobc("run --data sites --start-from model --model mlp --dir other", 2)[1]
+    write_site("sites/east.csv", 200, words=("no", "maybe"))
+    assert "east.csv has the ill 'maybe'" in flobc("run --data sites --start-from model --dir other", 2)[1]
+
+
+@pytest.mark.parametrize("data", ["images", "arrays.npz"])
+def test_images_and_arrays_keep_their_encoding_when_a_run_is_resumed(flobc, data):
+    def write(count):
+        values = np.random.default_rng(0).normal(size=(count * 3, 4))
+        np.savez("arrays.npz", features=values, labels=(values[:, 0] > 0) * 7)
+        write_stripes(Path(f"images-{count}"), count)
+        Path("images").unlink(missing_ok=True)
+        Path("images").symlink_to(f"images-{count}")
+
+    options = {"task": f"data:{data}?model=linear", "trainers": 2, "validators": 1, "directory": "run"}
+    write(8)
+    before = run(rounds=1, **options).federation.task.get_encoding()
+    write(12)
+    resumed = run(rounds=2, **options)
+    assert len(resumed.test_set) == 7
+    assert resumed.federation.task.get_encoding() == before
+    if data == "images":
+        assert flobc("model evaluate run --data images")[0]["sites"][0]["examples"] == 36
+
+
+def describe(flobc, name, **options):
+    write_site(f"own/{name}.csv", 200, **options)
+    flobc(f"data describe own/{name}.csv --label ill --statistics {name}.json")
+
+
+def test_merged_statistics_give_the_encoding_of_the_pooled_training_rows(flobc):
+    describe(flobc, "a")
+    describe(flobc, "b", shift=10.0, ward="b", words=("no", "severe"))
+    schema = flobc("data merge b.json a.json --out schema.json")[0]["schema"]
+    tables = [load_own(Path(f"own/{name}.csv"), DataOptions("ill")).training for name in "ab"]
+    pooled = np.array([float(cell) for table in tables for cell in table.columns["first"]])
+    first, _, ward = schema["columns"]
+    assert (first["mean"], first["scale"]) == pytest.approx((pooled.mean(), pooled.std()), rel=1e-5)
+    assert ward == {"name": "ward", "kind": "category", "values": ["a", "b"]}
+    assert schema["label"]["classes"] == ["no", "severe", "yes"]
+    flobc("run --data own --schema schema.json --rounds 1 --validators 1 --dir run")
+
+
+def test_statistics_hide_rare_values(flobc):
+    lines = Path("sites/north.csv").read_text().splitlines()
+    Path("a.csv").write_text("\n".join([*(line.replace(",a,", ",unusual,") for line in lines[:5]), *lines[5:]]))
+    assert "unusual" in str(flobc("data describe a.csv --label ill --statistics a.json")[0])
+    assert "unusual" not in Path("a.json").read_text()
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"ward": "3"}, "'ward' is a category in a.json, but a number in b.json"),
+        ({"words": ("No", "Yes")}, "b.json has the class 'No', but a.json has 'no'"),
+    ],
+)
+def test_invalid_statistics_that_disagree(flobc, options, message):
+    describe(flobc, "a")
+    describe(flobc, "b", **options)
+    assert message in flobc("data merge a.json b.json --out schema.json", 2)[1]
+    assert not Path("schema.json").exists()
