@@ -23,7 +23,7 @@ _MAX_BYTES = 1 << 26
 
 def restore_encoding(root: Path | None, task: Task) -> None:
     """Let ``task`` use the encoding with which the run in ``root`` began, if there is one. **Raises** DataError."""
-    if root is not None and isinstance(task, ExplainedTask) and is_run_directory(root) and (stored := _load(root)):
+    if root is not None and isinstance(task, ExplainedTask) and (stored := _load(root)):
         task.keep_encoding(stored["encoding"])
 
 
@@ -52,7 +52,7 @@ def _compute_digests(splits: Splits) -> list[str]:
 
 
 def _load(root: Path) -> dict[str, Any] | None:
-    data = read_regular(root / _FILE, _MAX_BYTES)
+    data = read_regular(root / _FILE, _MAX_BYTES) if is_run_directory(root) else None
     if data is None:
         return None
     try:

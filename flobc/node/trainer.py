@@ -226,6 +226,7 @@ class TrainerNode:
         seed = derive_seed(learning.seed, "train", member.index, duty.base_height, duty.k)
         key = member.identity.public_key
         noise_key = learning.noise_key or member.identity
+        states = learning.state_directory
         training = Training(
             duty.model,
             start,
@@ -237,8 +238,7 @@ class TrainerNode:
             ahead=learning.ahead,
             continues=rules.is_k_wanted(state.params, duty.k + 1),
             secret=derive_noise_secret(noise_key, state.chain, key, duty.base_height, duty.k),
-            state=learning.state_directory
-            and StateSlot(learning.state_directory, member.index, duty.base_height + 1, duty.k),
+            state=None if states is None else StateSlot(states, member.index, duty.base_height + 1, duty.k),
         )
 
         def finish(base: Vector, trained: TrainedUpdate) -> LocalResult:

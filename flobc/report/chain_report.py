@@ -120,28 +120,33 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
         if progress is not None:
             progress(block.height, reader.height)
     _require_whole_log(reader, state.height)
-    params = state.params
     keys = _list_trainers(state, annotations)
     return ChainSummary(
         chain=get_chain_id(genesis).hex(),
         head=state.head_digest.hex(),
         task=genesis.task,
         validators=len(state.validators),
-        scheme=params.sync.scheme,
-        policy=params.trust.policy,
-        rule=params.aggregation.rule,
+        scheme=state.params.sync.scheme,
+        policy=state.params.trust.policy,
+        rule=state.params.aggregation.rule,
         blocks=tuple(rows),
         trainers=tuple(totals.summarize(state, keys)),
         outcomes=dict(outcomes.most_common()),
         marks=dict(sorted(marks.items())),
         notices=tuple(list_sentences(watch.list_notices(), annotations.names)),
-        statement=contribution.find_obstacle(params) or tally.build_statement(1, state.height, range(1, start + 1)),
+        statement=_build_statement(tally, state, start),
         annotations=annotations,
         trust={key: [shares.get(key) for shares in trust] for key in keys},
         epsilons=compute_spending(state),
         virtual_ms=_load_virtual_times(path),
         sites=load_site_table(annotations.run),
     )
+
+
+def _build_statement(
+    tally: contribution.ContributionTotals, state: ChainState, start: int
+) -> contribution.Statement | str:
+    return contribution.find_obstacle(state.params) or tally.build_statement(1, state.height, range(1, start + 1))
 
 
 def _require_whole_log(reader: ChainReader, log_height: int) -> None:

@@ -55,7 +55,7 @@ class PersonalizedTask(TorchTask):
 
     def _find_places(self, info: ModelInfo) -> dict[str, tuple[slice, tuple[int, ...]]]:
         """Return the coordinates and the shape of each local tensor."""
-        places = {}
+        places: dict[str, tuple[slice, tuple[int, ...]]] = {}
         for layer in [self.local_layers] if isinstance(self.local_layers, str) else self.local_layers:
             found = {
                 tensor.name: (slice(start, stop), tensor.shape)

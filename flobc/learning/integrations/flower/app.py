@@ -31,7 +31,6 @@ from flwr.serverapp import server_app as server_module
 from flwr.serverapp.strategy import Strategy
 from flwr.supercore.object_ref import load_app
 from flwr.supercore.task_identity import TaskIdentity
-from google.protobuf.message import DecodeError
 
 from flobc.did_you_mean import suggest
 from flobc.errors import DataError, UsageError
@@ -196,7 +195,7 @@ class FlowerApp:
     def _build_context(self, node: NodeConfig, state: bytes) -> Context:
         try:
             records = recorddict_from_proto(StoredRecordDict.FromString(state))
-        except DecodeError as error:
+        except Exception as error:  # protobuf and flwr have error classes of their own
             raise DataError(f"The stored state of a client of {self.name} is damaged; restore or delete it.") from error
         return Context(RUN, get_node_id(int(node["partition-id"])), dict(node), records, dict(self._run_config))
 
