@@ -173,3 +173,15 @@ def test_a_pretrained_model_continues_from_its_exported_file(capsys):
     assert json.loads(capsys.readouterr().out)["sites"][0]["loss"] == last
     assert main(["model", "evaluate", "next", "--data", "topics.csv", "--partition-by", "site", "--json"]) == 0
     assert [row["examples"] for row in json.loads(capsys.readouterr().out)["sites"]] == [300, 150, 150]
+
+
+def test_a_private_run_on_texts_states_its_epsilon_in_the_card(capsys):
+    write_topics(Path("topics.csv"))
+    write_bert(Path("bert"))
+    assert main(["data", "describe", "topics.csv", "--label", "topic", "--text", "message", "--out", "s.json"]) == 0
+    capsys.readouterr()
+    options = "--schema s.json --model bert --trainers 2 --validators 1 --rounds 2 --dp-epsilon 8 --dir run --json"
+    assert main(f"run topics.csv {options}".split()) == 0
+    epsilon = json.loads(capsys.readouterr().out)["epsilon"]
+    assert main(["model", "export", "run", "--out", "out"]) == 0
+    assert f"at most epsilon {epsilon:.4g} at delta 1e-05" in Path("out/README.md").read_text()

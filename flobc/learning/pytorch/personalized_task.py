@@ -27,6 +27,14 @@ class PersonalizedTask(TorchTask):
     of their examples, with ``default_settings``, and score the other half (Singhal et al. 2021, FedRecon).
 
     Args:
+        name: A short name, for people and for the genesis.
+        build_model: Takes no argument, and returns a new module.
+        load_splits: Takes a ``DataSource``, and returns ``Splits``. Give them groups, to get results for each site.
+        default_settings: How trainers train, unless a run says otherwise, and how evaluations fit the local layers.
+        loss: As for ``TorchTask``.
+        input_shape: As for ``TorchTask``.
+        metrics: As for ``TorchTask``.
+        train_model: Replaces the loop of trainers. Evaluations fit the local layers with FLoBC's own loop.
         local_layers: Names of layers or tensors in the module's state dict. They may contain ``*``, as in ``*.bn*``.
 
     Raises:
