@@ -8,6 +8,8 @@
     DIR/seals/          each validator's last seal             DIR/rounds.jsonl  test results per round
     DIR/residuals/      what the codec left out of each trainer's last update
     DIR/noise.key       the secret behind all noise that trainers add to their updates
+    DIR/encoding.json   how own data is encoded   DIR/sites.json  the last results at each site
+    DIR/local/          what each trainer keeps for itself, if the task has such a state
     DIR/machines.txt    processor and package versions of each machine that worked on the run
 """
 
@@ -254,6 +256,7 @@ class Stores:
     - ``noise_key``: the key from which all noise of trainings follows. The trainers' keys follow from the seed,
       which others can guess (PRIV-14). It is None in simulations and with ``--task-noise seeded``.
     - ``open_residuals``: function that opens the store of residuals of the trainer with this number.
+    - ``state_directory``: where trainers keep their own states. It is None for a run in memory.
     """
 
     log: RecordLog
@@ -265,6 +268,7 @@ class Stores:
     keep_test: Callable[[TestReport], None] = lambda _: None
     noise_key: Identity | None = None
     open_residuals: Callable[[int], ModelStore] = lambda _: MemoryModels()
+    state_directory: Path | None = None
 
 
 def build_memory_stores(genesis: Genesis, *, keeps_payloads: bool = True) -> Stores:
@@ -298,6 +302,7 @@ def open_file_stores(root: Path, genesis: Genesis) -> Iterator[Stores]:
             FileSeals(root / "seals", log.sync),
             keep_test=functools.partial(append_test, root),
             open_residuals=functools.partial(open_residual_files, root),
+            state_directory=root / "local",
         )
     finally:
         log.sync()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
@@ -29,8 +28,8 @@ from flobc.chain.summary import (
 )
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.errors import NotFoundError, UsageError
-from flobc.learning.data.partitioning import list_members
-from flobc.learning.task import AdvisingTask, Examples, ExportableTask, Vector, measure
+from flobc.learning.site_results import measure_alone, measure_sites
+from flobc.learning.task import AdvisingTask, Examples, ExportableTask, Splits, Vector
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
@@ -66,6 +65,7 @@ class RunResult:
         attacks: The name of each attacker's attack, by the trainer's number.
         test_set: The examples on which the models are tested.
         test_groups: The site of each of these examples, of shape (N,), or None if the data has no groups.
+        splits: The whole data set, or None if the task divides its data itself.
     """
 
     state: ChainState
@@ -78,6 +78,7 @@ class RunResult:
     attacks: Mapping[int, str]
     test_set: Examples
     test_groups: npt.NDArray[np.str_] | None
+    splits: Splits | None = None
 
     def __repr__(self) -> str:
         last = self.tests[max(self.tests)]
@@ -190,23 +191,24 @@ class RunResult:
         A site is a party's file, or a group of the data. Without groups, there are no rows. A metric is NaN if a site's
         examples do not define it, such as the AUC of a single class.
         """
-        if self.test_groups is None:
-            return []
-        names, members = np.unique(self.test_groups, return_inverse=True)
-        return [
-            {"site": name, "examples": len(rows), **self._measure_site(self.test_set[rows])}
-            for name, rows in zip(names.tolist(), list_members(members), strict=True)
-        ]
+        metrics = self.tests[max(self.tests)].values
+        return measure_sites(self.federation.task, self.vector, self.test_set, self.test_groups, metrics)
 
-    def _measure_site(self, examples: Examples) -> dict[str, float]:
+    @cached_property
+    def sites_alone(self) -> list[Row]:
+        """The same rows as ``sites``, for the model that each site gets if it trains alone.
+
+        Each site starts from the chain's first model, trains three times as long as in the run, and keeps the model
+        with the lowest loss on its own validation examples. It needs no differential privacy, so in a private run it
+        uses the task's own settings. The first use of this attribute does this training.
+        """
+        if self.splits is None:
+            return []
         task = self.federation.task
-        undefined = dict.fromkeys(self.tests[max(self.tests)].values, math.nan)
-        try:
-            return undefined | measure(task, self.vector, examples)
-        except UsageError:  # the metrics worked on the whole test set, so this site lacks a class that one needs
-            evaluation = task.evaluate(self.vector, examples)
-            known = {"loss": evaluation.loss, "accuracy": evaluation.accuracy}
-            return {name: known.get(name, math.nan) for name in undefined}
+        settings = task.default_settings if self.state.params.privacy.noise else self.federation.training
+        rounds = [settings.at_round(height) for height in range(self.state.height)]
+        metrics = self.tests[max(self.tests)].values
+        return measure_alone(task, self.federation.initial_model, self.splits, rounds, metrics)
 
     @cached_property
     def advice(self) -> list[str]:

@@ -6,6 +6,7 @@ kind         recognised by                                            becomes
 ``number``   every cell is a number, a time of day or a duration      one column, standardised
 ``date``     every cell is a date or a time                           the time, standardised, and the season
 ``category`` texts that repeat                                        a column of 0 and 1 per frequent value
+``text``     the column that a pretrained model reads                 tokens, by the model's tokenizer
 ``unused``   empty, constant, row numbers, names, or the user's wish  nothing
 ===========  =======================================================  ==============================================
 
@@ -27,7 +28,7 @@ import numpy.typing as npt
 from flobc.errors import DataError
 from flobc.learning.data.csv_tables import Table, is_row_number_column
 
-Kind = Literal["number", "date", "category", "unused"]
+Kind = Literal["number", "date", "category", "text", "unused"]
 Numbers = npt.NDArray[np.float64]
 Result = TypeVar("Result")
 
@@ -35,13 +36,15 @@ MISSING = frozenset({"", "na", "n/a", "nan", "null", "?"})
 NO_NUMBER = MISSING | {"none", "nil", "-", "--", "."}
 """In a column of texts, words such as "none" are a value like any other."""
 FREE_TEXT = "different in nearly every row, as names and free text are"
+CONSTANT = "the same in every row"
+EMPTY = "empty"
 MAX_VALUES = 50
 """Number of frequent values of a category that get a column of their own."""
 _MOSTLY = 0.9
 """If this share of the cells are numbers, and there are many different ones, the other cells are mistakes."""
 _FEW = 10
 """In fewer cells, texts that do not repeat may still be categories."""
-_FEW_GAPS = 0.05
+FEW_GAPS = 0.05
 _LARGEST = 10.0
 """Standardised values are cut at this limit, so that an outlier cannot spoil an update."""
 _FORMATS = ("%d.%m.%Y", "%Y/%m/%d", "%m/%d/%Y", "%d/%m/%Y")
@@ -50,6 +53,8 @@ _DAY_S = 86_400.0
 HOURS = "hours"
 _HOURS = re.compile(r"(?:([+-]?\d+) days?,? )?([+-]?)(\d+):([0-5]\d)(?::([0-5]\d(?:\.\d+)?))?")
 """A time of day, or a duration as Python and pandas write it, such as ``2 days, 3:30:00`` or ``-1 days +23:00:00``."""
+_WORD = re.compile(r"[^\W\d]{2}")
+_WORDS = re.compile(r"\S\s+\S")
 _THOUSANDS = re.compile(r"[+-]?\d{1,3}(,\d{3})+(\.\d*)?")
 
 
@@ -76,7 +81,7 @@ class Column:
     @property
     def width(self) -> int:
         """Number of columns that the model gets for this one."""
-        own = {"number": 1, "date": 3, "category": len(self.values), "unused": 0}
+        own = {"number": 1, "date": 3, "category": len(self.values), "text": 0, "unused": 0}
         return own[self.kind] + self.gaps
 
     def describe(self) -> str:
@@ -87,6 +92,8 @@ class Column:
             return f"mean {self.mean:g}{unit}, standard deviation {self.scale:g}{unit}{marked}"
         if self.kind == "date":
             return f"time and season{marked}"
+        if self.kind == "text":
+            return "tokens of a pretrained model"
         shown = ", ".join(value or "(missing)" for value in self.values[:4])
         return self.why or f"{len(self.values)} values: {shown}{', ...' if len(self.values) > 4 else ''}"
 
@@ -96,13 +103,18 @@ def recognise(table: Table, name: str) -> Column:
 
     **Raises** DataError that names line and column if a few cells do not fit the others.
     """
+    values = set(table.columns[name])
+    if len(values) <= 1:
+        return Column(name, "unused", why=CONSTANT if any(map(normalise, values)) else EMPTY)
+    return recognise_kind(table, name)
+
+
+def recognise_kind(table: Table, name: str) -> Column:
+    """Like :func:`recognise`, but a column with only one value also gets the kind of that value."""
     cells = table.columns[name]
-    everything = Counter(cells)
-    counts = {cell: count for cell, count in everything.items() if cell.lower() not in MISSING}
+    counts = {cell: count for cell, count in Counter(cells).items() if cell.lower() not in MISSING}
     present = sum(counts.values())
     different = len(counts)
-    if len(everything) <= 1:
-        return Column(name, "unused", why="the same in every row" if present else "empty")
     numbers = parse_numbers(cells, table.decimal)
     wrong = _find_wrong(cells, numbers)
     if not wrong:
@@ -123,6 +135,26 @@ def recognise(table: Table, name: str) -> Column:
     return Column(name, "category")
 
 
+def find_text_column(table: Table, names: Sequence[str]) -> str:
+    """Return which of the columns ``names`` holds free text. **Raises** DataError if none or several do."""
+    cells = {name: [cell for cell in table.columns[name] if cell.lower() not in MISSING] for name in names}
+    worded = [name for name in names if _is_mostly(cells[name], _WORD)]
+    varied = [name for name in worded if 2 * len(set(cells[name])) > len(cells[name])]
+    spaced = [name for name in worded if _is_mostly(cells[name], _WORDS)]
+    found = [name for name in varied if name in spaced] or spaced or varied or (worded if len(names) == 1 else [])
+    if len(found) != 1:
+        problem = "several columns" if found else "no column"
+        raise DataError(
+            f"{table.name} has {problem} of free text for the pretrained model; name one with --text: "
+            f"{', '.join((found or list(names))[:20])}."
+        )
+    return found[0]
+
+
+def _is_mostly(cells: Sequence[str], pattern: re.Pattern[str]) -> bool:
+    return 2 * sum(pattern.search(cell) is not None for cell in cells) > len(cells)
+
+
 def fit(column: Column, table: Table) -> Column:
     """Return the column with the values that the encoding takes from ``table``, which holds only training data."""
     cells = table.columns[column.name]
@@ -132,15 +164,15 @@ def fit(column: Column, table: Table) -> Column:
             counts[normalise(cell)] += count
         frequent = sorted(counts, key=lambda value: (-counts[value], value))[:MAX_VALUES]
         return Column(column.name, "category", values=tuple(sorted(frequent)))
-    if column.kind == "unused":
+    if column.kind in ("text", "unused"):
         return column
     numbers = read_numbers(column, table)
     known = numbers[~np.isnan(numbers)]
     if len(known) == 0:
-        return Column(column.name, "unused", why="empty in the training data")
+        return Column(column.name, "unused", why=f"{EMPTY} in the training data")
     # six digits, so that the last bits of a sum, which depend on the machine, do not change the encoding
     mean, scale = (float(f"{value:.6g}") for value in (known.mean(), known.std()))
-    gaps = len(numbers) - len(known) > _FEW_GAPS * len(numbers)
+    gaps = len(numbers) - len(known) > FEW_GAPS * len(numbers)
     return Column(column.name, column.kind, mean, scale or 1.0, gaps, column.format)
 
 

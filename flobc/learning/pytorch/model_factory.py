@@ -26,7 +26,7 @@ from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
 
 from flobc.errors import FlobcError, UsageError, describe_origin
-from flobc.learning.pytorch.determinism import AnyGenerator, own_randomness, seed_generator, separate_seed
+from flobc.learning.pytorch.determinism import AnyGenerator, one_thread, own_randomness, seed_generator, separate_seed
 from flobc.learning.task import ModelInfo, TensorInfo, Vector, compute_tensor_digest
 
 ModelBuilder = Callable[[], nn.Module]
@@ -56,7 +56,8 @@ class ModelFactory:
 
         **Raises** UsageError if the builder fails or does not return a module.
         """
-        with own_randomness(seed):
+        # One thread, because a builder may compute frozen tensors, whose last bits would depend on the threads.
+        with own_randomness(seed), one_thread():
             if self._pattern is not None:
                 return self._copy(self._pattern)
             try:
@@ -143,6 +144,13 @@ def compute_digest(tensor: Tensor) -> bytes:
         contents = contents.reshape(-1, parts.element_size())[:, ::-1]
     dtype = str(tensor.dtype).removeprefix("torch.")
     return compute_tensor_digest(dtype, tuple(parts.shape), np.ascontiguousarray(contents).data)
+
+
+def find_other_frozen(module: nn.Module, info: ModelInfo) -> str | None:
+    """Return the name of a frozen tensor whose digest differs from that in ``info``, or None."""
+    state = module.state_dict()
+    frozen = (tensor for tensor in info.tensors if tensor.kind == "frozen")
+    return next((tensor.name for tensor in frozen if compute_digest(state[tensor.name]) != tensor.digest), None)
 
 
 def read_vector(module: nn.Module, info: ModelInfo) -> Vector:

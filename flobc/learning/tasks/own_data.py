@@ -12,6 +12,8 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -19,27 +21,38 @@ import torch
 from torch import Tensor, nn
 
 from flobc.did_you_mean import suggest
-from flobc.errors import UsageError
+from flobc.errors import DataError, UsageError
 from flobc.learning.data.loader import UNBALANCED, DataOptions, LoadedData, find_most_frequent, load_own, read_schema
 from flobc.learning.data.table_encoding import read_encoding
-from flobc.learning.metrics import Array, Scorer
+from flobc.learning.metrics import Array, Metrics, Scorer
 from flobc.learning.models import build_image_cnn, build_mlp, build_resnet18, build_softmax
 from flobc.learning.objectives import OBJECTIVES, Objective, find_scores
+from flobc.learning.pytorch.model_factory import find_other_frozen, read_vector
 from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.task import DataSource, Examples, Splits, TrainSettings, Vector
-from flobc.learning.task_uri import ENCODING, TaskUri, resolve
+from flobc.learning.task_uri import (
+    ENCODING,
+    IMAGE_MODELS,
+    TABLE_MODELS,
+    TEXT_MODEL,
+    TUNINGS,
+    TaskUri,
+    is_pretrained,
+    resolve,
+)
+from flobc.learning.tasks.export_files import load_exported_tensors, read_exported_encoding
+from flobc.learning.tasks.pretrained import IMAGES, TEXTS, PretrainedModel, choose_settings
 from flobc.learning.tasks.rare_classes import (
     build_ranking_metrics,
     build_weighted_objective,
     compute_class_weights,
     describe_missed_classes,
 )
+from flobc.protocol.genesis import ModelSpec
 
 logger = logging.getLogger(__name__)
 
 HIDDEN = (64, 32)
-_IMAGE_MODELS = ("cnn", "mlp", "linear", "resnet18")
-_TABLE_MODELS = ("mlp", "linear")
 # A fixed number of steps, so that a round on a large table is quick, and small shards are not learnt by heart.
 SETTINGS = TrainSettings(optimizer="adam", learning_rate=0.002, batch_size=32, epochs=None, steps=10)
 
@@ -56,10 +69,13 @@ class DataTask(TorchTask):
     """A task whose model, loss and encoding follow from the data that it loads."""
 
     def __init__(self, options: TaskUri) -> None:
-        super().__init__(str(options), self._build_module, self._load_splits, SETTINGS)
+        settings = choose_settings(options.tune) if is_pretrained(options.model) else SETTINGS
+        super().__init__(str(options), self._build_module, self._load_splits, settings)
+        self._pretrained: PretrainedModel | None = None
+        self._kept: Mapping[str, Any] | None = None
         self._options = options
         self._data: LoadedData | None = None
-        self._notes: Sequence[str] = ()
+        self._notes: tuple[str, ...] = ()
 
     @property
     def notes(self) -> Sequence[str]:
@@ -69,9 +85,12 @@ class DataTask(TorchTask):
     def get_encoding(self) -> Mapping[str, Any]:
         """Return how the data is encoded, and the name of the model.
 
-        This comes from the schema, if there is one. Otherwise **raises** DataError if the data cannot be loaded.
+        This comes from an existing model or the schema, if there is one. Otherwise **raises** DataError if the data
+        cannot be loaded.
         """
         with self._lock:
+            if (known := self._find_known(self._source)) is not None:
+                return known
             if self._data is None and self._options.schema:
                 encoding = read_schema(resolve(self._options.schema, self._source.directory)).to_json()
             else:
@@ -79,7 +98,65 @@ class DataTask(TorchTask):
                     self.load(self._source)
                 assert self._data is not None
                 encoding = self._data.encoding
-            return {**encoding, "model": self._choose_model(encoding)}
+            tune = {"tune": self._options.tune or TUNINGS[0]} if is_pretrained(self._options.model) else {}
+            return {**encoding, "model": self._choose_model(encoding), **tune}
+
+    def keep_encoding(self, encoding: Mapping[str, Any]) -> None:
+        """Use an earlier result of :meth:`get_encoding`, instead of deriving one from the data."""
+        self._kept = encoding
+
+    def _find_known(self, source: DataSource) -> Mapping[str, Any] | None:
+        """Return the encoding of the existing model, or None. **Raises** UsageError if options ask for another one."""
+        options = self._options
+        if self._kept is None and options.start_from:
+            path = resolve(options.start_from, source.directory)
+            known = read_exported_encoding(path)
+            is_large = is_pretrained(known["model"])
+            if is_large and path.is_dir():
+                raise UsageError(f"{path} is a folder for transformers; start from an export as a .safetensors file.")
+            asked = (options.model, options.tune or TUNINGS[0]) if is_large else (options.model or known["model"], None)
+            if asked != (known["model"], known.get("tune")):
+                tune = f" and tune {known['tune']}" if is_large else ""
+                raise UsageError(f"{path.name} was trained with model {known['model']}{tune}; give the same.")
+            self._kept = known
+        return self._kept
+
+    def initial_vector(self, seed: int) -> Vector:
+        """Return an untrained model, or the exported one that the task starts from. **Shapes**: (D,)."""
+        if not self._options.start_from:
+            return super().initial_vector(seed)
+        info = self.model_info()
+        module = self._factory.build(seed=0)
+        load_exported_tensors(resolve(self._options.start_from, self._source.directory), module)
+        if (name := find_other_frozen(module, info)) is not None:
+            raise UsageError(f"{self._options.start_from} has another {name} than its pretrained model has now.")
+        return read_vector(module, info)
+
+    def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
+        """Write a certified model as a folder. Its tokenizer cuts texts where the training did."""
+        super().save_folder(vector, model, directory)
+        if self._pretrained is not None and has_text(self.get_encoding()):
+            self._pretrained.tokenizer.save_pretrained(directory)
+
+    def _find_pretrained(self, source: DataSource) -> PretrainedModel | None:
+        with self._lock:
+            if self._pretrained is None and is_pretrained(self._options.model):
+                self._pretrained = PretrainedModel(self._options.model, source.directory)
+            return self._pretrained
+
+    def _load_few(self) -> Examples:
+        """Return a few examples. A party with only the schema of a table of texts gets made-up ones."""
+        try:
+            return super()._load_few()
+        except DataError:
+            pretrained = self._find_pretrained(self._source)
+            is_known = self._options.schema or self._find_known(self._source)
+            if pretrained is None or not is_known or not has_text(self.get_encoding()):
+                raise
+        classes = list_classes(self.get_encoding())
+        labels = np.arange(2) if classes else np.arange(2, dtype=np.float32)
+        self._set_objective(classes, labels)
+        return Examples(pretrained.encode_texts(np.array(["a text", "a longer text"])), labels)
 
     def _load_splits(self, source: DataSource) -> Splits:
         options = self._options
@@ -87,15 +164,25 @@ class DataTask(TorchTask):
         data_options = DataOptions(
             options.label, options.partition_by, schema, int(options.size or 0), options.group_by, options.drop
         )
+        data_options = replace(data_options, encoding=self._find_known(source))
+        pretrained = self._find_pretrained(source)
+        if pretrained is not None:
+            data_options = replace(data_options, text=options.text, encode_picture=pretrained.encode_picture)
         data = load_own(resolve(options.path, source.directory), data_options)
+        self._choose_model(data.encoding)
         with self._lock:
+            if pretrained is not None and has_text(data.encoding):
+                data = _tokenize(data, pretrained)
             if self._data is None:  # a task may load its data several times
                 for warning in data.warnings:
                     logger.warning("%s", warning)
-            self._data = data
+            self._data = replace(data, training=None)
             classes = list_classes(data.encoding)
             labels = data.splits.train.labels
-            self._notes = (*data.notes, *self._set_objective(classes, labels), *self._set_metrics(classes, labels))
+            self.metrics, notes = choose_metrics(classes, labels)
+            self._notes = (*data.notes, *self._set_objective(classes, labels), *notes)
+            if options.start_from:
+                self._notes += (f"starts from {options.start_from}; test examples on which it was trained flatter it",)
         return data.splits
 
     def _set_objective(self, classes: Sequence[str], labels: Array) -> list[str]:
@@ -108,21 +195,6 @@ class DataTask(TorchTask):
         shown = [f"{name} {weight:.3g}" for name, weight in zip(classes, weights, strict=True)]
         return [f"class weights in the loss: {', '.join(shown[:10])}{', ...' if len(shown) > 10 else ''}"]
 
-    def _set_metrics(self, classes: Sequence[str], labels: Array) -> list[str]:
-        """Choose the metrics for these training labels, and return notes about them."""
-        if not classes or not len(labels) or labels.ndim != 1:
-            return []
-        share, frequent = find_most_frequent(labels)
-        metrics: dict[str, str | Scorer] = {"accuracy": "accuracy"}
-        notes = []
-        if share > UNBALANCED:
-            metrics["balanced_accuracy"] = "balanced_accuracy"
-        if len(classes) == 2:
-            metrics |= build_ranking_metrics(1 - frequent)
-            notes.append(f"average_precision is that of {classes[1 - frequent]!r}; guessing gives {1 - share:.4f}")
-        self.metrics = metrics
-        return notes
-
     def list_advice(self, vector: Vector, test: Examples) -> Sequence[str]:
         """Return a warning if the model ``vector``, of shape (D,), hardly ever predicts some class of ``test``."""
         classes = list_classes(self.get_encoding())
@@ -131,14 +203,55 @@ class DataTask(TorchTask):
         return describe_missed_classes(self, vector, test, classes, is_weighted=bool(self._options.class_weight))
 
     def _choose_model(self, encoding: Mapping[str, Any]) -> str:
-        models = _IMAGE_MODELS if len(encoding.get("shape", ())) == 3 else _TABLE_MODELS
-        chosen = self._options.model or models[0]
-        if chosen not in models:
-            raise UsageError(f"This data has no model {chosen!r}{suggest(chosen, models)} Use {', '.join(models)}.")
-        return chosen
+        """Return the name of the model. **Raises** UsageError if it cannot read data with this encoding."""
+        chosen = self._options.model
+        if is_pretrained(chosen) and "columns" in encoding and not has_text(encoding):
+            raise UsageError(f"The schema has no text for {chosen}; write one with flobc data describe --text COLUMN.")
+        if is_pretrained(chosen):
+            return chosen
+        if has_text(encoding):
+            raise UsageError(f"The schema has a text, which needs a pretrained model, such as --model {TEXT_MODEL}.")
+        models = IMAGE_MODELS if len(encoding.get("shape", ())) == 3 else TABLE_MODELS
+        if chosen not in ("", *models):
+            raise UsageError(
+                f"This data has no model {chosen!r}{suggest(chosen, models)} Use {', '.join(models)}, or a pretrained "
+                "model as OWNER/NAME."
+            )
+        return chosen or models[0]
 
     def _build_module(self) -> nn.Module:
-        return build_module(self.get_encoding())
+        return build_module(self.get_encoding(), self._find_pretrained(self._source))
+
+
+def _tokenize(data: LoadedData, pretrained: PretrainedModel) -> LoadedData:
+    """Return the data with tokens instead of texts, and with a note if texts are cut."""
+    texts = {name: getattr(data.splits, name) for name in ("train", "validation", "test")}
+    inputs = {name: pretrained.encode_texts(part.features) for name, part in texts.items()}
+    parts: dict[str, Any] = {name: Examples(inputs[name], part.labels) for name, part in texts.items()}
+    full = sum(int(part["attention_mask"][:, -1].sum()) for part in inputs.values())
+    limit = pretrained.tokenizer.model_max_length
+    notes = [f"texts are cut after {limit} tokens; {full} reach that length"] if full else []
+    return replace(data, splits=replace(data.splits, **parts), notes=(*data.notes, *notes))
+
+
+def choose_metrics(classes: Sequence[str], labels: Array) -> tuple[Metrics, list[str]]:
+    """Return the metrics that fit these labels, and notes about them."""
+    if not classes or not len(labels) or labels.ndim != 1:
+        return (), []
+    share, frequent = find_most_frequent(labels)
+    metrics: dict[str, str | Scorer] = {"accuracy": "accuracy"}
+    notes = []
+    if share > UNBALANCED:
+        metrics["balanced_accuracy"] = "balanced_accuracy"
+    if len(classes) == 2:
+        metrics |= build_ranking_metrics(1 - frequent)
+        notes.append(f"average_precision is that of {classes[1 - frequent]!r}; guessing gives {1 - share:.4f}")
+    return metrics, notes
+
+
+def has_text(encoding: Mapping[str, Any]) -> bool:
+    """Return whether this is the encoding of a table with a column for a pretrained model."""
+    return any(column["kind"] == "text" for column in encoding.get("columns", ()))
 
 
 def list_classes(encoding: Mapping[str, Any]) -> list[str]:
@@ -146,17 +259,24 @@ def list_classes(encoding: Mapping[str, Any]) -> list[str]:
     return list(encoding.get("label", encoding).get("classes", ()))
 
 
-def build_module(encoding: Mapping[str, Any]) -> nn.Module:
-    """Return the untrained model for data with this encoding, which it holds as the tensor ``encoding``."""
+def build_module(encoding: Mapping[str, Any], pretrained: PretrainedModel | None = None) -> nn.Module:
+    """Return the first model for data with this encoding, which it holds as the tensor ``encoding``."""
+    if pretrained is None:
+        module = _build_untrained(encoding)
+    else:
+        outputs = list_classes(encoding) or [encoding["label"]["name"]]
+        module = pretrained.build_module(TEXTS if has_text(encoding) else IMAGES, outputs, encoding["tune"])
+    text = json.dumps(encoding, sort_keys=True, ensure_ascii=False, separators=(",", ":")).encode()
+    module.register_buffer(ENCODING, torch.frombuffer(bytearray(text), dtype=torch.uint8))
+    return module
+
+
+def _build_untrained(encoding: Mapping[str, Any]) -> nn.Module:
     shape = encoding["shape"] if "shape" in encoding else [read_encoding(encoding, "The task").width]
     outputs = len(list_classes(encoding)) or 1
     size = int(np.prod(shape))
     if encoding["model"] == "cnn":
-        module = build_image_cnn(outputs, *shape)
-    elif encoding["model"] == "resnet18":
-        module = build_resnet18(outputs, shape[0])
-    else:
-        module = build_softmax(size, outputs) if encoding["model"] == "linear" else build_mlp(size, HIDDEN, outputs)
-    text = json.dumps(encoding, sort_keys=True, ensure_ascii=False, separators=(",", ":")).encode()
-    module.register_buffer(ENCODING, torch.frombuffer(bytearray(text), dtype=torch.uint8))
-    return module
+        return build_image_cnn(outputs, *shape)
+    if encoding["model"] == "resnet18":
+        return build_resnet18(outputs, shape[0])
+    return build_softmax(size, outputs) if encoding["model"] == "linear" else build_mlp(size, HIDDEN, outputs)
