@@ -1,7 +1,7 @@
 # What fewer bits per coordinate cost.
 title: Codecs
 question: >
-  Updates and steps travel as float32, as int16, or sparse with error feedback. How many bits does a parameter take, and how
+  Updates and steps travel as float32, as int16, or as signs or sparse with error feedback. How many bits does a parameter take, and how
   much accuracy is lost, if parties differ? Do the rules still protect minorities and resist attackers?
 seeds: 3
 notes:
@@ -28,12 +28,23 @@ parts:
         points:
           - &fedavg {name: fedavg, simulation: {run: {preset: fedavg}, data: {validator_partition: iid}}}
           - {name: int16, simulation: {run: {codec: int16}}}
+          - &sign {name: sign, simulation: {run: {codec: sign}}}
           - &sparse {name: sparse, simulation: {run: {codec: sparse}}}
           - {name: sparser, simulation: {run: {codec: sparse, density: 0.015625}}}
     measures: [settled_accuracy, final_accuracy, rounds_to_baseline, bits_per_parameter, rejected_share]
     charts:
       - {kind: curves, title: Test accuracy against bytes, x: bytes, lines: codec, panels: data, scale: log}
       - {kind: curves, title: Test accuracy by round, x: round, lines: codec, panels: data}
+  - name: adamw
+    title: If trainers use AdamW instead of SGD
+    baseline: {codec: fedavg}
+    simulation: {training: {optimizer: adamw, learning_rate: 0.001}}
+    axes:
+      - *data
+      - {name: codec, points: [*fedavg, *sign, *sparse]}
+    measures: [settled_accuracy, final_accuracy, rounds_to_baseline, bits_per_parameter, rejected_share]
+    charts:
+      - {kind: curves, title: Test accuracy by round with AdamW, x: round, lines: codec, panels: data}
   - name: minority
     title: Three of ten sites have other images, and only one validator has such images
     simulation: {data: {partition: groups, validator_partition: groups}}
@@ -42,15 +53,16 @@ parts:
         points:
           - {name: rotated, simulation: {run: {task: "fashion-mnist:rotated"}}}
           - {name: low-contrast, simulation: {run: {task: "fashion-mnist:low-contrast"}}}
-      - {name: codec, points: [*fedavg, *sparse]}
+      - {name: codec, points: [*fedavg, *sign, *sparse]}
     measures: [worst_site_accuracy, final_accuracy, rejected_share]
   - name: attackers
     title: Three of ten trainers attack a sparse chain
-    seeds: 2
+    seeds: 1
     simulation: {run: {codec: sparse}}
     axes:
       - *data
-      - name: attack
+      - &attacks
+        name: attack
         points:
           - name: honest-alone
             simulation: {run: {preset: fedavg, codec: float32}, data: {validator_partition: iid}, attacks: {trainers: ["absent@0.3"]}}
@@ -63,6 +75,12 @@ parts:
     measures: [settled_accuracy, attackers_weight, rejected_share, stopped]
     charts:
       - {kind: heat_map, title: Accuracy under attack, measure: settled_accuracy, x: data, y: attack}
+  - name: attackers-of-signs
+    title: Three of ten trainers attack a chain of signs
+    seeds: 1
+    simulation: {run: {codec: sign}, data: {partition: "dirichlet:0.5"}}
+    axes: [*attacks]
+    measures: [settled_accuracy, attackers_weight, rejected_share, stopped]
 paper:
   - claim: With sparse updates and steps, accuracy is at most 1 point below dense FedAvg.
     source: ours
@@ -72,6 +90,30 @@ paper:
     less: {codec: fedavg}
     over: data
     at_least: -1
+  - claim: With signs, accuracy is at most 1 point below dense FedAvg.
+    source: ours
+    part: codecs
+    measure: settled_accuracy
+    of: {codec: sign}
+    less: {codec: fedavg}
+    over: data
+    at_least: -1
+  - claim: With signs and AdamW, accuracy is at most 1 point below dense FedAvg.
+    source: ours
+    part: adamw
+    measure: settled_accuracy
+    of: {codec: sign}
+    less: {codec: fedavg}
+    over: data
+    at_least: -1
+  - claim: With signs, the worst site is at most 3 points below dense FedAvg.
+    source: ours
+    part: minority
+    measure: worst_site_accuracy
+    of: {codec: sign}
+    less: {codec: fedavg}
+    over: data
+    at_least: -3
   - claim: With sparse updates and steps, the worst site is at most 3 points below dense FedAvg.
     source: ours
     part: minority
@@ -102,5 +144,12 @@ paper:
     measure: settled_accuracy
     of: {data: label-2}
     less: {data: label-2, attack: honest-alone}
+    over: attack
+    at_least: -2
+  - claim: With dirichlet:0.5, no attack on a chain of signs ends more than 2 points below the honest trainers alone.
+    source: ours
+    part: attackers-of-signs
+    measure: settled_accuracy
+    less: {attack: honest-alone}
     over: attack
     at_least: -2

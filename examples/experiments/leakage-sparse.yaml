@@ -1,11 +1,11 @@
-# Whether sparse updates and steps reveal more than dense ones.
-title: What sparse steps reveal
+# Whether the codecs sign and sparse reveal more than int16.
+title: What compressed steps reveal
 question: >
   In the mean of dense updates, every coordinate mixes all trainers. In the mean of sparse ones, many coordinates come from a
   single trainer. Can an outsider or another trainer therefore find out more? And a validator, which reads each update?
 seeds: 5
 simulation:
-  run: {preset: default, task: "digits:mlp", trainers: 6, validators: 4, rounds: 3}
+  run: {preset: default, task: "digits:mlp", trainers: 6, validators: 4, rounds: 3, encryption: true}
 quick:
   run: {rounds: 1}
 parts:
@@ -19,7 +19,7 @@ parts:
           - {name: membership, leakage: members}
           - {name: sure membership, leakage: sure_members}
           - {name: common classes, leakage: prevailing_classes, simulation: {data: {partition: "dirichlet:0.5"}}}
-      - &codecs {name: codec, key: run.codec, values: [int16, sparse]}
+      - &codecs {name: codec, key: run.codec, values: [int16, sign, sparse]}
       - &positions
         name: position
         points:
@@ -64,9 +64,25 @@ paper:
     less: {codec: int16, position: an outsider}
     over: attack
     at_most: 5
+  - claim: With the default training, an outsider finds hardly more in steps of signs than in dense ones.
+    source: ours
+    part: default
+    measure: advantage
+    of: {codec: sign, position: an outsider}
+    less: {codec: int16, position: an outsider}
+    over: attack
+    at_most: 5
+  - claim: After a single step, an outsider finds hardly more in steps of signs than in dense ones.
+    source: ours
+    part: one-step
+    measure: advantage
+    of: {codec: sign, position: an outsider}
+    less: {codec: int16, position: an outsider}
+    over: attack
+    at_most: 5
 notes:
   - >
-    Outsiders and trainers estimate the round's mean from the public steps. The exact mean of sparse updates could be taken
+    Outsiders and trainers estimate the round's mean from the public steps. The exact mean of such updates could be taken
     apart, so only validators get the moments of the server optimiser, from which it follows.
   - >
     The attacks are those of the experiment leakage. They were published for dense updates, and none of them searches for the

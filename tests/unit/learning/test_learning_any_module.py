@@ -378,7 +378,7 @@ def test_a_copy_that_follows_the_weights_is_scored_at_the_same_size_as_they():
     trained = task.train(start, build_examples(), settings, 1).vector
     assert np.allclose(np.split(trained, 2)[1], 0.9 * copy + 0.1 * weights, atol=1e-6)  # weight decay leaves it alone
     assert build_layout(build_model_spec(task.model_info(), 64)).trained == start.size
-    with pytest.raises(UsageError, match="writes to the tensor slow.bias"):
+    with pytest.raises(UsageError, match=r"writes to the tensor slow.bias"):
         task.require_gradients()
 
 
