@@ -36,6 +36,8 @@ ROOT = Path(__file__).resolve().parent.parent
 VENV = ROOT / ".venv"
 OLD_VENV = ROOT / ".venv.old"
 PYTHON = str(VENV / "bin" / "python")
+BASE_PYTHON = os.path.realpath(sys.executable)
+"""If `.venv` is activated, `sys.executable` is a link in the very folder that this program replaces."""
 READY = ".ready"
 UV_LOCK, MAIN_LOCK, TORCH_LOCK = (f"requirements/{name}.txt" for name in ("uv", "lock", "torch"))
 TORCH_CPU_INDEX = "https://download.pytorch.org/whl/cpu"
@@ -153,7 +155,7 @@ def find_cpu_wheel(version: str, folders: list[str]) -> list[str]:
     if sys.platform != "linux":
         return []  # on other systems the ordinary wheel is a CPU wheel
     # ask in a separate process, because a DNS lookup has no time limit
-    probe = [sys.executable, "-c", f"import urllib.request as u; u.urlopen('{TORCH_CPU_INDEX}/torch/')"]
+    probe = [BASE_PYTHON, "-c", f"import urllib.request as u; u.urlopen('{TORCH_CPU_INDEX}/torch/')"]
     try:
         subprocess.run(probe, check=True, capture_output=True, timeout=TORCH_PATIENCE_S)
     except subprocess.SubprocessError:
@@ -163,7 +165,7 @@ def find_cpu_wheel(version: str, folders: list[str]) -> list[str]:
 
 def build() -> None:
     """Create a new `.venv` from the lock files, and check that it works."""
-    run_step("making the virtual environment", sys.executable, "-m", "venv", str(VENV))
+    run_step("making the virtual environment", BASE_PYTHON, "-m", "venv", str(VENV))
     installer = Installer()
     installer.install("installing the locked packages", "--require-hashes", "-r", MAIN_LOCK)
     installer.install_torch()
