@@ -19,9 +19,11 @@ from flobc.cgroups import list_free_bytes
 _TRIM_THRESHOLD = -1
 _TOP_PAD = -2
 _MMAP_THRESHOLD = -3
+_MMAP_MAX = -4
 _ARENA_MAX = -8
 _LARGEST_MMAP_THRESHOLD = 32 * 1024 * 1024  # the most that glibc accepts
 KEPT_BYTES = 1 << 30
+_LARGEST_KEPT_MODEL = KEPT_BYTES // 8
 _GROWTH_BYTES = 64 * 1024 * 1024
 _COLLECT_AFTER = 200_000
 _is_allocator_tuned = False
@@ -55,6 +57,16 @@ def keep_freed_memory() -> bool:
         _ARENA_MAX: 1,  # other arenas ignore these settings and return their memory to the kernel
     }
     return all(mallopt(option, value) for option, value in options.items())
+
+
+def keep_freed_models(model_bytes: int) -> None:
+    """Also reuse arrays of a model's size, if that is above glibc's limit of 32 MiB. Needs ``keep_freed_memory``.
+
+    Clearing new memory for them takes a quarter of a trainer's time outside its training. The largest models are left
+    out, because for them, the gaps between reused arrays could cost gigabytes.
+    """
+    if _is_allocator_tuned and _LARGEST_MMAP_THRESHOLD <= model_bytes <= _LARGEST_KEPT_MODEL:
+        ctypes.CDLL(None).mallopt(_MMAP_MAX, 0)
 
 
 def limit_kept_memory(kept_bytes: int) -> None:

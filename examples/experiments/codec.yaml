@@ -1,14 +1,14 @@
 # What fewer bits per coordinate cost.
 title: Codecs
 question: >
-  Updates and steps travel as float32, as int16, or as signs or sparse with error feedback. How many bits does a parameter take, and how
+  Updates and steps travel as float32, or as signs or sparse with error feedback. How many bits does a parameter take, and how
   much accuracy is lost, if parties differ? Do the rules still protect minorities and resist attackers?
 seeds: 3
 notes:
   - >
     The task is that of the experiments heterogeneity and robustness. "fedavg" is plain federated averaging with float32. All
-    other rows have the default rules, with joint scoring and Nesterov momentum. "sparse" sends 1 of 16 coordinates, and "sparser"
-    1 of 64. Bits are counted in both directions together.
+    other rows have the default rules, with joint scoring and Nesterov momentum. "sparse" sends 1 of 16 coordinates.
+    Bits are counted in both directions together.
   - >
     "honest-alone" is dense federated averaging without the three attackers. The attacks are those of the experiment robustness.
 simulation:
@@ -27,10 +27,8 @@ parts:
       - name: codec
         points:
           - &fedavg {name: fedavg, simulation: {run: {preset: fedavg}, data: {validator_partition: iid}}}
-          - {name: int16, simulation: {run: {codec: int16}}}
           - &sign {name: sign, simulation: {run: {codec: sign}}}
           - &sparse {name: sparse, simulation: {run: {codec: sparse}}}
-          - {name: sparser, simulation: {run: {codec: sparse, density: 0.015625}}}
     measures: [settled_accuracy, final_accuracy, rounds_to_baseline, bits_per_parameter, rejected_share]
     charts:
       - {kind: curves, title: Test accuracy against bytes, x: bytes, lines: codec, panels: data, scale: log}

@@ -23,6 +23,10 @@ from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, ModelSpec, TensorS
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams
 
+CHUNK_SIZE = 2**17
+SPARSE_CHUNK_SIZE = 2**19
+"""Default numbers per chunk. Each chunk costs every validator the same time, however few bytes the codec leaves."""
+
 
 @dataclass(frozen=True)
 class Federation:
@@ -90,10 +94,13 @@ def build_genesis(
         task.describe_with(find_source(settings.data_directory, settings.seed))
     if settings.params.privacy.noise:
         require_gradients(task)
-    spec = build_model_spec(task.model_info(), settings.chunk_size)
-    initial = compute_first_model(task, spec, settings.seed)
+    spec = build_model_spec(task.model_info(), settings.chunk_size or CHUNK_SIZE)
     params = choose_params(settings, task, spec)
     validate_codec(params)  # now, so that nothing is written for a chain that cannot run
+    # Running statistics are not compressed, so many of them would make a large chunk too long for a record.
+    if not settings.chunk_size and params.codec == "sparse" and spec.size - spec.count("train") <= CHUNK_SIZE:
+        spec = dataclasses.replace(spec, chunk_size=SPARSE_CHUNK_SIZE)
+    initial = compute_first_model(task, spec, settings.seed)
     genesis = Genesis(
         version=PROTOCOL_VERSION,
         name=task.name,
@@ -101,7 +108,7 @@ def build_genesis(
         training=encode_train_settings(training),
         salt=hashlib.sha256(f"flobc/1/run/{settings.seed}".encode()).digest(),
         model=spec,
-        initial_model=compute_model_digest(initial, settings.chunk_size),
+        initial_model=compute_model_digest(initial, spec.chunk_size),
         validators=tuple(sorted(validators)),
         trainers=tuple(sorted(trainers)),
         params=params,

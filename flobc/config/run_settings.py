@@ -160,7 +160,9 @@ class RunSettings:
     data_directory: Path | None = _set(
         _DATA, None, "directory of the data sets; FLOBC_DATA_DIR sets it too", path(), name="data_dir", node=True
     )
-    chunk_size: int = _set(_DATA, 131_072, "numbers per chunk of a model or an update", minimum=1, maximum=2**32 - 1)
+    chunk_size: int = _set(
+        _DATA, 0, "numbers per chunk of a model or an update; 0: as suits the codec", minimum=0, maximum=2**32 - 1
+    )
     track: tuple[str, ...] = _set(
         _MACHINE,
         (),

@@ -125,6 +125,8 @@ class ByteBoundedMemo(Generic[V]):
 
 CACHE_BYTES = 512 * 1024 * 1024
 """Default size of the cache for candidates. The other caches are smaller."""
+OPTIMIZER_STATE_BYTES = 96 * 1024 * 1024
+"""The newest moments and residual stay in memory if they are so small. Larger ones are read in each round."""
 SKETCHES_BYTES = 128 * 1024 * 1024
 KEPT_MODEL_SKETCHES = 4
 
@@ -185,6 +187,9 @@ class LearningEngine:
         self._certified: ByteBoundedMemo[Vector] = ByteBoundedMemo(
             cache_bytes // 4, lambda vector: vector.nbytes, minimum=1
         )
+        self._optimizer_state: ByteBoundedMemo[Vector] = ByteBoundedMemo(
+            min(cache_bytes, OPTIMIZER_STATE_BYTES), lambda vector: vector.nbytes, minimum=0
+        )
         self._checked: ByteBoundedMemo[CheckedPayload] = ByteBoundedMemo(
             cache_bytes, lambda item: 0 if item.candidate is None else item.candidate.nbytes, minimum=1
         )
@@ -208,6 +213,9 @@ class LearningEngine:
         if model is None:
             raise NotFoundError(f"Model {digest.hex()[:12]} is not stored here; rebuild it from the payloads.")
         return model
+
+    def _load_optimizer_vector(self, digest: bytes) -> Vector:
+        return self._optimizer_state.get(digest, lambda: self._load_model(digest))
 
     def train_updates(self, model: bytes, trainings: Sequence[Training]) -> tuple[Vector, list[TrainedUpdate]]:
         """Return the certified model with the digest ``model``, and the results of ``trainings`` that start from it.
@@ -327,6 +335,9 @@ class LearningEngine:
         for digest, vector in aggregated.vectors.items():
             self._models.put(digest, vector)
         self._certified.put(result.model, aggregated.model)
+        self._optimizer_state.drop(lambda _: True)
+        for digest in result.optimizer.vectors:
+            self._optimizer_state.put(digest, aggregated.vectors[digest])
         return result
 
     def build_round(
@@ -350,8 +361,7 @@ class LearningEngine:
                 unchanged = Aggregated(build_unchanged_result(parent, restart=restart), {parent.model: model}, b"")
                 return BuiltRound(key, unchanged, model)
             state = get_optimizer_state(params, parent, restart=restart)
-            # Moments are read about once in a round, so they would only evict models from the cache.
-            sources = Sources(self._read_update, self._load_model)
+            sources = Sources(self._read_update, self._load_optimizer_vector)
             is_joint = params.scoring.mode == "joint"
             with spread():
                 aggregated = self._updates.aggregate(params, inputs, model, state, sources, with_mean=is_joint)

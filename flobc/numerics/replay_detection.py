@@ -56,12 +56,18 @@ def _sort_coordinates(trained: int) -> tuple[npt.NDArray[np.int64], npt.NDArray[
 def read_sketch(source: UpdateSource, trained: int) -> Float32s:
     """Return ``take_sketch`` of the first update of ``source``. It is read part by part, and never as a whole."""
     coordinates, places = _sort_coordinates(trained)
-    sketch = np.empty(len(places), np.float32)
+    sketch = np.zeros(len(places), np.float32)
 
     def read(index: int) -> None:
         start, stop = source.parts[index]
         first, last = np.searchsorted(coordinates, (start, stop))
-        sketch[places[first:last]] = source.read(index, [0])[0][coordinates[first:last] - start]
+        wanted = coordinates[first:last]
+        entries = source.read_entries(index, [0])
+        if entries is None:
+            sketch[places[first:last]] = source.read(index, [0])[0][wanted - start]
+        elif count := entries.ends[1]:
+            found = np.minimum(np.searchsorted(entries.positions[:count], wanted), count - 1)
+            sketch[places[first:last]] = np.where(entries.positions[found] == wanted, entries.values[found], 0)
 
     for_each(range(len(source.parts)), read)
     return sketch

@@ -39,6 +39,7 @@ from flobc.ports.ledger_client import build_light_client
 from flobc.ports.stores import Payload
 from flobc.ports.telemetry import NO_SPAN, Span, mark, within
 from flobc.ports.topics import Topic
+from flobc.process_memory import keep_freed_models
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import Join, UpdateHeader, compute_update_id, decode_record
@@ -84,6 +85,7 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop) -> None:
     identities = [load_key_file(settings.get_key_path(index)) for index in indices]
     joins = [find_join(genesis, identity, settings.invitation) for identity in identities]
     task, shards = load_task(genesis, settings, len(indices))
+    keep_freed_models(4 * genesis.model.size)
     warm_up_trainer(genesis)  # before it joins, because rounds wait for it from then on
     with contextlib.ExitStack() as closing:
         closing.enter_context(lock_data_directory(settings.data, loop))

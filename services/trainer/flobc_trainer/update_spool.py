@@ -31,6 +31,7 @@ from flobc.runtime.settings import TrainerSettings
 
 _SIGNED = "signed"
 """Name of the folder with the last header that each trainer signed on each chain."""
+_CACHED_BYTES = 64 * 1024 * 1024
 
 logger = logging.getLogger(__name__)
 
@@ -63,7 +64,22 @@ def open_storage(settings: TrainerSettings, chain: bytes, identity: Identity, in
     residuals = settings.data / "residuals" / identity.public_key.hex()[:16]
     remove_unfinished(residuals)
     # A power failure can only leave an older residual in a reused file, which is no worse than losing it.
-    return TrainerStorage(FilePayloads(settings.data / name), signed, FileModels(residuals, flush=False))
+    store = _CachedResiduals if settings.trainers_per_process == 1 else FileModels
+    return TrainerStorage(FilePayloads(settings.data / name), signed, store(residuals, flush=False))
+
+
+class _CachedResiduals(FileModels):
+    """Also keeps the newest residual in memory, unless it is large. Its file is then read only after a restart."""
+
+    _newest: tuple[bytes, Vector] | None = None
+
+    def put(self, digest: bytes, model: Vector) -> None:
+        self._newest = (digest, model) if model.nbytes <= _CACHED_BYTES else None
+        super().put(digest, model)
+
+    def get(self, digest: bytes) -> Vector | None:
+        newest = self._newest
+        return newest[1] if newest is not None and newest[0] == digest else super().get(digest)
 
 
 class SavedModelFiles:

@@ -35,7 +35,7 @@ from flobc.node.scorer import LocalScorer
 from flobc.node.thread_limits import prepare_worker
 from flobc.node.warm_up import warm_up_validator
 from flobc.ports.telemetry import get_current_trace, within
-from flobc.process_memory import RELEASE_S, keep_freed_memory, release_freed_memory
+from flobc.process_memory import RELEASE_S, keep_freed_memory, keep_freed_models, release_freed_memory
 from flobc.process_pool import ProcessPool, WorkerDied
 from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import ClosedRound, build_closed_round
@@ -268,6 +268,7 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
     sys.stdout = LoggedOutput(sys.stdout)
     sys.stderr = LoggedOutput(sys.stderr, logging.WARNING)
     keep_freed_memory()
+    keep_freed_models(4 * genesis.model.size)
     try:
         set_device(settings.device)
         task = get_task(genesis.task)
