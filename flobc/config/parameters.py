@@ -196,11 +196,18 @@ def read_values(values: Mapping[str, Any], others: Iterable[str] = ()) -> Given:
 def build_settings(given: Given, task: object = None) -> RunSettings:
     """Return the settings of the preset in ``given``, with all other given values applied. **Raises** UsageError.
 
-    ``task`` is the task, if the caller has it as an object.
+    ``task`` is the task, if the caller has it as an object. A Flower app brings defaults of its own.
     """
     settings = get_preset(given.get("preset", "default"))
     if settings.preset == "default":
+        if task is None and given.get("task", "").startswith("flower:"):
+            from flobc.learning.tasks import get_task  # noqa: PLC0415 - loads the app and its libraries
+
+            task = get_task(given["task"])
         settings = change_settings(settings, _choose_optimizer(given, task))
+        if "participation" not in given and hasattr(task, "find_participation_ppm"):
+            trainers = given.get("trainers", settings.trainers)
+            settings = change_settings(settings, {"participation": task.find_participation_ppm(trainers)})
     return settle_privacy(change_settings(settings, given))
 
 
@@ -212,10 +219,6 @@ def _choose_optimizer(given: Given, task: object) -> Given:
     """
     if given.get("dp_epsilon") or given.get("dp_noise_multiplier"):
         return {"server_optimizer": "none"}
-    if task is None and given.get("task", "").startswith("flower:"):
-        from flobc.learning.tasks import get_task  # noqa: PLC0415 - loads the app and its libraries
-
-        task = get_task(given["task"])
     wanted = getattr(task, "server_optimizer", {})
     if given.get("server_optimizer") not in (None, wanted.get("server_optimizer")):
         return {}

@@ -34,6 +34,7 @@ from flobc.learning.task import (
     compute_tensor_digest,
 )
 from flobc.protocol.genesis import TensorKind
+from flobc.protocol.parameter_fields import PPM
 
 if TYPE_CHECKING:
     from flobc.learning.integrations.flower.app import FlowerApp
@@ -126,6 +127,11 @@ class FlowerTask:
         is_unnamed = all(name.isdecimal() for name in self._plan.arrays)
         return self._plan.optimizer or ({"server_optimizer": "none"} if is_unnamed else {})
 
+    def find_participation_ppm(self, trainers: int) -> int:
+        """Return the share of so many trainers that the app's strategy selects in its first round, in millionths."""
+        plan = self._get_plan(self._fixed or trainers)
+        return min(PPM, plan.count_selected() * PPM // max(1, plan.clients))
+
     @property
     def notes(self) -> Sequence[str]:
         """Sentences about what the chain computes otherwise than the app's ServerApp would."""
@@ -143,8 +149,9 @@ class FlowerTask:
             notes.append(f"the app's strategy needs {plan.needed} clients and sees as many, but {plan.clients} train")
         elif self._partitions and selected < plan.clients:
             notes.append(
-                f"the app's strategy selects {selected} of {plan.clients} clients, but on a chain all train; the "
-                "others get the configuration of the first selected one"
+                f"the app's strategy selects {selected} of {plan.clients} clients, and so does the preset default "
+                "unless --participation is given; the chain draws them, and one that the strategy has not selected "
+                "gets the configuration of the first selected one"
             )
         return notes
 

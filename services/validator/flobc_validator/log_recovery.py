@@ -16,6 +16,7 @@ from flobc.adapters.filesystem.atomic_files import read_regular, write_atomicall
 from flobc.errors import DataError, FlobcError, LocalProtocolError, RemoteProtocolError, TransientError
 from flobc.node.chain_followers import Appender, LiveFollower
 from flobc.ports.stores import SealStore
+from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.log_recovery import MAX_PIECES, PIECE_BYTES, LockedRound, is_behind, split_round
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.identity import Identity
@@ -46,6 +47,7 @@ class LogRecovery:
         self._loop = loop
         self._to_restore = _load_round(path, follower.state.chain)
         self._stored = (0, True) if self._to_restore is None else self._to_restore.progress
+        self._stored_header = None if self._to_restore is None else compute_header_digest(self._to_restore.header)
         self._keeper = LockKeeper(follower.state)
         self._is_writing = False
         follower.on_record.append(self._keeper.take)
@@ -54,6 +56,9 @@ class LogRecovery:
         """Store the locked round, and then its seal. **Raises** OSError, LocalProtocolError."""
         if self._keeper.progress[0] != seal.height:
             raise LocalProtocolError("CHAIN-22", "a seal of the locked round", f"one of height {seal.height}")
+        if self._stored == self._keeper.progress and self._stored_header != seal.header:
+            # After a lost log, the stored round may be an abandoned one of this height, which was never sealed here.
+            self._stored = (seal.height - 1, True)
         self.store_newest()
         self._seals.save(seal)
 
@@ -63,6 +68,7 @@ class LogRecovery:
             if self._identity.public_key in locked.senders:
                 write_atomically(self._path, [encode(locked)])
             self._stored = locked.progress
+            self._stored_header = compute_header_digest(locked.header)
 
     def load(self, validator: bytes) -> Seal | None:
         """Return the validator's last seal, or None."""

@@ -374,6 +374,13 @@ def test_a_run_says_what_the_strategy_does_not_get(options: str, trainers: int, 
     assert note in said
 
 
+@pytest.mark.parametrize(("given", "drawn"), [({}, 3), ({"participation": "100%"}, 6), ({"preset": "fedavg"}, 6)])
+def test_a_chain_draws_as_many_trainers_as_the_strategy_selects(given: dict, drawn: int) -> None:
+    """SYNC-17."""
+    result = run(task=f'{PERSONAL} kind="half"', trainers=6, validators=1, rounds=2, workers=1, **given)
+    assert [len(block.body.decisions) for block in result.blocks] == [drawn, drawn]
+
+
 def test_invalid_server_that_waits_for_more_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flobc.learning.integrations.flower.strategy_adapter._PATIENCE_S", 0)
     with pytest.raises(UsageError, match="waits for more clients than the 3"):

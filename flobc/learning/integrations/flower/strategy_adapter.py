@@ -159,7 +159,7 @@ class ServerPlan:
     def get_training(self, number: int, partition: int) -> Instructions:
         """Return a client's instructions for training in round ``number``, counted from 1.
 
-        All trainers of a chain train. A client that the strategy does not select gets those of the first selected one.
+        The chain draws the trainers. One that the strategy does not select gets those of the first selected one.
         """
         return _choose(self._get_round(number), partition)
 
