@@ -39,6 +39,7 @@ from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.messages import Seal
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
+from flobc.protocol.roles.optimizer_access import list_public_vectors
 
 PART_BLOCKS = 1_000
 """Most new blocks in a part. It limits the memory and disk that writing and verifying a part need."""
@@ -170,7 +171,8 @@ def _is_late(source: ChainReader, height: int) -> bool:
 def _read_newest_model(source: ChainReader) -> dict[bytes, Vector]:
     """Return the newest block's model and the moments of the server optimiser, as far as the source has them."""
     head = source.block(source.height)
-    models = {} if head is None else {digest: source.model(digest) for digest in head.header.vectors}
+    digests = () if head is None else list_public_vectors(source.genesis.params, head.header)
+    models = {digest: source.model(digest) for digest in digests}
     return {digest: vector for digest, vector in models.items() if vector is not None}
 
 
@@ -197,11 +199,11 @@ class _Part(ChainReader):
         self._digests: dict[int, bytes] = {}
         self._certificates: dict[int, tuple[Seal, ...]] = {}
         head = self.block(self.height)
-        self._wanted = set() if head is None else set(head.header.vectors)
+        self._wanted = set() if head is None else set(list_public_vectors(self.genesis.params, head.header))
         if self.first == 1:
             self._wanted.add(self.genesis.initial_model)
         elif payloads and self.checkpoint is not None:
-            self._wanted.update(self.checkpoint.block.header.vectors)
+            self._wanted.update(list_public_vectors(self.genesis.params, self.checkpoint.block.header))
 
     def records(self) -> Iterator[bytes]:
         """Yield the records from the checkpoint to the one that certifies the last block.

@@ -37,6 +37,7 @@ from flobc.node.payload_encryption import PayloadReader
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import get_chain_id
+from flobc.protocol.roles.optimizer_access import list_public_vectors
 
 
 def require_free(out: Path, force: bool) -> None:
@@ -102,15 +103,13 @@ def write_export(
     """Write an export to an open file; see ``export_chain``. **Raises** DataError if the source is damaged."""
     updates: dict[bytes, None] = {}  # in the order of the blocks, in which verification reads them
     models = {reader.genesis.initial_model}
-    if reader.checkpoint is not None:
-        models.update(reader.checkpoint.block.header.vectors)
     head = None
     for block in read_blocks(reader):
         if payloads:
             updates.update(dict.fromkeys(decision.update for decision in block.body.decisions))
         head = block
-    if head is not None:
-        models.update(head.header.vectors)
+    for end in filter(None, (head, reader.checkpoint and reader.checkpoint.block)):
+        models.update(end.header.vectors if readable else list_public_vectors(reader.genesis.params, end.header))
     is_encrypted = reader.genesis.params.payloads == "encrypted"
     payload_reader = PayloadReader(reader.genesis, reader.keys, reader.secrets) if readable and is_encrypted else None
     total = reader.height - reader.first + len(models) + len(updates) + 5

@@ -96,7 +96,11 @@ class ModelHistory:
         self._stores.index.put(build_entry(header))  # first, so that other ledgers do not delete the step
         digest = header.model_step
         if digest is not None and not self._stores.steps.has(digest):
-            step = self._validators.get_step(digest, self._coding.size_bytes)
+            try:
+                step = self._validators.get_step(digest, self._coding.size_bytes)
+            except DataError as error:  # as after a power failure; the whole model replaces the step
+                logger.warning("%s", error)
+                step = None
             if step is None:
                 return
             self.on_fetch("step", len(step))

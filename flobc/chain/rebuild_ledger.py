@@ -32,6 +32,7 @@ from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import Checkpoint
+from flobc.protocol.roles.optimizer_access import list_public_vectors
 
 
 @dataclass(frozen=True)
@@ -217,7 +218,7 @@ class _Rebuild:
                 "All earlier blocks are written. Start a validator or ledger that has the model and run the same "
                 "command again."
             )
-        for digest in header.optimizer.vectors:
+        for digest in list_public_vectors(self._genesis.params, header)[1:]:
             self._moments.add(digest)
             self._put_model(digest)
 

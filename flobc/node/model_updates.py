@@ -28,6 +28,8 @@ SAVE_BLOCKS = 16
 """The model is stored after so many blocks. Storing each one would cost more than the steps that a crash loses."""
 FETCHERS = 8
 """How many steps are requested at once, because each request mostly waits for the network."""
+_PAGE = 1_000
+"""The most headers that a ledger sends at once."""
 
 logger = logging.getLogger(__name__)
 
@@ -133,7 +135,7 @@ class ModelUpdater:
             return None
         headers = [last]
         while (missing := head.height - last.height - len(headers)) > 0:
-            page = self._ledger.list_blocks(last.height + len(headers), missing)
+            page = self._ledger.list_blocks(last.height + len(headers), min(missing, _PAGE))
             if not page:
                 return None
             headers += [block.header for block in page[:missing]]

@@ -152,7 +152,8 @@ class TrainerNode:
             rng = np.random.Generator(np.random.PCG64(derive_seed(learning.seed, "attack", member.index)))
             self._shard = member.attack.poison_examples(self._shard, rng)
         self._role = rules.TrainerRole(member.identity.public_key, member.join)
-        self._newest: UpdateHeader | None = None
+        self._newest: dict[int, UpdateHeader] = {}  # the updates from the last base, by k
+        self._chosen: UpdateHeader | None = None  # the update whose residual enters the next ones
         for header in member.signed:  # so that no other header with the same base and k is signed (ROUND-2)
             self._remember(header)
         self._current: Train | None = None  # the training that runs
@@ -266,18 +267,18 @@ class TrainerNode:
 
     def _remember(self, header: UpdateHeader) -> None:
         self._role = rules.on_published(self._role, header)
-        if self._role.signed == (header.base_height, header.k):
-            self._newest = header
+        base = self._role.signed[0]
+        self._newest = {each.k: each for each in (*self._newest.values(), header) if each.base_height == base}
 
     def _choose_residual(self) -> None:
         """Choose the residual for the updates from a new base, and delete all others."""
-        newest = self._newest
         self._load_residual = load_nothing
-        if self._residuals is None or newest is None:
+        if self._residuals is None or not self._newest:
             return
-        self._residuals.keep_only(frozenset({newest.update_id}))
-        if rules.keeps_residual(self._state, newest):
-            self._load_residual = partial(self._read_residual, self._residuals, newest)
+        chosen = self._chosen = rules.choose_residual(self._state, [each for _, each in sorted(self._newest.items())])
+        self._residuals.keep_only(frozenset(() if chosen is None else {chosen.update_id}))
+        if chosen is not None:
+            self._load_residual = partial(self._read_residual, self._residuals, chosen)
 
     def _read_residual(self, residuals: ModelStore, header: UpdateHeader) -> Vector | None:
         """Return an update's residual, or None if it is lost. This runs on a worker thread."""
@@ -286,7 +287,7 @@ class TrainerNode:
             residual = residuals.get(header.update_id)
         if residual is not None and len(residual) == self._learning.engine.coding.layout.size:
             return residual
-        if header is self._newest:  # otherwise this training was abandoned
+        if header is self._chosen:  # otherwise this training was abandoned
             logger.warning(
                 "Trainer %d lacks the residual of its update from base %d, so that part of its training is lost.",
                 self._member.index,

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -12,12 +14,14 @@ import numpy as np
 import pytest
 
 from flobc.adapters.grpc import BlobClient, BlobServer, LedgerClient, LedgerServer, Timeouts
+from flobc.adapters.grpc.servicers import MAX_OLDER_MODELS
 from flobc.adapters.memory_stores import MemoryPayloads, MemoryStates
 from flobc.chain.model_history import ModelHistory
 from flobc.errors import DataError
 from flobc.node.model_updates import ModelUpdater
 from flobc_trainer.update_spool import SavedModelFiles
 from tests.support.dialogue import digest
+from tests.support.services import PATIENCE_S, wait_until
 from tests.support.stepped_chain import SIZE, SteppedChain, build_ledger_stores
 
 PATIENCE = Timeouts(call_s=5, stream_s=5, retry_s=0.3)
@@ -122,6 +126,29 @@ def test_the_whole_model_replaces_steps_that_do_not_work(serve: Serve, tmp_path:
         (tmp_path / "model").write_bytes(bytes(4 * SIZE))
     address = serve(chain, steps=steps, blocks=other if fault == "other headers" else None)
     assert update(chain, [address], tmp_path) == [("model", 4 * SIZE)]
+
+
+def test_a_ledger_computes_only_a_few_older_models_at_once(serve: Serve) -> None:
+    chain = SteppedChain()
+    for _ in range(3 * MAX_OLDER_MODELS):
+        chain.grow()
+    *older, newest = (header.model for header in chain.headers)
+    asked, release = [], threading.Event()
+
+    class SlowModels:
+        def get(self, name: bytes):
+            asked.append(name)
+            assert name == newest or release.wait(PATIENCE_S)
+            return chain.vectors[name]
+
+    with closing(LedgerClient([serve(chain, SlowModels())])) as client, ThreadPoolExecutor(len(older)) as executor:
+        models = executor.map(client.get_model, older)
+        wait_until(lambda: len(asked) >= MAX_OLDER_MODELS, "the first requests")
+        assert client.get_model(newest) is not None
+        waiting = len(asked) - 1
+        release.set()
+        assert all(model is not None for model in models)
+    assert waiting == MAX_OLDER_MODELS
 
 
 def test_validators_serve_steps_of_several_pieces() -> None:

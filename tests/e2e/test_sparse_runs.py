@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from contextlib import closing
 from pathlib import Path
 
 import numpy as np
@@ -10,8 +11,10 @@ import pytest
 from torch import nn
 
 from flobc import TorchTask, TrainSettings, run
+from flobc.chain.export import export_chain
 from flobc.chain.genesis_builder import choose_params
 from flobc.chain.model_replay import ModelReplay
+from flobc.chain.readers import open_chain
 from flobc.config.parameters import build_settings, read_values
 from flobc.config.run_settings import COMPRESS_FROM, build_default, settle_codec
 from flobc.errors import UsageError, VerificationError
@@ -19,7 +22,7 @@ from flobc.learning.model_spec import build_model_spec
 from flobc.node.aggregation import find_result_defect
 from flobc.protocol.blocks import Closing
 from flobc.protocol.consensus.state import build_initial_state
-from flobc.protocol.roles.trainer import keeps_residual
+from flobc.protocol.roles.trainer import choose_residual
 from tests.support.dialogue import Chain, build_params, digest
 
 pytestmark = pytest.mark.e2e
@@ -63,7 +66,27 @@ def test_only_the_residual_of_a_used_or_open_update_is_kept(scheme: str) -> None
     chain.votes(rejected, *[-500_000] * 3)
     chain.fix_updates(used, score=100_000)
     chain.commit()
-    assert [keeps_residual(chain.state, header) for header in (used, rejected, late)] == [True, False, scheme == "bap"]
+    chosen = [choose_residual(chain.state, [header]) for header in (used, rejected, late)]
+    assert chosen == [used, None, late if scheme == "bap" else None]
+
+
+def test_of_several_updates_from_one_base_the_used_one_leaves_its_residual() -> None:
+    """AGG-15."""
+    chain = Chain(params=build_params("bap", majority_ratio_ppm=600_000))
+    used, too_late = chain.update(0, k=0), chain.update(0, k=1)
+    chain.fix_updates(used, score=100_000)
+    chain.commit()
+    assert choose_residual(chain.state, [used, too_late]) == used
+
+
+@pytest.mark.parametrize("readable", [False, True])
+def test_an_export_has_the_private_state_only_if_it_opens_the_updates(tmp_path: Path, readable: bool) -> None:
+    """PRIV-19."""
+    result = run_sparse(rounds=1, directory=tmp_path / "run")
+    export_chain(result.open_chain(), tmp_path / "chain.zip", readable=readable)
+    with closing(open_chain(tmp_path / "chain.zip")) as reader:
+        stored = [reader.model(digest) is not None for digest in result.state.head.header.vectors]
+    assert stored == [True, readable, readable]
 
 
 def test_a_block_cannot_name_another_step_or_residual() -> None:

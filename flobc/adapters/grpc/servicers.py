@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable
 from typing import Any, NoReturn
 
@@ -37,6 +38,8 @@ from flobc.protocol.roles.log_checkpoint import Checkpoint
 DEFAULT_PAGE = 100
 MAX_PAGE = 1_000
 MAX_PAGE_BYTES = 2 * 1024 * 1024
+MAX_OLDER_MODELS = 4
+"""Further requests for other models than the newest wait, because each is computed and stays in memory while sent."""
 
 GetCheckpoint = Callable[[], Checkpoint | None]
 
@@ -63,6 +66,7 @@ class LedgerServicer:
         self._states = states
         self._models = SharedReads(models.get)
         self._steps = SharedSteps(steps)
+        self._older_models = asyncio.Semaphore(MAX_OLDER_MODELS)
         self._certified = certified
         self._get_checkpoint = get_checkpoint
 
@@ -125,9 +129,12 @@ class LedgerServicer:
                 digest = (await self._read_header(request.height)).model
             case _:
                 raise UsageError("The request names no model; send its digest or a height.")
-        model = require_held(await self._models.get(digest), f"model {digest.hex()[:12]}")
-        contents = pieces_pb2.ModelContents(digest=digest, size=model.size, chunk_size=self._genesis.model.chunk_size)
-        await send_model(context, ledger_pb2.GetModelResponse, model, contents, request.first_piece)
+        newest = await self._read_header(await self._certified.read_head())
+        async with contextlib.nullcontext() if digest == newest.model else self._older_models:
+            model = require_held(await self._models.get(digest), f"model {digest.hex()[:12]}")
+            chunk_size = self._genesis.model.chunk_size
+            contents = pieces_pb2.ModelContents(digest=digest, size=model.size, chunk_size=chunk_size)
+            await send_model(context, ledger_pb2.GetModelResponse, model, contents, request.first_piece)
 
     @answering
     async def GetStep(self, request: ledger_pb2.GetStepRequest, context: grpc.aio.ServicerContext) -> None:

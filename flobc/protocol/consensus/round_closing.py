@@ -332,7 +332,8 @@ def _close(
     next_configuration = None if scheduled is None else scheduled.plan.configuration
     in_force = next_configuration or state.configuration
     next_core = update_recipients(state, next_core, in_force.validators)
-    samples = draw_next_sample(in_force.params, next_core.trainers, core.samples, next_core.height, core.log_digest)
+    seed = None if closing is Closing.DEADLINE and not decisions else core.log_digest  # SYNC-19
+    samples = draw_next_sample(in_force.params, next_core.trainers, core.samples, next_core.height, seed)
     next_core = replace(next_core, samples=samples)
     template = Header(
         chain=state.chain,

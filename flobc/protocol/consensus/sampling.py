@@ -8,6 +8,9 @@ other updates.
 A trainer that misses several rounds for which it was drawn is no longer *available*, and takes no place in the sample.
 It is still drawn, in addition, whenever its rank is low enough. So it can return, but no round waits for it.
 
+If a whole sample delivers too little, the next one has all trainers. That round waits as long as it takes, so slow
+trainers cannot cause an endless row of empty blocks.
+
 **Source**: the fraction C of FedAvg; McMahan and others, AISTATS 2017 (arXiv 1602.05629), algorithm 1.
 """
 
@@ -48,14 +51,17 @@ def draw_sample(params: ChainParams, trainers: Mapping[bytes, TrainerEntry], see
 
 
 def draw_next_sample(
-    params: ChainParams, trainers: Mapping[bytes, TrainerEntry], samples: Samples, base: int, seed: bytes
+    params: ChainParams, trainers: Mapping[bytes, TrainerEntry], samples: Samples, base: int, seed: bytes | None
 ) -> Samples:
-    """Return the samples of the bases that are still allowed, with a new one for ``base``; none if all take part."""
+    """Return the samples of the bases that are still allowed, with a new one for ``base``; none if all take part.
+
+    Without a ``seed``, the new sample has all trainers.
+    """
     if params.sync.participation_ppm == PPM:
         return {}
     oldest = max(get_oldest_base(params.sync, base), base - MAX_SAMPLES + 1)
     kept = {height: sample for height, sample in samples.items() if height >= oldest}
-    return {**kept, base: draw_sample(params, trainers, seed)}
+    return {**kept, base: tuple(sorted(trainers)) if seed is None else draw_sample(params, trainers, seed)}
 
 
 def is_drawn(samples: Samples, trainer: bytes, base: int) -> bool:

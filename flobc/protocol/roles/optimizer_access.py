@@ -8,6 +8,7 @@ The step does not allow this, because it has as few magnitudes itself.
 
 from __future__ import annotations
 
+from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import tagged
 from flobc.protocol.identity import PUBLIC_KEY_BYTES, Identity, verify_signature
@@ -20,6 +21,11 @@ _TAG = "VectorRequest"
 def is_optimizer_state_private(params: ChainParams) -> bool:
     """Return whether only validators may read the moments and the residual of a chain."""
     return params.payloads == "encrypted" and params.codec in ("sign", "sparse")
+
+
+def list_public_vectors(params: ChainParams, header: Header) -> tuple[bytes, ...]:
+    """Return the digests of a block's vectors that anyone may read: the model, and perhaps the optimiser's state."""
+    return (header.model,) if is_optimizer_state_private(params) else header.vectors
 
 
 def build_credential(identity: Identity, chain: bytes, digest: bytes) -> bytes:

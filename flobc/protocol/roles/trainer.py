@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from flobc.protocol.consensus.sampling import is_drawn
@@ -48,17 +49,23 @@ def is_of_use(role: TrainerRole, state: ChainState, base_height: int) -> bool:
     return is_base_open(state, role.key, base_height)
 
 
-def keeps_residual(state: ChainState, header: UpdateHeader) -> bool:
-    """Return whether the residual of a trainer's last update enters its next one (AGG-15).
+def choose_residual(state: ChainState, headers: Sequence[UpdateHeader]) -> UpdateHeader | None:
+    """Return the update whose residual enters a trainer's next one, or None (AGG-15).
 
-    It does if the chain used the update or may still use it. The rest of a rejected update would be rejected again, and
-    the rest of one that came too late would move the model without its largest part.
+    ``headers`` are the trainer's updates from its last base, in ascending order of k. The result is the one that the
+    chain used or may still use. The rest of a rejected update would be rejected again, and the rest of one that came
+    too late would move the model without its largest part.
     """
-    entry = state.core.trainers.get(header.trainer)
-    if entry is not None and entry.last_used_base >= header.base_height:
-        return True
-    is_decided = build_identity_key(header) in state.core.known and header.update_id not in state.core.pending
-    return is_base_open(state, header.trainer, header.base_height) and not is_decided
+    last = headers[-1]
+    core = state.core
+    entry = core.trainers.get(last.trainer)
+    if entry is not None and entry.last_used_base >= last.base_height:
+        if last.k == 0:
+            return last
+        known = ((header, core.known.get(build_identity_key(header))) for header in reversed(headers))
+        return next((header for header, seen in known if seen is not None and seen.accepted_height is not None), None)
+    is_decided = build_identity_key(last) in core.known and last.update_id not in core.pending
+    return last if is_base_open(state, last.trainer, last.base_height) and not is_decided else None
 
 
 def is_k_wanted(params: ChainParams, k: int) -> bool:

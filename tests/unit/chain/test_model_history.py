@@ -118,3 +118,14 @@ def test_a_full_store_ends_with_one_snapshot_of_the_newest_model() -> None:
     assert ledger.history.interval == SHORTEST_INTERVAL // 2
     ledger.play(3)
     assert ledger.chain.sent.count("model") == 1
+
+
+def test_a_step_that_all_validators_have_damaged_is_replaced_by_the_model(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise DataError("All answers are wrong.")
+
+    ledger = Ledger()
+    monkeypatch.setattr(ledger.chain, "get_step", refuse)
+    ledger.play(1)
+    assert ledger.chain.sent == ["model", "model"]
+    ledger.require_models(1)

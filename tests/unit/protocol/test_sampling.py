@@ -12,7 +12,7 @@ from flobc.protocol.consensus.state import get_active_trainers
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.roles.trainer import TrainerRole, get_duties
 from flobc.protocol.trust import WEIGHT_ONE
-from tests.support.dialogue import Chain, build_joint_params, digest, identity
+from tests.support.dialogue import Chain, build_joint_params, build_params, digest, identity
 
 
 def build_chain(trainers: int = 8, **changes: object) -> Chain:
@@ -72,15 +72,17 @@ def test_a_silent_sample_is_replaced_and_silent_trainers_lose_their_places() -> 
     assert chain.state.core.trainers[chain.trainers[returning].public_key].missed == 0
 
 
-def test_a_chain_without_trainers_stops_making_empty_blocks() -> None:
+def test_after_an_empty_block_the_chain_waits_for_slow_trainers() -> None:
     """SYNC-19."""
-    chain = build_chain(4, liveness_rounds=1)
-    for _ in range(5):
+    chain = Chain(trainers=4, params=build_params("bsp", participation_ppm=250_000))
+    for _ in range(3):
         chain.expire()
-        if chain.state.closed is None:
-            break
         chain.commit(chain.state.head.header.model)
-    assert (chain.state.closed, list_drawn(chain)) == (None, [0, 1, 2, 3])
+        chain.expire()
+        assert (chain.state.closed, list_drawn(chain)) == (None, [0, 1, 2, 3])
+        chain.fix_updates(score=100_000)
+        assert len(chain.commit().accepted) == 4
+        assert len(list_drawn(chain)) == 1
 
 
 def test_newcomers_on_an_open_chain_take_no_places() -> None:
