@@ -53,6 +53,8 @@ parts:
           - {name: low-contrast, simulation: {run: {task: "fashion-mnist:low-contrast"}}}
       - {name: codec, points: [*fedavg, *sign, *sparse]}
     measures: [worst_site_accuracy, final_accuracy, rejected_share]
+    charts:
+      - {kind: heat_map, title: Worst site, measure: worst_site_accuracy, x: codec, y: data}
   - name: attackers
     title: Three of ten trainers attack a sparse chain
     seeds: 1
@@ -79,6 +81,8 @@ parts:
     simulation: {run: {codec: sign}, data: {partition: "dirichlet:0.5"}}
     axes: [*attacks]
     measures: [settled_accuracy, attackers_weight, rejected_share, stopped]
+    charts:
+      - {kind: points, title: Accuracy under attack, measure: settled_accuracy, x: attack}
 paper:
   - claim: With sparse updates and steps, accuracy is at most 1 point below dense FedAvg.
     source: ours

@@ -64,7 +64,8 @@ def build_draft(settings: RunSettings) -> Draft:
     """Return a draft without members. **Raises** UsageError for invalid settings or params."""
     validate_settings(settings)
     genesis, _ = build_genesis(settings, get_task(settings.task), (), ())
-    return Draft(settings, genesis.initial_model, code=genesis.code)
+    settled = dataclasses.replace(settings, params=genesis.params)  # so that all parties see the codec
+    return Draft(settled, genesis.initial_model, code=genesis.code)
 
 
 def add_member(draft: Draft, role: Role, key: bytes) -> Draft:

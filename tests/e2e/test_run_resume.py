@@ -108,10 +108,11 @@ def test_a_run_killed_at_any_write_goes_on(scheme: str, part: int) -> None:
 
 
 @pytest.mark.parametrize("scheme", SCHEMES)
-@pytest.mark.parametrize("codec", ["int16", "sparse"])
-@pytest.mark.parametrize("writes", [3, 5, 11])
+@pytest.mark.parametrize(
+    ("codec", "writes"), [("int16", 3), ("int16", 5), ("int16", 11), ("sparse", 4), ("sparse", 11), ("sign", 5)]
+)
 def test_a_run_killed_again_and_again_gets_there(scheme: str, codec: str, writes: int) -> None:
-    """Few writes a life are enough: what is owed follows from what was written."""
+    """Few writes a life are enough: what is owed follows from what was written. A residual takes one more."""
     simulation = Simulation(build_settings(scheme, params={"codec": codec}, rounds=ROUNDS))
     lives = 1
     while not run_until_killed(simulation, writes):

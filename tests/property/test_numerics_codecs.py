@@ -8,7 +8,8 @@ from flobc.errors import PayloadFault
 from flobc.numerics.codecs.chunking import count_chunk_bytes, decode_update, encode_update
 from flobc.numerics.codecs.registry import CODEC_NAMES, get_codec
 from flobc.numerics.flat_vectors import BaseModel, Layout, build_candidate
-from flobc.protocol.consensus.voting import MAX_CHUNK_EXTRA_BYTES, MAX_COORDINATE_BYTES
+from flobc.protocol.consensus.voting import MAX_CHUNK_EXTRA_BYTES, count_trained_bytes
+from flobc.protocol.params import ChainParams
 from tests.support import aggregation_reference as reference
 
 BLOCK_CODECS = {"int16": (15, 256), "int8": (7, 64)}
@@ -66,7 +67,8 @@ def test_receivers_decode_what_the_sender_says(codec, delta, chunk_size):
         for chunk in [learnt[start : start + chunk_size]]
         for first in range(0, len(chunk), block)
     ]
-    assert received.norm == reference.norm(blocks, bits)
+    if codec not in ("sign", "sparse"):  # test_compressing_codecs.py checks their norms, which are exact
+        assert received.norm == reference.norm(blocks, bits)
     for index, chunk in enumerate(encoded.chunks):
         start = index * chunk_size
         bounds = start, min(start + chunk_size, LAYOUT.size)
@@ -100,10 +102,11 @@ def test_block_codecs_round_half_to_even(codec, delta):
 
 
 @pytest.mark.parametrize("codec", CODEC_NAMES)
-@given(st.integers(1, 2**32))
-def test_no_codec_takes_more_than_a_header_may_claim(codec, count):
+@given(st.integers(1, 10_000) | st.integers(1, 2**32), st.integers(1, 8))
+def test_no_codec_takes_more_than_a_header_may_claim(codec, count, shift):
     """ROUND-2: whatever the chunk size."""
-    assert get_codec(codec).count_bytes(count) <= MAX_COORDINATE_BYTES * count + MAX_CHUNK_EXTRA_BYTES
+    limit = count_trained_bytes(ChainParams(codec=codec, density_shift=shift), count) + MAX_CHUNK_EXTRA_BYTES
+    assert get_codec(codec, shift).count_bytes(count) <= limit
 
 
 @pytest.mark.parametrize("codec", BLOCK_CODECS)

@@ -29,12 +29,11 @@ from flobc.protocol.consensus.state import (
 from flobc.protocol.genesis import MAX_VALIDATORS, SCORE_ONE, Genesis
 from flobc.protocol.messages import BaseReport, Fault, UpdateHeader, Vote, VoteBatch, compute_update_id, verify_header
 from flobc.protocol.parameter_fields import count_keys_bytes
+from flobc.protocol.params import ChainParams
 from flobc.protocol.sync_schemes import is_k_allowed
 
-MAX_COORDINATE_BYTES = 4
-"""Largest number of bytes per coordinate in any codec. It limits the payloads that nodes accept (ROUND-2)."""
-MAX_CHUNK_EXTRA_BYTES = 2
-"""What a chunk can need beyond that: a sparse block of one coordinate takes six bytes."""
+MAX_CHUNK_EXTRA_BYTES = 8
+"""What a chunk can need beyond the bytes of its coordinates, because its last block is short."""
 
 
 def count_payload_chunks(genesis: Genesis) -> int:
@@ -46,7 +45,16 @@ def count_payload_bytes(genesis: Genesis) -> int:
     """Return the size of the largest possible payload (ROUND-2, PRIV-1)."""
     # While a plan replaces all validators, an update has boxes for the old and the new ones.
     keys_bytes = count_keys_bytes(2 * MAX_VALIDATORS) if genesis.params.payloads == "encrypted" else 0
-    return MAX_COORDINATE_BYTES * genesis.model.size + MAX_CHUNK_EXTRA_BYTES * genesis.model.num_chunks + keys_bytes
+    trained = genesis.model.count("train")
+    numbers_bytes = count_trained_bytes(genesis.params, trained) + 4 * (genesis.model.size - trained)
+    return numbers_bytes + MAX_CHUNK_EXTRA_BYTES * genesis.model.num_chunks + keys_bytes
+
+
+def count_trained_bytes(params: ChainParams, trained: int) -> int:
+    """Return an upper bound for the size of so many trained coordinates in whole blocks (ROUND-2)."""
+    if params.codec == "sparse":
+        return 2 * trained >> params.density_shift
+    return trained // 7 if params.codec == "sign" else 4 * trained
 
 
 def is_well_formed(state: ChainState, header: UpdateHeader) -> bool:

@@ -275,8 +275,10 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
         validate_same_code(genesis)
         prepare_worker()  # after the task has loaded its library
         peers = find_validator_addresses(settings.validators)
-        sign = functools.partial(build_credential, load_key_file(settings.key), get_chain_id(genesis))
-        client = BlobClient(peers, settings.build_tls(), sign=sign) if peers else None
+        client = None
+        if peers:
+            sign = functools.partial(build_credential, load_key_file(settings.key), get_chain_id(genesis))
+            client = BlobClient(peers, settings.build_tls(), sign=sign)
         payloads = FilePayloads(settings.data / "payloads", flush=False)
         engine = LearningEngine(
             task,

@@ -8,8 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.memory_stores import MemoryBlocks, MemoryCheckpoints, MemoryModels, MemoryStates
-from flobc.adapters.redis.stores import LedgerStores
+from flobc.adapters.memory_stores import MemoryBlocks
 from flobc.chain.export import export_chain
 from flobc.chain.readers import open_chain
 from flobc.chain.readers.directory import DirectoryReader
@@ -21,6 +20,7 @@ from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.roles.log_checkpoint import CheckpointKeeper
 from flobc.report.chain_report import read_summary
+from tests.support.stepped_chain import build_ledger_stores
 from tests.unit.chain.test_rebuild import build_chain
 
 ROUNDS = 6
@@ -70,7 +70,7 @@ def test_the_rest_of_a_chain_is_exported_and_verified_alone(root: Path, tmp_path
 def test_a_store_is_rebuilt_from_the_rest_of_a_chain(root: Path) -> None:
     reader = PrunedReader(root, 3)
     blocks = MemoryBlocks(build_initial_state(reader.genesis).head_digest)
-    report = rebuild(reader, LedgerStores(blocks, MemoryStates(), MemoryModels(), MemoryCheckpoints()))
+    report = rebuild(reader, replace(build_ledger_stores(reader.genesis), blocks=blocks))
     assert (report.written, report.found, report.height) == (ROUNDS - 2, 0, ROUNDS)
     assert (blocks.first, blocks.height) == (3, ROUNDS)
 

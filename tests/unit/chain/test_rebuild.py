@@ -9,7 +9,14 @@ from typing import Any
 
 import pytest
 
-from flobc.adapters.memory_stores import MemoryBlocks, MemoryCheckpoints, MemoryModels, MemoryStates
+from flobc.adapters.memory_stores import (
+    MemoryBlocks,
+    MemoryCheckpoints,
+    MemoryModelIndex,
+    MemoryModels,
+    MemoryStates,
+    MemorySteps,
+)
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.export import export_chain
 from flobc.chain.readers import ChainReader, open_chain
@@ -71,12 +78,13 @@ class Simulation:
         self.genesis = genesis
         self.blocks = MemoryBlocks(build_initial_state(genesis).head_digest)
         self.states, self.models = MemoryStates(), MemoryModels()
+        self.index = MemoryModelIndex()
         self.left: int | None = None
 
     @property
     def stores(self) -> LedgerStores:
         counting: Any = [Counting(store, self) for store in (self.blocks, self.states, self.models)]
-        return LedgerStores(*counting, MemoryCheckpoints())
+        return LedgerStores(*counting, MemoryCheckpoints(), MemorySteps(), self.index)
 
     def interrupt(self) -> None:
         if self.left is not None:

@@ -76,6 +76,8 @@ def test_an_option_changes_its_setting_and_no_other(parameter: Parameter) -> Non
     before = get_preset("default")
     if parameter.name.startswith("server_"):  # adam uses all hyperparameters, and has the same defaults as yogi
         before = change_settings(before, {"server_optimizer": "adam"})
+    if parameter.name == "density":
+        before = change_settings(before, {"codec": "sparse"})
     if parameter.name in OF_SCORING_ALONE:
         before = change_settings(before, {"scoring": "alone"})
     given = read_sample(parameter)

@@ -67,7 +67,7 @@ def test_invalid_senders():
         {"codec": "float32"},
         {"num_chunks": 2},
         {"num_examples": 0},
-        {"size_bytes": 17},
+        {"size_bytes": 25},
     ],
     ids="_".join,
 )

@@ -155,7 +155,7 @@ def test_a_trainer_names_the_service_that_keeps_its_updates_back(
         simulation.start_trainers((0, 1))
         simulation.wait_for_height(1)
         if fault == "model":
-            simulation.models = MemoryModels()
+            monkeypatch.setattr(simulation, "open_models", MemoryModels)
         else:
             topics = Topics(simulation.open_topics().log, SilentUpdates())  # type: ignore[arg-type]
             monkeypatch.setattr(simulation, "open_topics", lambda: topics)
