@@ -219,5 +219,6 @@ def test_steps_do_not_depend_on_the_threads_and_reach_their_target(name: str) ->
         assert coding.encode(target.copy(), model, None)[0] == alone
     for _ in range(60 if name in ("sign", "sparse") else 3):
         model = coding.apply(model, coding.encode(target.copy(), model, None)[0])
-    # A lone outlier of a block of signs moves only by the block's mean.
-    assert np.quantile(np.abs(model - target), 0.99 if name == "sign" else 1) < 0.01
+    errors = np.abs(model - target)
+    # Without its residual, a lone outlier in a block of signs moves only by the block's mean magnitude.
+    assert (errors.mean() if name == "sign" else errors.max()) < 0.01
