@@ -1,7 +1,7 @@
 # Run it in the repository: flobc experiment examples/pretrained_resnet.yaml
 title: Compressed fine-tuning of a pretrained ResNet-18
 question: >
-  Updates of AdamW are flat: most coordinates have about the same size. How much accuracy do the codecs sign and sparse lose, if all
+  Updates of AdamW are flat: most coordinates have about the same size. How much accuracy does the codec sign lose, if all
   11 million weights of a pretrained model are fine-tuned?
 seeds: 3
 notes:
@@ -9,7 +9,7 @@ notes:
     The task is examples/pretrained_resnet.py: the weights timm/resnet18.a1_in1k, and 8,000 images of Fashion-MNIST. Each of
     four trainers takes 4 steps of 64 images in a round. The test has 1,000 images.
   - >
-    "fedavg" is plain federated averaging with float32. The others have the default server optimiser. Validators do not
+    "fedavg" is plain federated averaging with float32. "sign" has the default server optimiser. Validators do not
     score updates here, which saves a quarter of the time.
 simulation:
   run: {task: "examples.pretrained_resnet:task", trainers: 4, validators: 1, rounds: 20}
@@ -22,7 +22,6 @@ parts:
         points:
           - {name: fedavg, simulation: {run: {preset: fedavg}}}
           - {name: sign, simulation: {run: {codec: sign, scoring: none}}}
-          - {name: sparse, simulation: {run: {codec: sparse, scoring: none}}}
     measures: [settled_accuracy, rounds_to_baseline, bits_per_parameter]
     charts:
       - {kind: curves, title: Test accuracy against bytes, x: bytes, lines: codec, scale: log}

@@ -108,8 +108,9 @@ def write_export(
         if payloads:
             updates.update(dict.fromkeys(decision.update for decision in block.body.decisions))
         head = block
-    for end in filter(None, (head, reader.checkpoint and reader.checkpoint.block)):
-        models.update(end.header.vectors if readable else list_public_vectors(reader.genesis.params, end.header))
+    for end in (head, None if reader.checkpoint is None else reader.checkpoint.block):
+        if end is not None:
+            models.update(end.header.vectors if readable else list_public_vectors(reader.genesis.params, end.header))
     is_encrypted = reader.genesis.params.payloads == "encrypted"
     payload_reader = PayloadReader(reader.genesis, reader.keys, reader.secrets) if readable and is_encrypted else None
     total = reader.height - reader.first + len(models) + len(updates) + 5

@@ -96,18 +96,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
     health_issues = HealthIssues(loop.metrics, settings.data / FILE_NAME)
     scorer.on_nonfinite_loss = build_loss_monitor(loop, health_issues, settings.index)
     access = VectorAccess(genesis)
-    server = BlobServer(
-        genesis,
-        payloads,
-        models,
-        settings.build_tls(),
-        loop.metrics,
-        loop.tracer,
-        snapshots.get_checkpoint,
-        steps=FileSteps(settings.data / "steps"),
-        may_read=access.may_read,
-    )
-    server.set_serving(False)
+    server = _build_server(settings, genesis, (payloads, models), snapshots, access, loop)
     topics = None
     try:
         logger.info("serving payloads, steps and models on %s", server.start(settings.listen))
@@ -134,25 +123,53 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
             service.on_membership = build_membership_monitor(health_issues, settings.index, identity.public_key)
             service.on_certified = scorer.on_certified
             access.service = service
-            missing = {"log", "scorer"}
             drop_unused_secrets(settings, genesis, reading)
-
-            def have(what: str) -> None:
-                missing.discard(what)
-                server.set_serving(not missing)
-                loop.metrics.set("flobc_ready", not missing)
-
-            service.start(lambda: have("log"))
-            watch_workers(scorer.list_workers, loop)
-            loop.scheduler.submit("prepare", scorer.prepare, 0, lambda _: have("scorer"))
-            loop.run()
-            service.stop()
+            _serve(service, scorer, server, loop)
     finally:
         scorer.close()
         server.stop(1.0)
         if topics is not None:
             topics.close(STOP_S)
         lock.close()
+
+
+def _build_server(
+    settings: ValidatorSettings,
+    genesis: Genesis,
+    stores: tuple[FilePayloads, FileModels],
+    snapshots: Snapshots,
+    access: VectorAccess,
+    loop: EventLoop,
+) -> BlobServer:
+    """Return the validator's gRPC server. It reports that it is not ready."""
+    server = BlobServer(
+        genesis,
+        *stores,
+        settings.build_tls(),
+        loop.metrics,
+        loop.tracer,
+        snapshots.get_checkpoint,
+        steps=FileSteps(settings.data / "steps"),
+        may_read=access.may_read,
+    )
+    server.set_serving(False)
+    return server
+
+
+def _serve(service: ValidatorService, scorer: ScoringProcesses, server: BlobServer, loop: EventLoop) -> None:
+    """Run the service until the loop stops. It is ready when it has read the log and a scoring process has started."""
+    missing = {"log", "scorer"}
+
+    def have(what: str) -> None:
+        missing.discard(what)
+        server.set_serving(not missing)
+        loop.metrics.set("flobc_ready", not missing)
+
+    service.start(lambda: have("log"))
+    watch_workers(scorer.list_workers, loop)
+    loop.scheduler.submit("prepare", scorer.prepare, 0, lambda _: have("scorer"))
+    loop.run()
+    service.stop()
 
 
 def wait_for_start(
