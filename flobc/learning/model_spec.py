@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from flobc.learning.task import ModelInfo, TensorInfo
 from flobc.numerics.codecs.registry import get_codec
 from flobc.numerics.codecs.steps import StepCoding
@@ -27,4 +29,5 @@ def build_layout(spec: ModelSpec) -> Layout:
 def build_step_coding(genesis: Genesis) -> StepCoding:
     """Return the layout, the codec and the chunk size with which a chain's steps and updates are encoded."""
     codec = get_codec(genesis.params.codec, genesis.params.density_shift)
-    return StepCoding(build_layout(genesis.model), codec, genesis.model.chunk_size)
+    layout = replace(build_layout(genesis.model), head=genesis.model.count_head() if codec.name == "sign" else 0)
+    return StepCoding(layout, codec, genesis.model.chunk_size)

@@ -33,7 +33,7 @@ class Layout:
     """The kinds of coordinates in a vector (AGG-1).
 
     ``[0, trained)`` are trained parameters, ``[trained, signed)`` running statistics, and ``[signed, size)`` running
-    variances, which are never negative.
+    variances, which are never negative. The last ``head`` trained parameters are always encoded as ``int16`` (AGG-35).
 
     **Raises** LocalProtocolError if these borders are out of order or there is no trained parameter.
     """
@@ -41,10 +41,11 @@ class Layout:
     trained: int
     signed: int
     size: int
+    head: int = 0
 
     def __post_init__(self) -> None:
-        if not 0 < self.trained <= self.signed <= self.size:
-            raise LocalProtocolError("AGG-1", "0 < trained <= signed <= size", repr(self))
+        if not 0 <= self.head < self.trained <= self.signed <= self.size:
+            raise LocalProtocolError("AGG-1", "0 <= head < trained <= signed <= size", repr(self))
 
     @classmethod
     def uniform(cls, size: int) -> Layout:
@@ -54,6 +55,10 @@ class Layout:
     def find_border(self, start: int, stop: int) -> int:
         """Return the index in ``[start, stop)`` where the trained parameters end and the running statistics begin."""
         return min(max(start, self.trained), stop)
+
+    def find_head(self, start: int, stop: int) -> int:
+        """Return the index in ``[start, stop]`` where the head begins."""
+        return min(max(start, self.trained - self.head), stop)
 
     def count_means(self, start: int) -> int:
         """Return how many running means there are from index ``start`` on. The others are variances."""

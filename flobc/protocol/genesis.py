@@ -99,6 +99,11 @@ class ModelSpec:
         """Return how many coordinates the tensors of these kinds have together."""
         return sum(prod(tensor.shape) for tensor in self.tensors if tensor.kind in kinds)
 
+    def count_head(self) -> int:
+        """Return the size of the last two trained tensors, or of the last one, as far as they are small (AGG-35)."""
+        sizes = [prod(tensor.shape) for tensor in self.tensors if tensor.kind == "train"]
+        return next((head for head in (sum(sizes[-2:]), sum(sizes[-1:])) if 16 * head <= sum(sizes)), 0)
+
 
 @dataclasses.dataclass(frozen=True)
 class Genesis:

@@ -14,13 +14,14 @@ from hypothesis import strategies as st
 
 from flobc.errors import PayloadFault
 from flobc.numerics.aggregation_rules import RULE_NAMES, RuleSpec, apply_rule
-from flobc.numerics.codecs.chunking import EncodedSource, decode_update, encode_update
+from flobc.numerics.codecs.chunking import EncodedSource, chunk_bounds, decode_update, encode_update
 from flobc.numerics.codecs.registry import CODEC_NAMES, get_codec
 from flobc.numerics.codecs.sparsification import BLOCK, SparseCodec
 from flobc.numerics.codecs.steps import StepCoding
 from flobc.numerics.flat_vectors import LARGEST, SMALLEST, Layout
 from flobc.numerics.replay_detection import read_sketch, take_sketch
 from flobc.numerics.thread_pool import inline, spread
+from flobc.protocol.genesis import ModelSpec, TensorSpec
 
 shifts = st.integers(1, 8)
 seeds = st.integers(0, 2**32 - 1)
@@ -105,6 +106,40 @@ def test_the_encoder_of_signs_follows_the_specification(kind: str, seed: int, co
     assert decode_update(encoded.chunks, layout, "sign", count).update.tolist() == decoded
     assert encoded.residual.tolist() == (wanted - np.float32(decoded)).tolist()
     assert encoded.norm == math.isqrt(math.floor(sum(Fraction(value) ** 2 for value in decoded) * 2**48))
+
+
+@given(kinds, seeds, st.integers(1, 500), st.integers(0, 300))
+def test_a_head_is_encoded_as_int16_between_the_signs_and_the_statistics(
+    kind: str, seed: int, chunk_size: int, head: int
+) -> None:
+    """AGG-8, AGG-35."""
+    layout = Layout(700, 710, 720, head)
+    delta = draw(kind, seed, layout.size)
+    encoded = encode_update(delta, layout, "sign", chunk_size)
+    expected, values = [], []
+    for start, stop in chunk_bounds(layout.size, chunk_size):
+        data = b""
+        for name, first, last in (("sign", 0, 700 - head), ("int16", 700 - head, 700), ("float32", 700, 720)):
+            if len(part := delta[max(start, first) : min(stop, last)]):
+                alone = (Layout.uniform(len(part)), name, len(part))
+                (chunk,) = encode_update(part, *alone).chunks
+                data += chunk
+                values += decode_update([chunk], *alone).update.tolist()
+        expected.append(data)
+    assert list(encoded.chunks) == expected
+    source = EncodedSource([encoded.chunks], layout, "sign", chunk_size)
+    assert [value for at in range(len(expected)) for value in source.read(at, [0])[0].tolist()] == values
+    assert decode_update(encoded.chunks, layout, "sign", chunk_size).update.tolist() == values
+    norm = math.isqrt(math.floor(sum(Fraction(value) ** 2 for value in values[:700]) * 2**48))
+    assert encoded.norm == source.compute_norm(0) == norm
+
+
+@pytest.mark.parametrize(("sizes", "head"), [((100, 900, 50, 10), 60), ((1_000, 500, 10), 10), ((1_000, 500), 0)])
+def test_the_head_is_the_small_end_of_a_model(sizes: tuple[int, ...], head: int) -> None:
+    """AGG-35."""
+    tensors = [TensorSpec(f"w{at}", (size,), "float32", "train") for at, size in enumerate(sizes)]
+    spec = ModelSpec((*tensors, TensorSpec("mean", (5,), "float32", "buffer")), sum(sizes) + 5, 100)
+    assert spec.count_head() == head
 
 
 @pytest.mark.parametrize("name", ["sign", "sparse"])

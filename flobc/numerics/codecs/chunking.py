@@ -9,6 +9,7 @@ import numpy as np
 
 from flobc.errors import PayloadFault
 from flobc.numerics.codecs.quantization import (
+    INT16,
     EncoderInput,
     Ranges,
     Squares,
@@ -59,11 +60,12 @@ def chunk_bounds(size: int, chunk_size: int) -> list[tuple[int, int]]:
 def count_chunk_bytes(bounds: tuple[int, int], layout: Layout, codec: Codec) -> int:
     """Return the size of an encoded chunk in bytes (AGG-10).
 
-    The codec determines the size of trained coordinates. Running statistics take 4 bytes each.
+    The codec determines the size of trained coordinates, except for the head. Running statistics take 4 bytes each.
     """
     start, stop = bounds
     border = layout.find_border(start, stop)
-    return codec.count_bytes(border - start) + 4 * (stop - border)
+    head = layout.find_head(start, stop)
+    return codec.count_bytes(head - start) + INT16.count_bytes(border - head) + 4 * (stop - border)
 
 
 def _split_batches(size: int, chunk_size: int) -> list[slice]:
@@ -126,9 +128,12 @@ def encode_chunks(
     squares = make_squares(len(bounds))
 
     def encode(batch: slice) -> list[bytes]:
-        trained = [(start, layout.find_border(start, stop)) for start, stop in bounds[batch]]
-        chunks = codec.encode(wanted, trained, decoded, squares[batch])
-        for index, ((_, border), (_, stop)) in enumerate(zip(trained, bounds[batch], strict=True)):
+        ranges = [(start, layout.find_head(start, stop)) for start, stop in bounds[batch]]
+        chunks = codec.encode(wanted, ranges, decoded, squares[batch])
+        for index, ((_, head), (start, stop)) in enumerate(zip(ranges, bounds[batch], strict=True)):
+            border = layout.find_border(start, stop)
+            if head < border:
+                chunks[index] += INT16.encode(wanted, [(head, border)], decoded, squares[batch][index:])[0]
             if border < stop:
                 statistics = wanted.cut(border, stop)._replace(rest=NOTHING).compute()
                 chunks[index] += encode_floats(statistics)
@@ -189,14 +194,21 @@ class _Decoder:
         for data, (start, stop), target in zip(chunks, bounds, targets, strict=True):
             if len(data) != count_chunk_bytes((start, stop), layout, codec):
                 break
-            ranges.append((target, target + layout.find_border(start, stop) - start))
+            ranges.append((target, target + layout.find_head(start, stop) - start))
         sound = len(ranges)
-        codec.decode(chunks[:sound], ranges, decoded, squares)  # in an update, all statistics come after these numbers
-        for data, (start, stop), (target, end) in zip(chunks, bounds, ranges, strict=False):
+        codec.decode(chunks[:sound], ranges, decoded, squares)  # in an update, all other numbers come after these
+        for index, (target, head) in enumerate(ranges):
+            start, stop = bounds[index]
+            if head - target == stop - start:
+                continue
+            rest = memoryview(chunks[index])[codec.count_bytes(head - target) :]
+            border = target + layout.find_border(start, stop) - start
+            if head < border:
+                INT16.decode([bytes(rest)], [(head, border)], decoded, squares[index:])
             if stop > layout.trained:
-                statistics = decode_floats(memoryview(data)[codec.count_bytes(end - target) :])
+                statistics = decode_floats(rest[INT16.count_bytes(border - head) :])
                 means = layout.count_means(layout.find_border(start, stop))
-                decoded.cut(end, target + stop - start).add_statistics(statistics, means)
+                decoded.cut(border, target + stop - start).add_statistics(statistics, means)
         if sound < len(chunks):
             expected = count_chunk_bytes(bounds[sound], layout, codec)
             raise PayloadFault("bad_length", f"{codec.name} chunk of {len(chunks[sound])} bytes, expected {expected}")
@@ -249,7 +261,7 @@ class EncodedSource(UpdateSource):
         layout = self._decoder.layout
         codec = self._decoder.codec
         start, stop = bounds = self.parts[index]
-        if not isinstance(codec, SparseCodec) or stop > layout.trained:
+        if not isinstance(codec, SparseCodec) or stop > layout.trained - layout.head:
             return None
         chunks = [self._updates[position][index] for position in positions]
         if any(len(data) != count_chunk_bytes(bounds, layout, codec) for data in chunks):

@@ -2,7 +2,7 @@
 
 Adaptive optimisers such as AdamW make updates whose coordinates all have about the same size. Their signs hold most of
 such an update, and its largest coordinates hold little. What the signs leave out is the residual, which the sender adds
-to its next update.
+to its next update. The model's output layer is not encoded by this codec (AGG-35).
 
 **Source**: Karimireddy, Rebjock, Stich and Jaggi, arXiv 1901.09847. Blocks, in both directions: Zheng, Huang and Kwok,
 arXiv 1905.10936.

@@ -54,7 +54,8 @@ def count_trained_bytes(params: ChainParams, trained: int) -> int:
     """Return an upper bound for the size of so many trained coordinates in whole blocks (ROUND-2)."""
     if params.codec == "sparse":
         return 2 * trained >> params.density_shift
-    return trained // 7 if params.codec == "sign" else 4 * trained
+    # With signs, up to a sixteenth of the coordinates take two bytes (AGG-35).
+    return trained // 3 if params.codec == "sign" else 4 * trained
 
 
 def is_well_formed(state: ChainState, header: UpdateHeader) -> bool:
