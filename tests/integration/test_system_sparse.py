@@ -55,8 +55,9 @@ def test_a_validator_without_its_vectors_gets_the_private_state_from_the_others(
     shutil.rmtree(system.root / "nodes" / "validator-1" / "models")
     system.restart()
     system.wait_for_progress("validator-1", system.read_height())
-    with system.paused("validator-0"):
-        system.wait_for_blocks(MOVING_BLOCKS)
+    system.kill("validator-0")
+    system.wait_for_blocks(MOVING_BLOCKS)
+    system.restart()
     system.check()
 
 
