@@ -40,6 +40,13 @@ def describe(nodes):
     return {node: {"place": place, "clients": len(nodes), "id": node} for place, node in enumerate(sorted(nodes))}
 
 
+class Half(FedAvg):
+    """Gives all selected clients the same place."""
+
+    def configure_train(self, server_round, arrays, config, grid):
+        return super().configure_train(server_round, arrays, ConfigRecord({"place": 1, "clients": 1, "id": 0}), grid)
+
+
 class ByPlace(FedAvg):
     """Tells each client its place."""
 
@@ -74,4 +81,4 @@ def main(grid, context):
     if kind == "classic":
         chosen = ClassicByPlace(initial_parameters=ndarrays_to_parameters(FIRST))
         ServerApp(server_fn=lambda _: ServerAppComponents(strategy=chosen))(grid, context)
-    (FedAvg(fraction_train=0.5) if kind == "half" else ByPlace()).start(grid, ArrayRecord(FIRST), 3)
+    (Half(fraction_train=0.5) if kind == "half" else ByPlace()).start(grid, ArrayRecord(FIRST), 3)
