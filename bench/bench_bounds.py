@@ -26,6 +26,7 @@ from bench.figures import name_stages
 from flobc.learning.model_digest import compute_model_digest
 from flobc.numerics.aggregation_rules import RuleSpec, apply_rule
 from flobc.numerics.codecs.chunking import EncodedSource, EncodedUpdate, decode_update, encode_update
+from flobc.numerics.codecs.registry import get_codec
 from flobc.numerics.flat_vectors import DISCOUNT_ONE, WEIGHT_ONE, BaseModel, Layout
 from flobc.numerics.numba_support import Float32s
 from flobc.numerics.thread_pool import for_each, run_inline, spread
@@ -34,7 +35,7 @@ from flobc.protocol.encryption import compute_tag, encrypt_chunk
 from flobc.protocol.merkle import chunk_digest, payload_root
 
 CHUNK_SIZE = 131_072
-CODING = (Layout.uniform(PARAMETERS), "int16", CHUNK_SIZE)
+CODING = (Layout.uniform(PARAMETERS), get_codec("int16"), CHUNK_SIZE)
 KEY = bytes(32)
 REPEATS = 21
 

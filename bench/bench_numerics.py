@@ -24,6 +24,7 @@ from bench import arrays
 from bench.machine import format_machine, get_machine
 from flobc.numerics.aggregation_rules import RuleSpec, apply_rule
 from flobc.numerics.codecs.chunking import decode_update, encode_update
+from flobc.numerics.codecs.quantization import INT8, INT16
 from flobc.numerics.flat_vectors import Layout, build_candidate, check_model
 from flobc.protocol.merkle import chunk_digest
 
@@ -45,12 +46,13 @@ import time
 start = time.perf_counter()
 import numpy as np
 from flobc.numerics.codecs.chunking import decode_update, encode_update
+from flobc.numerics.codecs.quantization import INT16
 from flobc.numerics.aggregation_rules import RULE_NAMES, RuleSpec, apply_rule
 from flobc.numerics.flat_vectors import Layout, build_candidate
 layout = Layout.uniform(1000)
 delta = np.full(1000, 0.1, np.float32)
-encoded = encode_update(delta, layout, "int16", 500)
-update = decode_update(encoded.chunks, layout, "int16", 500).update
+encoded = encode_update(delta, layout, INT16, 500)
+update = decode_update(encoded.chunks, layout, INT16, 500).update
 def apply(name, weights):
     spec, counts = RuleSpec(name, byzantine=0), dict(weights=weights, discounts=[65536] * 10, norms=[encoded.norm] * 10)
     apply_rule(spec, update, [update] * 10, layout=layout, **counts)
@@ -91,7 +93,7 @@ class Workload:
         self.layout = Layout.uniform(arrays.PARAMETERS)
         self.model = check_model(arrays.build_weights(), self.layout)
         self.updates = list(self.floats)
-        self.norms = [encode_update(update, self.layout, "int16", CHUNK_SIZE).norm for update in self.floats]
+        self.norms = [encode_update(update, self.layout, INT16, CHUNK_SIZE).norm for update in self.floats]
         examples = arrays.build_num_examples()
         self.weights = [2**20 * count // sum(examples) for count in examples]
         self.equal = [2**20 // arrays.CLIENTS] * arrays.CLIENTS
@@ -122,15 +124,15 @@ class Workload:
     def vectors(self) -> Calls:
         delta = self.floats[0]
         layout = self.layout
-        encoded = encode_update(delta, layout, "int16", CHUNK_SIZE)
+        encoded = encode_update(delta, layout, INT16, CHUNK_SIZE)
         out = np.empty_like(delta)
         return {
             "numpy_add_s": lambda: np.add(delta, delta, out=out),
             "candidate_s": lambda: build_candidate(self.model, delta, layout, 2, out),
-            "int16_decode_s": lambda: decode_update(encoded.chunks, layout, "int16", CHUNK_SIZE),
-            "int16_encode_s": lambda: encode_update(delta, layout, "int16", CHUNK_SIZE),
-            "int16_encode_hash_s": lambda: encode_update(delta, layout, "int16", CHUNK_SIZE, digest=chunk_digest),
-            "int8_encode_hash_s": lambda: encode_update(delta, layout, "int8", CHUNK_SIZE, digest=chunk_digest),
+            "int16_decode_s": lambda: decode_update(encoded.chunks, layout, INT16, CHUNK_SIZE),
+            "int16_encode_s": lambda: encode_update(delta, layout, INT16, CHUNK_SIZE),
+            "int16_encode_hash_s": lambda: encode_update(delta, layout, INT16, CHUNK_SIZE, digest=chunk_digest),
+            "int8_encode_hash_s": lambda: encode_update(delta, layout, INT8, CHUNK_SIZE, digest=chunk_digest),
         }
 
     def krum(self) -> Calls:

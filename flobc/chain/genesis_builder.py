@@ -82,6 +82,13 @@ def choose_params(settings: RunSettings, task: Task, spec: ModelSpec) -> ChainPa
     return settle_codec(settings.params, spec.count("train"), is_sgd=is_sgd)
 
 
+def choose_chunk_size(params: ChainParams, spec: ModelSpec) -> int:
+    """Return the default number of coordinates in a chunk."""
+    # Running statistics are not compressed, so many of them would make a large chunk too long for a record.
+    has_few_statistics = spec.size - spec.count("train") <= CHUNK_SIZE
+    return SPARSE_CHUNK_SIZE if params.codec == "sparse" and has_few_statistics else CHUNK_SIZE
+
+
 def build_genesis(
     settings: RunSettings, task: Task, trainers: Iterable[bytes], validators: Iterable[bytes]
 ) -> tuple[Genesis, Vector]:
@@ -94,12 +101,10 @@ def build_genesis(
         task.describe_with(find_source(settings.data_directory, settings.seed))
     if settings.params.privacy.noise:
         require_gradients(task)
-    spec = build_model_spec(task.model_info(), settings.chunk_size or CHUNK_SIZE)
+    spec = build_model_spec(task.model_info(), CHUNK_SIZE)
     params = choose_params(settings, task, spec)
     validate_codec(params)  # now, so that nothing is written for a chain that cannot run
-    # Running statistics are not compressed, so many of them would make a large chunk too long for a record.
-    if not settings.chunk_size and params.codec == "sparse" and spec.size - spec.count("train") <= CHUNK_SIZE:
-        spec = dataclasses.replace(spec, chunk_size=SPARSE_CHUNK_SIZE)
+    spec = dataclasses.replace(spec, chunk_size=settings.chunk_size or choose_chunk_size(params, spec))
     initial = compute_first_model(task, spec, settings.seed)
     genesis = Genesis(
         version=PROTOCOL_VERSION,

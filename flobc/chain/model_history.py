@@ -12,11 +12,14 @@ and all decisions follow from the stores, so several ledgers can share them.
 from __future__ import annotations
 
 import logging
+import threading
 from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass
 
 from flobc.adapters.redis.stores import LedgerStores
-from flobc.errors import DataError, PayloadFault, TransientError
+from flobc.errors import DataError, FlobcError, PayloadFault, TransientError
 from flobc.learning.model_digest import compute_model_digest
 from flobc.learning.model_spec import build_step_coding
 from flobc.learning.task import Vector
@@ -53,7 +56,8 @@ class _Path:
 class ModelHistory:
     """Stores and computes the newest models of a chain. ``validators`` has what the stores lack.
 
-    Any thread may call ``get``. One thread at a time may call the other methods. All of them may raise TransientError.
+    Any thread may call ``get`` and ``prefetch_step``. One thread at a time may call the other methods. All of them may
+    raise TransientError.
     """
 
     def __init__(self, genesis: Genesis, stores: LedgerStores, validators: ModelSource) -> None:
@@ -68,6 +72,7 @@ class ModelHistory:
         """Called with ``step`` or ``model`` and the size of everything that came from a validator."""
         self._checked_first = False
         self._ready: tuple[int, bytes] | None = None
+        self._prefetched: tuple[bytes, Future[bytes | None]] | None = None
 
     def get(self, digest: bytes) -> Vector | None:
         """Return a model, a moment or a residual (float32[D]) of one of the newest blocks, or None.
@@ -91,19 +96,38 @@ class ModelHistory:
         self._checked_first = is_stored or self._fetch_vector(digest)
         return self._checked_first
 
+    def prefetch_step(self, digest: bytes) -> None:
+        """Start to fetch a step that the next block will probably have, unless another one is still on its way.
+
+        The step stays in memory, and is stored only if a block names it.
+        """
+        if self._prefetched is not None and not self._prefetched[1].done():
+            return
+        result: Future[bytes | None] = Future()
+        self._prefetched = (digest, result)
+
+        def fetch() -> None:
+            step = None
+            try:
+                with suppress(FlobcError):  # ``add`` asks again, and reports what fails then
+                    step = self._fetch_step(digest)
+            finally:
+                result.set_result(step)
+
+        threading.Thread(target=fetch, name="flobc-prefetch", daemon=True).start()
+
     def add(self, header: Header) -> None:
         """Store a block's entry, and its step if a validator has it."""
         self._stores.index.put(build_entry(header))  # first, so that other ledgers do not delete the step
         digest = header.model_step
         if digest is not None and not self._stores.steps.has(digest):
             try:
-                step = self._validators.get_step(digest, self._coding.size_bytes)
+                step = self._await_prefetched(digest) or self._fetch_step(digest)
             except DataError as error:  # as after a power failure; the whole model replaces the step
                 logger.warning("%s", error)
                 step = None
             if step is None:
                 return
-            self.on_fetch("step", len(step))
             self._stores.steps.put(digest, step)
         if self._ready is not None and self._ready[0] + 1 == header.height:
             is_complete = digest is not None or self._ready[1] == header.model
@@ -221,6 +245,16 @@ class ModelHistory:
             self._require_fetched(header.model)
         else:
             self._stores.models.put(header.model, model)
+
+    def _await_prefetched(self, digest: bytes) -> bytes | None:
+        prefetched = self._prefetched
+        return prefetched[1].result() if prefetched is not None and prefetched[0] == digest else None
+
+    def _fetch_step(self, digest: bytes) -> bytes | None:
+        step = self._validators.get_step(digest, self._coding.size_bytes)
+        if step is not None:
+            self.on_fetch("step", len(step))
+        return step
 
     def _fetch_vector(self, digest: bytes) -> bool:
         vector = self._validators.get_model(digest)

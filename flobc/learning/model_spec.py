@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from flobc.learning.task import ModelInfo, TensorInfo
 from flobc.numerics.codecs.registry import get_codec
+from flobc.numerics.codecs.signs import SignCodec
 from flobc.numerics.codecs.steps import StepCoding
 from flobc.numerics.flat_vectors import Layout
 from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec
@@ -29,5 +30,6 @@ def build_layout(spec: ModelSpec) -> Layout:
 def build_step_coding(genesis: Genesis) -> StepCoding:
     """Return the layout, the codec and the chunk size with which a chain's steps and updates are encoded."""
     codec = get_codec(genesis.params.codec, genesis.params.density_shift)
-    layout = replace(build_layout(genesis.model), head=genesis.model.count_head() if codec.name == "sign" else 0)
+    head = genesis.model.count_head() if isinstance(codec, SignCodec) else 0  # AGG-35
+    layout = replace(build_layout(genesis.model), head=head)
     return StepCoding(layout, codec, genesis.model.chunk_size)

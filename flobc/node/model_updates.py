@@ -20,7 +20,7 @@ from flobc.errors import DataError, PayloadFault
 from flobc.learning.model_digest import compute_model_digest
 from flobc.learning.model_spec import build_step_coding
 from flobc.learning.task import Vector
-from flobc.ports.ledger_client import LedgerPeer
+from flobc.ports.ledger_client import MAX_PAGE, LedgerPeer
 from flobc.protocol.blocks import Header, compute_header_digest
 from flobc.protocol.genesis import Genesis
 
@@ -28,8 +28,6 @@ SAVE_BLOCKS = 16
 """The model is stored after so many blocks. Storing each one would cost more than the steps that a crash loses."""
 FETCHERS = 8
 """How many steps are requested at once, because each request mostly waits for the network."""
-_PAGE = 1_000
-"""The most headers that a ledger sends at once."""
 
 logger = logging.getLogger(__name__)
 
@@ -135,7 +133,7 @@ class ModelUpdater:
             return None
         headers = [last]
         while (missing := head.height - last.height - len(headers)) > 0:
-            page = self._ledger.list_blocks(last.height + len(headers), min(missing, _PAGE))
+            page = self._ledger.list_blocks(last.height + len(headers), min(missing, MAX_PAGE))
             if not page:
                 return None
             headers += [block.header for block in page[:missing]]

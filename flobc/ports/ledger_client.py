@@ -14,6 +14,9 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 
+MAX_PAGE = 1_000
+"""The most blocks that a ledger lists at once."""
+
 
 class ModelSource(Protocol):
     """Nodes that have models and steps. Both methods check the digest, and raise TransientError if no node answers."""

@@ -282,6 +282,36 @@ def test_who_is_away_for_long_is_named(count: int) -> None:
     client.close()
 
 
+def test_a_frozen_server_delays_a_download_by_one_answers_time_not_by_a_streams(stores: ServedChain) -> None:
+    """The proxy keeps the connection open and forwards nothing, as the kernel of a frozen process does."""
+    name = stores.genesis.initial_model
+    with serve_blobs(stores) as (_, target), proxy_for(target, hold_after=0) as frozen:
+        client = BlobClient([frozen.address, target], timeouts=Timeouts(call_s=0.5, stream_s=600, retry_s=5))
+        try:
+            np.testing.assert_array_equal(start(client.get_model, name).result(10), stores.models.get(name))
+            assert frozen.held.is_set()
+        finally:
+            client.close()
+
+
+def test_a_server_that_is_slow_to_read_its_store_keeps_its_stream(stores: ServedChain) -> None:
+    slow = Flaky(stores.models)
+    server = BlobServer(stores.genesis, stores.payloads, slow)
+    addresses = [server.start("127.0.0.1:0"), get_free_address()]
+    client = BlobClient(addresses, timeouts=Timeouts(call_s=0.5, stream_s=600, retry_s=0))
+    slow.gate.clear()
+    try:
+        model = start(client.get_model, stores.genesis.initial_model)
+        with pytest.raises(TimeoutError):
+            model.result(1.5)
+        slow.gate.set()
+        assert model.result(10) is not None
+    finally:
+        slow.gate.set()
+        client.close()
+        server.stop(0)
+
+
 def test_a_server_that_hangs_is_given_up_at_the_deadline() -> None:
     stores = ServedChain()
     hanging = Flaky(stores.blocks)

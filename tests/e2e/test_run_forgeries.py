@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 from flobc.numerics.codecs.chunking import decode_update
+from flobc.numerics.codecs.registry import get_codec
 from flobc.numerics.flat_vectors import Layout
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import FACTOR_ONE, Reason
@@ -94,7 +95,9 @@ def scale_first(payload: Payload, signer: Identity) -> Payload:
     values[0][0] = 16.0
     chunks = [value.tobytes() for value in values]
     layout = Layout.uniform(sum(len(value) for value in values))
-    return resign(payload, signer, chunks, norm=decode_update(chunks, layout, "float32", len(values[0])).norm)
+    return resign(
+        payload, signer, chunks, norm=decode_update(chunks, layout, get_codec("float32"), len(values[0])).norm
+    )
 
 
 def lengthen(payload: Payload, run: ForgedRun) -> Sequence[Payload]:

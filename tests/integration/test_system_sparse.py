@@ -55,9 +55,8 @@ def test_a_validator_without_its_vectors_gets_the_private_state_from_the_others(
     shutil.rmtree(system.root / "nodes" / "validator-1" / "models")
     system.restart()
     system.wait_for_progress("validator-1", system.read_height())
-    system.kill("validator-0")
-    system.wait_for_blocks(MOVING_BLOCKS)
-    system.restart()
+    with system.paused("validator-0"):
+        system.wait_for_blocks(MOVING_BLOCKS)
     system.check()
 
 

@@ -101,9 +101,9 @@ def test_the_encoder_of_signs_follows_the_specification(kind: str, seed: int, co
         data += struct.pack("<H", bits) + signs.to_bytes(-(-len(values) // 8), "little")
         decoded += [-level if value < 0 else level for value in values]
     layout = Layout.uniform(count)
-    encoded = encode_update(delta, layout, "sign", count, residual=old)
+    encoded = encode_update(delta, layout, get_codec("sign"), count, residual=old)
     assert encoded.chunks == (data,)
-    assert decode_update(encoded.chunks, layout, "sign", count).update.tolist() == decoded
+    assert decode_update(encoded.chunks, layout, get_codec("sign"), count).update.tolist() == decoded
     assert encoded.residual.tolist() == (wanted - np.float32(decoded)).tolist()
     assert encoded.norm == math.isqrt(math.floor(sum(Fraction(value) ** 2 for value in decoded) * 2**48))
 
@@ -115,21 +115,21 @@ def test_a_head_is_encoded_as_int16_between_the_signs_and_the_statistics(
     """AGG-8, AGG-35."""
     layout = Layout(700, 710, 720, head)
     delta = draw(kind, seed, layout.size)
-    encoded = encode_update(delta, layout, "sign", chunk_size)
+    encoded = encode_update(delta, layout, get_codec("sign"), chunk_size)
     expected, values = [], []
     for start, stop in chunk_bounds(layout.size, chunk_size):
         data = b""
         for name, first, last in (("sign", 0, 700 - head), ("int16", 700 - head, 700), ("float32", 700, 720)):
             if len(part := delta[max(start, first) : min(stop, last)]):
-                alone = (Layout.uniform(len(part)), name, len(part))
+                alone = (Layout.uniform(len(part)), get_codec(name), len(part))
                 (chunk,) = encode_update(part, *alone).chunks
                 data += chunk
                 values += decode_update([chunk], *alone).update.tolist()
         expected.append(data)
     assert list(encoded.chunks) == expected
-    source = EncodedSource([encoded.chunks], layout, "sign", chunk_size)
+    source = EncodedSource([encoded.chunks], layout, get_codec("sign"), chunk_size)
     assert [value for at in range(len(expected)) for value in source.read(at, [0])[0].tolist()] == values
-    assert decode_update(encoded.chunks, layout, "sign", chunk_size).update.tolist() == values
+    assert decode_update(encoded.chunks, layout, get_codec("sign"), chunk_size).update.tolist() == values
     norm = math.isqrt(math.floor(sum(Fraction(value) ** 2 for value in values[:700]) * 2**48))
     assert encoded.norm == source.compute_norm(0) == norm
 
@@ -170,7 +170,7 @@ def test_a_malformed_payload_allocates_nothing_large(content: bytes) -> None:
     tracemalloc.start()
     try:
         with inline(), pytest.raises(PayloadFault) as fault:
-            read_sketch(EncodedSource([chunks], layout, "sparse", chunk_size), size)
+            read_sketch(EncodedSource([chunks], layout, get_codec("sparse"), chunk_size), size)
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
@@ -185,9 +185,11 @@ def test_rules_give_the_same_bytes_from_entries_as_from_whole_vectors(
 ) -> None:
     """AGG-9, AGG-19."""
     layout, chunk_size = Layout(5_000, 5_010, 5_020), 2_100
-    encoded = [encode_update(draw(kind, seed + at, layout.size), layout, "sparse", chunk_size) for at in range(5)]
-    source = EncodedSource([each.chunks for each in encoded], layout, "sparse", chunk_size)
-    arrays = [decode_update(each.chunks, layout, "sparse", chunk_size).update for each in encoded]
+    encoded = [
+        encode_update(draw(kind, seed + at, layout.size), layout, get_codec("sparse"), chunk_size) for at in range(5)
+    ]
+    source = EncodedSource([each.chunks for each in encoded], layout, get_codec("sparse"), chunk_size)
+    arrays = [decode_update(each.chunks, layout, get_codec("sparse"), chunk_size).update for each in encoded]
     given = {
         "weights": [300_000, 1, 0, 200_000, 400_000],
         "discounts": [65_536, 65_536, 65_536, discount, 65_536],
@@ -204,10 +206,10 @@ def test_rules_give_the_same_bytes_from_entries_as_from_whole_vectors(
 def test_the_memory_of_the_mean_hardly_grows_with_the_updates() -> None:
     layout = Layout.uniform(5_000_000)
     model = draw("normal", 0, layout.size)
-    encoded = encode_update(model, layout, "sparse", 131_072)
+    encoded = encode_update(model, layout, get_codec("sparse"), 131_072)
 
     def measure(count: int) -> int:
-        source = EncodedSource([encoded.chunks] * count, layout, "sparse", 131_072)
+        source = EncodedSource([encoded.chunks] * count, layout, get_codec("sparse"), 131_072)
         given = {"weights": [1_000] * count, "discounts": [65_536] * count, "norms": [encoded.norm] * count}
         tracemalloc.start()
         try:

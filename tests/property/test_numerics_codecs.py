@@ -29,18 +29,18 @@ any_float32 = st.integers(0, 2**32 - 1).map(lambda bits: np.array([bits], np.uin
 
 
 def encode(delta, codec, chunk_size=128, **options):
-    return encode_update(delta, LAYOUT, codec, chunk_size, **options)
+    return encode_update(delta, LAYOUT, get_codec(codec), chunk_size, **options)
 
 
 def receive(encoded, codec, chunk_size=128):
     """The update as everybody else has it."""
-    return decode_update(encoded.chunks, LAYOUT, codec, chunk_size).update
+    return decode_update(encoded.chunks, LAYOUT, get_codec(codec), chunk_size).update
 
 
 def outcome(payload, count, codec):
     """What ``payload`` decodes to and "", or None and the fault's code."""
     try:
-        return decode_update([payload], Layout.uniform(count), codec, count), ""
+        return decode_update([payload], Layout.uniform(count), get_codec(codec), count), ""
     except PayloadFault as fault:
         return None, fault.code
 
@@ -51,14 +51,17 @@ def test_receivers_decode_what_the_sender_says(codec, delta, chunk_size):
     """AGG-4, AGG-8, AGG-10: sender and receivers get the same norm and the same candidate, whatever the chunks."""
     model = np.linspace(0, 1, LAYOUT.size, dtype=np.float32)
     encoded = encode(delta, codec, chunk_size, base_model=BaseModel(model, 2))
-    received = decode_update(encoded.chunks, LAYOUT, codec, chunk_size)
+    received = decode_update(encoded.chunks, LAYOUT, get_codec(codec), chunk_size)
     assert received.norm == encoded.norm
     candidate = build_candidate(model, received.update, LAYOUT, 2).tobytes()
     assert encoded.candidate.tobytes() == candidate
     overwritten = delta.copy()
     assert encode(overwritten, codec, chunk_size, base_model=BaseModel(model, 2, overwritten)).chunks == encoded.chunks
     assert overwritten.tobytes() == candidate
-    assert decode_update(encoded.chunks, LAYOUT, codec, chunk_size, BaseModel(model, 2)).update.tobytes() == candidate
+    assert (
+        decode_update(encoded.chunks, LAYOUT, get_codec(codec), chunk_size, BaseModel(model, 2)).update.tobytes()
+        == candidate
+    )
     bits, block = BLOCK_CODECS.get(codec, (15, 256))
     learnt = received.update[: LAYOUT.trained].tolist()
     blocks = [
@@ -123,7 +126,7 @@ def test_a_payload_is_refused_or_the_only_one_for_its_values(codec, data, count)
     if code:
         assert code in {"bad_encoding", "out_of_range"}
         return
-    again = encode_update(decoded.update, Layout.uniform(count), codec, count)
+    again = encode_update(decoded.update, Layout.uniform(count), get_codec(codec), count)
     assert again.chunks == (payload,)
     assert again.norm == decoded.norm
 
@@ -144,10 +147,15 @@ def test_every_float32_travels_or_is_refused(codec, value):
     delta, layout = np.array([1.0, value], np.float32), Layout(1, 2, 2)
     if abs(value) < 2.0**127:
         wanted = value if abs(value) >= 2.0**-126 else 0.0
-        assert decode_update(encode_update(delta, layout, codec, 2).chunks, layout, codec, 2).update[1] == wanted
+        assert (
+            decode_update(encode_update(delta, layout, get_codec(codec), 2).chunks, layout, get_codec(codec), 2).update[
+                1
+            ]
+            == wanted
+        )
         return
     with pytest.raises(PayloadFault) as fault:
-        encode_update(delta, layout, codec, 2)
+        encode_update(delta, layout, get_codec(codec), 2)
     assert fault.value.code == ("out_of_range" if np.isfinite(value) else "non_finite")
 
 

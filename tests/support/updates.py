@@ -9,12 +9,13 @@ import numpy as np
 
 from flobc.numerics.aggregation_rules import RuleResult, RuleSpec, apply_rule
 from flobc.numerics.codecs.chunking import encode_update
+from flobc.numerics.codecs.registry import get_codec
 from flobc.numerics.flat_vectors import Layout
 
 
 def measure_norms(updates: Sequence[np.ndarray] | np.ndarray, layout: Layout) -> list[int]:
     """AGG-8."""
-    return [encode_update(np.asarray(update), layout, "float32", layout.size).norm for update in updates]
+    return [encode_update(np.asarray(update), layout, get_codec("float32"), layout.size).norm for update in updates]
 
 
 def aggregate(

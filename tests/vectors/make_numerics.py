@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 import json
 import sys
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 
 import numpy as np
@@ -101,7 +101,7 @@ def build_codecs() -> dict[str, object]:
         delta, layout = np.array(values, np.float32), Layout(trained, len(values), len(values))
         for codec in CODEC_NAMES:
             zero = np.zeros(len(delta), np.float32)
-            encoded = encode_update(delta, layout, codec, len(delta), residual=zero)
+            encoded = encode_update(delta, layout, get_codec(codec), len(delta), residual=zero)
             assert encoded.residual is not None
             valid.append(
                 {
@@ -110,7 +110,7 @@ def build_codecs() -> dict[str, object]:
                     "trained": trained,
                     "float32": encode_floats(delta),
                     "chunk": encoded.chunks[0].hex(),
-                    "update": encode_floats(decode_update(encoded.chunks, layout, codec, len(delta)).update),
+                    "update": encode_floats(decode_update(encoded.chunks, layout, get_codec(codec), len(delta)).update),
                     "norm": encoded.norm,
                     "residual": encode_floats(encoded.residual),
                 }
@@ -118,7 +118,7 @@ def build_codecs() -> dict[str, object]:
     invalid = []
     for codec, count, data, why in INVALID_CHUNKS:
         try:
-            decode_update([bytes.fromhex(data)], Layout.uniform(count), codec, count)
+            decode_update([bytes.fromhex(data)], Layout.uniform(count), get_codec(codec), count)
         except PayloadFault as fault:
             invalid.append({"codec": codec, "count": count, "chunk": data, "why": why, "fault": fault.code})
         else:
@@ -133,7 +133,7 @@ def encode_floats(values: np.ndarray) -> str:
 def build_aggregation() -> dict[str, object]:
     """Every rule on the same updates under three sets of weights and discounts."""
     updates, layout = np.array(UPDATES, np.float32), Layout(TRAINED, SIGNED, len(MODEL))
-    norms = [encode_update(update, layout, "float32", layout.size).norm for update in updates]
+    norms = [encode_update(update, layout, get_codec("float32"), layout.size).norm for update in updates]
     keys = [bytes([9 - i]) * 32 for i in range(len(UPDATES))]
     cases = []
     for label, (weights, discounts) in SETTINGS.items():
@@ -193,8 +193,8 @@ def build_optimizers() -> dict[str, object]:
 def build_steps() -> dict[str, object]:
     """Each codec for as many steps as there are updates. The target is the model plus the update."""
     layout, cases = Layout(TRAINED, SIGNED, len(MODEL)), []
-    for name in CODEC_NAMES:
-        coding = StepCoding(layout, get_codec(name, 1), layout.size)
+    for name, head in (*((name, 0) for name in CODEC_NAMES), ("sign", 2)):
+        coding = StepCoding(replace(layout, head=head), get_codec(name, 1), layout.size)
         model, residual, steps = np.array(MODEL, np.float32), None, []
         for update in UPDATES:
             target = build_candidate(model, np.array(update, np.float32), layout)
@@ -209,9 +209,9 @@ def build_steps() -> dict[str, object]:
                     "residual": None if residual is None else encode_floats(residual),
                 }
             )
-        cases.append({"codec": name, "density_shift": 1, "steps": steps})
+        cases.append({"codec": name, "density_shift": 1, "head": head, "steps": steps})
     first = encode_floats(np.array(MODEL, np.float32))
-    return {"spec": "AGG-50 to AGG-52", "layout": asdict(layout), "model": first, "cases": cases}
+    return {"spec": "AGG-35 and AGG-50 to AGG-52", "layout": asdict(layout), "model": first, "cases": cases}
 
 
 def render(document: dict[str, object]) -> str:

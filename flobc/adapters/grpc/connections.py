@@ -20,7 +20,7 @@ from typing import Any, Generic, TypeVar
 import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from flobc.adapters.grpc.interceptors import TracePropagator
+from flobc.adapters.grpc.interceptors import StartDeadline, TracePropagator
 from flobc.adapters.grpc.streaming import CLIENT_OPTIONS
 from flobc.errors import DataError, FlobcError, TransientError, UsageError
 from flobc.ports.http_proxy import HttpProxy
@@ -115,7 +115,7 @@ T = TypeVar("T")
 class Timeouts:
     """How long a client waits, in seconds.
 
-    - ``call_s``: for one answer.
+    - ``call_s``: for one answer, and for the start of a stream if there is another server to ask.
     - ``stream_s``: for one stream of pieces or blocks. A longer transfer continues in another call.
     - ``retry_s``: for unreachable servers, before the caller gets an error.
     """
@@ -170,6 +170,8 @@ def _describe_absence(error: grpc.RpcError) -> str:
     """Return why a server did not answer: the status code, and hints if TLS seems to be the reason."""
     code = str(error.code().name)
     details = str(error.details())
+    if error.code() is grpc.StatusCode.CANCELLED:
+        return f"{code}, no answer in time"
     if refusal := re.search(r"HTTP proxy returned response code \d+", details):
         return f"{code}, the {refusal[0]}; check its user and password, and whether it allows this host and port"
     if "handshake failed" in details:
@@ -257,7 +259,8 @@ class Connections(Generic[S]):
                 channel.close()
             self._replaced = self._channels
             addresses = self._addresses
-            self._channels = [_open_channel(address, self._files) for address in addresses]
+            deadlines = [StartDeadline(self.timeouts.call_s)] if len(addresses) > 1 else []
+            self._channels = [_open_channel(address, self._files, *deadlines) for address in addresses]
             self._stubs = [
                 (address, self._build_stub(channel)) for address, channel in zip(addresses, self._channels, strict=True)
             ]
@@ -321,7 +324,7 @@ class Connections(Generic[S]):
         raise TransientError(f"The client was closed before it got {what}; open another one.", _MAX_DELAY_S)
 
 
-def _open_channel(address: str, files: TlsFiles | None) -> Any:
+def _open_channel(address: str, files: TlsFiles | None, *interceptors: Any) -> Any:
     if files is None:
         channel = grpc.insecure_channel(address, options=CLIENT_OPTIONS)
     else:
@@ -329,7 +332,7 @@ def _open_channel(address: str, files: TlsFiles | None) -> Any:
         if files.proxy is not None:
             options |= {"grpc.enable_http_proxy": 1, "grpc.http_proxy": files.proxy.url}
         channel = grpc.secure_channel(address, files.build_client_credentials(), options=list(options.items()))
-    return grpc.intercept_channel(channel, TracePropagator())
+    return grpc.intercept_channel(channel, TracePropagator(), *interceptors)
 
 
 ANSWER_S = 2.0

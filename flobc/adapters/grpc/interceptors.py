@@ -1,7 +1,8 @@
-"""Interceptors: every call is counted, timed and connected to its trace."""
+"""Interceptors: every call is counted, timed and connected to its trace, and a stream must start in time."""
 
 from __future__ import annotations
 
+import threading
 import time
 from collections import namedtuple
 from collections.abc import Awaitable, Callable
@@ -87,6 +88,30 @@ class TracePropagator(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientIn
         return continuation(_tell(details), request)
 
     intercept_unary_stream = intercept_unary_unary
+
+
+class StartDeadline(grpc.UnaryStreamClientInterceptor):  # type: ignore[misc]  # the library has no types
+    """Cancels a stream if the server has not sent its initial metadata after ``timeout_s``.
+
+    A stream's own deadline must allow for a large transfer. Without this one, a frozen server would use up all of it,
+    because its kernel keeps the connection open.
+    """
+
+    def __init__(self, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
+
+    def intercept_unary_stream(self, continuation: Callable[..., Any], details: Any, request: Any) -> Any:
+        """Start the call, and return it when the server has answered or the call has ended."""
+        call = continuation(details, request)
+        if details.timeout is None or details.timeout > self._timeout_s:
+            timer = threading.Timer(self._timeout_s, call.cancel)
+            timer.daemon = True
+            timer.start()
+            try:
+                call.initial_metadata()
+            finally:
+                timer.cancel()
+        return call
 
 
 def _tell(details: Any) -> Any:

@@ -28,6 +28,7 @@ from flobc.adapters.grpc.streaming import (
 )
 from flobc.errors import UsageError
 from flobc.learning.task import Vector
+from flobc.ports.ledger_client import MAX_PAGE
 from flobc.ports.stores import BlockStore, PayloadStore, Readable, StateStore
 from flobc.protocol.blocks import Block, Header, find_update_proof
 from flobc.protocol.consensus.state import build_initial_state
@@ -36,7 +37,6 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 
 DEFAULT_PAGE = 100
-MAX_PAGE = 1_000
 MAX_PAGE_BYTES = 2 * 1024 * 1024
 MAX_OLDER_MODELS = 4
 """Further requests for other models than the newest wait, because each is computed and stays in memory while sent."""

@@ -18,7 +18,7 @@ from flobc.numerics.codecs.quantization import (
     encode_floats,
     make_squares,
 )
-from flobc.numerics.codecs.registry import Codec, get_codec
+from flobc.numerics.codecs.registry import Codec
 from flobc.numerics.codecs.sparsification import SparseCodec
 from flobc.numerics.flat_vectors import NO_MODEL, NO_SUM, NOTHING, BaseModel, Entries, Layout, Sum, UpdateSource
 from flobc.numerics.numba_support import Float32s, checked
@@ -78,7 +78,7 @@ def _split_batches(size: int, chunk_size: int) -> list[slice]:
 def encode_update(
     vector: Float32s,
     layout: Layout,
-    codec: Codec | str,
+    codec: Codec,
     chunk_size: int,
     *,
     base: Float32s | None = None,
@@ -95,7 +95,6 @@ def encode_update(
 
     **Raises** PayloadFault (``non_finite`` or ``out_of_range``) if receivers would reject this update.
     """
-    codec = get_codec(codec)
     rest = NOTHING
     if residual is not None:
         rest = checked(residual, np.float32, layout.size, "residual").copy()
@@ -144,7 +143,7 @@ def encode_chunks(
 
 
 def decode_update(
-    chunks: Sequence[bytes], layout: Layout, codec: Codec | str, chunk_size: int, base_model: BaseModel | None = None
+    chunks: Sequence[bytes], layout: Layout, codec: Codec, chunk_size: int, base_model: BaseModel | None = None
 ) -> DecodedUpdate:
     """Decode an update from its ``chunks``. If ``base_model`` is given, return the candidate instead of the update.
 
@@ -152,7 +151,7 @@ def decode_update(
     wrong.
     """
     decoded = (base_model or BaseModel(NO_MODEL, 0)).build_sum(layout.size)
-    squares = decode_chunks(chunks, layout, get_codec(codec), chunk_size, decoded)
+    squares = decode_chunks(chunks, layout, codec, chunk_size, decoded)
     return DecodedUpdate(decoded.out, compute_norm(squares))
 
 
@@ -225,9 +224,9 @@ class EncodedSource(UpdateSource):
     Reading **raises** PayloadFault if a chunk is invalid.
     """
 
-    def __init__(self, updates: Sequence[Sequence[bytes]], layout: Layout, codec: Codec | str, chunk_size: int) -> None:
+    def __init__(self, updates: Sequence[Sequence[bytes]], layout: Layout, codec: Codec, chunk_size: int) -> None:
         self._updates = updates
-        self._decoder = _Decoder(layout, get_codec(codec))
+        self._decoder = _Decoder(layout, codec)
         self.parts = chunk_bounds(layout.size, chunk_size)
         self._squares: dict[tuple[int, int], Squares] = {}
         self._decoded: dict[tuple[int, int], Float32s] = {}

@@ -11,20 +11,18 @@ from flobc.numerics.codecs.sparsification import DEFAULT_SHIFT, SparseCodec
 
 Codec: TypeAlias = BlockCodec | Float32Codec | SignCodec | SparseCodec
 
-_DENSE = {codec.name: codec for codec in (Float32Codec(), INT16, INT8, SignCodec())}
-CODEC_NAMES = (*_DENSE, "sparse")
+_WITHOUT_OPTIONS = {codec.name: codec for codec in (Float32Codec(), INT16, INT8, SignCodec())}
+CODEC_NAMES = (*_WITHOUT_OPTIONS, "sparse")
 
 
-def get_codec(name: str | Codec, density_shift: int = DEFAULT_SHIFT) -> Codec:
-    """Return the codec with this name; a codec stands for itself. ``sparse`` keeps 2^-``density_shift`` of the numbers.
+def get_codec(name: str, density_shift: int = DEFAULT_SHIFT) -> Codec:
+    """Return the codec with this name. ``sparse`` keeps 2^-``density_shift`` of the numbers.
 
     **Raises** UsageError if there is none.
 
     >>> get_codec("sparse", 5).count_bytes(1_000_000), get_codec("int16").count_bytes(1_000_000)
     (36137, 2003907)
     """
-    if not isinstance(name, str):
-        return name
     if name not in CODEC_NAMES:
         raise UsageError(f"There is no codec {name!r}; choose one of {', '.join(CODEC_NAMES)}.")
-    return SparseCodec(density_shift) if name == "sparse" else _DENSE[name]
+    return SparseCodec(density_shift) if name == "sparse" else _WITHOUT_OPTIONS[name]

@@ -68,8 +68,7 @@ class SparseCodec:
     def count_bytes(self, count: int) -> int:
         """Return the size of ``count`` encoded coordinates in bytes."""
         full, rest = divmod(count, BLOCK)
-        last = _count_block_bytes.py_func(rest, self.shift) if rest else 0  # type: ignore[attr-defined]
-        return int(full * _count_block_bytes.py_func(BLOCK, self.shift) + last)  # type: ignore[attr-defined]
+        return full * _count_block_bytes(BLOCK, self.shift) + (_count_block_bytes(rest, self.shift) if rest else 0)
 
     def encode(self, wanted: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
         """See ``BlockCodec``."""
@@ -111,11 +110,14 @@ class SparseCodec:
 # Arrays are indexed with unsigned numbers where that matters, because numba checks whether a signed one is negative.
 
 
-@kernel
 def _count_block_bytes(length: int, shift: int) -> int:
     """Return the size of a block: two levels, two bits of the bitmap for each slot, and a field for each slot."""
     slots = -(-length >> shift)
     return _LEVEL_BYTES + -(-2 * slots // 8) + -(-slots * (shift + 2) // 8)
+
+
+_count_block_bytes_in_kernel = kernel(_count_block_bytes)
+"""The same for kernels. Python calls the plain function, so that sizes are known without loading the compiler."""
 
 
 @kernel
@@ -132,7 +134,7 @@ def _encode_chunks(wanted: EncoderInput, places: Int64s, shift: int, memory: tup
             if peak >= LARGEST_PATTERN:
                 return index
             positions = _select(sizes, peak, -(-length >> shift), memory[2])
-            data = array_at(address, _count_block_bytes(length, shift), np.uint8)
+            data = array_at(address, _count_block_bytes_in_kernel(length, shift), np.uint8)
             _write_block(values, positions, shift, data)
             rest = view_part(wanted.rest, start, length)
             for i in range(len(rest)):
@@ -240,7 +242,7 @@ def _decode_chunks(places: Int64s, shift: int, entries: Entries, squares: Square
         address, first, count = places[index]
         for start in range(first, first + count, BLOCK):
             length = min(BLOCK, first + count - start)
-            data = array_at(address, _count_block_bytes(length, shift), np.uint8)
+            data = array_at(address, _count_block_bytes_in_kernel(length, shift), np.uint8)
             into = (entries.positions[filled:], entries.values[filled:])
             found = _read_block(data, (start, length, shift), into, squares[index], memory)
             if found < 0:

@@ -29,6 +29,7 @@ from flobc.ports.telemetry import NO_SPAN, Span, within
 from flobc.ports.topics import Entry, Topic
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.consensus.state_machine import Step
 from flobc.protocol.encoding import encode
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from flobc.runtime.disk_usage import DiskUsageMonitor, measure_redis
@@ -91,6 +92,7 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
             recorder.make_room = history.make_room
             loop.on_stop.append(peers.close)
             service = LedgerService(log, recorder, loop, history, checkpoint[0])
+            service.on_step_proposed = models.prefetch_step
 
             def have_caught_up() -> None:
                 server.set_serving(True)
@@ -113,7 +115,11 @@ def _check_redis(redis: RedisClient, loop: EventLoop) -> None:
 
 
 class LedgerService:
-    """Follows the log from ``found`` on, and passes certified blocks to the recorder. Its methods run on the loop."""
+    """Follows the log from ``found`` on, and passes certified blocks to the recorder. Its methods run on the loop.
+
+    ``on_step_proposed`` is called with the digest of the step in the first ready of each live round. The block needs
+    two more trips through the log, and over a long link, fetching its step takes about as long.
+    """
 
     def __init__(self, log: Topic, recorder: Recorder, loop: EventLoop, history: Pruner, start: Start) -> None:
         self._recorder = recorder
@@ -128,6 +134,8 @@ class LedgerService:
         self._is_proved = False
         self._checkpoints = CheckpointKeeper(self._log_id)
         self._follower.on_record.append(lambda step: self._checkpoints.take(step, self._follower.offset))
+        self.on_step_proposed: Callable[[bytes], None] = lambda _: None
+        self._follower.on_record.append(self._on_record)
         self._follower.on_closed.append(self._on_closed)
         self._follower.on_commit.append(self._on_commit)
         self._follower.on_recovery.append(self._on_recovery)
@@ -188,6 +196,13 @@ class LedgerService:
             self._progress.live = True
             self._on_caught_up()
             self._on_caught_up = None
+
+    def _on_record(self, step: Step) -> None:
+        before, after = step.before.closed, step.after.closed
+        if self._progress.live and before is not None and after is not None and after.readys and not before.readys:
+            (proposal,) = after.readys.values()
+            if proposal.result.model_step is not None:
+                self.on_step_proposed(proposal.result.model_step)
 
     def _on_recovery(self, state: ChainState) -> None:
         logger.warning("the log begins again with block %d, because Kafka has lost earlier records", state.height + 1)

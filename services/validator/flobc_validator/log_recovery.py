@@ -58,13 +58,17 @@ class LogRecovery:
             raise LocalProtocolError("CHAIN-22", "a seal of the locked round", f"one of height {seal.height}")
         if self._stored == self._keeper.progress and self._stored_header != seal.header:
             # After a lost log, the stored round may be an abandoned one of this height, which was never sealed here.
-            self._stored = (seal.height - 1, True)
+            self._store()
         self.store_newest()
         self._seals.save(seal)
 
     def store_newest(self) -> None:
         """Store the newest locked round, or its certificate, if that is new. **Raises** OSError."""
-        if self._keeper.progress > self._stored and (locked := self._keeper.build()) is not None:
+        if self._keeper.progress > self._stored:
+            self._store()
+
+    def _store(self) -> None:
+        if (locked := self._keeper.build()) is not None:
             if self._identity.public_key in locked.senders:
                 write_atomically(self._path, [encode(locked)])
             self._stored = locked.progress

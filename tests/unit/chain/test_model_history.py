@@ -57,6 +57,19 @@ def test_only_steps_arrive_and_the_stores_stay_bounded(codec: str, interval: int
     assert ledger.history.get(ledger.chain.headers[1].model) is None
 
 
+def test_a_prefetched_step_is_fetched_once_and_stored_only_if_a_block_names_it() -> None:
+    ledger = Ledger()
+    header = ledger.chain.grow()
+    ledger.history.prefetch_step(header.model_step)
+    assert not ledger.stores.steps.has(header.model_step)
+    ledger.record(header)
+    ledger.history.prefetch_step(digest("a step that no block names"))
+    ledger.play(1)
+    assert ledger.chain.sent == ["model", "step", "step"]
+    assert len(ledger.stores.steps._values) == 2
+    ledger.require_models(2)
+
+
 @given(st.lists(st.sampled_from(["step"] * 6 + ["empty", "lost step", "restart", "wipe", "full"]), max_size=70))
 def test_the_newest_model_is_there_whatever_happens(events: list[str]) -> None:
     ledger = Ledger()

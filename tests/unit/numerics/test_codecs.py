@@ -20,7 +20,7 @@ def int8_chunk(mantissas, exponents):
 
 
 def decode(codec, payload, count):
-    return decode_update([payload], Layout.uniform(count), codec, count).update.tolist()
+    return decode_update([payload], Layout.uniform(count), get_codec(codec), count).update.tolist()
 
 
 def code_of(codec, payload, count):
@@ -59,14 +59,16 @@ def test_invalid_blocks(codec, payload):
 def test_updates_of_any_size_travel(codec, value):
     """AGG-2, AGG-12: no range to be guessed before training."""
     delta, layout = np.array([value, -value, value / 2], np.float32), Layout(1, 2, 3)
-    decoded = decode_update(encode_update(delta, layout, codec, 3).chunks, layout, codec, 3).update
+    decoded = decode_update(
+        encode_update(delta, layout, get_codec(codec), 3).chunks, layout, get_codec(codec), 3
+    ).update
     assert np.allclose(decoded, delta, rtol=2.0**-7, atol=0)
 
 
 def test_invalid_norm():
     """AGG-8: a learnt parameter that moves by a million millions and more is no training's."""
     with pytest.raises(PayloadFault, match=r"the norm is 1\.99998e\+12"):
-        encode_update(np.array([2e12], np.float32), Layout.uniform(1), "float32", 1)
+        encode_update(np.array([2e12], np.float32), Layout.uniform(1), get_codec("float32"), 1)
 
 
 def test_running_statistics_keep_every_bit():
@@ -74,23 +76,26 @@ def test_running_statistics_keep_every_bit():
     delta = np.array([1e-3, 6.4e9, 0.01, 3.0], np.float32)
     for codec in ("int16", "int8"):
         for chunk_size in (1, 2, 3, 4):
-            chunks = encode_update(delta, Layout(1, 2, 4), codec, chunk_size).chunks
-            assert decode_update(chunks, Layout(1, 2, 4), codec, chunk_size).update[1:].tolist() == delta[1:].tolist()
+            chunks = encode_update(delta, Layout(1, 2, 4), get_codec(codec), chunk_size).chunks
+            assert (
+                decode_update(chunks, Layout(1, 2, 4), get_codec(codec), chunk_size).update[1:].tolist()
+                == delta[1:].tolist()
+            )
 
 
 @pytest.mark.parametrize("codec", ["float32", "int16", "int8"])
 @pytest.mark.parametrize("change", [lambda data: data[:-1], lambda data: data + b"\0", lambda _: b""])
 def test_invalid_lengths(codec, change):
     """AGG-10."""
-    chunks = encode_update(np.ones(300, np.float32), Layout.uniform(300), codec, 300).chunks
+    chunks = encode_update(np.ones(300, np.float32), Layout.uniform(300), get_codec(codec), 300).chunks
     assert code_of(codec, change(chunks[0]), 300) == "bad_length"
 
 
 def test_invalid_number_of_chunks():
     """AGG-10."""
-    encoded = encode_update(np.ones(300, np.float32), Layout.uniform(300), "int8", 100)
+    encoded = encode_update(np.ones(300, np.float32), Layout.uniform(300), get_codec("int8"), 100)
     with pytest.raises(PayloadFault, match="2 chunks, expected 3") as fault:
-        decode_update(encoded.chunks[:2], Layout.uniform(300), "int8", 100)
+        decode_update(encoded.chunks[:2], Layout.uniform(300), get_codec("int8"), 100)
     assert fault.value.code == "bad_length"
 
 
@@ -111,36 +116,42 @@ def test_invalid_updates_are_not_sent(codec, value, code):
         delta = np.ones(600, np.float32)
         delta[place] = value
         with pytest.raises(PayloadFault) as fault:
-            encode_update(delta, Layout(500, 600, 600), codec, 300)
+            encode_update(delta, Layout(500, 600, 600), get_codec(codec), 300)
         assert fault.value.code == code
 
 
 def test_unaligned_payloads_decode():
     """A chunk may lie anywhere inside a larger message."""
-    chunk = encode_update(np.linspace(-1, 1, 300, dtype=np.float32), Layout.uniform(300), "int16", 300).chunks[0]
+    chunk = encode_update(
+        np.linspace(-1, 1, 300, dtype=np.float32), Layout.uniform(300), get_codec("int16"), 300
+    ).chunks[0]
     message = memoryview(b"x" + chunk)
     assert decode("int16", message[1:], 300) == decode("int16", chunk, 300)
 
 
 def test_digests_belong_to_their_chunks():
     encoded = encode_update(
-        np.ones(300, np.float32), Layout.uniform(300), "int16", 64, digest=lambda data: hashlib.sha256(data).digest()
+        np.ones(300, np.float32),
+        Layout.uniform(300),
+        get_codec("int16"),
+        64,
+        digest=lambda data: hashlib.sha256(data).digest(),
     )
     assert encoded.digests == tuple(hashlib.sha256(chunk).digest() for chunk in encoded.chunks)
-    assert encode_update(np.ones(300, np.float32), Layout.uniform(300), "int16", 64).digests == ()
+    assert encode_update(np.ones(300, np.float32), Layout.uniform(300), get_codec("int16"), 64).digests == ()
 
 
 def test_residual_by_default_for_int8_alone():
     """AGG-15."""
     delta, layout = np.ones(4, np.float32), Layout.uniform(4)
-    assert encode_update(delta, layout, "int16", 4).residual is None
-    assert encode_update(delta, layout, "int16", 4, residual=np.zeros(4, np.float32)).residual is not None
-    assert encode_update(delta, layout, "int8", 4).residual is not None
+    assert encode_update(delta, layout, get_codec("int16"), 4).residual is None
+    assert encode_update(delta, layout, get_codec("int16"), 4, residual=np.zeros(4, np.float32)).residual is not None
+    assert encode_update(delta, layout, get_codec("int8"), 4).residual is not None
 
 
 def test_inputs_stay_as_they_are():
     delta, residual = np.full(4, 0.3, np.float32), np.full(4, 0.1, np.float32)
-    encode_update(delta, Layout.uniform(4), "int8", 4, residual=residual)
+    encode_update(delta, Layout.uniform(4), get_codec("int8"), 4, residual=residual)
     assert (delta == np.float32(0.3)).all()
     assert (residual == np.float32(0.1)).all()
 
@@ -156,17 +167,17 @@ def test_the_first_invalid_chunk_names_the_fault_in_batches_of_any_size(monkeypa
     """AGG-10, ROUND-8: validators with other numbers of cores decode other batches, and must vote alike."""
     monkeypatch.setattr(chunking, "BATCH_COORDINATES", batch)
     layout = Layout(4, 8, 8)
-    sound = encode_update(np.ones(8, np.float32), layout, "int16", 2).chunks
+    sound = encode_update(np.ones(8, np.float32), layout, get_codec("int16"), 2).chunks
     broken = [int16_chunk([1, 1], [127]), b"", np.full(2, np.nan, "<f4").tobytes(), b""]
     with pytest.raises(PayloadFault) as fault:
-        decode_update([*sound[:first], *broken[first:]], layout, "int16", 2)
+        decode_update([*sound[:first], *broken[first:]], layout, get_codec("int16"), 2)
     assert fault.value.code == ["bad_encoding", "bad_length", "non_finite", "bad_length"][first]
 
 
 @pytest.mark.parametrize("mantissa", [32767, -32767, -32513])
 def test_the_norm_of_a_block_of_the_largest_mantissas_is_exact(mantissa):
     """AGG-8: the squares are summed in 32 bits."""
-    actual = decode_update([int16_chunk([mantissa] * 256, [142])], Layout.uniform(256), "int16", 256)
+    actual = decode_update([int16_chunk([mantissa] * 256, [142])], Layout.uniform(256), get_codec("int16"), 256)
     assert actual.norm == 16 * abs(mantissa) << 24
 
 

@@ -5,6 +5,7 @@ from flobc.errors import LocalProtocolError
 from flobc.numerics import order_statistics, thread_pool
 from flobc.numerics.aggregation_rules import CLIPPED_MEAN, RULE_NAMES, RuleSpec, apply_rule, minimum_updates
 from flobc.numerics.codecs.chunking import EncodedSource, decode_update, encode_update
+from flobc.numerics.codecs.registry import get_codec
 from flobc.numerics.flat_vectors import Layout, tabulate
 from tests.support.updates import aggregate as apply
 from tests.support.updates import get_selected
@@ -230,11 +231,11 @@ def test_one_enormous_number_does_not_make_all_others_alike(name):
 def test_encoded_updates_are_aggregated_like_arrays(name, count):
     """AGG-10: rules read an encoded update chunk by chunk."""
     layout, model = Layout(450, 480, 500), np.linspace(0, 1, 500, dtype=np.float32)
-    encoded = [encode_update(update, layout, "int16", 64) for update in draw(count, 500)]
+    encoded = [encode_update(update, layout, get_codec("int16"), 64) for update in draw(count, 500)]
     options = {"weights": [2**20 // count] * count, "discounts": [FULL] * (count - 1) + [FULL // 2], "layout": layout}
     options |= {"norms": [each.norm for each in encoded]}
-    source = EncodedSource([each.chunks for each in encoded], layout, "int16", 64)
-    arrays = [decode_update(each.chunks, layout, "int16", 64).update for each in encoded]
+    source = EncodedSource([each.chunks for each in encoded], layout, get_codec("int16"), 64)
+    arrays = [decode_update(each.chunks, layout, get_codec("int16"), 64).update for each in encoded]
     expected = apply_rule(RuleSpec(name), model, arrays, **options)
     assert apply_rule(RuleSpec(name), model, source, **options).model.tobytes() == expected.model.tobytes()
     assert [source.compute_norm(position) for position in range(count)] == options["norms"]

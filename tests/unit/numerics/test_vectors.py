@@ -32,10 +32,10 @@ def test_codecs(case):
     delta = read_floats(case["float32"])
     size = len(delta)
     layout = Layout(case["trained"], size, size)
-    encoded = encode_update(delta, layout, case["codec"], size, residual=np.zeros(size, np.float32))
+    encoded = encode_update(delta, layout, get_codec(case["codec"]), size, residual=np.zeros(size, np.float32))
     assert encoded.chunks[0].hex() == case["chunk"]
     assert encoded.residual.astype("<f4").tobytes().hex() == case["residual"]
-    decoded = decode_update([bytes.fromhex(case["chunk"])], layout, case["codec"], size)
+    decoded = decode_update([bytes.fromhex(case["chunk"])], layout, get_codec(case["codec"]), size)
     assert decoded.update.tolist() == read_floats(case["update"]).tolist()
     assert decoded.norm == case["norm"]
 
@@ -45,7 +45,7 @@ def test_invalid_chunks(case):
     """AGG-2, AGG-10, AGG-13."""
     count = case["count"]
     with pytest.raises(PayloadFault) as fault:
-        decode_update([bytes.fromhex(case["chunk"])], Layout.uniform(count), case["codec"], count)
+        decode_update([bytes.fromhex(case["chunk"])], Layout.uniform(count), get_codec(case["codec"]), count)
     assert fault.value.code == case["fault"]
 
 
@@ -66,10 +66,10 @@ def test_aggregation(case):
     assert result.shares == Shares(case["rule_used"], tuple(case["shares"]), tuple(case["treatments"]))
 
 
-@pytest.mark.parametrize("case", STEPS["cases"], ids=lambda case: case["codec"])
+@pytest.mark.parametrize("case", STEPS["cases"], ids=lambda case: f"{case['codec']}-{case['head']}")
 def test_steps(case):
-    """AGG-50 to AGG-52."""
-    layout = Layout(**STEPS["layout"])
+    """AGG-35, AGG-50, AGG-51, AGG-52."""
+    layout = Layout(**STEPS["layout"] | {"head": case["head"]})
     coding = StepCoding(layout, get_codec(case["codec"], case["density_shift"]), layout.size)
     model, residual = read_floats(STEPS["model"]), None
     for expected in case["steps"]:
