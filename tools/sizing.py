@@ -250,7 +250,8 @@ ASSUMPTIONS = """
 The table assumes:
 
 - the default parameters: scheme `bsp`, one update of each trainer per round, and the codec `sparse` from
-  {sparse_from:,} parameters on, `int16` below ([compression](compression.md)). Updates and steps of `sign` take 2.1
+  {sparse_from:,} parameters on, `int16` below. With another optimiser than SGD, `sign` replaces `sparse`
+  ([compression](compression.md)). Updates and steps of `sign` take 2.1
   times the bytes of `sparse`, and those of `int16` 32 times;
 - one ledger, which keeps the newest {kept:,} blocks (`FLOBC_KEEP_BLOCKS`). If all blocks are kept, Redis and Kafka's
   log grow without limit, by {redis_kb:.0f} kB and {log_kb:.0f} kB per block with 7 trainers and 3 validators;

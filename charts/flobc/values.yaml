@@ -43,7 +43,8 @@ chain:
   task: digits
   # The seed for the data shards and the first model.
   seed: 0
-  # Additional options of `flobc genesis new`, such as ["--sync", "ssp", "--codec", "int8"]. Most can change later.
+  # Additional options of `flobc genesis new`, such as ["--sync", "ssp", "--codec", "int8"]. Most can change later,
+  # but not the codec.
   options: []
 
 # The data for training and validation.
@@ -112,10 +113,11 @@ trainers:
   dataStorage: ""
   # The size of each pod's /tmp.
   tmpSize: 1Gi
-  # Resource requests and limits of a pod. To train on a GPU, add a limit such as nvidia.com/gpu: 1.
+  # Resource requests and limits of a pod, for up to 30 million parameters (docs/sizing.md). To train on a GPU, add a
+  # limit such as nvidia.com/gpu: 1.
   resources:
     requests: {cpu: 100m, memory: 512Mi}
-    limits: {memory: 1Gi}
+    limits: {memory: 2Gi}
   # Additional environment variables, as in a container.
   extraEnv: []
   # Additional volumes, as in a pod.
@@ -154,7 +156,7 @@ validators:
   keepPayloads: false
   # The Secret with the keys `validator-N`; "" for the one that the genesis Job creates.
   existingKeysSecret: ""
-  # The size of each validator's volume for its key, last seal, updates and models.
+  # The size of each validator's volume for its key, last seal, updates, steps, models and the optimiser's state.
   storage: 2Gi
   # The storage class of the volumes; "" means the cluster's default.
   storageClassName: ""
@@ -162,10 +164,10 @@ validators:
   dataStorage: ""
   # The size of each pod's /tmp.
   tmpSize: 1Gi
-  # Resource requests and limits of a pod.
+  # Resource requests and limits of a pod, for up to 30 million parameters (docs/sizing.md).
   resources:
     requests: {cpu: 100m, memory: 512Mi}
-    limits: {memory: 1Gi}
+    limits: {memory: 2Gi}
   # Additional environment variables, as in a container.
   extraEnv: []
   # Additional volumes, as in a pod.
@@ -395,8 +397,8 @@ redis:
     storage: 5Gi
     # The storage class of the volume; "" means the cluster's default.
     storageClassName: ""
-    # Resource requests and limits of the pod. Redis uses half of the memory limit (maxmemory) for 6 models (22 with a
-    # dense codec), and 6 kB per kept block with ten nodes. When it is full, ledgers keep fewer models and blocks.
+    # Resource requests and limits of the pod. Redis uses half of the memory limit (maxmemory) for 6 models (22 with the
+    # codec int16), and 6 kB per kept block with ten nodes. When it is full, ledgers keep fewer models and blocks.
     resources:
       requests: {cpu: 50m, memory: 128Mi}
       limits: {memory: 1Gi}

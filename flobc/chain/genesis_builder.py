@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import hashlib
 import json
+import logging
 from collections.abc import Iterable
 from dataclasses import dataclass
 
@@ -19,6 +20,7 @@ from flobc.learning.task_code import compute_code_digest
 from flobc.learning.task_uri import ENCODING
 from flobc.node.seeds import derive_seed
 from flobc.numerics.flat_vectors import check_model
+from flobc.protocol.consensus.sampling import count_sample
 from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, ModelSpec, TensorSpec, validate_codec
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams
@@ -26,6 +28,10 @@ from flobc.protocol.params import ChainParams
 CHUNK_SIZE = 2**17
 SPARSE_CHUNK_SIZE = 2**19
 """Default numbers per chunk. Each chunk costs every validator the same time, however few bytes the codec leaves."""
+FEWEST_HIDING = 3
+"""Of fewer updates, each trainer can compute the others from the public models."""
+
+logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -75,10 +81,10 @@ def build_federation(
 def choose_params(settings: RunSettings, task: Task, spec: ModelSpec) -> ChainParams:
     """Return the params of a new chain: those of ``settings``, with the codec that suits the task if that is ``auto``.
 
-    If a task has the attribute ``has_own_loop`` and it is true, the task may use any optimizer.
+    A task may use any optimizer, unless it has the attribute ``has_own_loop`` and that is false.
     """
     optimizer = build_train_settings(task.default_settings, settings.training).optimizer
-    is_sgd = optimizer == "sgd" and not getattr(task, "has_own_loop", False)
+    is_sgd = optimizer == "sgd" and not getattr(task, "has_own_loop", True)
     return settle_codec(settings.params, spec.count("train"), is_sgd=is_sgd)
 
 
@@ -119,7 +125,20 @@ def build_genesis(
         params=params,
         code=compute_code_digest(settings.task),
     )
+    _warn_of_small_samples(params, len(genesis.trainers))
     return genesis, initial
+
+
+def _warn_of_small_samples(params: ChainParams, trainers: int) -> None:
+    drawn = count_sample(params.sync, trainers)
+    if params.payloads == "encrypted" and drawn < min(FEWEST_HIDING, trainers):
+        logger.warning(
+            "Each round draws only %d of the %d trainers, so the models reveal single updates although these are "
+            "encrypted; raise --participation, or set --min-updates %d.",
+            drawn,
+            trainers,
+            FEWEST_HIDING,
+        )
 
 
 _BUDGET = "dp_epsilon"

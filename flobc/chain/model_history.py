@@ -97,7 +97,7 @@ class ModelHistory:
         return self._checked_first
 
     def prefetch_step(self, digest: bytes) -> None:
-        """Start to fetch a step that the next block will probably have, unless another one is still on its way.
+        """Start to fetch a step that the next block will have, unless another one is still on its way.
 
         The step stays in memory, and is stored only if a block names it.
         """

@@ -74,8 +74,9 @@ class _WarningHandler(logging.Handler):
 
 @contextmanager
 def show_task_warnings(console: Console) -> Iterator[None]:
-    """Context manager: print what tasks log about their data and models like the command's own warnings."""
-    loggers = [logging.getLogger(name) for name in ("flobc.learning", "flobc.chain.stored_encoding")]
+    """Context manager: print what is logged about data, models and a new chain like the command's own warnings."""
+    names = ("flobc.learning", "flobc.chain.stored_encoding", "flobc.chain.genesis_builder")
+    loggers = [logging.getLogger(name) for name in names]
     handler = _WarningHandler(console)
     for logger in loggers:
         logger.addHandler(handler)

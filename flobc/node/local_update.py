@@ -21,6 +21,7 @@ from flobc.learning.privacy.secret_seed import SecretSeed
 from flobc.learning.task import Examples, Task, TrainSettings, Vector
 from flobc.numerics.codecs.chunking import EncodedUpdate, chunk_bounds, count_chunk_bytes, decode_update, encode_update
 from flobc.numerics.flat_vectors import BaseModel
+from flobc.protocol.consensus.sampling import count_sample
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.individual_scoring import find_probe_shift
 from flobc.protocol.merkle import chunk_digest
@@ -49,7 +50,8 @@ def find_mechanism(genesis: Genesis) -> Mechanism | None:
     privacy = genesis.params.privacy
     if not privacy.noise:
         return None
-    return Mechanism(privacy.clip / MICRO, privacy.noise / MICRO, max(1, len(genesis.trainers)))
+    drawn = count_sample(genesis.params.sync, len(genesis.trainers))
+    return Mechanism(privacy.clip / MICRO, privacy.noise / MICRO, max(1, drawn))
 
 
 def load_nothing() -> None:

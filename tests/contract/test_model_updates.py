@@ -19,6 +19,7 @@ from flobc.adapters.memory_stores import MemoryPayloads, MemoryStates
 from flobc.chain.model_history import ModelHistory
 from flobc.errors import DataError
 from flobc.node.model_updates import ModelUpdater
+from flobc.ports.ledger_client import MAX_PAGE
 from flobc_trainer.update_spool import SavedModelFiles
 from tests.support.dialogue import digest
 from tests.support.services import PATIENCE_S, wait_until
@@ -93,6 +94,15 @@ def test_blocks_without_a_step_cost_nothing(serve: Serve, tmp_path: Path) -> Non
     for is_empty in (True, False, True, True):
         chain.grow(is_empty=is_empty)
     assert [form for form, _ in update(chain, [address], tmp_path)] == ["step"]
+
+
+def test_a_gap_of_more_than_one_page_of_headers_is_closed_by_its_steps(serve: Serve, tmp_path: Path) -> None:
+    chain = SteppedChain(density_shift=8)
+    address = serve(chain)
+    update(chain, [address], tmp_path)
+    for number in range(MAX_PAGE + 10):
+        chain.grow(is_empty=0 < number < MAX_PAGE + 5)
+    assert [form for form, _ in update(chain, [address], tmp_path)] == ["step"] * 6
 
 
 def begin_behind(chain: SteppedChain, serve: Serve, folder: Path) -> None:

@@ -11,17 +11,22 @@ import pytest
 from torch import nn
 
 from flobc import TorchTask, TrainSettings, run
+from flobc.adapters.filesystem.object_store import FolderStore
+from flobc.chain.archive import archive_chain, list_parts
 from flobc.chain.export import export_chain
-from flobc.chain.genesis_builder import choose_params
+from flobc.chain.genesis_builder import build_federation, choose_params
 from flobc.chain.model_replay import ModelReplay
 from flobc.chain.readers import open_chain
 from flobc.config.parameters import build_settings, read_values
 from flobc.config.run_settings import COMPRESS_FROM, build_default, settle_codec
 from flobc.errors import UsageError, VerificationError
 from flobc.learning.model_spec import build_model_spec
+from flobc.learning.tasks import get_task
 from flobc.node.aggregation import find_result_defect
+from flobc.node.local_update import find_mechanism
 from flobc.protocol.blocks import Closing
 from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.genesis import ModelSpec, TensorSpec
 from flobc.protocol.roles.trainer import choose_residual
 from tests.support.dialogue import Chain, build_params, digest
 
@@ -89,6 +94,17 @@ def test_an_export_has_the_private_state_only_if_it_opens_the_updates(tmp_path: 
     assert stored == [True, readable, readable]
 
 
+def test_an_archive_lacks_the_private_state_although_its_source_has_it(tmp_path: Path) -> None:
+    """PRIV-19."""
+    result = run_sparse(rounds=1, directory=tmp_path / "run")
+    vectors = result.state.head.header.vectors
+    assert all(result.open_chain().model(digest) is not None for digest in vectors)
+    archive_chain(result.open_chain(), FolderStore(tmp_path / "archive"), payloads=True)
+    (part,) = list_parts(FolderStore(tmp_path / "archive"))
+    with closing(part.open()) as reader:
+        assert [reader.model(digest) is not None for digest in vectors] == [True, False, False]
+
+
 def test_a_block_cannot_name_another_step_or_residual() -> None:
     """AGG-50, AGG-52."""
     result = run_sparse(rounds=1)
@@ -131,6 +147,26 @@ def test_a_step_changes_only_its_share_of_the_model() -> None:
 )
 def test_the_default_codec_follows_the_model(given: dict, trained: int, codec: str) -> None:
     assert settle_codec(build_settings(read_values(given)).params, trained, is_sgd=True).codec == codec
+
+
+def test_a_task_without_torch_is_not_taken_to_use_sgd() -> None:
+    spec = ModelSpec((TensorSpec("w", (COMPRESS_FROM,), "float32", "train"),), COMPRESS_FROM, 1 << 17)
+    assert choose_params(build_default(), get_task(TASK), spec).codec == "sign"
+
+
+@pytest.mark.parametrize(("options", "is_warned"), [({}, True), ({"min_updates": 3}, False), ({"trainers": 30}, False)])
+def test_a_sample_that_is_too_small_to_hide_an_update_is_warned_of(
+    caplog: pytest.LogCaptureFixture, options: dict, is_warned: bool
+) -> None:
+    settings = build_settings(read_values({"task": TASK, "trainers": 10, "participation": "10%", **options}))
+    build_federation(settings, get_task(TASK))
+    assert ("draws only 1 of the 10 trainers" in caplog.text, bool(caplog.text)) == (is_warned, is_warned)
+
+
+def test_private_steps_are_sized_for_the_trainers_of_a_round() -> None:
+    """PRIV-12."""
+    settings = build_settings(read_values({"trainers": 20, "participation": "25%", "dp_epsilon": 8}))
+    assert find_mechanism(build_federation(settings, get_task(settings.task)).genesis).trainers == 5
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,11 @@ import pytest
 
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.grpc import BlobClient, LedgerClient
+from flobc.adapters.redis.client import RedisClient, RedisSettings
+from flobc.adapters.redis.stores import build_stores, get_prefix
+from flobc.cli.main import main
 from flobc.protocol.roles.optimizer_access import build_credential
+from tests.support.redis_server import redis_address  # noqa: F401  a fixture
 from tests.support.system import ROUND_TIMEOUT_S, TASK, WholeSystem, whole_system
 from tests.support.system_logs import read_heads_by_height
 
@@ -73,3 +77,15 @@ def test_only_validators_get_the_state_of_the_optimizer(system: WholeSystem) -> 
             sign = partial(build_credential, load_key_file(system.root / "nodes" / name / "key"), state.chain)
             with closing(BlobClient(system.plan.validators, sign=sign)) as peers:
                 assert [peers.get_model(digest) is not None for digest in header.vectors] == [True, *[is_served] * 2]
+
+
+def test_a_rebuilt_ledger_lacks_the_state_of_the_optimizer(system: WholeSystem, redis_address: str) -> None:  # noqa: F811
+    """PRIV-19: also if the source is the system's own directory, which has the validators' files."""
+    with system.paused(*system.list_names("trainer")):
+        system.wait_for_agreement()
+        state = system.read_state()
+        assert main(["ops", "rebuild-ledger", str(system.root), "--redis", redis_address, "--wipe", "--quiet"]) == 0
+    models = build_stores(
+        RedisClient(RedisSettings.from_url(redis_address, get_prefix(state.genesis))), state.genesis
+    ).models
+    assert [models.has(digest) for digest in state.head.header.vectors] == [True, False, False]

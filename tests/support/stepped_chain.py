@@ -36,11 +36,11 @@ def build_ledger_stores(genesis: Genesis) -> LedgerStores:
 class SteppedChain:
     """Linked headers without certificates. It is also a ``ModelSource`` that has everything, and counts requests."""
 
-    def __init__(self, codec: str = "sparse", size: int = SIZE) -> None:
+    def __init__(self, codec: str = "sparse", size: int = SIZE, **params: int) -> None:
         self._rng = np.random.default_rng(0)
         first = self._rng.standard_normal(size, dtype=np.float32)
         spec = ModelSpec((TensorSpec("w", (size,), "float32", "train"),), size, SIZE)
-        genesis = build_genesis(params=build_params(codec=codec))
+        genesis = build_genesis(params=build_params(codec=codec, **params))
         self.genesis = replace(genesis, model=spec, initial_model=compute_model_digest(first, SIZE))
         self.coding = build_step_coding(self.genesis)
         self.headers = [build_initial_state(self.genesis).head.header]

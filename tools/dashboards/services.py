@@ -53,7 +53,7 @@ CALLS = Row(
     "Calls",
     Panel(
         "Calls by method",
-        "Trainers fetch state and model from ledgers once per block; ledgers and validators fetch models.",
+        "Once per block, trainers fetch its state and step from a ledger, and ledgers its step from a validator.",
         Query(f"sum by ({CHAIN}, method) ({rate('flobc_grpc_requests_total')})", "{{method}}"),
         unit="reqps",
         kind="stack",

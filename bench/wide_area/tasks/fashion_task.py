@@ -24,6 +24,7 @@ class FashionTask:
 
     name = "fashion_task:task"
     default_settings = TrainSettings(learning_rate=training.LEARNING_RATE, batch_size=training.BATCH_SIZE)
+    has_own_loop = False  # it trains with SGD, as its settings say
 
     def model_info(self) -> ModelInfo:
         return ModelInfo(tuple(TensorInfo(name, shape, "float32", "train") for name, shape in training.SHAPES.items()))

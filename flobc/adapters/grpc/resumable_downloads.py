@@ -22,6 +22,9 @@ from flobc.protocol.messages import UpdateHeader, compute_update_id, verify_head
 
 T = TypeVar("T")
 
+_TOO_SLOW = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
+"""The codes of a stream that did not end in time, and of one that did not start in time."""
+
 Call = Callable[[int], Iterable[Any]]
 """A function that starts a stream at the given piece or chunk."""
 
@@ -208,7 +211,7 @@ def download_object(start: Callable[..., Iterable[Any]], timeout_s: float, max_b
             return read_pieces(count(start(timeout=timeout_s)), max_bytes)
         except grpc.RpcError as error:
             has_progress = max(pieces[-2:]) > max(pieces[:-2], default=0)
-            if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED or not has_progress:
+            if error.code() not in _TOO_SLOW or not has_progress:
                 raise
         timeout_s *= 2
 

@@ -77,6 +77,7 @@ COMMON_OPTIONS = (
     "--preset",
     "--attack",
     "--aggregator",
+    "--codec",
     "--dp-epsilon",
     "--seed",
     "--dir",

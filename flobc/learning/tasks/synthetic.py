@@ -106,6 +106,7 @@ class TrivialTask:
     name: str
     options: SyntheticOptions
     default_settings: TrainSettings = field(default_factory=TrainSettings)
+    has_own_loop = False
 
     def model_info(self) -> ModelInfo:
         """Return one tensor of ``parameters`` values."""

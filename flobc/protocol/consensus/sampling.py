@@ -23,7 +23,7 @@ from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.encoding import tagged
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ChainParams
-from flobc.protocol.sync_schemes import get_oldest_base
+from flobc.protocol.sync_schemes import SyncParams, get_oldest_base
 
 MAX_SAMPLES = 16
 """The state has the samples of at most so many bases. Updates from older ones are not decided."""
@@ -40,12 +40,17 @@ def is_available(params: ChainParams, entry: TrainerEntry) -> bool:
     return is_known and entry.missed < params.sync.liveness_rounds
 
 
+def count_sample(sync: SyncParams, available: int) -> int:
+    """Return how many of so many available trainers are drawn for a round (SYNC-17)."""
+    return min(available, max(-(-available * sync.participation_ppm // PPM), sync.min_updates))
+
+
 def draw_sample(params: ChainParams, trainers: Mapping[bytes, TrainerEntry], seed: bytes) -> tuple[bytes, ...]:
     """Return the trainers that are drawn with this seed, in ascending order of key (SYNC-17)."""
     prefix = tagged("Sample", seed)
     ranked = sorted(trainers, key=lambda key: hashlib.sha256(prefix + key).digest())
     places = [place for place, key in enumerate(ranked) if is_available(params, trainers[key])]
-    size = max(-(-len(places) * params.sync.participation_ppm // PPM), params.sync.min_updates)
+    size = count_sample(params.sync, len(places))
     # The sample ends before the first available trainer that is not needed.
     return tuple(sorted(ranked[: places[size]] if size < len(places) else ranked))
 
@@ -64,6 +69,6 @@ def draw_next_sample(
     return {**kept, base: tuple(sorted(trainers)) if seed is None else draw_sample(params, trainers, seed)}
 
 
-def is_drawn(samples: Samples, trainer: bytes, base: int) -> bool:
+def is_in_sample(samples: Samples, trainer: bytes, base: int) -> bool:
     """Return whether a trainer may train from this base."""
     return not samples or trainer in samples.get(base, ())

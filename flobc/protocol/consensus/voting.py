@@ -15,7 +15,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError
-from flobc.protocol.consensus.sampling import is_drawn
+from flobc.protocol.consensus.sampling import is_in_sample
 from flobc.protocol.consensus.state import (
     MAX_UPDATES,
     ChainState,
@@ -78,7 +78,7 @@ def is_base_open(state: ChainState, trainer: bytes, base_height: int) -> bool:
     """Return whether the trainer is admitted and drawn, and may still publish updates from this base (ROUND-3)."""
     entry = state.core.trainers.get(trainer)
     is_newer = entry is not None and base_height > entry.last_used_base
-    return is_newer and is_in_window(state, base_height) and is_drawn(state.core.samples, trainer, base_height)
+    return is_newer and is_in_window(state, base_height) and is_in_sample(state.core.samples, trainer, base_height)
 
 
 def _add_headers(state: ChainState, headers: tuple[UpdateHeader, ...]) -> ChainState:

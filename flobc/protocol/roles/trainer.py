@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from flobc.protocol.consensus.sampling import is_drawn
+from flobc.protocol.consensus.sampling import is_in_sample
 from flobc.protocol.consensus.state import ChainState, build_identity_key
 from flobc.protocol.consensus.voting import is_base_open
 from flobc.protocol.messages import Join, UpdateHeader
@@ -87,7 +87,7 @@ def get_duties(role: TrainerRole, state: ChainState) -> tuple[Duty, ...]:
         return (Publish(role.join),) if role.join is not None else ()
     base = state.height
     signed_base, signed_k = role.signed
-    if base <= entry.last_used_base or base < signed_base or not is_drawn(state.core.samples, role.key, base):
+    if base <= entry.last_used_base or base < signed_base or not is_in_sample(state.core.samples, role.key, base):
         return ()
     k = signed_k + 1 if base == signed_base else 0
     if not is_k_wanted(state.params, k):

@@ -92,7 +92,7 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
             recorder.make_room = history.make_room
             loop.on_stop.append(peers.close)
             service = LedgerService(log, recorder, loop, history, checkpoint[0])
-            service.on_step_proposed = models.prefetch_step
+            service.on_step_locked = models.prefetch_step
 
             def have_caught_up() -> None:
                 server.set_serving(True)
@@ -117,8 +117,9 @@ def _check_redis(redis: RedisClient, loop: EventLoop) -> None:
 class LedgerService:
     """Follows the log from ``found`` on, and passes certified blocks to the recorder. Its methods run on the loop.
 
-    ``on_step_proposed`` is called with the digest of the step in the first ready of each live round. The block needs
-    two more trips through the log, and over a long link, fetching its step takes about as long.
+    ``on_step_locked`` is called with the digest of a live round's step when a quorum has computed it (ROUND-14). So the
+    step can travel while the seals do. A single ready is not enough, because its sender could then steer the ledger to
+    itself and keep it waiting.
     """
 
     def __init__(self, log: Topic, recorder: Recorder, loop: EventLoop, history: Pruner, start: Start) -> None:
@@ -134,7 +135,7 @@ class LedgerService:
         self._is_proved = False
         self._checkpoints = CheckpointKeeper(self._log_id)
         self._follower.on_record.append(lambda step: self._checkpoints.take(step, self._follower.offset))
-        self.on_step_proposed: Callable[[bytes], None] = lambda _: None
+        self.on_step_locked: Callable[[bytes], None] = lambda _: None
         self._follower.on_record.append(self._on_record)
         self._follower.on_closed.append(self._on_closed)
         self._follower.on_commit.append(self._on_commit)
@@ -199,10 +200,10 @@ class LedgerService:
 
     def _on_record(self, step: Step) -> None:
         before, after = step.before.closed, step.after.closed
-        if self._progress.live and before is not None and after is not None and after.readys and not before.readys:
-            (proposal,) = after.readys.values()
-            if proposal.result.model_step is not None:
-                self.on_step_proposed(proposal.result.model_step)
+        if not self._progress.live or before is None or before.locked is not None or after is None:
+            return
+        if after.locked is not None and after.locked.result.model_step is not None:
+            self.on_step_locked(after.locked.result.model_step)
 
     def _on_recovery(self, state: ChainState) -> None:
         logger.warning("the log begins again with block %d, because Kafka has lost earlier records", state.height + 1)

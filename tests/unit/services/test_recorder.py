@@ -28,6 +28,7 @@ from flobc.errors import StoreFullError, TransientError
 from flobc.ports.topics import Entry, Topic
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.genesis import get_quorum
 from flobc.runtime.event_loop import EventLoop, Topics
 from flobc_ledger.pruning import Pruner
 from flobc_ledger.recorder import GROW_MS, RETRY_MS, Recorder
@@ -200,6 +201,24 @@ def follow(loop: HandLoop, records: list[bytes], service: LedgerService, wait_ms
         loop.scheduler.advance(wait_ms)
         if service._recorder._fetching is not None:
             service._recorder._fetching.join()
+
+
+def test_a_running_ledger_learns_each_step_from_the_locked_round_before_its_block() -> None:
+    """ROUND-14."""
+    simulation = Simulation(LONG)
+    announced: list[tuple[int, bytes]] = []
+    with hand_loop() as loop:
+        service = build_service(simulation, loop)[0]
+        service._progress.live = True
+
+        def note(step: bytes) -> None:
+            state = service._follower.state
+            assert len(state.closed.readys) >= get_quorum(len(state.validators))
+            announced.append((state.height + 1, step))
+
+        service.on_step_locked = note
+        follow(loop, LONG.log, service, RETRY_MS)
+    assert announced == [(block.height, block.header.model_step) for block in LONG.blocks]
 
 
 @pytest.mark.parametrize("is_held", [True, False])

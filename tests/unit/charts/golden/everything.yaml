@@ -2005,7 +2005,7 @@ spec:
           capabilities:
             drop: [ALL]
         resources:
-          limits: {memory: 1Gi}
+          limits: {memory: 2Gi}
           requests: {cpu: 100m, memory: 512Mi}
         volumeMounts:
         - {name: data, mountPath: /data}
@@ -2123,7 +2123,7 @@ spec:
             drop: [ALL]
         resources:
           requests: {cpu: 10m, memory: 64Mi}
-          limits: {memory: 1Gi}
+          limits: {memory: 2Gi}
         volumeMounts:
         - {name: data, mountPath: /data}
         - {name: chain, mountPath: /chain, readOnly: true}
@@ -2184,7 +2184,7 @@ spec:
           capabilities:
             drop: [ALL]
         resources:
-          limits: {memory: 1Gi}
+          limits: {memory: 2Gi}
           requests: {cpu: 100m, memory: 512Mi}
         volumeMounts:
         - {name: data, mountPath: /data}
