@@ -23,7 +23,7 @@ from flobc.config.value_types import accept_plain, choice, expand_path, path, te
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.learning.data.loader import TABLES, DataOptions, count_groups
-from flobc.learning.task_uri import IMAGE_MODELS, TUNINGS, TaskUri, is_pretrained
+from flobc.learning.task_uri import IMAGE_MODELS, TUNINGS, VALIDATION_EXAMPLES, TaskUri, is_pretrained
 from flobc.learning.tasks import shipped_names
 from flobc.learning.tasks.export_files import read_exported_encoding
 
@@ -69,6 +69,8 @@ class OwnData:
     model: str | None
     text: str | None
     tune: str | None
+    image_size: str | None
+    validation_examples: str | None
     schema: Path | None
     start_from: Path | None
 
@@ -102,6 +104,13 @@ own_data_options = bundle(
     ),
     text_option(section=_OWN),
     option("--tune", choice(*TUNINGS), "what to train of a pretrained model (default: lora)", section=_OWN),
+    option("--image-size", text("a size", metavar="PIXELS"), "width and height to scale images to", section=_OWN),
+    option(
+        "--validation-examples",
+        text("a number", metavar="N"),
+        f"examples on which each validator scores a pretrained model (default: {VALIDATION_EXAMPLES})",
+        section=_OWN,
+    ),
     option("--schema", PATH, "how columns are encoded, from flobc data describe; beside the data", section=_OWN),
     option("--start-from", path("MODEL"), "an exported model to continue, with its encoding", section=_OWN),
 )
@@ -179,9 +188,8 @@ def name_task(own: OwnData, data: Path) -> TaskUri:
         raise UsageError(
             f"Put the schema {schema.name} into {data.parent}, because each party looks for it beside its data."
         )
-    chosen = {
-        name: getattr(own, name) or "" for name in ("label", "partition_by", "group_by", "class_weight", "text", "tune")
-    }
+    names = ("label", "partition_by", "group_by", "class_weight", "text", "tune", "validation_examples")
+    chosen = {name: getattr(own, name) or "" for name in names} | {"size": own.image_size or ""}
     model = name_model(own.model or "", data.parent)
     if own.start_from is not None:
         known = read_exported_encoding(own.start_from)

@@ -18,6 +18,7 @@ from flobc.config.run_settings import DEFAULT_OPTIMIZERS, DEFAULT_SCORING, RunSe
 from flobc.config.value_types import ValueType, accept_plain
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
+from flobc.learning.task_uri import PREFIX, is_pretrained, parse_data_name
 from flobc.learning.train_settings import TrainSettings
 from flobc.protocol.parameter_fields import Declaration, get_type
 from flobc.protocol.params import AUTO, OPTIMIZERS, ChainParams
@@ -215,9 +216,13 @@ def _choose_optimizer(given: Given, task: object) -> Given:
     """Return the server optimiser that replaces the default one, or nothing.
 
     With differential privacy there is none, because the learning rate and its schedule were chosen without one. A
-    Flower app brings its own.
+    Flower app brings its own. ``--model`` with a pretrained model has none, because fine-tuning comes close to its
+    result in a few rounds. Momentum then overshoots, and moves the weights away from BatchNorm's running statistics.
     """
     if given.get("dp_epsilon") or given.get("dp_noise_multiplier"):
+        return {"server_optimizer": "none"}
+    kind, _, rest = given.get("task", "").partition(":")
+    if kind == PREFIX and is_pretrained(parse_data_name(rest).model) and given.keys().isdisjoint(_OPTIMIZER_OPTIONS):
         return {"server_optimizer": "none"}
     wanted = getattr(task, "server_optimizer", {})
     if given.get("server_optimizer") not in (None, wanted.get("server_optimizer")):

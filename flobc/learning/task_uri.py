@@ -20,6 +20,8 @@ TEXT_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
 ALL_WEIGHTS = "all"
 TUNINGS = ("lora", ALL_WEIGHTS)
 """The values of ``tune``. The first is the default."""
+VALIDATION_EXAMPLES = 64
+"""The default of ``validation_examples``. Scoring time grows with it, and not with the size of the data."""
 ENCODING = "encoding"
 """Name of the frozen tensor that holds the encoding of the data as UTF-8 JSON."""
 
@@ -39,6 +41,7 @@ class TaskUri:
     - ``text``: the column that a pretrained model reads.
     - ``tune``: what is trained of a pretrained model: ``lora`` or ``all`` weights.
     - ``start_from``: an exported model, whose weights and encoding the chain begins with.
+    - ``validation_examples``: on how many of its examples each validator scores a pretrained model.
     """
 
     path: str
@@ -53,15 +56,20 @@ class TaskUri:
     text: str = ""
     tune: str = ""
     start_from: str = ""
+    validation_examples: str = ""
 
     def __post_init__(self) -> None:
         if self.tune not in ("", *TUNINGS):
             raise UsageError(f"--tune must be {' or '.join(TUNINGS)}, not {self.tune!r}.")
-        for name in ("text", "tune"):
+        for name in ("text", "tune", "validation_examples"):
             if getattr(self, name) and not is_pretrained(self.model):
-                raise UsageError(f"--{name} needs a pretrained model; name one, such as --model {TEXT_MODEL}.")
-        if self.size and is_pretrained(self.model):
-            raise UsageError("A pretrained model sets the size of its images itself; leave out size.")
+                option = name.replace("_", "-")
+                raise UsageError(f"--{option} needs a pretrained model; name one, such as --model {TEXT_MODEL}.")
+        if self.size and not (self.size.isdecimal() and int(self.size) >= 8):
+            raise UsageError(f"The size of images must be a whole number of at least 8 pixels, not {self.size!r}.")
+        count = self.validation_examples
+        if count and not (count.isdecimal() and int(count) >= 2):
+            raise UsageError(f"--validation-examples must be a whole number of at least 2, not {count!r}.")
 
     def __str__(self) -> str:
         named = {item.name: getattr(self, item.name) for item in fields(self)[1:] if getattr(self, item.name)}
@@ -84,9 +92,6 @@ def parse_data_name(text: str) -> TaskUri:
             raise UsageError(f"The task data has no option {name!r}{suggest(name, known)} Use {', '.join(known)}.")
     if not path:
         raise UsageError("The task data needs a file or folder, such as data:patients.csv?label=outcome.")
-    size = options.get("size") or "8"
-    if not size.isdecimal() or int(size) < 8:
-        raise UsageError(f"The size of images must be a whole number of at least 8 pixels, not {size!r}.")
     return TaskUri(path, drop=tuple(value for name, value in pairs if name == "drop" and value), **options)
 
 

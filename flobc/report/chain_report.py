@@ -290,7 +290,9 @@ def _draw_sites(sites: SiteTable | None, output: Path) -> Iterator[tuple[str, st
     """Write the picture of the first sites' results, if there are any. Yield its title and name."""
     if sites is None or not sites.metrics:
         return
-    metric = next((name for name in ("roc_auc", *sites.metrics) if name in sites.metrics and name != "loss"), "loss")
+    # A small site may have no AUC, and would then be missing from the picture.
+    complete = (name for name in ("roc_auc", *sites.metrics) if all(name in each.values for each in sites.results))
+    metric = next((name for name in complete if name != "loss"), "loss")
     shown = [each for each in sites.results if metric in each.values][: 2 * MAX_TRAINERS]
     title = f"{_name(metric).capitalize()} at each site"
     labels = AxisLabels(title, _name(metric), "", tuple(f"{each.site}, {each.model}" for each in shown))

@@ -40,7 +40,7 @@ def compute_scores(model, examples):
 def test_texts_become_a_pipeline_in_two_commands(transformers, capfd):
     write_topics(Path("topics.csv"))
     options = f"--label topic --partition-by site --model {MINILM} --validators 1 --rounds 2 --workers 1 --dir run"
-    assert main(f"run --data topics.csv {options} --json".split()) == 0
+    assert main(f"run --data topics.csv {options} --steps 10 --json".split()) == 0
     shown = capfd.readouterr()
     summary = json.loads(shown.out)
     assert summary["accuracy_by_height"]["0"] < 0.6
@@ -129,6 +129,34 @@ def test_a_party_with_only_the_schema_describes_the_same_model():
         get_task("data:topics.csv?schema=s.json").model_info()
 
 
+def test_validators_score_on_a_sample_and_the_test_uses_all_examples():
+    write_topics(Path("topics.csv"))
+    write_bert(Path("bert"))
+    for option, expected in (("", 64), ("&validation_examples=100", 100), ("&validation_examples=500", 120)):
+        task = get_task(f"data:topics.csv?label=topic&model=./bert{option}")
+        examples = task.load(DataSource()).validation
+        vector = task.initial_vector(0)
+        assert task.judge_many([vector], examples)[0].examples == expected
+        assert any("scores on a sample" in note for note in task.notes) == (expected < 120)
+    singles = [task.evaluate(vector, examples[row : row + 1]).loss for row in range(len(examples))]
+    assert task.evaluate(vector, examples).loss == pytest.approx(np.mean(singles), rel=1e-5)
+
+
+def test_every_export_scales_images_to_the_size_of_the_run(transformers):
+    image = write_stripes(Path("images"), count=3) / "down" / "0.png"
+    options = "--model timm/resnet18.a1_in1k --image-size 40 --trainers 1 --rounds 1 --steps 2 --preset fedavg"
+    assert main(f"run images {options} --validators 1 --dir run".split()) == 0
+    for out in ("folder", "file.safetensors"):
+        assert main(["model", "export", "run", "--out", out]) == 0
+    classifier = transformers.pipeline("image-classification", "folder")
+    assert classifier.preprocess(str(image))["pixel_values"].shape == (1, 3, 40, 40)
+    scores = {answer["label"]: answer["score"] for answer in classifier(str(image))}
+    for out in ("folder", "file.safetensors"):
+        assert predict(Path(out), image).probabilities["down"][0] == pytest.approx(scores["down"], abs=1e-4)
+    continued = get_task("data:images?model=timm/resnet18.a1_in1k&start_from=file.safetensors")
+    assert continued.load(DataSource()).test.features["pixel_values"].shape[2:] == (40, 40)
+
+
 def test_long_texts_are_cut_and_counted():
     write_bert(Path("bert"))
     rows = "".join(f"{'soup and ' * count}rice,{count % 2}\n" for count in range(10))
@@ -147,6 +175,10 @@ def test_long_texts_are_cut_and_counted():
         ("topics.csv?label=topic&model=./bert&drop=message", "no column of free text"),
         ("topics.csv?label=topic&text=message", "--text needs a pretrained model"),
         ("topics.csv?label=topic&model=./bert&tune=head", "must be lora or all"),
+        ("topics.csv?label=topic&validation_examples=8", "--validation-examples needs a pretrained model"),
+        ("topics.csv?label=topic&model=./bert&validation_examples=1", "at least 2"),
+        ("topics.csv?label=topic&size=32", "is a table, so it has no images"),
+        ("images?model=./bert&size=32", "sets the size of its images itself"),
         ("two.csv?model=./bert", "several columns of free text .* --text: title, body"),
         ("images?model=./bert", "Cannot load the pretrained model .*image processor"),
     ],

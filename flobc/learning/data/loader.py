@@ -129,6 +129,8 @@ def load_own(path: Path, data_options: DataOptions) -> LoadedData:
         _require_no_table_options(path, data_options)
         if data_options.encode_picture is not None:
             raise DataError(f"{path.name} holds arrays, but a pretrained model needs image files or a table of texts.")
+        if data_options.size:
+            raise DataError(f"{path.name} holds arrays, which are not scaled; leave out --image-size.")
         return _load_arrays(path.name, files, data_options.encoding)
     if files[0].suffix not in TABLES:
         raise DataError(
@@ -190,6 +192,8 @@ def list_files(path: Path) -> list[Path]:
 def _load_table(
     whole: Table, data_options: DataOptions, *, by_file: bool = False, given: Names | None = None
 ) -> LoadedData:
+    if data_options.size:
+        raise DataError(f"{whole.name} is a table, so it has no images; leave out --image-size.")
     schema = _find_schema(whole, data_options)
     name = data_options.label or (schema.label.name if schema else "label" if "label" in whole.columns else "")
     table, rows_kept = drop_unlabelled(whole, name)
@@ -485,6 +489,8 @@ def _load_pictures(name: str, listed: Sequence[ImageFile], data_options: DataOpt
     known = data_options.encoding
     if known is not None and not known.get("pictures"):
         raise DataError(f"{name} holds no arrays, but the model was trained on arrays; give it a .npz file.")
+    if known is not None and data_options.size not in (0, known["shape"][-1]):
+        raise DataError(f"The model was trained on images of {known['shape'][-1]} pixels; leave out --image-size.")
     classes = known["classes"] if known else sorted({picture.label for picture in listed})
     if len(classes) < 2 or not listed:
         raise DataError(

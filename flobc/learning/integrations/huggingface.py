@@ -7,6 +7,7 @@ text is tokenized.
 from __future__ import annotations
 
 import copy
+import gc
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
@@ -95,6 +96,8 @@ class Checkpoint:
         if self._loaded is None:
             with own_randomness(0):
                 self._loaded = self._load()
+        else:
+            gc.collect()  # the copies of trial steps refer to themselves, so they would stay until much later
         return copy.deepcopy(self._loaded)
 
     def _load(self) -> tuple[nn.Module, list[str]]:

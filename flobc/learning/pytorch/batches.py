@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -25,7 +26,7 @@ EVALUATION_BATCH = 256
 """With so many images, the widest activations of small models fit into the cache: twice as fast as 2048."""
 LARGE_MODEL = 1 << 24
 """A model is large if it has this many numbers, frozen ones included."""
-_LARGE_EXAMPLE = 1 << 16
+_LARGE_EXAMPLE = 1 << 13
 
 
 @dataclass(frozen=True)
@@ -151,6 +152,22 @@ def split_for_statistics(batch: Batch) -> Iterator[Batch]:
         return iter([batch])
     order = torch.randperm(len(batch), generator=build_generator(0)).to(batch.labels.device)
     return map(batch.select, order.tensor_split(math.ceil(len(batch) / EVALUATION_BATCH)))
+
+
+def group_by_length(batches: Iterable[Batch], window: int) -> Iterator[Batch]:
+    """Yield the texts of each ``window`` batches in as many new batches, whose texts have similar lengths.
+
+    A batch takes as long as if all its texts were the longest. The new batches follow in the order of their earliest
+    texts, so shuffled batches do not come out sorted. **Shapes**: the input ``attention_mask`` (B, tokens).
+    """
+    remaining = iter(batches)
+    while group := list(itertools.islice(remaining, window)):
+        named: list[Any] = [batch.inputs for batch in group]
+        inputs = {name: torch.cat([each[name] for each in named]) for name in named[0]}
+        joined = Batch(inputs, torch.cat([batch.labels for batch in group]))
+        order = inputs["attention_mask"].sum(1).argsort(stable=True)
+        parts = torch.split(order, [len(batch) for batch in group])
+        yield from map(joined.select, sorted(parts, key=lambda part: int(part.min())))
 
 
 def iterate_batches(count: int, settings: TrainSettings, generator: torch.Generator) -> Iterator[Tensor]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
@@ -18,7 +18,14 @@ from flobc.errors import DataError, FlobcError, UsageError, describe_origin
 from flobc.learning.metrics import MetricAccumulator, Metrics
 from flobc.learning.objectives import OBJECTIVES, Objective
 from flobc.learning.privacy.secret_seed import SecretSeed, get_public_seed
-from flobc.learning.pytorch.batches import Batches, count_steps, load_batch, split_for_evaluation, split_for_statistics
+from flobc.learning.pytorch.batches import (
+    Batch,
+    Batches,
+    count_steps,
+    load_batch,
+    split_for_evaluation,
+    split_for_statistics,
+)
 from flobc.learning.pytorch.custom_loop import CustomLoopMixin, TrainModel, train_with
 from flobc.learning.pytorch.dataset_adapters import call_loader
 from flobc.learning.pytorch.determinism import GeneratorStates
@@ -219,8 +226,13 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
             if self.train_model is not None and only is None:
                 train_with(self.train_model, replica, batches, settings)
                 return TrainResult(replica.read(), len(examples), math.nan)
-            loss = LocalTraining(replica, self._objective, settings, only).run(batches.select())
+            arranged = self._arrange(batches.select(), len(examples) // settings.batch_size)
+            loss = LocalTraining(replica, self._objective, settings, only).run(arranged)
         return TrainResult(replica.read(), len(examples), loss)  # after the optimizer has freed its memory
+
+    def _arrange(self, batches: Iterable[Batch], _per_pass: int) -> Iterable[Batch]:
+        """Return the same examples in the form that the model computes fastest. A pass has ``_per_pass`` batches."""
+        return batches
 
     def _train_watched(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
         """Train a module. Check whether later steps draw random numbers or change a frozen tensor.
@@ -270,9 +282,10 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
             parts = split_for_evaluation(batch, replica.size, self.default_settings.batch_size)
             if judged and normalise_by_examples(replica.module):
                 parts = split_for_statistics(batch)
+            arranged = self._arrange(parts, len(examples) // self.default_settings.batch_size)
             seeded = replica.seeded(_EVALUATION_SEED, traits.draws_evaluation, dropout_seed=_EVALUATION_SEED)
             with seeded, replica.drawing():
-                loss, correct, answers = sum_scores(replica, self._objective, parts, keep)
+                loss, correct, answers = sum_scores(replica, self._objective, arranged, keep)
         if not answers:
             raise DataError(f"Cannot score {self.name}, because none of the examples has a label; check the shard.")
         return Evaluation(loss / answers, correct / answers, len(examples))

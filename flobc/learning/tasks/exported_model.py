@@ -41,7 +41,7 @@ class ExportedModel:
         self._pretrained = None
         if is_pretrained(self.encoding["model"]):
             name = str(path.absolute()) if path.is_dir() else self.encoding["model"]
-            self._pretrained = PretrainedModel(name, path.parent)
+            self._pretrained = PretrainedModel(name, path.parent, self.encoding.get("image_size", 0))
 
     @cached_property
     def module(self) -> nn.Module:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -27,21 +27,30 @@ from flobc.learning.data.table_encoding import read_encoding
 from flobc.learning.metrics import Array, Metrics, Scorer
 from flobc.learning.models import build_image_cnn, build_mlp, build_resnet18, build_softmax
 from flobc.learning.objectives import OBJECTIVES, Objective, find_scores
+from flobc.learning.pytorch.batches import Batch
 from flobc.learning.pytorch.model_factory import find_other_frozen, read_vector
 from flobc.learning.pytorch.task import TorchTask
-from flobc.learning.task import DataSource, Examples, Splits, TrainSettings, Vector
+from flobc.learning.task import DataSource, Evaluation, Examples, Splits, TrainSettings, Vector
 from flobc.learning.task_uri import (
     ENCODING,
     IMAGE_MODELS,
     TABLE_MODELS,
     TEXT_MODEL,
     TUNINGS,
+    VALIDATION_EXAMPLES,
     TaskUri,
     is_pretrained,
     resolve,
 )
 from flobc.learning.tasks.export_files import load_exported_tensors, read_exported_encoding
-from flobc.learning.tasks.pretrained import IMAGES, TEXTS, PretrainedModel, choose_settings
+from flobc.learning.tasks.pretrained import (
+    IMAGES,
+    TEXTS,
+    PretrainedModel,
+    arrange_batches,
+    choose_settings,
+    sample_evenly,
+)
 from flobc.learning.tasks.rare_classes import (
     build_ranking_metrics,
     build_weighted_objective,
@@ -74,6 +83,7 @@ class DataTask(TorchTask):
         self._pretrained: PretrainedModel | None = None
         self._kept: Mapping[str, Any] | None = None
         self._options = options
+        self._validation_examples = int(options.validation_examples or VALIDATION_EXAMPLES)
         self._data: LoadedData | None = None
         self._notes: tuple[str, ...] = ()
 
@@ -98,8 +108,12 @@ class DataTask(TorchTask):
                     self.load(self._source)
                 assert self._data is not None
                 encoding = self._data.encoding
-            tune = {"tune": self._options.tune or TUNINGS[0]} if is_pretrained(self._options.model) else {}
-            return {**encoding, "model": self._choose_model(encoding), **tune}
+            whole = {**encoding, "model": self._choose_model(encoding)}
+            if is_pretrained(self._options.model):
+                whole["tune"] = self._options.tune or TUNINGS[0]
+                if self._options.size:
+                    whole["image_size"] = int(self._options.size)
+            return whole
 
     def keep_encoding(self, encoding: Mapping[str, Any]) -> None:
         """Use an earlier result of :meth:`get_encoding`, instead of deriving one from the data."""
@@ -141,8 +155,20 @@ class DataTask(TorchTask):
     def _find_pretrained(self, source: DataSource) -> PretrainedModel | None:
         with self._lock:
             if self._pretrained is None and is_pretrained(self._options.model):
-                self._pretrained = PretrainedModel(self._options.model, source.directory)
+                size = int(self._options.size or (self._find_known(source) or {}).get("image_size", 0))
+                self._pretrained = PretrainedModel(self._options.model, source.directory, size)
             return self._pretrained
+
+    def judge_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
+        """Score each vector; those of a pretrained model on a sample, because a round has about ten of them."""
+        if is_pretrained(self._options.model):
+            examples = sample_evenly(examples, self._validation_examples)
+        return super().judge_many(vectors, examples)
+
+    def _arrange(self, batches: Iterable[Batch], per_pass: int) -> Iterable[Batch]:
+        if not is_pretrained(self._options.model):
+            return batches
+        return arrange_batches(batches, TEXTS if has_text(self.get_encoding()) else IMAGES, per_pass)
 
     def _load_few(self) -> Examples:
         """Return a few examples. A party with only the schema of a table of texts gets made-up ones."""
@@ -181,6 +207,11 @@ class DataTask(TorchTask):
             labels = data.splits.train.labels
             self.metrics, notes = choose_metrics(classes, labels)
             self._notes = (*data.notes, *self._set_objective(classes, labels), *notes)
+            if pretrained is not None and len(data.splits.validation) > self._validation_examples:
+                self._notes += (
+                    f"each validator scores on a sample of up to {self._validation_examples} of its examples, with "
+                    "every class (--validation-examples)",
+                )
             if options.start_from:
                 self._notes += (f"starts from {options.start_from}; test examples on which it was trained flatter it",)
         return data.splits

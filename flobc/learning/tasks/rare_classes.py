@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from functools import partial
+from functools import cache, partial
+from itertools import islice
 from typing import Any
 
 import numpy as np
@@ -99,18 +100,19 @@ def describe_missed_classes(
     **Shapes**: ``vector`` (D,), the labels of ``test`` (N,).
     """
     counts = {label: count for label, count in enumerate(np.bincount(test.labels).tolist()) if count}
-    found = {
-        label: round(count * task.evaluate(vector, test[np.flatnonzero(test.labels == label)]).accuracy)
-        for label, count in counts.items()
-    }
+
+    @cache  # a class is evaluated only if the answer depends on it
+    def count_found(label: int) -> int:
+        return round(counts[label] * task.evaluate(vector, test[np.flatnonzero(test.labels == label)]).accuracy)
+
     rare = [label for label, count in counts.items() if count <= _RARE * max(counts.values())]
-    answered = [label for label in counts if found[label]]
-    missed = [label for label in rare if counts[label] >= _FEWEST_TESTED and 2 * found[label] < counts[label]]
-    if len(counts) > 1 and len(answered) == 1 and found[answered[0]] == counts[answered[0]]:
+    answered = list(islice(filter(count_found, counts), 2))
+    missed = [label for label in rare if counts[label] >= _FEWEST_TESTED and 2 * count_found(label) < counts[label]]
+    if len(counts) > 1 and len(answered) == 1 and count_found(answered[0]) == counts[answered[0]]:
         name = classes[answered[0]]
         problem = f"always answers {name!r} on the test set" if len(classes) == 2 else f"finds no class but {name!r}"
     elif missed:
-        shown = [f"{found[label]} of the {counts[label]} test examples of {classes[label]!r}" for label in missed]
+        shown = [f"{count_found(label)} of the {counts[label]} test examples of {classes[label]!r}" for label in missed]
         problem = f"finds only {', '.join(shown[:_SHOWN])}{', ...' if len(shown) > _SHOWN else ''}"
     else:
         return []

@@ -548,6 +548,7 @@ def test_validators_judge_what_was_learnt_and_not_lagging_statistics():
         (110_000_000, (512,), (), 16),  # BERT
         (7_000_000, (128,), (128,), 16),  # a small language model with a large vocabulary
         (500_000, (3, 224, 224), (), 16),
+        (11_000_000, (3, 64, 64), (), 16),
     ],
 )
 def test_large_models_and_examples_are_evaluated_in_the_batches_of_training(parameters, features, labels, expected):
