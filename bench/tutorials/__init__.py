@@ -1,0 +1,1 @@
+"""Run each tutorial beside a plain training loop on the pooled data."""

@@ -1,0 +1,61 @@
+"""Run each tutorial beside a plain loop on the pooled data, and compare the result, the CPU time and the peak memory.
+
+FLoBC's side is the tutorial's `flobc run` and `flobc model export`. The plain loop trains the same model on the same
+rows, with as many examples as all trainers together, tests it once, and saves it. Both sides get one core. Linux only.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+import tempfile
+from pathlib import Path
+
+from bench.machine import format_machine, get_machine
+from bench.tutorials.pages import execute, find_outcome, follow, list_commands, read_metric
+
+METRICS = {"hospitals": "roc_auc", "texts": "accuracy", "images": "accuracy"}
+EXPORT = "flobc model export"
+
+
+def compare(name: str, folder: Path) -> list[str]:
+    """Return the rows of the table for one tutorial."""
+    commands = list_commands(name)
+    last = next(index for index, command in enumerate(commands) if command.startswith(EXPORT))
+    outcomes = follow(commands[: last + 1], folder)
+    run = find_outcome(outcomes, "flobc run")
+    export = find_outcome(outcomes, EXPORT)
+    execute("python -m bench.tutorials.same_work", run.folder)
+    plain = execute(f"python -m bench.tutorials.plain_{name}", run.folder)
+    print(run.output, export.output, sep="\n", file=sys.stderr)
+    ours, theirs = (read_metric(outcome, METRICS[name]) for outcome in (run, plain))
+    costs = [
+        ("CPU time of the run", run.cpu_s, plain.cpu_s, "s"),
+        ("CPU time of run and export", run.cpu_s + export.cpu_s, plain.cpu_s, "s"),
+        ("peak memory", max(run.peak_mib, export.peak_mib), plain.peak_mib, "MiB"),
+    ]
+    return [
+        f"| {name} | {METRICS[name]} | {ours:.3f} | {theirs:.3f} | {100 * (ours - theirs):+.1f} points |",
+        *(f"| | {what} | {a:.0f} {unit} | {b:.0f} {unit} | {a / b:.2f} |" for what, a, b, unit in costs),
+    ]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--only", action="append", choices=METRICS, help="one tutorial; repeatable")
+    parser.add_argument("--keep", type=Path, metavar="DIR", help="keep the data and the models in this new folder")
+    options = parser.parse_args()
+    print(format_machine(get_machine()))
+    os.environ["OMP_NUM_THREADS"] = "1"
+    os.sched_setaffinity(0, {max(os.sched_getaffinity(0))})
+    print("\n| tutorial | figure | FLoBC | plain loop | difference or ratio |\n|---|---|---|---|---|", flush=True)
+    with tempfile.TemporaryDirectory() as temporary:
+        for name in options.only or METRICS:
+            folder = Path(options.keep or temporary, name).absolute()
+            folder.mkdir(parents=True)
+            print("\n".join(compare(name, folder)), flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,69 @@
+"""Execute the commands of a tutorial as its page shows them. The tests use this too."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """A command that has succeeded, the folder in which it ran, and what it used, including its children."""
+
+    command: str
+    folder: Path
+    output: str
+    cpu_s: float
+    peak_mib: float
+
+
+def list_commands(name: str) -> list[str]:
+    """Return the commands in the blocks of a tutorial that are marked ``sh``."""
+    page = (ROOT / "docs" / "tutorials" / f"{name}.md").read_text(encoding="utf-8")
+    blocks = re.findall(r"(?ms)^```sh\n(.*?)^```", page)
+    return [line for block in blocks for line in block.replace("\\\n", "").splitlines()]
+
+
+def follow(commands: list[str], folder: Path) -> list[Outcome]:
+    """Execute commands in an empty folder, which stands for the checkout. **Raises** RuntimeError if one fails."""
+    (folder / "examples").symlink_to(ROOT / "examples")
+    outcomes = []
+    for command in commands:
+        if command.startswith("cd "):
+            folder /= command.removeprefix("cd ")
+        else:
+            outcomes.append(execute(command, folder))
+    return outcomes
+
+
+def execute(command: str, folder: Path) -> Outcome:
+    """Execute a command of the shell, with this Python's programs and this checkout. **Raises** RuntimeError."""
+    first = {"PATH": Path(sys.executable).parent, "PYTHONPATH": ROOT}
+    paths = {name: os.pathsep.join(filter(None, [str(path), os.environ.get(name)])) for name, path in first.items()}
+    with tempfile.TemporaryFile("w+") as file:
+        process = subprocess.Popen(command, shell=True, cwd=folder, env=os.environ | paths, stdout=file, stderr=file)
+        _, status, usage = os.wait4(process.pid, 0)
+        process.returncode = os.waitstatus_to_exitcode(status)
+        file.seek(0)
+        output = file.read()
+    if process.returncode:
+        raise RuntimeError(f"{command} ended with exit code {process.returncode}:\n{output}")
+    return Outcome(command, folder, output, usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024)
+
+
+def find_outcome(outcomes: list[Outcome], beginning: str) -> Outcome:
+    """Return the first command that begins with these words."""
+    return next(outcome for outcome in outcomes if outcome.command.startswith(beginning))
+
+
+def read_metric(outcome: Outcome, name: str) -> float:
+    """Return the value of a line such as ``test accuracy 0.9``."""
+    [value] = re.findall(rf"(?m)^test {name} +([\d.]+)$", outcome.output)
+    return float(value)

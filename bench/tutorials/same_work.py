@@ -1,0 +1,45 @@
+"""Write ``work.json`` for a plain loop: the split of a tutorial's run, and how many examples its trainers processed."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import numpy as np
+import torch
+
+from flobc.chain.run_directory import load_genesis, load_settings
+from flobc.config.run_settings import build_train_settings
+from flobc.learning.data.csv_tables import join_tables
+from flobc.learning.data.image_folder import list_folder
+from flobc.learning.data.loader import divide, list_files
+from flobc.learning.data.parquet_and_arrow import read_any_table
+from flobc.learning.data.partitioning import assign_indices, parse_scheme
+from flobc.learning.data.table_encoding import TableEncoding, recognise_label
+from flobc.learning.pytorch.batches import iterate_batches
+from flobc.learning.task_uri import parse_data_name
+from flobc.learning.tasks import get_task
+
+
+def main() -> None:
+    settings = load_settings(Path("run"), load_genesis(Path("run")).params)
+    options = parse_data_name(settings.task.partition(":")[2])
+    data = Path(options.path)
+    if files := list_files(data):
+        table = join_tables(data.name, [read_any_table(file) for file in files])
+        labels = TableEncoding(recognise_label(table, options.label), ()).encode_labels(table)
+        sites = np.array(table.files) if len(files) > 1 else None
+    else:
+        labels = np.unique([image.label for image in list_folder(data)], return_inverse=True)[1]
+        sites = None
+    train, validation, test = divide(labels, sites)
+    scheme = parse_scheme(settings.partition)
+    shards = assign_indices(labels[train], settings.trainers, scheme, 0, None if sites is None else sites[train])
+    training = build_train_settings(get_task(settings.task).default_settings, settings.training)
+    per_round = sum(len(rows) for shard in shards for rows in iterate_batches(len(shard), training, torch.Generator()))
+    work = {"train": train.tolist(), "validation": validation.tolist(), "test": test.tolist()}
+    Path("work.json").write_text(json.dumps(work | {"examples": per_round * settings.rounds}))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,120 @@
+"""Write the data of a tutorial into the working directory: ``python -m examples.tutorial_data NAME``.
+
+``hospitals`` and ``texts`` come from Debian's archive, so they need ``apt-get`` with its lists of packages, but not
+root. ``images`` needs Fashion-MNIST, from ``flobc data fetch fashion-mnist`` or Debian's ``dataset-fashion-mnist``.
+"""
+
+from __future__ import annotations
+
+import argparse
+import csv
+import re
+import subprocess
+import tempfile
+from hashlib import sha256
+from pathlib import Path
+
+from PIL import Image
+
+from flobc.config.directories import get_data_directory
+from flobc.errors import DataError
+from flobc.learning.data.mnist_files import read_idx_bytes, require_image_set
+
+HOSPITALS = ("Hvidovre", "London", "Copenhagen", "Barcelona", "Munich", "Lyon")
+MEASUREMENTS = {
+    "age": "age",
+    "weight": "weight",
+    "stage": "stage",
+    "gibleed": "bleeding",
+    "crea": "creatinine",
+    "alb": "albumin",
+    "bili": "bilirubin",
+    "alkph": "phosphatase",
+    "asptr": "transaminase",
+}
+"""The columns of the PBC3 trial that were measured at entry, and their names in the tutorial."""
+SECTIONS = ("games", "net", "science", "sound")
+TEXTS_PER_SECTION = 600
+CLOTHES = ("t-shirt", "trousers", "pullover", "dress", "coat", "sandal", "shirt", "sneaker", "bag", "boot")
+IMAGES_PER_CLASS = 250
+
+
+def write_hospitals() -> str:
+    """Write a table for each hospital of the PBC3 trial (Lombard et al. 1993), which the R package pec contains."""
+    with tempfile.TemporaryDirectory() as folder:
+        call("apt-get", "download", "r-cran-pec", folder=folder)
+        call("dpkg-deb", "--extract", str(next(Path(folder).glob("*.deb"))), folder)
+        patients = list(csv.DictReader(next(Path(folder).rglob("Pbc3.csv")).read_text().splitlines(), delimiter=";"))
+    Path("hospitals").mkdir(exist_ok=True)
+    for unit, hospital in enumerate(HOSPITALS, 1):
+        # The status is 1 after a liver transplantation, and 2 after death.
+        rows = [
+            [*(patient[column] for column in MEASUREMENTS), "no" if patient["status"] == "0" else "yes"]
+            for patient in patients
+            if patient["unit"] == str(unit)
+        ]
+        write_table(Path("hospitals", f"{hospital}.csv"), [[*MEASUREMENTS.values(), "failure"], *rows])
+    return f"hospitals: {len(patients)} patients of {len(HOSPITALS)} hospitals"
+
+
+def write_texts() -> str:
+    """Write the one-line descriptions of Debian packages, with the section to which each package belongs."""
+    sections = {}
+    for package in call("apt-cache", "dumpavail").split("\n\n"):
+        fields = dict(re.findall(r"(?m)^(Section|Description)(?:-en)?: (.*)", package))
+        if len(fields) == 2:
+            sections[fields["Description"]] = fields["Section"].rpartition("/")[2]  # Ubuntu has universe/games
+    # In the order of their digests, the sample hardly changes when the archive gets new packages.
+    shuffled = sorted(sections, key=lambda text: sha256(text.encode()).digest())
+    rows = []
+    for section in SECTIONS:
+        texts = [text for text in shuffled if sections[text] == section]
+        if len(texts) < TEXTS_PER_SECTION:
+            raise DataError(f"apt knows only {len(texts)} packages of the section {section}; run apt-get update.")
+        rows += [[text, section] for text in texts[:TEXTS_PER_SECTION]]
+    write_table(Path("packages.csv"), [["description", "section"], *rows])
+    return f"packages.csv: {len(rows)} descriptions of {len(SECTIONS)} sections"
+
+
+def write_images() -> str:
+    """Write the first images of each class of Fashion-MNIST, and one more of each class to predict."""
+    images, labels = read_idx_bytes(require_image_set("fashion-mnist", get_data_directory()), "t10k")
+    Path("new-images").mkdir(exist_ok=True)
+    for label, name in enumerate(CLOTHES):
+        Path("images", name).mkdir(parents=True, exist_ok=True)
+        *known, new = images[labels == label][: IMAGES_PER_CLASS + 1]
+        for number, pixels in enumerate(known):
+            Image.fromarray(pixels).save(Path("images", name, f"{number}.png"))
+        Image.fromarray(new).save(Path("new-images", f"{name}.png"))
+    return f"images: {IMAGES_PER_CLASS} images of each of {len(CLOTHES)} classes; new-images: one more of each"
+
+
+def write_table(path: Path, rows: list[list[str]]) -> None:
+    """Write a CSV file."""
+    with path.open("w", newline="", encoding="utf-8") as file:
+        csv.writer(file).writerows(rows)
+
+
+def call(*command: str, folder: str | None = None) -> str:
+    """Return the output of one of Debian's programs. **Raises** DataError."""
+    try:
+        return subprocess.run(command, cwd=folder, check=True, capture_output=True, encoding="utf-8").stdout
+    except FileNotFoundError as error:
+        raise DataError(f"This data needs {command[0]}; use Debian or Ubuntu, or your own data.") from error
+    except subprocess.CalledProcessError as error:
+        raise DataError(f"{command[0]} failed ({error.stderr.strip()}); run apt-get update.") from error
+
+
+def main() -> None:
+    """Write the data that the command line names."""
+    writers = {"hospitals": write_hospitals, "texts": write_texts, "images": write_images}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("name", choices=writers)
+    try:
+        print(writers[parser.parse_args().name]())
+    except DataError as error:
+        raise SystemExit(str(error)) from error
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,45 @@
+"""The commands of the tutorials work as their pages show them, on real data, and give what the pages say."""
+
+import ast
+import csv
+import json
+
+import pytest
+
+from bench.tutorials.pages import find_outcome, follow, list_commands, read_metric
+
+pytestmark = [pytest.mark.e2e, pytest.mark.slow]
+
+
+def test_most_hospitals_are_better_together_and_the_report_shows_all(tmp_path):
+    outcomes = follow(list_commands("hospitals"), tmp_path)
+    run = find_outcome(outcomes, "flobc run")
+    assert read_metric(run, "roc_auc") > 0.85
+    results = json.loads((run.folder / "report" / "report.json").read_text())["sites"]["results"]
+    losses = {(row["site"], row["model"]): row["values"]["loss"] for row in results}
+    sites = {site for site, _ in losses}
+    assert len(sites) == 6
+    assert sum(losses[site, "together"] < losses[site, "alone"] for site in sites) >= 4
+    picture = (run.folder / "report" / "sites.svg").read_text()
+    assert all(f"{site}, {model}" in picture for site, model in losses)
+    rows = list(csv.DictReader((run.folder / "predicted.csv").read_text().splitlines()))
+    risks = {
+        label: [float(row["probability yes"]) for row in rows if row["failure"] == label] for label in ("no", "yes")
+    }
+    assert min(risks["yes"]) > sorted(risks["no"])[len(risks["no"]) // 2]
+
+
+def test_a_table_of_texts_becomes_a_pipeline(tmp_path):
+    outcomes = follow(list_commands("texts"), tmp_path)
+    assert read_metric(find_outcome(outcomes, "flobc run"), "accuracy") > 0.85
+    answers = ast.literal_eval(outcomes[-1].output.splitlines()[-1])
+    assert [answer["label"] for answer in answers] == ["games", "science"]
+
+
+def test_a_folder_of_images_becomes_a_classifier(tmp_path):
+    outcomes = follow(list_commands("images"), tmp_path)
+    run = find_outcome(outcomes, "flobc run")
+    assert read_metric(run, "accuracy") > 0.73
+    rows = list(csv.DictReader((run.folder / "predicted.csv").read_text().splitlines()))
+    assert len(rows) == 10
+    assert sum(row["file"] == f"{row['predicted class']}.png" for row in rows) >= 6
