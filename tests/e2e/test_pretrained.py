@@ -132,12 +132,12 @@ def test_a_party_with_only_the_schema_describes_the_same_model():
 def test_validators_score_on_a_sample_and_the_test_uses_all_examples():
     write_topics(Path("topics.csv"))
     write_bert(Path("bert"))
-    for option, expected in (("", 64), ("&validation_examples=100", 100), ("&validation_examples=500", 120)):
+    for option, expected in (("&validation_examples=30", 30), ("&validation_examples=500", 180), ("", 64)):
         task = get_task(f"data:topics.csv?label=topic&model=./bert{option}")
-        examples = task.load(DataSource()).validation
+        examples = task.load(DataSource()).train
         vector = task.initial_vector(0)
         assert task.judge_many([vector], examples)[0].examples == expected
-        assert any("scores on a sample" in note for note in task.notes) == (expected < 120)
+        assert any("scores on a sample" in note for note in task.notes) == (expected == 30)  # of 60
     singles = [task.evaluate(vector, examples[row : row + 1]).loss for row in range(len(examples))]
     assert task.evaluate(vector, examples).loss == pytest.approx(np.mean(singles), rel=1e-5)
 

@@ -103,7 +103,9 @@ def describe_missed_classes(
 
     @cache  # a class is evaluated only if the answer depends on it
     def count_found(label: int) -> int:
-        return round(counts[label] * task.evaluate(vector, test[np.flatnonzero(test.labels == label)]).accuracy)
+        evaluation = task.evaluate(vector, test[np.flatnonzero(test.labels == label)])
+        count: int = counts[label]
+        return round(count * evaluation.accuracy)
 
     rare = [label for label, count in counts.items() if count <= _RARE * max(counts.values())]
     answered = list(islice(filter(count_found, counts), 2))
