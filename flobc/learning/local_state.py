@@ -39,6 +39,17 @@ class StateMeasuringTask(Protocol):
         """Return the same as ``measure``. ``states`` has each trainer's state, by the trainer's number."""
 
 
+def write_whole(target: Path, contents: bytes) -> None:
+    """Write a file atomically, into a folder that only its owner can read. **Raises** OSError."""
+    target.parent.mkdir(0o700, parents=True, exist_ok=True)
+    partial = target.with_suffix(f".{os.getpid()}.part")
+    with partial.open("wb") as file:
+        file.write(contents)
+        file.flush()
+        os.fsync(file.fileno())
+    partial.replace(target)
+
+
 @dataclass(frozen=True)
 class StateSlot:
     """The place of one training's state: ``directory`` holds all trainers' states, and ``k`` counts within a round."""
@@ -63,17 +74,11 @@ class StateSlot:
     def write(self, state: bytes) -> None:
         """Store this training's state, and delete the states that are no longer needed. **Raises** DataError."""
         target = self._folder / f"round-{self.round}-{self.k}.state"
-        partial = target.with_suffix(f".{os.getpid()}.part")
         try:
             earlier = self._list_earlier()
             if not (state or earlier):
                 return
-            self._folder.mkdir(0o700, parents=True, exist_ok=True)
-            with partial.open("wb") as file:
-                file.write(state)
-                file.flush()
-                os.fsync(file.fileno())
-            partial.replace(target)
+            write_whole(target, state)
             # A repeated round starts from the last state of the round before.
             for path in [path for (number, _), path in earlier if number < self.round][:-1]:
                 path.unlink(missing_ok=True)

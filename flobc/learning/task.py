@@ -329,6 +329,14 @@ class PartitionedTask(Protocol):
 
 
 @runtime_checkable
+class RoundAwareTask(Protocol):
+    """Optional interface of a task whose test needs the number of the round."""
+
+    def mark_round(self, test: Examples, height: int) -> Examples:
+        """Return the test set with which the model of this height is measured."""
+
+
+@runtime_checkable
 class NotingTask(Protocol):
     """Optional interface of a task that tells people how it understood their data or program."""
 

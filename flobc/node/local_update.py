@@ -14,6 +14,7 @@ import numpy as np
 
 from flobc.errors import PayloadFault, UsageError
 from flobc.learning.batched_task import train_many
+from flobc.learning.evaluation_feedback import FeedbackFiles, FeedbackTask
 from flobc.learning.local_state import StatefulTask, StateSlot
 from flobc.learning.model_spec import build_step_coding
 from flobc.learning.privacy.dp_sgd import Mechanism, train_privately
@@ -143,7 +144,12 @@ def _train_with_state(task: StatefulTask, base: Vector, training: Training) -> V
     slot = cast(StateSlot, training.state)
     start = training.get_start(base)
     seed = training.build_task_seed()
-    result, state = task.train_with_state(start, training.shard, training.settings, seed, slot.read())
+    arguments = (start, training.shard, training.settings, seed, slot.read())
+    if isinstance(task, FeedbackTask):
+        feedback = FeedbackFiles(slot.directory).read(slot.round - 1)
+        result, state = task.train_with_feedback(*arguments, feedback=feedback)
+    else:
+        result, state = task.train_with_state(*arguments)
     slot.write(state)
     return result.vector
 

@@ -26,7 +26,7 @@ from flobc.chain.run_directory import Stores
 from flobc.config.privacy_defaults import count_affordable
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, FlobcError
-from flobc.learning.task import Task, measure
+from flobc.learning.task import RoundAwareTask, Task, measure
 from flobc.node.aggregation import is_genuine
 from flobc.node.chain_followers import Environment, SharedLog
 from flobc.node.learning_engine import LearningEngine
@@ -152,7 +152,7 @@ class SimulationEngine:
         self.log.on_commit.append(self._on_commit)
         self.collector.on_start(self.state, rounds, self.log.size_bytes)
         if self.state.height < self._rounds:
-            self._spread_head(self.state)
+            self._open_round(self.state)
         self._test_model()
         # The loop runs short jobs itself, so it must compute exactly like the workers.
         with limited_threads(), inline():
@@ -250,6 +250,12 @@ class SimulationEngine:
             if key in resting:
                 self._trainers.let_sleep(index)
         return [index for index, key in enumerate(keys) if key not in resting]
+
+    def _open_round(self, state: ChainState) -> None:
+        """Let the trainers start from the newest model, after the evaluation that may change their configuration."""
+        with limited_threads():
+            self._states.store_feedback(state.height, lambda: self._engine.get_model(state.head.header.model))
+        self._spread_head(state)
 
     def _spread_head(self, state: ChainState) -> None:
         """Send the newest certified model to every trainer that may train from it."""
@@ -362,7 +368,7 @@ class SimulationEngine:
         if self._has_stalled():
             self._rounds = state.height
         if state.height < self._rounds:
-            self._spread_head(state)
+            self._open_round(state)
         self._test_model()
 
     def _forget_old(self, state: ChainState) -> None:
@@ -374,6 +380,8 @@ class SimulationEngine:
         height = self.state.height
         task = self._engine.task
         test = self._deps.shards.test
+        if isinstance(self._deps.federation.task, RoundAwareTask):
+            test = self._deps.federation.task.mark_round(test, height)
         vector = self._engine.get_model(self.state.head.header.model)
 
         def keep(metrics: dict[str, float]) -> None:

@@ -44,6 +44,7 @@ logger = logging.getLogger(__name__)
 
 _METRICS = re.compile(r"""(?<!\S)(loss|accuracy)-metric=["']?([^\s"']+)["']?(?!\S)""")
 _PARTITIONS = re.compile(r"(?<!\S)num-partitions=(\d+)(?!\S)")
+_ROUND = "round"
 _AT_CLIENT = 0
 _AT_SERVER = 1
 """Labels of the examples: whether the ClientApp evaluates the partition, or the ServerApp if it can."""
@@ -93,6 +94,7 @@ class FlowerTask:
         self._fixed = partitions
         self._partitions = partitions
         self._plans: dict[int, ServerPlan] = {}
+        self._nodes: list[dict[str, Any]] = []
         self.name = app.name
 
     @property
@@ -137,10 +139,10 @@ class FlowerTask:
         """Sentences about what the chain computes otherwise than the app's ServerApp would."""
         plan = self._plan
         notes = list(self._describe_aggregation())
-        if plan.listener:
+        if plan.may_follow_server:
             notes.append(
-                f"the chain never calls aggregate_evaluate of the app's strategy {plan.listener}, because no node "
-                "gets all clients' results; whatever the strategy derives from them keeps its first value"
+                "the app's central evaluation runs beside the training, so the configuration of a round must not "
+                "depend on its results; it may depend on those of the clients' evaluations"
             )
         if plan.own_loop:
             notes.append(f"{plan.own_loop} runs only until the first training; what it does between rounds is left out")
@@ -192,7 +194,13 @@ class FlowerTask:
         if source.directory is not None:
             node["data-path"] = np.full(partitions, str(source.directory))
         clients = Examples(node, np.full(partitions, _AT_CLIENT))
+        self._nodes = _list_nodes(clients)
         return Splits(clients, clients, Examples(node, np.full(partitions, _AT_SERVER)))
+
+    def mark_round(self, test: Examples, height: int) -> Examples:
+        """Return the test set with the number of the round, which the central evaluation gets."""
+        assert isinstance(test.features, Mapping)
+        return Examples({**test.features, _ROUND: np.full(len(test), height)}, test.labels)
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
         """Let the ClientApp train on its partition, with an empty ``context.state``."""
@@ -202,6 +210,48 @@ class FlowerTask:
         self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, state: bytes
     ) -> tuple[TrainResult, bytes]:
         """Let the ClientApp train with this ``context.state``. **Raises** UsageError if it returns another model."""
+        feedback = [b""] * (settings.round - 1)
+        return self.train_with_feedback(vector, examples, settings, seed, state, feedback=feedback)
+
+    def get_feedback_receiver(self) -> str | None:
+        """Return the app's strategy, if the app's own code gets the results of the clients' evaluations."""
+        return self._plan.listener and f"the app's strategy {self._plan.listener}"
+
+    def compute_feedback(self, vector: Vector, feedback: Sequence[bytes], states: Sequence[bytes]) -> bytes:
+        """Return the replies of the clients that the strategy asks to evaluate this model."""
+        from flobc.learning.integrations.flower import strategy_adapter  # noqa: PLC0415 - flwr is optional
+
+        arrays = self._unpack(vector)
+        nodes = {strategy_adapter.get_node_id(node["partition-id"]): node for node in self._nodes}
+        replies = {}
+        with _calling(0):
+            selected = self._follow(self._partitions, feedback).select_evaluations(len(feedback) + 1)
+            for node_id in filter(nodes.__contains__, selected):  # a strategy may see more clients than there are
+                state = _get_state(states, nodes[node_id])
+                reply = self._app.request_evaluation(arrays, selected[node_id], nodes[node_id], state)
+                if reply is not None:
+                    replies[node_id] = reply
+        return strategy_adapter.encode_replies(replies)
+
+    def _follow(self, clients: int, feedback: Sequence[bytes]) -> ServerPlan:
+        """Return the plan of a ServerApp that has got these results. One that has followed another run starts anew."""
+        if not self._get_plan(clients).can_follow(feedback):
+            with _calling(0):
+                self._plans[clients] = self._app.start_server(clients)
+        self._plans[clients].follow(feedback)
+        return self._plans[clients]
+
+    def train_with_feedback(
+        self,
+        vector: Vector,
+        examples: Examples,
+        settings: TrainSettings,
+        seed: int,
+        state: bytes,
+        *,
+        feedback: Sequence[bytes],
+    ) -> tuple[TrainResult, bytes]:
+        """Train like :meth:`train_with_state`, as the strategy wants it after the results of the earlier rounds."""
         if settings != self.default_settings:
             raise UsageError(
                 f"{self.name} is a Flower app, which has training settings of its own; change them in the task, for "
@@ -209,7 +259,7 @@ class FlowerTask:
             )
         (node,) = _list_nodes(examples)
         with _calling(seed):
-            plan = self._get_plan(node["num-partitions"])
+            plan = self._follow(node["num-partitions"], feedback)
             instructions = plan.get_training(settings.round or 1, node["partition-id"])
             arrays, metrics, state = self._app.train(self._unpack(vector), instructions, node, state)
         return TrainResult(self.pack(arrays), count_examples(metrics), find_training_loss(metrics)), state
@@ -237,11 +287,12 @@ class FlowerTask:
         """Return the mean of each metric over all evaluations, weighted by their examples, and the examples' number."""
         arrays = self._unpack(vector)
         nodes = _list_nodes(examples)
+        number = max(node.pop(_ROUND, 1) for node in nodes)
         with _calling(0):
             if examples.labels[0] == _AT_CLIENT:
-                parts = self._evaluate_at_clients(arrays, nodes) or self._evaluate_at_server(arrays, needs_loss=True)
+                parts = self._evaluate_at_clients(arrays, nodes) or self._evaluate_at_server(arrays, 1, needs_loss=True)
             else:
-                parts = self._evaluate_at_server(arrays, needs_loss=False)
+                parts = self._evaluate_at_server(arrays, number, needs_loss=False)
                 parts = parts or self._evaluate_at_clients(arrays, nodes, states)
         if not parts:
             raise UsageError(
@@ -265,18 +316,16 @@ class FlowerTask:
         """Return the metrics of each partition, or nothing if clients return no loss."""
         parts: list[Metrics] = []
         for node in nodes:
-            partition = node["partition-id"]
-            instructions = self._get_plan(node["num-partitions"]).get_evaluation(partition)
-            state = states[partition] if partition < len(states) else b""
-            metrics = self._app.evaluate(arrays, instructions, node, state)
+            instructions = self._get_plan(node["num-partitions"]).get_evaluation(node["partition-id"])
+            metrics = self._app.evaluate(arrays, instructions, node, _get_state(states, node))
             if metrics is None or self._names.find_loss(metrics) is None:
                 return []
             parts.append(metrics)
         return parts
 
-    def _evaluate_at_server(self, arrays: Arrays, *, needs_loss: bool) -> list[Metrics]:
+    def _evaluate_at_server(self, arrays: Arrays, number: int, *, needs_loss: bool) -> list[Metrics]:
         """Return the ServerApp's metrics, if they have a loss or, without ``needs_loss``, an accuracy."""
-        metrics = self._plan.evaluate_centrally(arrays) or {}
+        metrics = self._plan.evaluate_centrally(arrays, number) or {}
         is_useful = self._names.find_loss(metrics) or (not needs_loss and self._names.find_accuracy(metrics))
         return [metrics] if is_useful else []
 
@@ -312,6 +361,11 @@ def _calling(seed: int) -> Iterator[None]:
     """
     with own_randomness(seed), redirect_stdout(sys.stderr):
         yield
+
+
+def _get_state(states: Sequence[bytes], node: Mapping[str, Any]) -> bytes:
+    partition: int = node["partition-id"]
+    return states[partition] if partition < len(states) else b""
 
 
 def _describe(name: str, array: npt.NDArray[Any]) -> TensorInfo:

@@ -16,6 +16,7 @@ from __future__ import annotations
 import dataclasses
 import functools
 import json
+import logging
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
@@ -43,6 +44,7 @@ from flobc.chain.readers.remote_ledgers import ASKING
 from flobc.chain.run_directory import load_genesis, load_settings, save_genesis_and_settings
 from flobc.config.run_settings import RunSettings, validate_settings
 from flobc.errors import FlobcError, UsageError
+from flobc.learning.evaluation_feedback import describe_missing_feedback
 from flobc.learning.task import ExplainedTask, PartitionedTask
 from flobc.learning.tasks import get_task
 from flobc.ops.local.free_ports import find_free_port
@@ -54,6 +56,8 @@ from flobc.protocol.genesis import validate_admission
 from flobc.protocol.identity import Identity
 from flobc.report.text_formatting import show_count
 from flobc.runtime.settings import FILE_PREFIX, KEY_INDEX
+
+logger = logging.getLogger(__name__)
 
 HOST = "127.0.0.1"
 LEARNERS = ("trainer", "validator")
@@ -81,6 +85,8 @@ def create_system(root: Path, settings: RunSettings, ledgers: int) -> None:
     task = get_task(settings.task)
     if isinstance(task, PartitionedTask | ExplainedTask):  # find mistakes in own data before anything is written
         build_shards(settings, task)
+    if (warning := describe_missing_feedback(task)) is not None:
+        logger.warning("%s", warning)
     trainers = tuple(ensure_key(root, "trainer", index) for index in range(settings.trainers))
     validators = tuple(ensure_key(root, "validator", index) for index in range(settings.validators))
     federation = build_federation(settings, task, (trainers, validators))

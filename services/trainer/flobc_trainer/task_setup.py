@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from math import inf
 
@@ -10,6 +11,7 @@ from flobc.chain.genesis_builder import read_training, validate_same_model
 from flobc.config.privacy_defaults import count_affordable
 from flobc.errors import UsageError
 from flobc.learning.batched_task import prefers_many
+from flobc.learning.evaluation_feedback import describe_missing_feedback
 from flobc.learning.local_state import StatefulTask
 from flobc.learning.privacy.dp_sgd import require_gradients
 from flobc.learning.pytorch.device import set_device
@@ -23,6 +25,8 @@ from flobc.ports.stores import ModelStore
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import TrainerSettings
+
+logger = logging.getLogger(__name__)
 
 KEPT_MODELS = 3
 """How many models a trainer keeps in memory; it can always fetch them again."""
@@ -50,6 +54,8 @@ def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> tuple[
     validate_same_model(task, genesis)
     if genesis.params.privacy.noise:
         require_gradients(task)
+    if (warning := describe_missing_feedback(task)) is not None:
+        logger.warning("%s", warning)
     return task, shards
 
 

@@ -19,15 +19,19 @@ from flwr.serverapp.strategy import FedAvg
 
 from flobc import run
 from flobc.chain.data_shards import ShardAssignment, build_shards, load_training_shards, load_validation_shard
+from flobc.chain.genesis_builder import build_federation
 from flobc.cli.main import main
 from flobc.config.parameters import build_settings, read_values
 from flobc.config.run_settings import RunSettings
-from flobc.errors import UsageError
+from flobc.errors import DataError, UsageError
 from flobc.learning.task import DataSource, Task, measure
 from flobc.learning.tasks import get_task
 from flobc.node.aggregation import build_optimizer
 from flobc.numerics.flat_vectors import Layout
 from flobc.numerics.server_optimizers import Moments, apply_optimizer
+from flobc.ops.local.system import create_system
+from flobc.runtime.settings import TrainerSettings
+from flobc_trainer.task_setup import load_task
 
 APPS = Path(__file__).resolve().parents[2] / "support" / "flower_apps"
 MESSAGES, CLASSIC, CENTRAL, NOISY = (f"flower:{APPS / name}" for name in ("messages", "classic", "central", "noisy"))
@@ -362,8 +366,6 @@ def test_a_clients_state_lasts_between_rounds_and_restarts_and_reaches_its_test(
 @pytest.mark.parametrize(
     ("options", "trainers", "note"),
     [
-        ("", 4, "never calls aggregate_evaluate of the app's strategy ByPlace"),
-        ('kind="classic"', 4, "never calls aggregate_evaluate of the app's strategy ClassicByPlace"),
         ('kind="half"', 6, "selects 3 of 6 clients"),
         ('kind="half"', 1, "needs 2 clients and sees as many, but 1 train"),
     ],
@@ -385,3 +387,60 @@ def test_invalid_server_that_waits_for_more_clients(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr("flobc.learning.integrations.flower.strategy_adapter._PATIENCE_S", 0)
     with pytest.raises(UsageError, match="waits for more clients than the 3"):
         get_task(f'{PERSONAL} kind="waiting" num-partitions=3').model_info()
+
+
+ADAPTIVE = f"flower:{APPS / 'adaptive'}"
+TWO_CLIENTS = {"trainers": 2, "validators": 1, "preset": "fedavg"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "workers"), [("messages", 1), ("messages", 2), ("callback", 1), ("classic", 1), ("classic callback", 1)]
+)
+def test_a_strategy_follows_its_clients_evaluations_also_after_a_restart(
+    kind: str, workers: int, tmp_path: Path
+) -> None:
+    """After round r with the model m, the two clients report m + r + 1 and m + r + 2. So m is 1, 8, 31 and 102."""
+    options = {"task": f'{ADAPTIVE} kind="{kind}"', "directory": tmp_path / "run", "workers": workers, **TWO_CLIENTS}
+    assert run(rounds=2, **options).vector.tolist() == [8, 8]
+    resumed = run(rounds=4, **options)
+    assert resumed.vector.tolist() == [102, 102]
+    resumed.verify(full=True)
+
+
+def test_a_strategy_does_not_carry_the_results_of_one_run_into_another() -> None:
+    """Without a server optimiser, the models are 1 and 8. With the rate 2, they are 2 and 2 + 2 * 9."""
+    options = {"task": get_task(ADAPTIVE), "rounds": 2, "workers": 1, **TWO_CLIENTS}
+    assert run(**options).vector[0] == 8
+    assert run(server_optimizer="momentum", server_learning_rate=2, server_momentum=0, **options).vector[0] == 20
+
+
+def test_invalid_stored_evaluation(tmp_path: Path) -> None:
+    options = {"task": ADAPTIVE, "directory": tmp_path / "run", "workers": 1, **TWO_CLIENTS}
+    run(rounds=2, **options)
+    (tmp_path / "run" / "local" / "evaluations" / "round-1").write_text("{")
+    with pytest.raises(DataError, match=r"stored evaluation .* is damaged"):
+        run(rounds=3, **options)
+
+
+def test_clients_evaluate_after_each_round_only_for_a_strategy_that_uses_the_results(tmp_path: Path) -> None:
+    run(task=PERSONAL, rounds=2, directory=tmp_path / "run", workers=1, **TWO_CLIENTS)
+    assert sorted(path.name for path in (tmp_path / "run" / "local").iterdir()) == ["trainer-0", "trainer-1"]
+
+
+def test_the_central_evaluation_gets_the_number_of_its_round_and_must_not_steer() -> None:
+    task = get_task(f'{ADAPTIVE} kind="central"')
+    result = run(task=task, rounds=3, workers=1, **TWO_CLIENTS)
+    assert {height: test.loss for height, test in result.tests.items()} == {0: 0, 1: 1, 2: 2, 3: 3}
+    (note,) = task.notes
+    assert "must not depend on its results" in note
+
+
+@pytest.mark.parametrize(("task", "warnings"), [(ADAPTIVE, 2), (PERSONAL, 0)])
+def test_a_system_and_its_trainers_say_before_they_start_that_a_strategy_gets_no_results(
+    task: str, warnings: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    settings = RunSettings(task=task, trainers=2, validators=1)
+    create_system(tmp_path / "chain", settings, 1)
+    places = {"kafka": "kafka:9092", "genesis": "genesis", "data": "data", "ledgers": "ledger:7000", "key": "key"}
+    load_task(build_federation(settings, get_task(task)).genesis, TrainerSettings(**places, index=0, shards=2), 1)
+    assert caplog.text.count("the app's strategy Follower gets no results") == warnings

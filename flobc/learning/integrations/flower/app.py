@@ -3,7 +3,8 @@
 **Theory of operation.** A Flower app consists of a ClientApp, which trains and evaluates, and a ServerApp, which holds
 the first model, the configuration and a strategy. On a chain, the validators replace the strategy's aggregation. So the
 ServerApp runs only until it wants to train for the first time. At this moment, :class:`ServerPlan` keeps the model, the
-strategy's configuration of each round, and the central evaluation. Afterwards, only the ClientApp is called.
+strategy's configuration of each round, and the central evaluation. Afterwards, the ClientApp is called, and the
+strategy gets the results of its evaluations.
 
 The calls use the process's default random generators and the app's global variables. Therefore, only one thread at a
 time may call an app.
@@ -167,6 +168,13 @@ class FlowerApp:
 
     def evaluate(self, arrays: Arrays, instructions: Instructions, node: NodeConfig, state: bytes) -> Metrics | None:
         """Return the metrics of the ClientApp's evaluation, or None if it has none. Its new state is dropped."""
+        reply = self.request_evaluation(arrays, instructions, node, state)
+        return None if reply is None else _read_reply(reply)
+
+    def request_evaluation(
+        self, arrays: Arrays, instructions: Instructions, node: NodeConfig, state: bytes
+    ) -> RecordDict | None:
+        """Return the ClientApp's whole reply to an evaluation, or None if it does not evaluate."""
         context = self._build_context(node, state)
         try:
             reply = self._send(self._at_clients, instructions.build(arrays), instructions.kind, context)
@@ -175,7 +183,7 @@ class FlowerApp:
                 return None
             raise
         status = reply.config_records.get("evaluateres.status", {})
-        return None if status.get("code") == Code.EVALUATE_NOT_IMPLEMENTED.value else _read_reply(reply)
+        return None if status.get("code") == Code.EVALUATE_NOT_IMPLEMENTED.value else reply
 
     def _get_parameters(self) -> Parameters:
         asked = classic.getparametersins_to_recorddict(GetParametersIns({}))

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import copy
+import json
 import logging
 import time
 from abc import abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cached_property
 from types import MappingProxyType, ModuleType
 from typing import Any, NoReturn
 
@@ -16,8 +16,10 @@ import numpy as np
 import numpy.typing as npt
 from flwr import serverapp
 from flwr.app import Array, ArrayRecord, ConfigRecord, Message, MetricRecord, RecordDict
+from flwr.common.serde import recorddict_from_proto, recorddict_to_proto
 from flwr.compat.common import recorddict_compat as classic
 from flwr.compat.common.typing import EvaluateIns, Parameters
+from flwr.proto.recorddict_pb2 import RecordDict as StoredRecordDict
 from flwr.server import strategy as classic_strategies
 from flwr.server.client_manager import SimpleClientManager
 from flwr.server.client_proxy import ClientProxy
@@ -26,7 +28,7 @@ from flwr.serverapp import strategy as strategies
 from flwr.serverapp.strategy import FedAvg, Strategy
 from flwr.supercore.run import Run
 
-from flobc.errors import UsageError
+from flobc.errors import DataError, UsageError
 from flobc.learning.integrations.flower.module_globals import ModuleGlobals
 from flobc.learning.pytorch.determinism import own_randomness
 
@@ -35,6 +37,8 @@ logger = logging.getLogger(__name__)
 NodeConfig = dict[str, Any]
 Arrays = dict[str, npt.NDArray[Any]]
 Metrics = dict[str, float]
+Replies = Mapping[int, RecordDict]
+"""What clients have answered, by their ids."""
 
 TRAIN = "train"
 EVALUATE = "evaluate"
@@ -66,10 +70,13 @@ def _count_needed(strategy: Any, needs: Sequence[str]) -> int:
     return max(int(getattr(each, need, 0)) for each in _list_wrapped(strategy) for need in needs)
 
 
-def _find_listener(strategy: Any) -> str | None:
-    """Return the name of a strategy in which the app's own code gets the results of the clients' evaluations."""
-    own = (each for each in _list_wrapped(strategy) if not type(each).aggregate_evaluate.__module__.startswith("flwr."))
-    return next((type(each).__name__ for each in own), None)
+def _find_own(strategy: Any, *names: str) -> str | None:
+    """Return the name of a strategy in which one of these methods or callbacks is the app's own code."""
+    for each in _list_wrapped(strategy):
+        functions = (getattr(each, name, None) for name in names)
+        if any(function and not getattr(function, "__module__", "").startswith("flwr.") for function in functions):
+            return type(each).__name__
+    return None
 
 
 @dataclass(frozen=True)
@@ -134,13 +141,16 @@ class ServerPlan:
     """What a ServerApp wants each of its ``clients`` to do.
 
     Strategies may change their configuration from round to round. So this class asks for the rounds in order, and keeps
-    the answers. ``variables`` are the ServerApp's.
+    the answers. Between two rounds, a ``listener`` configures the evaluation and gets its results, as in Flower's loop.
+    ``variables`` are the ServerApp's.
     """
 
     replaced: str | None = None
     """The name of a strategy whose aggregation differs from that of FedAvg. The chain's aggregation replaces it."""
     listener: str | None = None
-    """The name of a strategy with an ``aggregate_evaluate`` of its own, which a chain never calls."""
+    """The name of a strategy in which the app's own code gets the results of the clients' evaluations."""
+    may_follow_server = False
+    """Whether the app's own code both evaluates centrally and configures the training."""
     own_loop: str | None = None
     """What the app uses instead of Flower's loop over the rounds. A chain runs it only until the first training."""
     needed = 0
@@ -154,7 +164,27 @@ class ServerPlan:
         self.arrays: Arrays = {name: array.numpy() for name, array in arrays.items()}
         self.clients = clients
         self._rounds: list[dict[int, Instructions]] = []
+        self._evaluations: list[dict[int, Instructions]] = []
+        self._feedback: list[bytes] = []
         self._has_warned = False
+
+    def can_follow(self, feedback: Sequence[bytes]) -> bool:
+        """Return whether the strategy has got no other results than these, which are those of rounds 1, 2 and so on."""
+        return all(got == given for got, given in zip(self._feedback, feedback, strict=False))
+
+    def follow(self, feedback: Sequence[bytes]) -> None:
+        """Give a ``listener`` the encoded replies of each round that it has not got yet. **Raises** DataError."""
+        while self.listener and len(self._feedback) < len(feedback):
+            number = len(self._feedback) + 1
+            results = feedback[number - 1]
+            self.select_evaluations(number)
+            if results:
+                with self._variables.used(), own_randomness(number):
+                    self._aggregate(number, _decode_replies(results))
+            self._feedback.append(results)
+
+    def _aggregate(self, number: int, replies: Replies) -> None:
+        """Give the strategy the results of a round's evaluation."""
 
     def get_training(self, number: int, partition: int) -> Instructions:
         """Return a client's instructions for training in round ``number``, counted from 1.
@@ -180,21 +210,27 @@ class ServerPlan:
 
     def get_evaluation(self, partition: int) -> Instructions:
         """Return a client's instructions for evaluating. Strategies that evaluate on no client send the model alone."""
-        if self._evaluations:
-            return _choose(self._evaluations, partition)
+        selected = self.select_evaluations(1)
+        return _choose(selected, partition) if selected else self._build_evaluation(partition)
+
+    def _build_evaluation(self, partition: int) -> Instructions:
         config = ConfigRecord({"server-round": 1})
         return Instructions(EVALUATE, self.get_training(1, partition).arrays_name, {"config": config})
 
-    @cached_property
-    def _evaluations(self) -> dict[int, Instructions]:
-        return self._ask(EVALUATE, 1)
+    def select_evaluations(self, number: int) -> dict[int, Instructions]:
+        """Return the instructions of the clients that the strategy asks to evaluate after a round, by their ids."""
+        while len(self._evaluations) < number:
+            following = len(self._evaluations) + 1
+            self._get_round(following)
+            self._evaluations.append(self._ask(EVALUATE, following))
+        return self._evaluations[number - 1]
 
-    def evaluate_centrally(self, arrays: Arrays) -> Metrics | None:
-        """Return the metrics of the ServerApp's own evaluation, or None if it has none."""
+    def evaluate_centrally(self, arrays: Arrays, number: int) -> Metrics | None:
+        """Return the metrics of the ServerApp's own evaluation after round ``number``, or None if it has none."""
         with self._variables.used():
-            return self._evaluate(ArrayRecord({name: Array(array) for name, array in arrays.items()}))
+            return self._evaluate(number, ArrayRecord({name: Array(array) for name, array in arrays.items()}))
 
-    def _evaluate(self, record: ArrayRecord) -> Metrics | None:
+    def _evaluate(self, number: int, record: ArrayRecord) -> Metrics | None:
         """Evaluate the model in the ServerApp, if it can."""
         return None
 
@@ -223,6 +259,20 @@ class ServerPlan:
         """Return the messages of a round to the selected clients."""
 
 
+def encode_replies(replies: Replies) -> bytes:
+    """Return the clients' replies to a round's evaluation as JSON, in their order."""
+    contents = {node: recorddict_to_proto(content).SerializeToString().hex() for node, content in replies.items()}
+    return json.dumps(contents).encode()
+
+
+def _decode_replies(results: bytes) -> Replies:
+    try:
+        stored = {int(node): bytes.fromhex(content) for node, content in json.loads(results).items()}
+        return {node: recorddict_from_proto(StoredRecordDict.FromString(content)) for node, content in stored.items()}
+    except Exception as error:  # protobuf and flwr have error classes of their own
+        raise DataError("A stored evaluation in the run's folder local/evaluations is damaged; restore it.") from error
+
+
 def _choose(instructions: Mapping[int, Instructions], partition: int) -> Instructions:
     return instructions.get(get_node_id(partition)) or next(iter(instructions.values()))
 
@@ -236,19 +286,28 @@ class StrategyPlan(ServerPlan):
         self.optimizer = _find_optimizer(self._strategy, strategies, "aggregate_train")
         if not self.optimizer and type(self._strategy).aggregate_train is not FedAvg.aggregate_train:
             self.replaced = type(self._strategy).__name__
-        self.listener = _find_listener(self._strategy)
+        self.listener = _find_own(self._strategy, "aggregate_evaluate", "evaluate_metrics_aggr_fn")
         self.needed = _count_needed(self._strategy, _NEEDS)
         self._evaluate_fn = arguments.get("evaluate_fn")
-        self._configs = {
-            kind: copy.deepcopy(arguments.get(f"{kind}_config") or ConfigRecord()) for kind in (TRAIN, EVALUATE)
-        }
+        self.may_follow_server = bool(self._evaluate_fn and _find_own(self._strategy, "configure_train"))
+        configs = {kind: arguments.get(f"{kind}_config") or ConfigRecord() for kind in (TRAIN, EVALUATE)}
+        # Several plans may get the same records. But a listener may change them to steer the next round.
+        self._configs = configs if self.listener else copy.deepcopy(configs)
+
+    def _aggregate(self, number: int, replies: Replies) -> None:
+        asked = self.select_evaluations(number)
+        messages = [
+            Message(content, reply_to=Message(RecordDict(), node, asked[node].kind))
+            for node, content in replies.items()
+        ]
+        self._strategy.aggregate_evaluate(number, messages)
 
     def _configure(self, kind: str, number: int) -> Iterable[Message]:
         configure: Callable[..., Iterable[Message]] = getattr(self._strategy, f"configure_{kind}")
         return configure(number, self.record, self._configs[kind], _SilentGrid(max(self.clients, self.needed)))
 
-    def _evaluate(self, record: ArrayRecord) -> Metrics | None:
-        evaluation = None if self._evaluate_fn is None else self._evaluate_fn(1, record)
+    def _evaluate(self, number: int, record: ArrayRecord) -> Metrics | None:
+        evaluation = None if self._evaluate_fn is None else self._evaluate_fn(number, record)
         return None if evaluation is None else read_metrics([evaluation])
 
 
@@ -265,6 +324,7 @@ class OwnStartPlan(StrategyPlan):
         }
         super().__init__(variables, {**arguments, **available}, clients)
         self.own_loop = f"the method start of {type(self._strategy).__name__}"
+        self.listener = None  # it is unknown when and how this loop evaluates
         self._rounds.append(self._read(first))
 
 
@@ -278,7 +338,11 @@ class ClassicPlan(ServerPlan):
         self.optimizer = _find_optimizer(strategy, classic_strategies, "aggregate_fit")
         if not self.optimizer and type(strategy).aggregate_fit is not ClassicFedAvg.aggregate_fit:
             self.replaced = type(strategy).__name__
-        self.listener = _find_listener(strategy)
+        self.listener = _find_own(strategy, "aggregate_evaluate")
+        # Most apps have a callback that only averages metrics. It can steer nothing if Flower configures the training.
+        if _find_own(strategy, "configure_fit", "on_fit_config_fn"):
+            self.listener = self.listener or _find_own(strategy, "evaluate_metrics_aggregation_fn")
+            self.may_follow_server = bool(_find_own(strategy, "evaluate", "evaluate_fn"))
         self.needed = _count_needed(strategy, _CLASSIC_NEEDS)
         self._manager = _Clients(max(clients, self.needed))
         self._parameters = strategy.initialize_parameters(self._manager) or get_parameters()
@@ -290,12 +354,21 @@ class ClassicPlan(ServerPlan):
             convert = classic.fitins_to_recorddict
         else:
             asked = self._strategy.configure_evaluate(number, self._parameters, self._manager)
-            asked = asked or [(_Client(0), EvaluateIns(self._parameters, {}))]
             convert = classic.evaluateins_to_recorddict
         return (Message(convert(wanted, keep_input=True), client.node_id, kind) for client, wanted in asked)
 
-    def _evaluate(self, record: ArrayRecord) -> Metrics | None:
-        evaluation = self._strategy.evaluate(1, classic.arrayrecord_to_parameters(record, keep_input=True))
+    def _build_evaluation(self, partition: int) -> Instructions:
+        content = classic.evaluateins_to_recorddict(EvaluateIns(self._parameters, {}), keep_input=True)
+        return _split(Message(content, get_node_id(partition), EVALUATE))
+
+    def _aggregate(self, number: int, replies: Replies) -> None:
+        clients = self._manager.all()
+        results = [(clients[str(node)], classic.recorddict_to_evaluateres(reply)) for node, reply in replies.items()]
+        if self.select_evaluations(number):  # Flower's classic loop skips a round in which no client evaluates
+            self._strategy.aggregate_evaluate(number, results, [])
+
+    def _evaluate(self, number: int, record: ArrayRecord) -> Metrics | None:
+        evaluation = self._strategy.evaluate(number, classic.arrayrecord_to_parameters(record, keep_input=True))
         return None if evaluation is None else read_metrics([{"loss": evaluation[0], **evaluation[1]}])
 
 

@@ -55,9 +55,6 @@ class ByPlace(FedAvg):
         configs = reversed(describe(list(grid.get_node_ids())).items())
         return [Message(RecordDict({"a": arrays, "c": ConfigRecord(own)}), node, "train") for node, own in configs]
 
-    def aggregate_evaluate(self, server_round, replies):
-        """Ignore the results."""
-
 
 class ClassicByPlace(strategy.FedAvg):
     """The same as a classic strategy."""
@@ -67,9 +64,6 @@ class ClassicByPlace(strategy.FedAvg):
         clients = client_manager.sample(client_manager.num_available())
         configs = describe([each.node_id for each in clients])
         return [(each, FitIns(parameters, configs[int(each.cid)])) for each in clients]
-
-    def aggregate_evaluate(self, server_round, results, failures):
-        """Ignore the results."""
 
 
 @server.main()

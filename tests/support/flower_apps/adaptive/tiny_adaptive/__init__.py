@@ -1,0 +1,1 @@
+"""A Flower app whose strategy follows the results of evaluations."""
