@@ -444,3 +444,14 @@ def test_a_system_and_its_trainers_say_before_they_start_that_a_strategy_gets_no
     places = {"kafka": "kafka:9092", "genesis": "genesis", "data": "data", "ledgers": "ledger:7000", "key": "key"}
     load_task(build_federation(settings, get_task(task)).genesis, TrainerSettings(**places, index=0, shards=2), 1)
     assert caplog.text.count("the app's strategy Follower gets no results") == warnings
+
+
+@pytest.mark.parametrize(
+    ("large_from", "codec", "is_said"), [(2, "auto", True), (3, "auto", False), (2, "sign", False)]
+)
+def test_a_run_says_that_it_compresses_unasked(
+    large_from: int, codec: str, is_said: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("flobc.config.run_settings.COMPRESS_FROM", large_from)
+    run(task=ADAPTIVE, trainers=2, validators=1, rounds=1, workers=1, codec=codec)
+    assert ("compresses its updates with the codec sign" in caplog.text) == is_said
