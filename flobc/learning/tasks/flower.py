@@ -72,7 +72,8 @@ def build_flower_task(path: str, overrides: str) -> FlowerTask:
             raise
         raise UsageError("A Flower app needs the package flwr; install it with: pip install 'flobc[flower]'") from error
     partitions = _PARTITIONS.search(overrides)
-    app = FlowerApp(folder, _METRICS.sub("", _PARTITIONS.sub("", overrides)))
+    with redirect_stdout(sys.stderr):  # an app may print while it is imported, and stdout is for results
+        app = FlowerApp(folder, _METRICS.sub("", _PARTITIONS.sub("", overrides)))
     return FlowerTask(app, int(partitions[1]) if partitions else 0, MetricNames(**dict(_METRICS.findall(overrides))))
 
 

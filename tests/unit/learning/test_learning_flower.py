@@ -455,3 +455,13 @@ def test_a_run_says_that_it_compresses_unasked(
     monkeypatch.setattr("flobc.config.run_settings.COMPRESS_FROM", large_from)
     run(task=ADAPTIVE, trainers=2, validators=1, rounds=1, workers=1, codec=codec)
     assert ("compresses its updates with the codec sign" in caplog.text) == is_said
+
+
+def test_what_an_app_prints_while_it_is_imported_goes_to_stderr(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    task = write_app(tmp_path, "FedAvg()")
+    (first,) = tmp_path.glob("*/__init__.py")
+    first.write_text("print('loading')")
+    get_task(task)
+    assert capsys.readouterr() == ("", "loading\n")
