@@ -1,0 +1,1 @@
+"""Baselines from Flower's repository, trained by Flower and on a chain."""

@@ -1,0 +1,132 @@
+"""Train a copy of one baseline once, and print its test accuracy. This program runs in ``.bench/baselines``.
+
+Usage: python -m bench.flower_baselines.runs BASELINE flower|chain [OPTIONS OF flobc run]
+"""
+
+from __future__ import annotations
+
+import json
+import pickle
+import shutil
+import statistics
+import subprocess
+import sys
+import tempfile
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from bench import flower_quiet, processes  # noqa: F401 - flower_quiet sets environment variables
+from bench.flower_baselines import data
+
+WRAPPER = Path(__file__).resolve().parent / "fedavgm_app"
+TIMEOUT_S = 1_800
+
+
+@dataclass(frozen=True)
+class Setup:
+    """How a baseline runs. ``config`` changes its configuration, and ``variables`` its environment."""
+
+    clients: int
+    rounds: int
+    config: str
+    variables: Mapping[str, str] = field(default_factory=dict)
+
+
+def set_up_fedprox(app: Path) -> Setup:
+    data.write_for_fedprox(app.parent / "images", train=2_000, test=2_000)
+    algorithm = "num-server-rounds=10 fraction-fit=1.0 min-available-clients=10 num-clients=10 local-epochs=2"
+    config = " ".join(f"algorithm.{each}" for each in algorithm.split())
+    return Setup(10, 10, f'{config} dataset.path="{app.parent / "images"}"')
+
+
+def set_up_fedavgm(app: Path) -> Setup:
+    config = (
+        f"dataset=fmnist dataset._target_={data.__name__}.load_for_fedavgm +dataset.train=1200 +dataset.test=1000 "
+        "model=tf_example strategy=fedavgm num_clients=2 num_rounds=8 num_cpus=2 "
+        "noniid.concentration=1.0 server.reporting_fraction=1.0 server.momentum=0.7 client.batch_size=16 client.lr=0.03"
+    )
+    variables = {"FEDAVGM_OVERRIDES": config, "PYTHONPATH": str(app)}
+    return Setup(2, 8, config, variables)
+
+
+def set_up_fedbn(app: Path) -> Setup:
+    data.write_for_fedbn(app / "data", part=256, test=300)
+    return Setup(2, 6, 'num-server-rounds=6 num-clients=2 to-include="MNIST,MNIST_M" fraction-evaluate=1.0')
+
+
+SETUPS = {"fedprox": set_up_fedprox, "fedavgm": set_up_fedavgm, "fedbn": set_up_fedbn}
+
+
+def call(command: Sequence[str], app: Path, environment: Mapping[str, str]) -> subprocess.CompletedProcess[str]:
+    done = subprocess.run(
+        command, cwd=app, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
+    )
+    if done.returncode:
+        raise SystemExit(f"{' '.join(command)} failed:\n{done.stdout[-2000:]}{done.stderr[-3000:]}")
+    return done
+
+
+def train_with_flower(app: Path, setup: Setup, environment: Mapping[str, str]) -> str:
+    """Return the last accuracy in the history that the baseline saves."""
+    if app.name == "fedavgm":
+        done = call([sys.executable, "-m", "fedavgm.main", *setup.config.split()], app, environment)
+    else:
+        if (app / "data").exists():
+            install_with_data(app, environment)
+        clients = ["--federation-config", f"num-supernodes={setup.clients}"]
+        done = call(["flwr", "run", ".", "--stream", *clients, "--run-config", setup.config], app, environment)
+    saved = [path for pattern in ("results*.pkl", "history.pkl") for path in app.parent.rglob(pattern)]
+    if not saved or " 0 results" in done.stdout + done.stderr:
+        raise SystemExit(f"Flower did not train {app.name}:\n{done.stdout[-3000:]}{done.stderr[-3000:]}")
+    history = pickle.loads(saved[0].read_bytes())["history"]
+    number, accuracy = (history.metrics_centralized or history.metrics_distributed)["accuracy"][-1]
+    if isinstance(accuracy, dict):  # FedBN reports each domain, and all have the same number of test images
+        accuracy = statistics.mean(accuracy.values())
+    return f"{accuracy:.4f} after {number} rounds"
+
+
+def install_with_data(app: Path, environment: Mapping[str, str]) -> None:
+    """Install the app as ``flwr run`` would, and link its data there. The app looks for it beside its own code."""
+    call(["flwr", "build"], app, environment)
+    (bundle,) = app.glob("*.fab")
+    call(["flwr", "install", bundle.name], app, environment)
+    (installed,) = Path(environment["FLWR_HOME"], "apps").iterdir()
+    (installed / "data").symlink_to(app / "data")
+
+
+def train_on_chain(app: Path, setup: Setup, environment: Mapping[str, str], options: Sequence[str]) -> str:
+    """Return the test accuracy of the last model."""
+    task = f"flower:{WRAPPER}" if app.name == "fedavgm" else f"flower:. {setup.config}"
+    members = [f"--trainers={setup.clients}", "--validators=1", f"--rounds={setup.rounds}", "--workers=1"]
+    command = [sys.executable, "-m", "flobc.cli.main", "run", "--task", task, *members, *options]
+    done = call([*command, "--dir", str(app.parent / "chain"), "--json"], app, environment)
+    return f"{json.loads(done.stdout)['test_accuracy']:.4f} after {setup.rounds} rounds"
+
+
+def main(baseline: str, side: str, *options: str) -> None:
+    with tempfile.TemporaryDirectory(prefix="baseline-", ignore_cleanup_errors=True) as folder:
+        # Both sides get a copy, because the baselines write their results beside their code.
+        app = Path(shutil.copytree(baseline, Path(folder, Path(baseline).name), ignore=shutil.ignore_patterns("*.pkl")))
+        setup = SETUPS[app.name](app)
+        variables = {
+            "FLWR_HOME": f"{folder}/flwr",
+            "FLWR_DISABLE_RUNTIME_DEPENDENCY_INSTALLATION": "1",
+            "HF_DATASETS_CACHE": f"{folder}/datasets",
+            "HF_HUB_OFFLINE": "1",
+            "OMP_NUM_THREADS": "1",
+            "RAY_worker_niceness": "0",  # with the default, clients hardly run on a busy machine
+            "TF_NUM_INTRAOP_THREADS": "1",
+            "TF_NUM_INTEROP_THREADS": "1",
+            **setup.variables,
+        }
+        with processes.marking(variables) as environment:
+            if side == "flower":
+                result = train_with_flower(app, setup, environment)
+            else:
+                result = train_on_chain(app, setup, environment, options)
+    print(f"{app.name}, {side}: {result}", flush=True)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
