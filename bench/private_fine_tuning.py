@@ -1,7 +1,7 @@
 """Fine-tune MiniLM with LoRA and differential privacy: on a chain, and with Opacus on the pooled data.
 
 The model learns the section of Debian packages from their one-line descriptions, which ``apt-cache`` lists. Both sides
-have the same examples, adapter, epsilon and number of passes over the data. The chain uses its default settings.
+have the same examples, adapter, epsilon and number of passes over the data. The chain has its default rules.
 
 The second part measures the peak memory of a private round, in which one trainer has 500 or 5,000 examples.
 """
@@ -37,6 +37,8 @@ PUBLIC_ROWS = 80
 """These rows are used only for the schema."""
 SHARDS = (500, 5_000)
 TRAINING_SHARE = 0.6
+VALIDATION_EXAMPLES = "200"
+"""The validator scores on all of its examples of the default table."""
 FLOBC = [sys.executable, "-m", "flobc.cli.main"]
 
 Rows = Sequence[tuple[str, str]]
@@ -69,7 +71,11 @@ def write_task(folder: Path, public: Rows, rows: Rows) -> str:
         described = write_table(folder / "public.csv", public)
         measure([*FLOBC, "data", "describe", described, "--label=section", "--text=text", "--out", schema, "--json"])
     table = write_table(folder / f"packages-{len(rows)}.csv", rows)
-    return str(TaskUri(str(table), label="section", schema=str(schema), model=TEXT_MODEL))
+    return str(
+        TaskUri(
+            str(table), label="section", schema=str(schema), model=TEXT_MODEL, validation_examples=VALIDATION_EXAMPLES
+        )
+    )
 
 
 def measure(command: Sequence[str | Path]) -> dict[str, Any]:

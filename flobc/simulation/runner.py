@@ -50,7 +50,6 @@ from flobc.node.task_workers import TaskInProcesses
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import SEED_BYTES, Identity
-from flobc.protocol.params import AUTO
 from flobc.report.machine_info import describe_machine
 from flobc.simulation.engine import EngineDeps, SimulationEngine
 from flobc.simulation.memory_budget import count_workers, has_room, move_to_disk, move_to_file
@@ -134,7 +133,6 @@ def run_federation(
     observer = observer or Observer()
     observer.on_data(shards.describe(task))
     federation = build_federation(settings, task)
-    _warn_of_compression(settings, federation.genesis.params.codec)
     if not has_room(federation.genesis, settings.trainers):
         federation = dataclasses.replace(federation, initial_model=move_to_file(federation.initial_model))
     workers = settings.workers or count_workers(federation.genesis)
@@ -169,16 +167,6 @@ def run_federation(
             test_set=shards.test,
             test_groups=shards.test_groups,
             splits=shards.splits,
-        )
-
-
-def _warn_of_compression(settings: RunSettings, codec: str) -> None:
-    """Say so if the chain compresses the updates of a Flower app by default, because its authors expect exact ones."""
-    if settings.task.startswith("flower:") and settings.params.codec == AUTO and codec != "int16":
-        logger.warning(
-            "The app's model is large, so the chain compresses its updates with the codec %s, which Flower does not; "
-            "for results closer to Flower's, use --codec int16.",
-            codec,
         )
 
 

@@ -77,7 +77,6 @@ COMMON_OPTIONS = (
     "--preset",
     "--attack",
     "--aggregator",
-    "--codec",
     "--dp-epsilon",
     "--seed",
     "--dir",

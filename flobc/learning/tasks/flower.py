@@ -86,6 +86,7 @@ class FlowerTask:
 
     default_settings = TrainSettings()
     has_own_loop = True
+    expects_exact_updates = True
     is_serial = True
 
     def __init__(self, app: FlowerApp, partitions: int = 0, names: MetricNames | None = None) -> None:

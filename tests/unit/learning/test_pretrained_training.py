@@ -7,7 +7,9 @@ import torch
 from flobc import Examples
 from flobc.config.parameters import build_settings, read_values
 from flobc.learning.pytorch.batches import Batch
+from flobc.learning.tasks import get_task
 from flobc.learning.tasks.pretrained import TEXTS, arrange_batches, sample_evenly
+from flobc.simulation.runner import choose_settings
 
 
 def arrange(lengths, size, per_pass):
@@ -47,6 +49,11 @@ def test_a_sample_keeps_the_shares_of_the_classes_and_a_rare_class():
 )
 def test_a_pretrained_model_has_no_server_optimiser_by_default(given, expected):
     assert build_settings(read_values(given)).params.optimizer.name == expected
+
+
+def test_a_pretrained_task_that_is_given_as_an_object_has_none_either():
+    task = get_task("data:images?model=owner/name")
+    assert choose_settings(None, task, {})[0].params.optimizer.name == "none"
 
 
 def test_a_sample_of_numbers_covers_their_range():
