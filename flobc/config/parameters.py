@@ -221,7 +221,7 @@ def _choose_optimizer(given: Given, task: object) -> Given:
     """
     if given.get("dp_epsilon") or given.get("dp_noise_multiplier"):
         return {"server_optimizer": "none"}
-    kind, _, rest = (given.get("task") or getattr(task, "name", "")).partition(":")
+    kind, _, rest = str(given.get("task") or getattr(task, "name", "")).partition(":")
     if kind == PREFIX and is_pretrained(parse_data_name(rest).model) and given.keys().isdisjoint(_OPTIMIZER_OPTIONS):
         return {"server_optimizer": "none"}
     wanted = getattr(task, "server_optimizer", {})
