@@ -25,6 +25,7 @@ from flobc.learning.model_spec import build_step_coding
 from flobc.learning.task import Vector
 from flobc.ports.ledger_client import ModelSource
 from flobc.ports.stores import ModelEntry
+from flobc.ports.telemetry import get_current_trace, within
 from flobc.protocol.blocks import Header
 from flobc.protocol.genesis import Genesis
 
@@ -105,11 +106,12 @@ class ModelHistory:
             return
         result: Future[bytes | None] = Future()
         self._prefetched = (digest, result)
+        trace = get_current_trace()
 
         def fetch() -> None:
             step = None
             try:
-                with suppress(FlobcError):  # ``add`` asks again, and reports what fails then
+                with within(trace), suppress(FlobcError):  # ``add`` asks again, and reports what fails then
                     step = self._fetch_step(digest)
             finally:
                 result.set_result(step)

@@ -203,7 +203,8 @@ class LedgerService:
         if not self._progress.live or before is None or before.locked is not None or after is None:
             return
         if after.locked is not None and after.locked.result.model_step is not None:
-            self.on_step_locked(after.locked.result.model_step)
+            with within(self._traces.readys.get(after.height)):
+                self.on_step_locked(after.locked.result.model_step)
 
     def _on_recovery(self, state: ChainState) -> None:
         logger.warning("the log begins again with block %d, because Kafka has lost earlier records", state.height + 1)

@@ -8,11 +8,12 @@ from flobc.ports.telemetry import Span, Tracer
 from flobc.ports.topics import Entry
 from flobc.protocol.blocks import Block
 from flobc.protocol.messages import (
+    Ready,
     Seal,
     VoteBatch,
     read_record,
 )
-from flobc.runtime.tracing import SEAL, VOTES, KnownTraces
+from flobc.runtime.tracing import READY, SEAL, VOTES, KnownTraces
 
 
 class LedgerTraces:
@@ -21,6 +22,7 @@ class LedgerTraces:
     def __init__(self, tracer: Tracer) -> None:
         self._tracer = tracer
         self.updates = KnownTraces()
+        self.readys = KnownTraces()
         self._seals = KnownTraces()
 
     def take(self, entries: Iterable[Entry]) -> None:
@@ -29,12 +31,14 @@ class LedgerTraces:
         The records may be invalid, because the chain validates them later.
         """
         for entry in entries:
-            if not entry.traces or entry.value[:1] not in (bytes([VOTES]), bytes([SEAL])):
+            if not entry.traces or entry.value[:1] not in (bytes([VOTES]), bytes([READY]), bytes([SEAL])):
                 continue
             message = read_record(entry.value)
             if isinstance(message, VoteBatch):
                 for vote, trace in zip(message.votes, entry.traces, strict=False):
                     self.updates.note(vote.update, trace)
+            elif isinstance(message, Ready):
+                self.readys.note(message.height, entry.traces[0])
             elif isinstance(message, Seal):
                 self._seals.note(message.height, entry.traces[0])
 
