@@ -117,7 +117,7 @@ def _count_block_bytes(length: int, shift: int) -> int:
 
 
 _count_block_bytes_in_kernel = kernel(_count_block_bytes)
-"""The same for kernels. Python calls the plain function, so that sizes are known without loading the compiler."""
+"""The same for kernels. Python calls the plain function, so that asking for a size compiles nothing."""
 
 
 @kernel
