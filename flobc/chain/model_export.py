@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import json
 import shutil
+from collections.abc import Mapping
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
+
+import numpy as np
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.stores import encode_model
@@ -19,7 +22,8 @@ from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.party_files import new_directory, require_new
 from flobc.learning.site_results import measure_all
-from flobc.learning.task import DataSource, ExplainedTask, ExportableTask, PartitionedTask, Task, Vector
+from flobc.learning.task import ExplainedTask, ExportableTask, Splits, Task, Vector
+from flobc.learning.task_uri import ENCODING, format_encoding
 from flobc.node.aggregation import UpdateEngine
 from flobc.protocol.blocks import Block, Header, compute_header_digest
 from flobc.protocol.consensus.state import build_initial_state
@@ -51,13 +55,15 @@ def export_model(
     force: bool = False,
     rebuild: bool = True,
     task: Task | None = None,
+    *,
+    encoding: Mapping[str, Any] | None = None,
 ) -> dict[str, Any]:
     """Write the model of ``height`` (default: the newest) to ``out`` and return its manifest.
 
     Three files are written:
 
     - ``NAME.safetensors`` (``out``): the tensors. Frozen tensors are included only if the chain's ``task`` is given.
-      They are checked against their digests.
+      They are checked against their digests. If the only one is the data's ``encoding``, that can be given instead.
     - ``NAME.vector``: the flat vector, from which the chain computes the model's digest.
     - ``NAME.json``: the manifest. For a model of a person's own data, it says how inputs are encoded.
 
@@ -73,8 +79,10 @@ def export_model(
     for path in (out, vector_file, manifest_file):
         require_free(path, force)
     block, model = _load_model(reader, height, rebuild)
-    tensors = _encode_tensors(reader.genesis, model, task)
+    tensors = _encode_tensors(reader.genesis, model, task, encoding)
     manifest = _build_manifest(reader, block, model, task)
+    if encoding is not None:
+        manifest |= {"holds_frozen_tensors": True, "encoding": dict(encoding)}
     manifest["files"] = {
         out.name: sha256(tensors).hexdigest(),
         vector_file.name: sha256(encode_model(model)).hexdigest(),
@@ -93,14 +101,14 @@ def export_folder(
     task: Task | None = None,
     *,
     key: Path | None = None,
-    source: DataSource | None = None,
+    splits: Splits | None = None,
 ) -> dict[str, Any]:
     """Write the model of ``height`` as a folder. Return the manifest.
 
     If the model's library has a folder format, the folder has this format. Otherwise it contains the file
     ``model.safetensors``. It also contains the genesis, and the files ``flobc.vector`` and ``flobc.json``, the vector
-    and the manifest of :func:`export_model`. The model card ``README.md`` describes the chain. With ``source``, it
-    also has the results on the task's test set. After an error, there is no incomplete folder.
+    and the manifest of :func:`export_model`. The model card ``README.md`` describes the chain. With ``splits``, it
+    also has the results on their test set. After an error, there is no incomplete folder.
 
     With ``key``, the folder is signed (:mod:`flobc.chain.model_signature`).
 
@@ -117,7 +125,8 @@ def export_folder(
             write_atomically(partial / "model.safetensors", [_encode_tensors(reader.genesis, model, None)])
         card = partial / "README.md"
         begun = card.read_text(encoding="utf-8") if card.exists() else ""
-        write_atomically(card, [build_card(reader, manifest, _measure(task, model, source), begun).encode()])
+        results = measure_all(task, model, splits.test, splits.test_groups) if task and splits else []
+        write_atomically(card, [build_card(reader, manifest, results, begun).encode()])
         write_atomically(partial / "genesis", [encode(reader.genesis)])
         write_atomically(partial / "flobc.vector", [encode_model(model)])
         files = sorted(path for path in partial.rglob("*") if path.is_file())
@@ -133,17 +142,6 @@ def export_folder(
 def read_model(reader: ChainReader, height: int | None = None) -> Vector:
     """Return the certified model of ``height`` (default: the newest). **Raises** like :func:`export_model`."""
     return _load_model(reader, height, rebuild=True)[1]
-
-
-def _measure(task: Task | None, model: Vector, source: DataSource | None) -> list[dict[str, Any]]:
-    """Return the model's results on the whole test set and at each site, or nothing without data."""
-    if task is None or source is None or isinstance(task, PartitionedTask):
-        return []
-    try:
-        splits = task.load(source)
-    except DataError:
-        return []
-    return measure_all(task, model, splits.test, splits.test_groups)
 
 
 def _load_model(reader: ChainReader, height: int | None, rebuild: bool) -> tuple[Block | None, Vector]:
@@ -188,14 +186,17 @@ def _load_model(reader: ChainReader, height: int | None, rebuild: bool) -> tuple
     return blocks[0], replay.vectors[header.model]
 
 
-def _encode_tensors(genesis: Genesis, model: Vector, task: Task | None) -> bytes:
+def _encode_tensors(
+    genesis: Genesis, model: Vector, task: Task | None, encoding: Mapping[str, Any] | None = None
+) -> bytes:
     """Return the contents of the safetensors file."""
     if isinstance(task, ExportableTask):
         return task.encode_model(model, genesis.model)
     from safetensors.numpy import save  # noqa: PLC0415 - the ledger's image has no safetensors
 
     places = place_tensors(genesis.model.tensors)
-    return save({tensor.name: model[start:stop].reshape(tensor.shape) for tensor, start, stop in places})
+    frozen = {} if encoding is None else {ENCODING: np.frombuffer(format_encoding(encoding), np.uint8)}
+    return save({tensor.name: model[start:stop].reshape(tensor.shape) for tensor, start, stop in places} | frozen)
 
 
 def _build_manifest(reader: ChainReader, block: Block | None, model: Vector, task: Task | None) -> dict[str, Any]:

@@ -13,7 +13,9 @@ from typing import Any
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
 from flobc.chain.run_directory import is_run_directory
 from flobc.errors import DataError
-from flobc.learning.task import ExplainedTask, Splits, Task
+from flobc.learning.task import ExplainedTask, Splits, Task, compute_tensor_digest
+from flobc.learning.task_uri import format_encoding
+from flobc.protocol.genesis import ModelSpec
 
 logger = logging.getLogger(__name__)
 
@@ -25,6 +27,19 @@ def restore_encoding(root: Path | None, task: Task) -> None:
     """Let ``task`` use the encoding with which the run in ``root`` began, if there is one. **Raises** DataError."""
     if root is not None and isinstance(task, ExplainedTask) and (stored := _load(root)):
         task.keep_encoding(stored["encoding"])
+
+
+def find_only_frozen(root: Path | None, model: ModelSpec) -> dict[str, Any] | None:
+    """Return the encoding of the run in ``root`` if it is the model's only frozen tensor. **Raises** DataError.
+
+    Such a model can be exported without its task, which would import torch and read the data.
+    """
+    if root is None or (stored := _load(root)) is None:
+        return None
+    encoding: dict[str, Any] = stored["encoding"]
+    contents = format_encoding(encoding)
+    frozen = [tensor.digest for tensor in model.tensors if tensor.kind == "frozen"]
+    return encoding if frozen == [compute_tensor_digest("uint8", (len(contents),), contents)] else None
 
 
 def record_data(root: Path, task: Task, splits: Splits | None) -> None:

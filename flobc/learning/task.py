@@ -20,13 +20,14 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError, UsageError
+from flobc.learning.lazy_array import LazyArray
 from flobc.learning.train_settings import TrainSettings as TrainSettings  # noqa: PLC0414 - a part of what a task is
 from flobc.protocol.genesis import ModelSpec, TensorKind, place_tensors
 
 Vector = npt.NDArray[np.float32]
 """A model as the chain stores it: all its tensors in one float32 array of shape (D,)."""
 Indices = npt.NDArray[np.int64]
-Features = npt.NDArray[Any] | Mapping[str, npt.NDArray[Any]]
+Features = npt.NDArray[Any] | Mapping[str, npt.NDArray[Any] | LazyArray]
 """Features are one array, or several arrays by name. The model gets named arrays as keyword arguments."""
 
 
@@ -113,7 +114,8 @@ class Examples:
 
     Args:
         features: One array of shape (N, ...), or several by name, such as token ids and attention mask. The model gets
-            named arrays as keyword arguments. Lists and tensors are converted to arrays.
+            named arrays as keyword arguments. Lists and tensors are converted to arrays. A named array may be a
+            :class:`~flobc.learning.lazy_array.LazyArray`.
         labels: Class numbers of shape (N,), or targets of shape (N, ...).
 
     Raises:
@@ -156,16 +158,16 @@ class Examples:
         hasher = hashlib.sha256()
         for name, array in (*list_arrays(self.features), ("", self.labels)):
             hasher.update(f"{name}{array.dtype.str}{array.shape}".encode())
-            hasher.update(np.ascontiguousarray(array).data)
+            hasher.update(np.ascontiguousarray(array.checksums if isinstance(array, LazyArray) else array).data)
         return hasher.hexdigest()
 
 
-def list_arrays(features: Features) -> list[tuple[str, npt.NDArray[Any]]]:
+def list_arrays(features: Features) -> list[tuple[str, npt.NDArray[Any] | LazyArray]]:
     """Return the arrays of features, ordered by name; a single array has an empty name."""
     return sorted(features.items()) if isinstance(features, Mapping) else [("", features)]
 
 
-def map_arrays(features: Features, change: Callable[[npt.NDArray[Any]], npt.NDArray[Any]]) -> Features:
+def map_arrays(features: Features, change: Callable[[Any], Any]) -> Features:
     """Return the features with ``change`` applied to each array."""
     if isinstance(features, Mapping):
         return {name: change(array) for name, array in features.items()}
@@ -187,7 +189,9 @@ def concatenate(parts: Sequence[Examples]) -> Examples:
     return Examples(features if isinstance(parts[0].features, Mapping) else features[""], labels)
 
 
-def _as_array(values: Any, name: str) -> npt.NDArray[Any]:
+def _as_array(values: Any, name: str) -> Any:
+    if isinstance(values, LazyArray):
+        return values
     if isinstance(values, np.ndarray) and values.ndim and values.dtype != object:
         return values
     converted = None

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
+from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from pathlib import Path
+from typing import Any
 from urllib.parse import parse_qsl, urlencode
 
 from flobc.did_you_mean import suggest
@@ -74,6 +77,11 @@ class TaskUri:
     def __str__(self) -> str:
         named = {item.name: getattr(self, item.name) for item in fields(self)[1:] if getattr(self, item.name)}
         return f"{PREFIX}:{self.path}{'?' if named else ''}{urlencode(named, doseq=True, safe='/@')}"
+
+
+def format_encoding(encoding: Mapping[str, Any]) -> bytes:
+    """Return the contents of the tensor :data:`ENCODING`."""
+    return json.dumps(encoding, sort_keys=True, ensure_ascii=False, separators=(",", ":")).encode()
 
 
 def is_pretrained(model: str) -> bool:

@@ -34,7 +34,9 @@ def transformers():
 
 def compute_scores(model, examples):
     with torch.no_grad():
-        return model.eval()(**{name: torch.from_numpy(array) for name, array in examples.features.items()}).logits
+        return model.eval()(
+            **{name: torch.from_numpy(np.asarray(array)) for name, array in examples.features.items()}
+        ).logits
 
 
 def test_texts_become_a_pipeline_in_two_commands(transformers, capfd):

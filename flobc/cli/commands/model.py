@@ -18,7 +18,7 @@ from flobc.chain.model_export import export_folder, export_model, read_model
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.decryption_keys import load_decryption_keys
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
-from flobc.chain.stored_encoding import has_changed, restore_encoding
+from flobc.chain.stored_encoding import find_only_frozen, has_changed, restore_encoding
 from flobc.chain.verification import require_chain_id
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options, require_height
 from flobc.cli.click_extensions import Group, argument, bundle, flag, option
@@ -29,7 +29,15 @@ from flobc.cli.shared_options import FILE, NAME, PATH, chain_id_option, data_dir
 from flobc.config.directories import get_data_directory
 from flobc.config.value_types import path, whole
 from flobc.errors import DataError, TransientError, UsageError
-from flobc.learning.task import DataDependentTask, DataSource, ExplainedTask, ExportableTask, PartitionedTask, Task
+from flobc.learning.task import (
+    DataDependentTask,
+    DataSource,
+    ExplainedTask,
+    ExportableTask,
+    PartitionedTask,
+    Splits,
+    Task,
+)
 from flobc.learning.tasks import get_task
 from flobc.ops.polling import wait_until
 from flobc.protocol.genesis import Genesis
@@ -86,14 +94,15 @@ def export(
         require_chain_id(reader.genesis, chain_id)
         if height:
             require_height(height, "--height", reader.height)
-        source = read_source(location.path)
-        task = find_task(reader.genesis, source or DataSource(get_data_directory()), console, location.path)
-        if out.suffix:
+        encoding = find_only_frozen(location.path, reader.genesis.model) if out.suffix else None
+        if encoding is not None:
+            manifest = export_model(reader, out, height, force=force, encoding=encoding)
+        elif out.suffix:
+            task, _ = find_task(reader.genesis, location.path, console, with_test=False)
             manifest = export_model(reader, out, height, force=force, task=task)
         else:
-            manifest = export_folder(
-                reader, out, height, task, key=sign, source=find_test_source(location.path, task, source)
-            )
+            task, splits = find_task(reader.genesis, location.path, console, with_test=True)
+            manifest = export_folder(reader, out, height, task, key=sign, splits=splits)
     size = sum(file.stat().st_size for file in ([out] if out.suffix else out.iterdir()))
     fields = (("written", out), ("height", manifest["height"]), ("bytes", size))
     console.answer({"out": str(out), **manifest}, fields)
@@ -122,29 +131,24 @@ def read_source(root: Path | None) -> DataSource | None:
     return find_source(settings.data_directory, settings.seed)
 
 
-def find_test_source(root: Path | None, task: Task | None, source: DataSource | None) -> DataSource | None:
-    """Return ``source``, or None if the run's data has changed, because its test set may then hold trained examples."""
-    if root is None or source is None or not isinstance(task, ExplainedTask):
-        return source
-    try:
-        return None if has_changed(root, task.load(source)) else source
-    except DataError:
-        return None
+def find_task(
+    genesis: Genesis, root: Path | None, console: Console, *, with_test: bool
+) -> tuple[Task | None, Splits | None]:
+    """Return the chain's task, which provides the frozen tensors, and ``with_test`` the data of the run in ``root``.
 
-
-def find_task(genesis: Genesis, source: DataSource, console: Console, root: Path | None = None) -> Task | None:
-    """Return the chain's task, which provides the frozen tensors.
-
-    If the task or the data that it needs is not available, warn and return None.
+    If the task or the data that it needs is not available, warn and return no task.
     """
+    source = read_source(root)
     try:
         task = get_task(genesis.task)
         restore_encoding(root, task)
         if isinstance(task, DataDependentTask):
-            task.describe_with(source)
+            task.describe_with(source or DataSource(get_data_directory()))
         if task.name == genesis.name:
+            # First the data, because the task would otherwise load it once more to describe its model.
+            splits = _load_unchanged(root, task, source) if with_test and root and source else None
             _describe_model(task)
-            return task
+            return task, splits
         why = f"the task {genesis.task} is called {task.name} here, but {genesis.name} on the chain"
     except (UsageError, ImportError) as error:
         why = str(error)
@@ -152,7 +156,16 @@ def find_task(genesis: Genesis, source: DataSource, console: Console, root: Path
         console.warn(
             f"The file lacks the model's frozen tensors, because the chain's task is not available here: {why}"
         )
-    return None
+    return None, None
+
+
+def _load_unchanged(root: Path, task: Task, source: DataSource) -> Splits | None:
+    """Return a run's data, or None if it is missing or has changed; its test set may then hold trained examples."""
+    try:
+        splits = None if isinstance(task, PartitionedTask) else task.load(source)
+        return None if splits is None or has_changed(root, splits) else splits
+    except DataError:
+        return None
 
 
 def _describe_model(task: Task) -> None:
@@ -206,8 +219,9 @@ def evaluate(
     if isinstance(task, DataDependentTask):
         task.describe_with(source)
     if data is None:
-        print_results(measure_chain(reader, height, task, source), [], console)
-        if find_test_source(given, task, source) is None:
+        splits = _load_test(reader.genesis, task, source)
+        print_results(measure_chain(reader, height, task, splits), [], console)
+        if given is not None and has_changed(given, splits):
             console.warn(
                 "This is not the data with which the run began, so the model may have trained on its test set."
             )
@@ -223,14 +237,16 @@ def evaluate(
     print_results(results.rows, results.notes, console)
 
 
-def measure_chain(reader: ChainReader, height: int | None, task: Task, source: DataSource) -> list[dict[str, Any]]:
+def _load_test(genesis: Genesis, task: Task, source: DataSource) -> Splits:
+    if isinstance(task, PartitionedTask):
+        return task.load_partitions(source, max(1, len(genesis.trainers)))
+    return task.load(source)
+
+
+def measure_chain(reader: ChainReader, height: int | None, task: Task, splits: Splits) -> list[dict[str, Any]]:
     """Return the results of a certified model on the task's test set. **Raises** UsageError for another model."""
     from flobc.learning.site_results import measure_all  # noqa: PLC0415 - as above
 
-    if isinstance(task, PartitionedTask):
-        splits = task.load_partitions(source, max(1, len(reader.genesis.trainers)))
-    else:
-        splits = task.load(source)
     validate_same_model(task, reader.genesis)
     return measure_all(task, read_model(reader, height), splits.test, splits.test_groups)
 

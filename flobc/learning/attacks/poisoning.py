@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 import numpy as np
+import numpy.typing as npt
 
 from flobc.errors import UsageError
 from flobc.learning.task import Examples, Vector, map_arrays
@@ -109,7 +110,8 @@ class Backdoor(Attack):
         chosen = rng.random(len(examples)) < self.rate
         labels = np.where(_over(chosen, examples.labels), self.target, examples.labels)
 
-        def mark(features: np.ndarray) -> np.ndarray:
+        def mark(array: npt.ArrayLike) -> np.ndarray:
+            features = np.asarray(array)
             return np.where(_over(chosen, features), self._mark(features), features)
 
         return Examples(map_arrays(examples.features, mark), labels)
@@ -127,10 +129,10 @@ class Backdoor(Attack):
         others = examples[np.flatnonzero(wrong)]
         return Examples(map_arrays(others.features, self._mark), np.full_like(others.labels, self.target))
 
-    def _mark(self, features: np.ndarray) -> np.ndarray:
-        size = min(self.size, features.shape[-1])
-        marked = features.copy()
-        if features.ndim > 2:
+    def _mark(self, features: npt.ArrayLike) -> np.ndarray:
+        marked = np.array(features)
+        size = min(self.size, marked.shape[-1])
+        if marked.ndim > 2:
             marked[..., -size:, -size:] = self.value
         elif size > 0:
             marked[..., -size:] = self.value

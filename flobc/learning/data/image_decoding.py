@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+import io
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import IO
 
 import numpy as np
 import numpy.typing as npt
-from PIL import Image, ImageOps
+from PIL import Image, ImageOps, UnidentifiedImageError
 
 from flobc.errors import DataError
 
@@ -18,25 +18,35 @@ Pixels = npt.NDArray[np.float32]
 _GREY = frozenset({"1", "L", "LA", "I", "I;16", "I;16B", "F"})
 
 
-def open_picture(source: Path | IO[bytes], name: str) -> Image.Image:
+def open_picture(source: Path | bytes, name: str) -> Image.Image:
     """Return an image, turned as its camera recorded. **Raises** DataError with ``name`` if the file is damaged."""
     with _opened(source, name) as image:
         image.load()
         return ImageOps.exif_transpose(image)
 
 
+def read_contents(source: Path | bytes, name: str) -> bytes:
+    """Return the bytes of an image's file. **Raises** DataError with ``name``."""
+    with _explained(name):
+        return source.read_bytes() if isinstance(source, Path) else source
+
+
 @contextmanager
-def _opened(source: Path | IO[bytes], name: str) -> Iterator[Image.Image]:
+def _opened(source: Path | bytes, name: str) -> Iterator[Image.Image]:
+    with _explained(name), Image.open(source if isinstance(source, Path) else io.BytesIO(source)) as image:
+        yield image
+
+
+@contextmanager
+def _explained(name: str) -> Iterator[None]:
     try:
-        if not isinstance(source, Path):
-            source.seek(0)
-        with Image.open(source) as image:
-            yield image
+        yield
     except (OSError, ValueError, SyntaxError, Image.DecompressionBombError) as error:
-        raise DataError(f"Cannot read the image {name} ({error}); repair or remove it.") from error
+        reason = "its format is unknown" if isinstance(error, UnidentifiedImageError) else error
+        raise DataError(f"Cannot read the image {name} ({reason}); repair or remove it.") from error
 
 
-def measure(source: Path | IO[bytes], name: str) -> tuple[int, bool]:
+def measure(source: Path | bytes, name: str) -> tuple[int, bool]:
     """Return the shorter side of an image in pixels, and whether it has colours, without decoding it."""
     with _opened(source, name) as image:
         return min(image.size), image.mode not in _GREY

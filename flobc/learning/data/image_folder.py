@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO
 
 ENDINGS = frozenset({".png", ".jpg", ".jpeg", ".bmp", ".gif", ".tif", ".tiff", ".webp", ".pgm", ".ppm"})
 PARTS = {"train": "train", "test": "test", "val": "validation", "valid": "validation", "validation": "validation"}
@@ -15,7 +14,7 @@ PARTS = {"train": "train", "test": "test", "val": "validation", "valid": "valida
 class ImageFile:
     """An image, which is a file on disk or in memory, with its class. ``part`` is a key of ``PARTS``, or anything."""
 
-    source: Path | IO[bytes]
+    source: Path | bytes
     name: str
     label: str
     part: str = "train"

@@ -48,6 +48,7 @@ from flobc.learning.data.table_encoding import (
     choose_text_column,
     drop_unlabelled,
     fit_encoding,
+    is_fitted_to,
     read_encoding,
     recognise_columns,
     recognise_label,
@@ -225,9 +226,8 @@ def _load_table(
     elif data_options.text and data_options.text != schema.text:
         raise DataError(f"The schema does not have {data_options.text!r} as its text; leave out --text.")
     else:
-        warnings += compare_with_schema(
-            table, schema, "the schema" if data_options.schema else "the model's first data"
-        )
+        origin = "the schema" if data_options.schema else "the model's first data"
+        warnings += _compare_with_known(table, schema, origin, labels, rows[0])
     parts = [schema.encode_examples(table.select(part.tolist())) for part in rows]
     splits = _build_splits(parts, rows, groups)
     notes = list(_describe_table(whole, table, schema, labels))
@@ -239,6 +239,16 @@ def _load_table(
             "the test"
         )
     return LoadedData(splits, schema.to_json(), tuple(notes), tuple(warnings), table.select(rows[0].tolist()))
+
+
+def _compare_with_known(
+    table: Table, known: TableEncoding, origin: str, labels: npt.NDArray[Any], training: Indices
+) -> list[str]:
+    """Return warnings about files that disagree with an encoding, or with each other if it was made from them."""
+    warnings = compare_with_schema(table, known, origin)
+    if warnings and is_fitted_to(known, table.select(training.tolist())):
+        return compare_files(table, known, labels)
+    return warnings
 
 
 def _find_schema(table: Table, data_options: DataOptions) -> TableEncoding | None:
@@ -484,7 +494,7 @@ def _describe_arrays(name: str, count: int, encoding: Mapping[str, Any]) -> str:
 
 def _load_pictures(name: str, listed: Sequence[ImageFile], data_options: DataOptions) -> LoadedData:
     """Load images and bring them to one size and one number of colours."""
-    from flobc.learning.data import image_decoding  # noqa: PLC0415 - tables do not need Pillow
+    from flobc.learning.data import image_decoding, pretrained_images  # noqa: PLC0415 - tables do not need Pillow
 
     known = data_options.encoding
     if known is not None and not known.get("pictures"):
@@ -500,9 +510,9 @@ def _load_pictures(name: str, listed: Sequence[ImageFile], data_options: DataOpt
     labels = number_classes(name, np.array([picture.label for picture in listed]), classes)
     rows = divide(labels, given=np.array([PARTS.get(picture.part, "train") for picture in listed]))
     if data_options.encode_picture is not None:
-        inputs = [encode_pictures([listed[row] for row in part], data_options.encode_picture) for part in rows]
-        parts = [Examples({"pixel_values": array}, labels[part]) for array, part in zip(inputs, rows, strict=True)]
-        described = {"format": ARRAYS, "shape": list(inputs[0].shape[1:]), "classes": classes, "pictures": True}
+        inputs = pretrained_images.open_images(listed, data_options.encode_picture)
+        parts = [Examples({"pixel_values": inputs}, labels)[part] for part in rows]
+        described = {"format": ARRAYS, "shape": list(inputs.row_shape), "classes": classes, "pictures": True}
         return LoadedData(Splits(*parts), described, (_describe_arrays(name, len(listed), described),))
     measured = [image_decoding.measure(picture.source, picture.name) for picture in listed]
     size = data_options.size or image_decoding.choose_size([side for side, _ in measured], _LARGEST_IMAGE)
@@ -517,23 +527,3 @@ def _load_pictures(name: str, listed: Sequence[ImageFile], data_options: DataOpt
     # constants, so that parties with different images encode theirs alike
     encoding = {"mean": 0.5, "scale": 0.25, "classes": classes, "pictures": True}
     return _standardise(name, Examples(pixels, labels), encoding, rows)
-
-
-def encode_pictures(
-    listed: Sequence[ImageFile], encode: Callable[[Any], npt.NDArray[np.float32]]
-) -> npt.NDArray[np.float32]:
-    """Return the inputs of a pretrained model for at least one image. **Shapes**: (N, ...). **Raises** DataError."""
-    from flobc.learning.data.image_decoding import flatten, open_picture  # noqa: PLC0415 - tables do not need Pillow
-
-    inputs = np.empty(0, np.float32)
-    for row, picture in enumerate(listed):
-        pixels = encode(flatten(open_picture(picture.source, picture.name), channels=3))
-        if row == 0:
-            inputs = np.empty((len(listed), *pixels.shape), np.float32)
-        if pixels.shape != inputs.shape[1:]:
-            raise DataError(
-                f"The model's image processor gives {picture.name} the shape {pixels.shape}, but {listed[0].name} "
-                f"{inputs.shape[1:]}; choose a model that brings all images to one size."
-            )
-        inputs[row] = pixels
-    return inputs

@@ -6,7 +6,6 @@ images.
 
 from __future__ import annotations
 
-import io
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -82,7 +81,7 @@ def _convert(arrow: Any, part: str, table: Any) -> ArrowTable:
         if kind == "Image":
             images.add(name)
             values = column.to_pylist()
-            columns[name] = [None if value is None else io.BytesIO(value["bytes"]) for value in values]
+            columns[name] = [None if value is None else value["bytes"] or b"" for value in values]
         elif kind == "ClassLabel":
             names = features[name]["names"]
             values = column.to_pylist()

@@ -20,6 +20,7 @@ import numpy.typing as npt
 from flobc.errors import DataError, UsageError
 from flobc.learning.data.csv_tables import normalise_labels, read_csv
 from flobc.learning.data.partitioning import ShardScheme, split_examples
+from flobc.learning.lazy_array import LazyArray
 from flobc.learning.task import Examples, Indices, list_arrays
 
 
@@ -28,7 +29,7 @@ def find_nonfinite_value(examples: Examples, rows: Indices | None = None) -> str
     for name, values in (("features", examples.features), ("labels", examples.labels)):
         parts: Mapping[str, Any] = values if isinstance(values, Mapping) else {"": values}
         for part, array in parts.items():
-            index = _find_place(np.asarray(array), rows)
+            index = None if isinstance(array, LazyArray) else _find_place(np.asarray(array), rows)
             if index is not None:
                 cell = np.asarray(array)[index]
                 where = f"row {index[0]}"

@@ -219,6 +219,11 @@ def choose_text_column(table: Table, label: str, unused: Mapping[str, str], text
     )
 
 
+def is_fitted_to(encoding: TableEncoding, training: Table) -> bool:
+    """Return whether these rows have exactly the means, scales and categories of the encoding's inputs."""
+    return all(fit(column, training) == column for column in encoding.inputs)
+
+
 def fit_encoding(label: Label, columns: Sequence[Column], training: Table) -> TableEncoding:
     """Return the encoding with means, scales and categories of the training data, and of no other data.
 

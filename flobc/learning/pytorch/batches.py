@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -13,6 +14,7 @@ import torch
 from torch import Tensor, nn
 
 from flobc.errors import DataError
+from flobc.learning.lazy_array import LazyArray
 from flobc.learning.pytorch.determinism import build_generator
 from flobc.learning.task import Examples, Indices, TrainSettings, describe_features, list_arrays
 
@@ -39,6 +41,12 @@ class Batch:
     def __len__(self) -> int:
         return len(self.labels)
 
+    @property
+    def example_size(self) -> int:
+        """How many numbers the inputs of one example have."""
+        inputs = self.inputs.values() if isinstance(self.inputs, dict) else [self.inputs]
+        return sum(math.prod(tensor.shape[1:]) for tensor in inputs)
+
     def select(self, indices: Tensor) -> Batch:
         """Return the examples at ``indices``, in that order."""
         labels = self.labels.index_select(0, indices)
@@ -63,6 +71,31 @@ class Batch:
         return module(self.inputs, **more)
 
 
+@dataclass(frozen=True)
+class LazyBatch:
+    """Examples that become tensors only part by part, because some of their features are read from files."""
+
+    examples: Examples
+    labels: Tensor
+    load: Callable[[Examples], Batch]
+
+    def __len__(self) -> int:
+        return len(self.labels)
+
+    @property
+    def example_size(self) -> int:
+        """How many numbers the inputs of one example have."""
+        return sum(math.prod(array.shape[1:]) for _, array in list_arrays(self.examples.features))
+
+    def select(self, indices: Tensor) -> Batch:
+        """Return the examples at ``indices``, in that order."""
+        return self.load(self.examples[indices.cpu().numpy()])
+
+    def split(self, size: int) -> Iterator[Batch]:
+        """Yield all examples in batches of ``size``."""
+        return (self.load(self.examples[start : start + size]) for start in range(0, len(self), size))
+
+
 class Batches:
     """The batches of one training, as pairs of inputs and labels. Each pass over them has a new random order.
 
@@ -70,7 +103,7 @@ class Batches:
     each further one.
     """
 
-    def __init__(self, batch: Batch, settings: TrainSettings, seed: int) -> None:
+    def __init__(self, batch: Batch | LazyBatch, settings: TrainSettings, seed: int) -> None:
         self._batch = batch
         self._settings = settings
         self._generator = build_generator(seed)
@@ -89,6 +122,16 @@ class Batches:
             yield self._batch.select(indices.to(device))
 
 
+def open_batch(
+    examples: Examples, device: torch.device, shape: tuple[int, ...] | None, dtype: torch.dtype
+) -> Batch | LazyBatch:
+    """Do the same as :func:`load_batch`, but leave features that are in files there until a part is selected."""
+    load = partial(load_batch, device=device, shape=shape, dtype=dtype)
+    if len(examples) and any(isinstance(array, LazyArray) for _, array in list_arrays(examples.features)):
+        return LazyBatch(examples, _load_labels(examples, device), load)
+    return load(examples)
+
+
 def load_batch(
     examples: Examples, device: torch.device, shape: tuple[int, ...] | None, dtype: torch.dtype = torch.float32
 ) -> Batch:
@@ -104,10 +147,9 @@ def load_batch(
     for name, array in (*list_arrays(features), ("labels", examples.labels)):
         if array.dtype.kind not in "fiubc":
             raise DataError(f"The {name or 'features'} should be numbers, but are {array.dtype}; encode them first.")
-    wanted = np.int64 if examples.labels.dtype.kind in "iub" else np.float32
-    labels = _as_tensor(examples.labels.astype(wanted, copy=False), device, torch.float32)
+    labels = _load_labels(examples, device)
     if isinstance(features, Mapping):
-        return Batch({name: _as_tensor(array, device, dtype) for name, array in features.items()}, labels)
+        return Batch({name: _as_tensor(np.asarray(array), device, dtype) for name, array in features.items()}, labels)
     if shape is not None:
         try:
             features = features.reshape(len(examples), *shape)
@@ -117,6 +159,11 @@ def load_batch(
                 "give data of the right size."
             ) from error
     return Batch(_as_tensor(features, device, dtype), labels)
+
+
+def _load_labels(examples: Examples, device: torch.device) -> Tensor:
+    wanted = np.int64 if examples.labels.dtype.kind in "iub" else np.float32
+    return _as_tensor(examples.labels.astype(wanted, copy=False), device, torch.float32)
 
 
 def _as_tensor(array: np.ndarray, device: torch.device, dtype: torch.dtype) -> Tensor:
@@ -130,26 +177,24 @@ def _as_tensor(array: np.ndarray, device: torch.device, dtype: torch.dtype) -> T
     return tensor.to(dtype) if tensor.is_floating_point() else tensor
 
 
-def split_for_evaluation(batch: Batch, parameters: int, training_batch: int) -> Iterator[Batch]:
+def split_for_evaluation(batch: Batch | LazyBatch, parameters: int, training_batch: int) -> Iterator[Batch]:
     """Yield the examples in their order, in batches for a model with so many ``parameters``.
 
     The outputs of GPT-2 for 256 texts of 128 tokens would take 6.6 GB. So large models, models with many answers per
     example, and large examples get batches of ``training_batch`` examples.
     """
-    inputs = batch.inputs.values() if isinstance(batch.inputs, dict) else [batch.inputs]
-    numbers = sum(math.prod(tensor.shape[1:]) for tensor in inputs)
-    is_large = parameters * math.prod(batch.labels.shape[1:]) >= LARGE_MODEL or numbers >= _LARGE_EXAMPLE
+    is_large = parameters * math.prod(batch.labels.shape[1:]) >= LARGE_MODEL or batch.example_size >= _LARGE_EXAMPLE
     return batch.split(min(training_batch, EVALUATION_BATCH) if is_large else EVALUATION_BATCH)
 
 
-def split_for_statistics(batch: Batch) -> Iterator[Batch]:
+def split_for_statistics(batch: Batch | LazyBatch) -> Iterator[Batch]:
     """Yield the examples in batches whose mean and variance are close to those of all examples.
 
     So batches are large, of equal size and shuffled, always in the same way. Shards are often sorted by class, and
     BatchNorm would remove from a batch of one class what distinguishes this class.
     """
     if len(batch) <= EVALUATION_BATCH:
-        return iter([batch])
+        return batch.split(len(batch))
     order = torch.randperm(len(batch), generator=build_generator(0)).to(batch.labels.device)
     return map(batch.select, order.tensor_split(math.ceil(len(batch) / EVALUATION_BATCH)))
 

@@ -22,7 +22,7 @@ from torch.overrides import TorchFunctionMode
 
 from flobc.errors import DataError, UsageError, describe_origin
 from flobc.learning.objectives import Objective
-from flobc.learning.pytorch.batches import Batch, Inputs, load_batch
+from flobc.learning.pytorch.batches import Batch, Inputs, load_batch, open_batch
 from flobc.learning.pytorch.custom_loop import TrainModel
 from flobc.learning.pytorch.flat_parameters import FlatModule
 from flobc.learning.pytorch.model_factory import view_as_floats
@@ -107,7 +107,7 @@ class PerSampleGradientMixin:
         **Shapes**: (N, D).
         """
         replica = self._replica(vector, examples, seed=0)
-        batch = load_batch(examples, replica.flat.device, self.input_shape, replica.dtype)
+        batch = open_batch(examples, replica.flat.device, self.input_shape, replica.dtype)
         shape = describe_features(examples.features)
         traits = self._find_traits(examples)
         if shape not in self._part_sizes:

@@ -23,6 +23,7 @@ from flobc.learning.pytorch.batches import (
     Batches,
     count_steps,
     load_batch,
+    open_batch,
     split_for_evaluation,
     split_for_statistics,
 )
@@ -216,7 +217,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         """Train all weights, or with FLoBC's own loop ``only`` those at some coordinates."""
         replica = self._replica(vector, examples, seed)
         traits = self._find_traits(examples)
-        batch = load_batch(examples, replica.flat.device, self.input_shape, replica.dtype)
+        batch = open_batch(examples, replica.flat.device, self.input_shape, replica.dtype)
         batches = Batches(batch, settings, get_public_seed(seed))
         replica.module.train()
         dropout_seed = get_public_seed(seed) + _NOISE_STREAM
@@ -277,7 +278,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         with torch.no_grad(), self._explained(examples):
             replica = self._replica(vector, examples, _EVALUATION_SEED)
             traits = self._find_traits(examples)
-            batch = load_batch(examples, replica.flat.device, self.input_shape, replica.dtype)
+            batch = open_batch(examples, replica.flat.device, self.input_shape, replica.dtype)
             replica.module.eval()
             parts = split_for_evaluation(batch, replica.size, self.default_settings.batch_size)
             if judged and normalise_by_examples(replica.module):

@@ -13,7 +13,6 @@ import torch
 from torch import Tensor, nn
 
 from flobc.learning.data.image_folder import ImageFile
-from flobc.learning.data.loader import encode_pictures
 from flobc.learning.integrations.huggingface import find_model_class
 from flobc.learning.objectives import find_scores
 from flobc.learning.pytorch.huggingface_files import load_files
@@ -63,9 +62,11 @@ class ExportedModel:
 
     def score_pictures(self, files: Sequence[Path]) -> Tensor:
         """Return the outputs for image files. **Shapes**: (N, classes). **Raises** DataError for a damaged file."""
+        from flobc.learning.data.pretrained_images import open_images  # noqa: PLC0415 - tables do not need Pillow
+
         listed = [ImageFile(file, str(file), "") for file in files]
         encode = self._encode_picture if self._pretrained is None else self._pretrained.encode_picture
-        return self._score(encode_pictures(listed[rows], encode) for rows in _split(len(files), _LARGE_INPUTS))
+        return self._score(np.asarray(open_images(listed[rows], encode)) for rows in _split(len(files), _LARGE_INPUTS))
 
     def _encode_picture(self, picture: Any) -> npt.NDArray[np.float32]:
         from flobc.learning.data.image_decoding import read_pixels  # noqa: PLC0415 - tables do not need Pillow

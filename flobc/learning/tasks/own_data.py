@@ -9,7 +9,6 @@ encodes its data in another way cannot start, and an exported model says itself 
 
 from __future__ import annotations
 
-import json
 import logging
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -39,6 +38,7 @@ from flobc.learning.task_uri import (
     TUNINGS,
     VALIDATION_EXAMPLES,
     TaskUri,
+    format_encoding,
     is_pretrained,
     resolve,
 )
@@ -297,8 +297,7 @@ def build_module(encoding: Mapping[str, Any], pretrained: PretrainedModel | None
     else:
         outputs = list_classes(encoding) or [encoding["label"]["name"]]
         module = pretrained.build_module(TEXTS if has_text(encoding) else IMAGES, outputs, encoding["tune"])
-    text = json.dumps(encoding, sort_keys=True, ensure_ascii=False, separators=(",", ":")).encode()
-    module.register_buffer(ENCODING, torch.frombuffer(bytearray(text), dtype=torch.uint8))
+    module.register_buffer(ENCODING, torch.frombuffer(bytearray(format_encoding(encoding)), dtype=torch.uint8))
     return module
 
 
