@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from flobc.learning.privacy.secret_seed import get_public_seed
     from flobc.learning.pytorch.dataset_adapters import collect_examples
     from flobc.learning.pytorch.personalized_task import PersonalizedTask
+    from flobc.learning.pytorch.running_statistics import freeze_statistics
     from flobc.learning.pytorch.task import TorchTask
     from flobc.learning.task import (
         DataSource,
@@ -60,6 +61,7 @@ __all__ = [
     "VerifyReport",
     "__version__",
     "collect_examples",
+    "freeze_statistics",
     "get_public_seed",
     "get_task",
     "read_examples",
@@ -84,6 +86,7 @@ _MODULES = {
     "get_public_seed": "flobc.learning.privacy.secret_seed",
     "collect_examples": "flobc.learning.pytorch.dataset_adapters",
     "PersonalizedTask": "flobc.learning.pytorch.personalized_task",
+    "freeze_statistics": "flobc.learning.pytorch.running_statistics",
     "TorchTask": "flobc.learning.pytorch.task",
     "DataSource": "flobc.learning.task",
     "Evaluation": "flobc.learning.task",

@@ -17,6 +17,9 @@ def fine_tune(model, dataset, collate, learning_rate):
     optimizer = torch.optim.AdamW(weights, learning_rate)
     schedule = torch.optim.lr_scheduler.LinearLR(optimizer, 1.0, 0.0, len(loader))
     model.train()
+    for layer in model.modules():
+        if isinstance(layer, torch.nn.BatchNorm2d):
+            layer.eval()  # the pretrained statistics stay, as with FLoBC; the loop learns faster with them too
     for batch in loader:
         optimizer.zero_grad()
         model(**batch).loss.backward()

@@ -27,14 +27,12 @@ from torch.nn.parameter import is_lazy
 
 from flobc.errors import FlobcError, UsageError, describe_origin
 from flobc.learning.pytorch.determinism import AnyGenerator, one_thread, own_randomness, seed_generator, separate_seed
+from flobc.learning.pytorch.running_statistics import list_statistics
 from flobc.learning.task import ModelInfo, TensorInfo, Vector, compute_tensor_digest
 
 ModelBuilder = Callable[[], nn.Module]
 DryRun = Callable[[nn.Module], object]
 """A function that calls a module once with examples, so that lazy layers get their sizes."""
-
-STATISTICS = ("running_mean", "running_var")
-"""Names of the buffers that torch's own layers change during training."""
 
 
 class ModelFactory:
@@ -101,6 +99,7 @@ def describe_module(module: nn.Module, moving: Collection[str] = ()) -> ModelInf
     """
     weights = [parameter for parameter in module.parameters() if parameter.requires_grad]
     learnable = {id(parameter) for parameter in weights}
+    statistics = list_statistics(module)
     seen: set[int] = set()
     tensors = []
     for name, tensor in module.state_dict(keep_vars=True).items():
@@ -111,7 +110,7 @@ def describe_module(module: nn.Module, moving: Collection[str] = ()) -> ModelInf
         dtype = str(tensor.dtype).removeprefix("torch.")
         if id(tensor) in learnable or (name in moving and _is_copy(tensor, weights)):
             tensors.append(TensorInfo(name, shape, dtype, "train"))
-        elif name in moving or (name.rpartition(".")[2] in STATISTICS and tensor.is_floating_point()):
+        elif name in moving or (name in statistics and tensor.is_floating_point()):
             tensors.append(_describe_buffer(name, shape, dtype, tensor))
         else:
             tensors.append(TensorInfo(name, shape, dtype, "frozen", digest=compute_digest(tensor)))

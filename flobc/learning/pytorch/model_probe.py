@@ -16,7 +16,8 @@ from flobc.learning.pytorch.determinism import (
     own_randomness,
     seed_dropout,
 )
-from flobc.learning.pytorch.model_factory import STATISTICS, ModuleState, compute_digest
+from flobc.learning.pytorch.model_factory import ModuleState, compute_digest
+from flobc.learning.pytorch.running_statistics import list_statistics
 from flobc.learning.task import Examples
 
 _NUDGE = 0.01
@@ -120,13 +121,14 @@ def _runs_again(loss: Tensor) -> bool:
 
 def list_candidates(module: nn.Module) -> dict[str, Tensor]:
     """Return the tensors without gradient that training may change. Only a trial step shows whether it does."""
+    statistics = list_statistics(module)
     return {
         name: tensor
         for name, tensor in module.state_dict(keep_vars=True).items()
         if isinstance(tensor, Tensor)
         and (tensor.is_floating_point() or tensor.is_complex())
         and not tensor.requires_grad
-        and name.rpartition(".")[2] not in STATISTICS
+        and name not in statistics
     }
 
 

@@ -43,7 +43,8 @@ from flobc.learning.pytorch.model_factory import (
 )
 from flobc.learning.pytorch.model_probe import ModelTraits, list_candidates, list_marks, probe, take_few
 from flobc.learning.pytorch.per_sample_gradients import PerSampleGradientMixin
-from flobc.learning.pytorch.training import Keep, LocalTraining, normalise_by_examples, sum_scores
+from flobc.learning.pytorch.running_statistics import normalise_by_examples
+from flobc.learning.pytorch.training import Keep, LocalTraining, sum_scores
 from flobc.learning.task import (
     DataSource,
     Evaluation,

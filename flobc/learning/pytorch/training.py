@@ -11,7 +11,7 @@ from contextlib import nullcontext
 from typing import Any
 
 import torch
-from torch import Tensor, nn
+from torch import Tensor
 from torch.optim.adam import adam
 from torch.optim.adamw import adamw
 
@@ -170,15 +170,3 @@ def sum_scores(
         if keep is not None:
             keep(outputs, part.labels)
     return loss.item(), correct.item(), answers
-
-
-def normalise_by_examples(module: nn.Module) -> bool:
-    """Make layers with running statistics normalise by the current batch, until ``module.eval()`` is called.
-
-    Running statistics need several rounds to approach the data. Until then, a trained model scores worse than an
-    untrained one, and validators would reject every update. Return whether there is such a layer.
-    """
-    layers = [layer for layer in module.modules() if getattr(layer, "track_running_stats", False)]
-    for layer in layers:
-        layer.train()
-    return bool(layers)

@@ -171,18 +171,21 @@ class DataTask(TorchTask):
         return arrange_batches(batches, TEXTS if has_text(self.get_encoding()) else IMAGES, per_pass)
 
     def _load_few(self) -> Examples:
-        """Return a few examples. A party with only the schema of a table of texts gets made-up ones."""
+        """Return a few examples. A party with only the encoding for a pretrained model gets made-up ones."""
         try:
             return super()._load_few()
         except DataError:
             pretrained = self._find_pretrained(self._source)
             is_known = self._options.schema or self._find_known(self._source)
-            if pretrained is None or not is_known or not has_text(self.get_encoding()):
+            if pretrained is None or not is_known:
                 raise
-        classes = list_classes(self.get_encoding())
+        encoding = self.get_encoding()
+        classes = list_classes(encoding)
         labels = np.arange(2) if classes else np.arange(2, dtype=np.float32)
         self._set_objective(classes, labels)
-        return Examples(pretrained.encode_texts(np.array(["a text", "a longer text"])), labels)
+        if has_text(encoding):
+            return Examples(pretrained.encode_texts(np.array(["a text", "a longer text"])), labels)
+        return Examples({"pixel_values": np.random.default_rng(0).normal(size=(2, *encoding["shape"]))}, labels)
 
     def _load_splits(self, source: DataSource) -> Splits:
         options = self._options

@@ -23,6 +23,7 @@ from flobc.learning.integrations.huggingface import (
 )
 from flobc.learning.pytorch.batches import Batch, group_by_length
 from flobc.learning.pytorch.huggingface_files import import_library, load_files, load_image_processor, load_tokenizer
+from flobc.learning.pytorch.running_statistics import freeze_statistics
 from flobc.learning.task import Examples, TrainSettings
 from flobc.learning.task_uri import ALL_WEIGHTS, resolve
 
@@ -129,7 +130,10 @@ class PretrainedModel:
             module = add_adapter(module, _build_lora(module, kind, new), new)
         if kind == TEXTS:
             module.register_forward_pre_hook(drop_padding, with_kwargs=True)
-        return module
+        for weight in module.parameters():
+            if weight.dim() == 4 and not weight.requires_grad:  # in the layout of the batches (arrange_batches)
+                weight.data = weight.data.contiguous(memory_format=torch.channels_last)
+        return freeze_statistics(module)
 
 
 def _list_head(model: Any) -> list[str]:
