@@ -13,7 +13,7 @@ import tempfile
 from pathlib import Path
 
 from bench.machine import format_machine, get_machine
-from bench.tutorials.pages import execute, find_outcome, follow, list_commands, read_metric
+from bench.tutorials.pages import Outcome, execute, find_outcome, follow, list_commands, read_metric
 
 METRICS = {"hospitals": "roc_auc", "texts": "accuracy", "images": "accuracy"}
 EXPORT = "flobc model export"
@@ -27,16 +27,23 @@ def compare(name: str, folder: Path) -> list[str]:
     run = find_outcome(outcomes, "flobc run")
     export = find_outcome(outcomes, EXPORT)
     execute("python -m bench.tutorials.same_work", run.folder)
-    plain = execute(f"python -m bench.tutorials.plain_{name}", run.folder)
     print(run.output, export.output, sep="\n", file=sys.stderr)
-    ours, theirs = (read_metric(outcome, METRICS[name]) for outcome in (run, plain))
+    rows = _list_rows(name, METRICS[name], run, export, execute(f"python -m bench.tutorials.plain_{name}", run.folder))
+    if name == "images":
+        tuned = execute("python -m bench.tutorials.plain_images --freeze-statistics", run.folder)
+        rows += _list_rows("images, loop with frozen statistics", METRICS[name], run, export, tuned)
+    return rows
+
+
+def _list_rows(title: str, metric: str, run: Outcome, export: Outcome, plain: Outcome) -> list[str]:
+    ours, theirs = (read_metric(outcome, metric) for outcome in (run, plain))
     costs = [
         ("CPU time of the run", run.cpu_s, plain.cpu_s, "s"),
         ("CPU time of run and export", run.cpu_s + export.cpu_s, plain.cpu_s, "s"),
         ("peak memory", max(run.peak_mib, export.peak_mib), plain.peak_mib, "MiB"),
     ]
     return [
-        f"| {name} | {METRICS[name]} | {ours:.3f} | {theirs:.3f} | {100 * (ours - theirs):+.1f} points |",
+        f"| {title} | {metric} | {ours:.3f} | {theirs:.3f} | {100 * (ours - theirs):+.1f} points |",
         *(f"| | {what} | {a:.0f} {unit} | {b:.0f} {unit} | {a / b:.2f} |" for what, a, b, unit in costs),
     ]
 

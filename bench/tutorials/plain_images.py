@@ -1,4 +1,9 @@
-"""Fine-tune ResNet-18 with LoRA on the pooled images, with timm, transformers and peft."""
+"""Fine-tune ResNet-18 with LoRA on the pooled images, with timm, transformers and peft.
+
+With ``--freeze-statistics``, BatchNorm keeps its pretrained statistics, as it does with FLoBC.
+"""
+
+import sys
 
 import timm
 import torch
@@ -25,4 +30,5 @@ dataset = ImageFolder("images", timm.data.create_transform(**preparation))
 convolutions = [name for name, layer in model.named_modules() if isinstance(layer, nn.Conv2d)]
 whole = [name for name, layer in model.named_modules() if isinstance(layer, nn.BatchNorm2d | nn.Linear)]
 model = get_peft_model(model, LoraConfig(r=8, lora_alpha=16, target_modules=convolutions, modules_to_save=whole))
-fine_tune(model, dataset, collate, learning_rate=3e-3)
+norms = [layer for layer in model.modules() if isinstance(layer, nn.BatchNorm2d)]
+fine_tune(model, dataset, collate, 3e-3, in_evaluation_mode=norms if "--freeze-statistics" in sys.argv else ())

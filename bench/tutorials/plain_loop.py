@@ -9,7 +9,7 @@ from torch.utils.data import DataLoader, RandomSampler, Subset
 WORK = json.loads(Path("work.json").read_text())
 
 
-def fine_tune(model, dataset, collate, learning_rate):
+def fine_tune(model, dataset, collate, learning_rate, in_evaluation_mode=()):
     """Train a model of transformers with a linear schedule, test it once, and save it."""
     train = Subset(dataset, WORK["train"])
     loader = DataLoader(train, 16, sampler=RandomSampler(train, num_samples=WORK["examples"]), collate_fn=collate)
@@ -17,9 +17,8 @@ def fine_tune(model, dataset, collate, learning_rate):
     optimizer = torch.optim.AdamW(weights, learning_rate)
     schedule = torch.optim.lr_scheduler.LinearLR(optimizer, 1.0, 0.0, len(loader))
     model.train()
-    for layer in model.modules():
-        if isinstance(layer, torch.nn.BatchNorm2d):
-            layer.eval()  # the pretrained statistics stay, as with FLoBC; the loop learns faster with them too
+    for layer in in_evaluation_mode:
+        layer.eval()
     for batch in loader:
         optimizer.zero_grad()
         model(**batch).loss.backward()
