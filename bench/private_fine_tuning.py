@@ -9,12 +9,10 @@ The second part measures the peak memory of a private round, in which one traine
 from __future__ import annotations
 
 import argparse
-import csv
 import itertools
 import json
 import os
 import random
-import re
 import shutil
 import subprocess
 import sys
@@ -27,10 +25,11 @@ from typing import Any
 from bench.machine import format_machine, get_machine
 from bench.peer import ensure_environment
 from bench.virtual_trainers import PACKAGES
+from examples.tutorial_data import SECTIONS, read_sections, write_table
 from flobc.learning.task_uri import TEXT_MODEL, TaskUri
 
 ROOT = Path(__file__).resolve().parents[1]
-SECTIONS = ("games", "net", "science", "sound")
+COLUMNS = ("text", "section")
 EPSILON = "8"
 TRAINERS = 3
 PUBLIC_ROWS = 80
@@ -46,31 +45,21 @@ Rows = Sequence[tuple[str, str]]
 
 def list_packages() -> Rows:
     """Return different descriptions with their sections, shuffled. The sections take turns."""
-    listed = subprocess.run(["apt-cache", "dumpavail"], capture_output=True, text=True, check=True).stdout
-    sections = {}
-    for entry in listed.split("\n\n"):
-        fields = dict(re.findall(r"(?m)^(Description|Section)(?:-en)?: (.*)$", entry))
-        if fields.get("Section") in SECTIONS and "Description" in fields:
-            sections[fields["Description"]] = fields["Section"]
-    rows = sorted(sections.items())
+    rows = sorted(row for row in read_sections().items() if row[1] in SECTIONS)
     random.Random(0).shuffle(rows)
     groups = [[row for row in rows if row[1] == name] for name in SECTIONS]
     return [row for turn in zip(*groups, strict=False) for row in turn]
-
-
-def write_table(path: Path, rows: Rows) -> Path:
-    with path.open("w", newline="", encoding="utf-8") as file:
-        csv.writer(file).writerows([("text", "section"), *rows])
-    return path
 
 
 def write_task(folder: Path, public: Rows, rows: Rows) -> str:
     """Write a table, and a schema from the ``public`` rows. Return the name of their task."""
     schema = folder / "schema.json"
     if not schema.exists():
-        described = write_table(folder / "public.csv", public)
+        described = folder / "public.csv"
+        write_table(described, [COLUMNS, *public])
         measure([*FLOBC, "data", "describe", described, "--label=section", "--text=text", "--out", schema, "--json"])
-    table = write_table(folder / f"packages-{len(rows)}.csv", rows)
+    table = folder / f"packages-{len(rows)}.csv"
+    write_table(table, [COLUMNS, *rows])
     return str(
         TaskUri(
             str(table), label="section", schema=str(schema), model=TEXT_MODEL, validation_examples=VALIDATION_EXAMPLES

@@ -11,6 +11,7 @@ import csv
 import re
 import subprocess
 import tempfile
+from collections.abc import Iterable
 from hashlib import sha256
 from pathlib import Path
 
@@ -57,13 +58,19 @@ def write_hospitals() -> str:
     return f"hospitals: {len(patients)} patients of {len(HOSPITALS)} hospitals"
 
 
-def write_texts() -> str:
-    """Write the one-line descriptions of Debian packages, with the section to which each package belongs."""
+def read_sections() -> dict[str, str]:
+    """Return the section of each Debian package, by its one-line description. **Raises** DataError."""
     sections = {}
     for package in call("apt-cache", "dumpavail").split("\n\n"):
         fields = dict(re.findall(r"(?m)^(Section|Description)(?:-en)?: (.*)", package))
         if len(fields) == 2:
             sections[fields["Description"]] = fields["Section"].rpartition("/")[2]  # Ubuntu has universe/games
+    return sections
+
+
+def write_texts() -> str:
+    """Write the one-line descriptions of Debian packages, with the section to which each package belongs."""
+    sections = read_sections()
     # In the order of their digests, the sample hardly changes when the archive gets new packages.
     shuffled = sorted(sections, key=lambda text: sha256(text.encode()).digest())
     rows = []
@@ -89,7 +96,7 @@ def write_images() -> str:
     return f"images: {IMAGES_PER_CLASS} images of each of {len(CLOTHES)} classes; new-images: one more of each"
 
 
-def write_table(path: Path, rows: list[list[str]]) -> None:
+def write_table(path: Path, rows: Iterable[Iterable[object]]) -> None:
     """Write a CSV file."""
     with path.open("w", newline="", encoding="utf-8") as file:
         csv.writer(file).writerows(rows)
