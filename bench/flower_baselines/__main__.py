@@ -1,7 +1,8 @@
 """Train Flower's baselines FedProx, FedAvgM and FedBN with Flower and on a chain, and print the test accuracies.
 
 The baselines come from a checkout of https://github.com/adap/flower, and their code is not changed. Their configuration
-makes them small, and they get a part of Fashion-MNIST (Debian: dataset-fashion-mnist) in place of their own data.
+makes them small, and they get a part of Fashion-MNIST (Debian: dataset-fashion-mnist) in place of their own data. A
+wrapper seeds their random generators, so both sides start from the same model and draw the same batches.
 
 The first call creates an environment with Flower, torch and TensorFlow in .bench/baselines.
 """
@@ -9,6 +10,7 @@ The first call creates an environment with Flower, torch and TensorFlow in .benc
 from __future__ import annotations
 
 import argparse
+import itertools
 import os
 import subprocess
 import sys
@@ -27,7 +29,7 @@ def main() -> int:
     parser.add_argument("checkout", type=Path, help="the folder of Flower's repository")
     parser.add_argument("--only", choices=NAMES, action="append")
     parser.add_argument("--side", choices=("flower", "chain"), action="append", help="default: both")
-    parser.add_argument("--repeats", type=int, default=1, help="the baselines draw random numbers without a seed")
+    parser.add_argument("--seeds", type=int, nargs="+", default=[0], help="both sides draw the same random numbers")
     parser.add_argument("--options", default="", help="further options for flobc run, such as '--preset fedavg'")
     options = parser.parse_args()
     folders = [options.checkout.resolve() / "baselines" / name for name in options.only or NAMES]
@@ -43,8 +45,8 @@ def main() -> int:
     Path(packages, "flobc.pth").write_text(f"{FOLDER.parents[1]}\n{sysconfig.get_path('purelib')}\n", encoding="utf-8")
     print(format_machine(get_machine()), flush=True)
     for folder in folders:
-        for side in (options.side or ["flower", "chain"]) * options.repeats:
-            command = [python, "-m", "bench.flower_baselines.runs", folder, side, *options.options.split()]
+        for seed, side in itertools.product(options.seeds, options.side or ["flower", "chain"]):
+            command = [python, "-m", "bench.flower_baselines.runs", folder, side, str(seed), *options.options.split()]
             path = f"{python.parent}{os.pathsep}{os.environ['PATH']}"
             if subprocess.run(command, env=os.environ | {"PATH": path}, check=False).returncode:
                 return 1

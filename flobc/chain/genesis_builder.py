@@ -23,7 +23,7 @@ from flobc.numerics.flat_vectors import check_model
 from flobc.protocol.consensus.sampling import count_sample
 from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, ModelSpec, TensorSpec, validate_codec
 from flobc.protocol.identity import Identity
-from flobc.protocol.params import AUTO, ChainParams
+from flobc.protocol.params import ChainParams
 
 CHUNK_SIZE = 2**17
 SPARSE_CHUNK_SIZE = 2**19
@@ -126,12 +126,6 @@ def build_genesis(
         code=compute_code_digest(settings.task),
     )
     _warn_of_small_samples(params, len(genesis.trainers))
-    if getattr(task, "expects_exact_updates", False) and settings.params.codec == AUTO and params.codec != "int16":
-        logger.warning(
-            "The app's model is large, so the chain compresses its updates with the codec %s, which Flower does not; "
-            "for results closer to Flower's, use --codec int16.",
-            params.codec,
-        )
     return genesis, initial
 
 

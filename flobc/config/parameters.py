@@ -13,7 +13,7 @@ from decimal import Decimal
 from typing import Any
 
 from flobc.config import value_types
-from flobc.config.privacy_defaults import settle_privacy
+from flobc.config.privacy_defaults import add_table_defaults, choose_private_task, settle_privacy
 from flobc.config.run_settings import DEFAULT_OPTIMIZERS, DEFAULT_SCORING, RunSettings, get_preset
 from flobc.config.value_types import ValueType, accept_plain
 from flobc.did_you_mean import suggest
@@ -199,17 +199,17 @@ def build_settings(given: Given, task: object = None) -> RunSettings:
 
     ``task`` is the task, if the caller has it as an object. A Flower app brings defaults of its own.
     """
-    settings = get_preset(given.get("preset", "default"))
-    if settings.preset == "default":
-        if task is None and given.get("task", "").startswith("flower:"):
-            from flobc.learning.tasks import get_task  # noqa: PLC0415 - loads the app and its libraries
+    if task is None and given.get("task", "").startswith("flower:"):
+        from flobc.learning.tasks import get_task  # noqa: PLC0415 - loads the app and its libraries
 
-            task = get_task(given["task"])
+        task = get_task(given["task"])
+    settings = get_preset(given.get("preset", getattr(task, "default_preset", "default")))
+    if settings.preset in ("default", "flower"):
         settings = change_settings(settings, _choose_optimizer(given, task))
         if "participation" not in given and hasattr(task, "find_participation_ppm"):
             trainers = given.get("trainers", settings.trainers)
             settings = change_settings(settings, {"participation": task.find_participation_ppm(trainers)})
-    return settle_privacy(change_settings(settings, given))
+    return settle_privacy(change_settings(settings, add_table_defaults(given)))
 
 
 def _choose_optimizer(given: Given, task: object) -> Given:
@@ -304,6 +304,9 @@ def find_conflict(stored: RunSettings, given: Given) -> tuple[str, str, str] | N
     for name, value in given.items():
         parameter = PARAMETERS[name]
         stored_value = parameter.get(stored)
-        if not parameter.node and stored_value != value and (name, value) != ("codec", AUTO):
+        is_settled = (name, value) == ("codec", AUTO)
+        if name == "task" and stored.params.privacy.noise:
+            is_settled = stored_value == choose_private_task(value)
+        if not parameter.node and stored_value != value and not is_settled:
             return parameter.flag, parameter.show(stored_value), parameter.show(value)
     return None

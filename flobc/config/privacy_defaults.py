@@ -10,7 +10,7 @@ from typing import Any
 from flobc.config.run_settings import RunSettings
 from flobc.errors import UsageError
 from flobc.learning.privacy.accountant import compute_epsilon, compute_noise, count_updates
-from flobc.learning.task_uri import BALANCED, PREFIX, parse_data_name
+from flobc.learning.task_uri import BALANCED, PREFIX, TaskUri, is_pretrained, parse_data_name
 from flobc.protocol.parameter_fields import PPM as MICRO
 from flobc.protocol.params import PICO, PrivacyParams
 
@@ -20,10 +20,41 @@ LEARNING_RATE = 10.0
 Without a last round, the rate is half of it, the mean of the line. Gradients are divided by their largest norm, so it
 fits most models.
 """
+TABLE_CLIP = 3.0
+"""Default largest norm of a row's gradient. With 1, nearly all gradients of a table's rare class are shortened, but few
+of its frequent class, so the model hardly ever predicts the rare one (docs/adr/0025-differential-privacy.md).
+"""
 _STEP: dict[str, Any] = {"optimizer": "sgd", "steps": 1}
 _SCORE_STEP = 10
 """Private updates are scored at a small size (PRIV-18), so their scores are small too."""
 _USED = {"learning_rate", "warmup_rounds", "schedule", "schedule_rounds"}
+
+
+def choose_private_task(task: str) -> str:
+    """Return the name of a task for private training. A table without a model gets the linear one.
+
+    A private round is one step, and the default network needs many more steps than a run has rounds.
+
+    >>> choose_private_task("data:patients.csv?label=outcome&schema=schema.json")
+    'data:patients.csv?label=outcome&schema=schema.json&model=linear'
+    """
+    table = _find_table(task)
+    return task if table is None or table.model or table.start_from else str(replace(table, model="linear"))
+
+
+def add_table_defaults(given: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return the user's parameters. If they ask for private training on a table, add the model and clip for it."""
+    is_private = given.get("dp_epsilon") or given.get("dp_noise_multiplier")
+    if not is_private or _find_table(given.get("task", "")) is None:
+        return given
+    return {"dp_clip": round(TABLE_CLIP * MICRO), **given, "task": choose_private_task(given["task"])}
+
+
+def _find_table(task: str) -> TaskUri | None:
+    """Return the options of a task that learns from the numbers and categories of a table with a schema."""
+    kind, _, rest = task.partition(":")
+    options = parse_data_name(rest) if kind == PREFIX else None
+    return options if options and options.schema and not is_pretrained(options.model) else None
 
 
 def settle_privacy(settings: RunSettings) -> RunSettings:

@@ -80,7 +80,7 @@ class RunSettings:
     preset: str = _set(
         "preset",
         "default",
-        "set of defaults to start from",
+        "set of defaults to start from; a Flower app starts from flower",
         text("a preset", _check_preset, metavar="NAME"),
     )
     task: str = _set(
@@ -313,6 +313,16 @@ def build_fedavg() -> RunSettings:
     return RunSettings(params=params)
 
 
+def build_flower() -> RunSettings:
+    """Return the default for Flower apps: plain FedAvg, except that validators score updates and reject harmful ones.
+
+    In a round without a rejection, the chain computes Flower's model. Trust and the backstop would change it even then
+    (docs/adr/0036).
+    """
+    scoring = ScoringParams(mode="joint", accept_tolerance=0, max_regression_ppm=0)
+    return RunSettings(params=replace(build_fedavg().params, scoring=scoring))
+
+
 def build_paper() -> RunSettings:
     """Return the best configuration of the FLoBC paper: MNIST, seven trainers and three validators.
 
@@ -366,6 +376,7 @@ def build_prototype() -> RunSettings:
 PRESETS: dict[str, Callable[[], RunSettings]] = {
     "default": build_default,
     "fedavg": build_fedavg,
+    "flower": build_flower,
     "paper": build_paper,
     "prototype": build_prototype,
 }

@@ -1,7 +1,7 @@
 """Results of evaluations that steer later trainings, as with a Flower strategy whose learning rate follows the loss.
 
 **Theory of operation.** A run in one process has the data of all trainers. When a block is certified, the run lets the
-task evaluate its model, and stores the results before any trainer gets this model. Each training then reads the results
+task evaluate its model, and stores the results before any trainer gets this model. Each training then gets the results
 of all earlier rounds. So worker processes and a resumed run get the same results, in the same order.
 
 No service has the data of all trainers. So services store no results, and their trainings get none.
@@ -10,12 +10,8 @@ No service has the data of all trainers. So services store no results, and their
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
-from pathlib import Path
 from typing import Protocol, runtime_checkable
 
-from flobc.errors import DataError
-from flobc.learning.local_state import write_whole
 from flobc.learning.task import Examples, TrainResult, TrainSettings, Vector
 
 
@@ -32,7 +28,7 @@ class FeedbackTask(Protocol):
     def compute_feedback(self, vector: Vector, feedback: Sequence[bytes], states: Sequence[bytes]) -> bytes:
         """Evaluate the model of the round after those in ``feedback``, with each trainer's state. **Shapes**: (D,)."""
 
-    def train_with_feedback(
+    def train_with_state(
         self,
         vector: Vector,
         examples: Examples,
@@ -40,37 +36,9 @@ class FeedbackTask(Protocol):
         seed: int,
         state: bytes,
         *,
-        feedback: Sequence[bytes],
+        feedback: Sequence[bytes] = (),
     ) -> tuple[TrainResult, bytes]:
-        """Train like ``train_with_state``, with the results of all rounds before ``settings.round``."""
-
-
-@dataclass(frozen=True)
-class FeedbackFiles:
-    """The stored results of a run. ``directory`` is the one with the trainers' states."""
-
-    directory: Path
-
-    def has(self, height: int) -> bool:
-        """Return whether the results for the model of this height are stored."""
-        return self._get_path(height).exists()
-
-    def read(self, height: int) -> list[bytes]:
-        """Return the results for the models of the heights 1 to ``height``. **Raises** DataError."""
-        try:
-            return [self._get_path(each).read_bytes() if self.has(each) else b"" for each in range(1, height + 1)]
-        except OSError as error:
-            raise DataError(f"Cannot read an evaluation in {self.directory} ({error}); check the disk.") from error
-
-    def write(self, height: int, results: bytes) -> None:
-        """Store the results for the model of this height. **Raises** DataError."""
-        try:
-            write_whole(self._get_path(height), results)
-        except OSError as error:
-            raise DataError(f"Cannot store an evaluation in {self.directory} ({error}); free disk space.") from error
-
-    def _get_path(self, height: int) -> Path:
-        return self.directory / "evaluations" / f"round-{height}"
+        """Train like any stateful task, with the results of all rounds before ``settings.round``."""
 
 
 def describe_missing_feedback(task: object) -> str | None:

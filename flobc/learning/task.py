@@ -324,7 +324,8 @@ class PartitionedTask(Protocol):
     def load_partitions(self, source: DataSource, partitions: int) -> Splits:
         """Return one example per partition in ``train`` and ``validation``; ``test`` may have any examples.
 
-        Trainer i gets example i of ``train``. The validators get the examples of ``validation`` in turn.
+        Trainer i gets example i of ``train``. The validators get the examples of ``validation`` in turn. An update's
+        weight follows the number of examples in its ``TrainResult``.
         """
 
 
@@ -360,8 +361,11 @@ class ExplainedTask(NotingTask, Protocol):
 class AdvisingTask(Protocol):
     """Optional interface of a task that notices when a trained model is of little use, whatever its metrics say."""
 
-    def list_advice(self, vector: Vector, test: Examples) -> Sequence[str]:
-        """Return what is wrong with the model ``vector``, of shape (D,), and what to try; nothing if all is well."""
+    def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
+        """Return what is wrong with the model ``vector``, of shape (D,), and what to try; nothing if all is well.
+
+        ``is_private``: whether the model was trained with differential privacy.
+        """
 
 
 @runtime_checkable

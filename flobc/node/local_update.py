@@ -5,6 +5,7 @@ Nothing here needs a key or the chain's state, so it can run in another process 
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
@@ -14,12 +15,12 @@ import numpy as np
 
 from flobc.errors import PayloadFault, UsageError
 from flobc.learning.batched_task import train_many
-from flobc.learning.evaluation_feedback import FeedbackFiles, FeedbackTask
-from flobc.learning.local_state import StatefulTask, StateSlot
+from flobc.learning.evaluation_feedback import FeedbackTask
+from flobc.learning.local_state import StatefulTask
 from flobc.learning.model_spec import build_step_coding
 from flobc.learning.privacy.dp_sgd import Mechanism, train_privately
 from flobc.learning.privacy.secret_seed import SecretSeed
-from flobc.learning.task import Examples, Task, TrainSettings, Vector
+from flobc.learning.task import Examples, Task, TrainResult, TrainSettings, Vector
 from flobc.numerics.codecs.chunking import EncodedUpdate, chunk_bounds, count_chunk_bytes, decode_update, encode_update
 from flobc.numerics.flat_vectors import BaseModel
 from flobc.protocol.consensus.sampling import count_sample
@@ -72,7 +73,8 @@ class Training:
     - ``continues``: whether the next training may start from the trained vector.
     - ``seed``: the public seed, for the order of batches.
     - ``secret``: 32 bytes from which all noise follows, that of a private update and that of the task's own code.
-    - ``state``: where the trainer's own state is stored, if the task has one.
+    - ``state``: the trainer's own state, or None if the task has none.
+    - ``feedback``: the results of the evaluations of earlier rounds, if the task uses them.
     """
 
     model: bytes
@@ -85,7 +87,8 @@ class Training:
     ahead: bool = False
     continues: bool = True
     secret: bytes = field(default=b"", repr=False)
-    state: StateSlot | None = None
+    state: bytes | None = field(default=None, repr=False)
+    feedback: Sequence[bytes] = field(default=(), repr=False)
 
     def get_start(self, base: Vector) -> Vector:
         """Return the vector to start from; ``base`` is the certified model. **Shapes**: (D,)."""
@@ -102,10 +105,14 @@ class TrainedUpdate:
     """A trained vector with its update. ``update`` is None if it was not requested or its numbers cannot be encoded.
 
     ``vector`` is None if nobody needs it any more. A large model's vector would otherwise stay in memory for too long.
+    ``state`` is the trainer's new state, if the task has one. ``examples`` is the number that a task with partitions
+    reports, because only the task knows their sizes.
     """
 
     vector: Vector | None
     update: EncodedUpdate | None
+    state: bytes = field(default=b"", repr=False)
+    examples: int | None = None
 
 
 class UpdateTask(Protocol):
@@ -122,38 +129,40 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
     """
     if hasattr(task, "train_updates"):  # isinstance with a protocol would take 20 us
         return cast(UpdateTask, task).train_updates(coding, base, trainings)
+    states = [b""] * len(trainings)
     if coding.mechanism is not None:
-        vectors = [
-            train_privately(
-                task, each.get_start(base), each.shard, each.settings.learning_rate, coding.mechanism, each.secret
-            )
-            for each in trainings
-        ]
+        results = [_train_privately(task, coding.mechanism, base, each) for each in trainings]
     elif trainings[0].state is not None:
-        vectors = [_train_with_state(cast(StatefulTask, task), base, each) for each in trainings]
+        results, states = map(list, zip(*(_train_with_state(task, base, each) for each in trainings), strict=True))
     else:
         starts = [each.get_start(base) for each in trainings]
         shards = [each.shard for each in trainings]
-        seeds = [each.build_task_seed() for each in trainings]
-        # No variable holds the results, because they would count as references to their vectors.
-        vectors = [result.vector for result in train_many(task, starts, shards, trainings[0].settings, seeds)]
-    if len(vectors) != len(trainings):
-        raise UsageError(f"{task.name} trained {len(vectors)} models instead of {len(trainings)}; fix its train_many.")
-    return [_finish_training(coding, base, training, *_take_next(vectors)) for training in trainings]
+        results = train_many(
+            task, starts, shards, trainings[0].settings, [each.build_task_seed() for each in trainings]
+        )
+    if len(results) != len(trainings):
+        raise UsageError(f"{task.name} trained {len(results)} models instead of {len(trainings)}; fix its train_many.")
+    counts = [max(1, result.examples) if hasattr(task, "load_partitions") else None for result in results]
+    vectors = [result.vector for result in results]
+    del results  # they would count as references to their vectors
+    return [
+        replace(_finish_training(coding, base, training, *_take_next(vectors)), state=state, examples=count)
+        for training, state, count in zip(trainings, states, counts, strict=True)
+    ]
 
 
-def _train_with_state(task: StatefulTask, base: Vector, training: Training) -> Vector:
-    slot = cast(StateSlot, training.state)
-    start = training.get_start(base)
+def _train_privately(task: Task, mechanism: Mechanism, base: Vector, training: Training) -> TrainResult:
+    rate = training.settings.learning_rate
+    vector = train_privately(task, training.get_start(base), training.shard, rate, mechanism, training.secret)
+    return TrainResult(vector, len(training.shard), math.nan)
+
+
+def _train_with_state(task: Task, base: Vector, training: Training) -> tuple[TrainResult, bytes]:
     seed = training.build_task_seed()
-    arguments = (start, training.shard, training.settings, seed, slot.read())
-    if isinstance(task, FeedbackTask):
-        feedback = FeedbackFiles(slot.directory).read(slot.round - 1)
-        result, state = task.train_with_feedback(*arguments, feedback=feedback)
-    else:
-        result, state = task.train_with_state(*arguments)
-    slot.write(state)
-    return result.vector
+    arguments = (training.get_start(base), training.shard, training.settings, seed, training.state or b"")
+    if training.feedback:
+        return cast(FeedbackTask, task).train_with_state(*arguments, feedback=training.feedback)
+    return cast(StatefulTask, task).train_with_state(*arguments)
 
 
 def _take_next(vectors: list[Vector]) -> tuple[Vector, bool]:

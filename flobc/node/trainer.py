@@ -21,13 +21,11 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 
 import numpy as np
 
 from flobc.errors import DataError, PayloadFault, UsageError
 from flobc.learning.attacks import Attack, AttackerKnowledge, OmniscientAttack
-from flobc.learning.local_state import StateSlot
 from flobc.learning.task import Examples, TrainSettings, Vector
 from flobc.node.batched_training import AddTraining, train_jointly
 from flobc.node.chain_followers import Environment
@@ -37,7 +35,7 @@ from flobc.node.payload_encryption import build_context, encrypt_chunks
 from flobc.node.seeds import derive_seed
 from flobc.numerics.codecs.chunking import EncodedUpdate
 from flobc.numerics.thread_pool import for_each
-from flobc.ports.stores import ModelStore, Payload
+from flobc.ports.stores import LocalStateStore, ModelStore, Payload
 from flobc.ports.telemetry import mark
 from flobc.protocol.consensus.key_rotation import get_recipients
 from flobc.protocol.consensus.state import ChainState
@@ -66,7 +64,8 @@ class TrainerContext:
         hold: Gets each vector that the trainer needs again later, and returns it or a copy, for example in a file.
         max_updates: How many updates each trainer's privacy budget allows, or None if there is no budget (PRIV-17).
         noise_key: The key from which all noise of a training follows. If it is None, each trainer uses its own.
-        state_directory: Where trainers keep their own states, or None if the task has none.
+        states: Where trainers keep their own states, or None if the task has none.
+        feedback: The results of the evaluations of the models 1, 2 and so on, if the task uses them. The list grows.
     """
 
     engine: LearningEngine
@@ -78,7 +77,8 @@ class TrainerContext:
     hold: Callable[[Vector], Vector] = lambda vector: vector
     max_updates: int | None = None
     noise_key: Identity | None = None
-    state_directory: Path | None = None
+    states: LocalStateStore | None = None
+    feedback: Sequence[bytes] = ()
 
 
 @dataclass(frozen=True)
@@ -101,13 +101,14 @@ class TrainerSpec:
 
 @dataclass(frozen=True)
 class LocalResult:
-    """The result of a local training: the payload, and the vector with which the next training starts.
+    """The result of a local training: the payload, and the vector and state with which the next training starts.
 
     ``payload`` is None if the training diverged or its base model is no longer stored.
     """
 
     payload: Payload | None
     vector: Vector | None
+    state: bytes = b""
 
 
 _NOTHING = LocalResult(None, None)
@@ -235,7 +236,7 @@ class TrainerNode:
         seed = derive_seed(learning.seed, "train", member.index, duty.base_height, duty.k)
         key = member.identity.public_key
         noise_key = learning.noise_key or member.identity
-        states = learning.state_directory
+        states = learning.states
         training = Training(
             duty.model,
             start,
@@ -247,7 +248,8 @@ class TrainerNode:
             ahead=learning.ahead,
             continues=rules.is_k_wanted(state.params, duty.k + 1),
             secret=derive_noise_secret(noise_key, state.chain, key, duty.base_height, duty.k),
-            state=None if states is None else StateSlot(states, member.index, duty.base_height + 1, duty.k),
+            state=None if states is None else states.read(member.index, duty.base_height + 1, duty.k),
+            feedback=learning.feedback[: duty.base_height],
         )
 
         def finish(base: Vector, trained: TrainedUpdate) -> LocalResult:
@@ -324,7 +326,7 @@ class TrainerNode:
             trainer=member.identity.public_key,
             base_height=duty.base_height,
             k=duty.k,
-            num_examples=len(self._shard),
+            num_examples=trained.examples or len(self._shard),
             codec=state.params.codec,
             norm=made.norm,
             payload_root=merkle_root(digests),
@@ -338,7 +340,7 @@ class TrainerNode:
         if learning.on_signed is not None:
             payload = learning.on_signed(payload, made)
         vector = trained.vector if training.continues else None
-        return LocalResult(payload, None if vector is None else learning.hold(vector))
+        return LocalResult(payload, None if vector is None else learning.hold(vector), trained.state)
 
     def _attack(self, attack: Attack, duty: Train, training: Training, base: Vector, vector: Vector) -> EncodedUpdate:
         learning = self._learning
@@ -367,6 +369,8 @@ class TrainerNode:
         if result.payload is None:
             self._diverged_base = duty.base_height
             return
+        if self._learning.states is not None:
+            self._learning.states.write(self._member.index, duty.base_height + 1, duty.k, result.state)
         self._local = None if result.vector is None else (duty.base_height, result.vector)
         self._remember(result.payload.header)
         self._held.append(result.payload)

@@ -125,6 +125,16 @@ class PayloadStore(Protocol):
         """Delete these payloads, if they are stored. The models made from them can then no longer be recomputed."""
 
 
+class LocalStateStore(Protocol):
+    """The states that trainers keep for themselves. ``number`` is a training's round, and ``k`` counts within it."""
+
+    def read(self, trainer: int, number: int, k: int = 0) -> bytes:
+        """Return the state that the last training before this one left, or no bytes. **Raises** DataError."""
+
+    def write(self, trainer: int, number: int, k: int, state: bytes) -> None:
+        """Store the state that this training leaves. **Raises** DataError."""
+
+
 class Readable(Protocol[V_co]):
     """Something that gives values by digest."""
 

@@ -210,7 +210,12 @@ class PrivacyParams:
         unit="micro",
     )
     clip: U64 = declare(
-        1_000_000, "largest norm of one example's gradient", name="dp_clip", minimum=1, maximum=10**15, unit="micro"
+        1_000_000,
+        "largest norm of one example's gradient; 3 for your own table",
+        name="dp_clip",
+        minimum=1,
+        maximum=10**15,
+        unit="micro",
     )
     delta: U64 = declare(
         10_000_000,

@@ -214,7 +214,9 @@ class RunResult:
     def advice(self) -> list[str]:
         """What the task finds wrong with the last model, such as that it always answers the same, and what to try."""
         task = self.federation.task
-        return list(task.list_advice(self.vector, self.test_set)) if isinstance(task, AdvisingTask) else []
+        if not isinstance(task, AdvisingTask):
+            return []
+        return list(task.list_advice(self.vector, self.test_set, is_private=bool(self.state.params.privacy.noise)))
 
     @cached_property
     def names(self) -> dict[bytes, str]:

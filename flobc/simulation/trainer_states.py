@@ -7,44 +7,51 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from flobc.learning.evaluation_feedback import FeedbackFiles, FeedbackTask
-from flobc.learning.local_state import StatefulTask, StateMeasuringTask, StateSlot
+from flobc.adapters.filesystem.local_states import FileLocalStates
+from flobc.learning.evaluation_feedback import FeedbackTask
+from flobc.learning.local_state import StatefulTask, StateMeasuringTask
 from flobc.learning.task import Examples, Task, Vector
 
 
 class TrainerStates:
-    """The ``directory`` of the states, which is None if the task has none. A run in memory gets a temporary one."""
+    """The ``files`` with the states, or None if the task has none. A run in memory gets a temporary directory.
+
+    ``feedback`` holds the results of the evaluations of the models 1, 2 and so on, if the task uses them.
+    """
 
     def __init__(self, task: Task, directory: Path | None, trainers: int) -> None:
         self._task = task
         self._trainers = trainers
         self._temporary = None
-        self.directory = None
+        self.files = None
+        self.feedback: list[bytes] = []
         if isinstance(task, StatefulTask):
             if directory is None:
                 self._temporary = tempfile.TemporaryDirectory(prefix="flobc-states-")
                 directory = Path(self._temporary.name)
-            self.directory = directory
+            self.files = FileLocalStates(directory, flush=self._temporary is None)
 
     def choose_test(self, height: int) -> Callable[[Vector, Examples], dict[str, float]] | None:
         """Return a test that uses the states after the round ``height``, or None if the ordinary test applies."""
-        if self.directory is None or not isinstance(self._task, StateMeasuringTask):
+        if self.files is None or not isinstance(self._task, StateMeasuringTask):
             return None
-        states = self._read(self.directory, height)
+        states = self._read(self.files, height)
         return partial(self._task.measure_with_states, states=states) if any(states) else None
 
     def store_feedback(self, height: int, load_model: Callable[[], Vector]) -> None:
-        """Evaluate the model of ``height`` if later trainings need the results, and if they are not stored yet."""
+        """Extend ``feedback`` to the model of ``height``. Evaluate this model, unless its results are stored."""
         task = self._task
-        if not height or self.directory is None or not isinstance(task, FeedbackTask):
+        if self.files is None or not isinstance(task, FeedbackTask) or not task.get_feedback_receiver():
             return
-        files = FeedbackFiles(self.directory)
-        if task.get_feedback_receiver() and not files.has(height):
-            states = self._read(self.directory, height)
-            files.write(height, task.compute_feedback(load_model(), files.read(height - 1), states))
+        for each in range(len(self.feedback) + 1, height + 1):
+            results = self.files.read_feedback(each)
+            if results is None and each == height:
+                results = task.compute_feedback(load_model(), tuple(self.feedback), self._read(self.files, height))
+                self.files.write_feedback(height, results)
+            self.feedback.append(results or b"")
 
-    def _read(self, directory: Path, height: int) -> list[bytes]:
-        return [StateSlot(directory, trainer, height + 1).read() for trainer in range(self._trainers)]
+    def _read(self, files: FileLocalStates, height: int) -> list[bytes]:
+        return [files.read(trainer, height + 1) for trainer in range(self._trainers)]
 
     def close(self) -> None:
         """Delete the temporary directory."""

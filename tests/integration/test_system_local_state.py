@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.learning.local_state import StateSlot
+from flobc.adapters.filesystem.local_states import FileLocalStates
 from tests.support.system import whole_system
 
 pytestmark = pytest.mark.slow
@@ -28,7 +28,7 @@ def test_a_killed_trainer_continues_with_its_state_and_counts_each_round_once(tm
             system.kill("trainer-0")
         height = system.read_height()
     (directory,) = (system.root / "nodes" / "trainer-0" / "local").iterdir()
-    trainings = [line.split() for line in StateSlot(directory, 0, height + BLOCKS).read().splitlines()]
+    trainings = [line.split() for line in FileLocalStates(directory).read(0, height + BLOCKS).splitlines()]
     assert list(dict.fromkeys(int(process) for process, _ in trainings)) == processes
     assert [int(number) for _, number in trainings] == list(range(1, len(trainings) + 1))
     assert len(trainings) >= height

@@ -274,7 +274,7 @@ def resume(root: Path, given: Given, console: Console) -> RunSettings:
             f"The run in {root} has {name} {stored_value}, but you asked for {name} {asked}; leave {name} out to "
             "resume it, choose another --dir, or start a new run with --new."
         )
-    settings = change_settings(stored, given)
+    settings = dataclasses.replace(change_settings(stored, given), task=stored.task)  # it may name a default model
     height = load_height(root)
     if height > settings.rounds:
         raise UsageError(

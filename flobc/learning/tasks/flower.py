@@ -86,7 +86,7 @@ class FlowerTask:
 
     default_settings = TrainSettings()
     has_own_loop = True
-    expects_exact_updates = True
+    default_preset = "flower"
     is_serial = True
 
     def __init__(self, app: FlowerApp, partitions: int = 0, names: MetricNames | None = None) -> None:
@@ -123,13 +123,8 @@ class FlowerTask:
 
     @property
     def server_optimizer(self) -> Mapping[str, str | float]:
-        """The parameters of the server optimiser that this app gets by default; empty for the preset's own.
-
-        If the arrays have only numbers as names, running variances cannot be told from trained parameters. Momentum
-        would make them negative, so only the app itself can ask for it.
-        """
-        is_unnamed = all(name.isdecimal() for name in self._plan.arrays)
-        return self._plan.optimizer or ({"server_optimizer": "none"} if is_unnamed else {})
+        """The parameters of the server optimiser that this app gets by default: its strategy's, or none."""
+        return self._plan.optimizer or {"server_optimizer": "none"}
 
     def find_participation_ppm(self, trainers: int) -> int:
         """Return the share of so many trainers that the app's strategy selects in its first round, in millionths."""
@@ -141,10 +136,13 @@ class FlowerTask:
         """Sentences about what the chain computes otherwise than the app's ServerApp would."""
         plan = self._plan
         notes = list(self._describe_aggregation())
-        if plan.may_follow_server:
+        notes.append(
+            "unlike Flower's server, validators reject updates that they find harmful, unless --scoring is none"
+        )
+        if plan.evaluates_centrally:
             notes.append(
                 "the app's central evaluation runs beside the training, so the configuration of a round must not "
-                "depend on its results; it may depend on those of the clients' evaluations"
+                "depend on its results"
             )
         if plan.own_loop:
             notes.append(f"{plan.own_loop} runs only until the first training; what it does between rounds is left out")
@@ -153,7 +151,7 @@ class FlowerTask:
             notes.append(f"the app's strategy needs {plan.needed} clients and sees as many, but {plan.clients} train")
         elif self._partitions and selected < plan.clients:
             notes.append(
-                f"the app's strategy selects {selected} of {plan.clients} clients, and so does the preset default "
+                f"the app's strategy selects {selected} of {plan.clients} clients, and so does the preset flower "
                 "unless --participation is given; the chain draws them, and one that the strategy has not selected "
                 "gets the configuration of the first selected one"
             )
@@ -165,9 +163,7 @@ class FlowerTask:
             options = " ".join(f"--{key.replace('_', '-')} {value}" for key, value in self._plan.optimizer.items())
             has_statistics = any(tensor.kind in _STATISTICS.values() for tensor in self._info.tensors)
             apart = "; unlike Flower, the chain only averages running statistics" if has_statistics else ""
-            return (
-                f"the app's strategy corresponds to {options}, which the preset default uses unless changed{apart}",
-            )
+            return (f"the app's strategy corresponds to {options}, which the preset flower uses unless changed{apart}",)
         if name is None:
             return ()
         lost = ", so nothing adds its noise for differential privacy" if name.startswith("DifferentialPrivacy") else ""
@@ -208,20 +204,13 @@ class FlowerTask:
         """Let the ClientApp train on its partition, with an empty ``context.state``."""
         return self.train_with_state(vector, examples, settings, seed, b"")[0]
 
-    def train_with_state(
-        self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, state: bytes
-    ) -> tuple[TrainResult, bytes]:
-        """Let the ClientApp train with this ``context.state``. **Raises** UsageError if it returns another model."""
-        feedback = [b""] * (settings.round - 1)
-        return self.train_with_feedback(vector, examples, settings, seed, state, feedback=feedback)
-
     def get_feedback_receiver(self) -> str | None:
         """Return the app's strategy, if the app's own code gets the results of the clients' evaluations."""
         return self._plan.listener and f"the app's strategy {self._plan.listener}"
 
     def compute_feedback(self, vector: Vector, feedback: Sequence[bytes], states: Sequence[bytes]) -> bytes:
         """Return the replies of the clients that the strategy asks to evaluate this model."""
-        from flobc.learning.integrations.flower import strategy_adapter  # noqa: PLC0415 - flwr is optional
+        from flobc.learning.integrations.flower import record_encoding, strategy_adapter  # noqa: PLC0415 - needs flwr
 
         arrays = self._unpack(vector)
         nodes = {strategy_adapter.get_node_id(node["partition-id"]): node for node in self._nodes}
@@ -233,7 +222,7 @@ class FlowerTask:
                 reply = self._app.request_evaluation(arrays, selected[node_id], nodes[node_id], state)
                 if reply is not None:
                     replies[node_id] = reply
-        return strategy_adapter.encode_replies(replies)
+        return record_encoding.encode_records(replies)
 
     def _follow(self, clients: int, feedback: Sequence[bytes]) -> ServerPlan:
         """Return the plan of a ServerApp that has got these results. One that has followed another run starts anew."""
@@ -243,7 +232,7 @@ class FlowerTask:
         self._plans[clients].follow(feedback)
         return self._plans[clients]
 
-    def train_with_feedback(
+    def train_with_state(
         self,
         vector: Vector,
         examples: Examples,
@@ -251,9 +240,12 @@ class FlowerTask:
         seed: int,
         state: bytes,
         *,
-        feedback: Sequence[bytes],
+        feedback: Sequence[bytes] = (),
     ) -> tuple[TrainResult, bytes]:
-        """Train like :meth:`train_with_state`, as the strategy wants it after the results of the earlier rounds."""
+        """Let the ClientApp train with this ``context.state``, as the strategy wants it after the earlier ``feedback``.
+
+        **Raises** UsageError if the app returns another model.
+        """
         if settings != self.default_settings:
             raise UsageError(
                 f"{self.name} is a Flower app, which has training settings of its own; change them in the task, for "
@@ -261,10 +253,11 @@ class FlowerTask:
             )
         (node,) = _list_nodes(examples)
         with _calling(seed):
-            plan = self._follow(node["num-partitions"], feedback)
+            plan = self._follow(node["num-partitions"], feedback or [b""] * (settings.round - 1))
             instructions = plan.get_training(settings.round or 1, node["partition-id"])
             arrays, metrics, state = self._app.train(self._unpack(vector), instructions, node, state)
-        return TrainResult(self.pack(arrays), count_examples(metrics), find_training_loss(metrics)), state
+        count = round(metrics[plan.weighted_by]) if plan.weighted_by in metrics else count_examples(metrics)
+        return TrainResult(self.pack(arrays), count, find_training_loss(metrics)), state
 
     def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
         """Let the app evaluate the model. Without accuracy among the app's metrics, the accuracy is NaN.

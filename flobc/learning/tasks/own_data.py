@@ -226,12 +226,13 @@ class DataTask(TorchTask):
         shown = [f"{name} {weight:.3g}" for name, weight in zip(classes, weights, strict=True)]
         return [f"class weights in the loss: {', '.join(shown[:10])}{', ...' if len(shown) > 10 else ''}"]
 
-    def list_advice(self, vector: Vector, test: Examples) -> Sequence[str]:
+    def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
         """Return a warning if the model ``vector``, of shape (D,), hardly ever predicts some class of ``test``."""
         classes = list_classes(self.get_encoding())
         if not classes or test.labels.ndim != 1:
             return ()
-        return describe_missed_classes(self, vector, test, classes, is_weighted=bool(self._options.class_weight))
+        is_weighted = bool(self._options.class_weight)
+        return describe_missed_classes(self, vector, test, classes, is_weighted=is_weighted, is_private=is_private)
 
     def _choose_model(self, encoding: Mapping[str, Any]) -> str:
         """Return the name of the model. **Raises** UsageError if it cannot read data with this encoding."""

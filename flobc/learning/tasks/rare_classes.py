@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import shlex
 from collections.abc import Sequence
 from functools import cache, partial
 from itertools import islice
@@ -93,7 +94,7 @@ def _score_ranking(name: str, positive: int, estimator: Any, scores: Array, labe
 
 
 def describe_missed_classes(
-    task: Task, vector: Vector, test: Examples, classes: Sequence[str], *, is_weighted: bool
+    task: Task, vector: Vector, test: Examples, classes: Sequence[str], *, is_weighted: bool, is_private: bool
 ) -> list[str]:
     """Return a warning with advice if a model always answers the same, or misses most examples of a rare class.
 
@@ -119,6 +120,11 @@ def describe_missed_classes(
     else:
         return []
     advice = "other weights" if is_weighted else f"--class-weight {BALANCED}" if rare else "another --learning-rate"
+    if is_private:
+        # Balanced weights are refused, and clipping undoes weights above 1.
+        frequent = max(counts, key=counts.__getitem__)
+        weight = f"--class-weight {shlex.quote(f'{classes[frequent]}={min(counts.values()) / counts[frequent]:.2g}')}"
+        advice = f"{advice if is_weighted else weight}, a larger --dp-epsilon"
     return [
         f"The model {problem}. Try {advice} or more --rounds, or choose your own threshold for the probabilities "
         "that flobc model predict gives."

@@ -25,6 +25,8 @@ from flobc.chain.genesis_builder import build_genesis
 from flobc.config.parameters import build_settings
 from flobc.errors import FlobcError, describe_origin
 from flobc.learning.tasks import get_task
+from flobc.protocol.parameter_fields import CodecName
+from flobc.protocol.params import AUTO
 
 _SERVICES = ("flobc_trainer.service", "flobc_validator.service")
 
@@ -34,6 +36,7 @@ class Measurement:
     """What a task needs with one party's data. The memory figures are peaks of the process's resident memory.
 
     ``parameters`` counts the values that updates contain, and ``frozen`` the others. ``code`` is the digest in hex.
+    ``codec`` is the task's default for ``--codec``.
     """
 
     code: str
@@ -45,6 +48,7 @@ class Measurement:
     training_bytes: int
     tmp_bytes: int
     training_s: float
+    codec: CodecName = AUTO
 
 
 def measure_task(name: str, data: Path | None) -> Measurement:
@@ -67,6 +71,7 @@ def measure_task(name: str, data: Path | None) -> Measurement:
     task.train(first, shard, task.default_settings, settings.seed)
     return Measurement(
         code=genesis.code.hex(),
+        codec=settings.params.codec,
         parameters=genesis.model.size,
         frozen=genesis.model.count("frozen"),
         services_bytes=services_bytes,

@@ -7,6 +7,7 @@ are added by the formulas of docs/sizing.md.
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 from typing import Any
 
 from flobc.chain.model_history import choose_interval
@@ -33,7 +34,8 @@ def build_values(task: str, image: str, measured: Measurement, trainers: int) ->
     No volume is smaller than its default.
     """
     model_bytes = 4 * measured.parameters
-    params = settle_codec(build_default().params, measured.parameters, is_sgd=False)  # the larger updates
+    asked = replace(build_default().params, codec=measured.codec)
+    params = settle_codec(asked, measured.parameters, is_sgd=False)  # the larger updates
     update_bytes = get_codec(params.codec, params.density_shift).count_bytes(measured.parameters)
     steps_bytes = 2 * choose_interval(model_bytes // max(update_bytes, 1)) * update_bytes
     tmp = _show(max(2 * measured.tmp_bytes, GIB))

@@ -6,6 +6,7 @@ import logging
 from collections.abc import Sequence
 from math import inf
 
+from flobc.adapters.filesystem.local_states import FileLocalStates
 from flobc.chain.data_shards import load_training_shards
 from flobc.chain.genesis_builder import read_training, validate_same_model
 from flobc.config.privacy_defaults import count_affordable
@@ -83,7 +84,7 @@ def build_learning(engine: LearningEngine, settings: TrainerSettings) -> Trainer
         training,
         settings.seed,
         max_updates=count_affordable(privacy, budget),
-        state_directory=states if isinstance(engine.task, StatefulTask) else None,
+        states=FileLocalStates(states) if isinstance(engine.task, StatefulTask) else None,
     )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import uuid
 from pathlib import Path
 from typing import Any
@@ -13,6 +14,7 @@ import pytest
 
 pytest.importorskip("flwr", reason="flwr is not installed; install it with: pip install 'flobc[flower]'")
 
+from flwr.app import ArrayRecord, ConfigRecord, MetricRecord, RecordDict
 from flwr.common import Code, FitRes, Status, ndarrays_to_parameters, parameters_to_ndarrays
 from flwr.server import strategy as classic_strategies
 from flwr.serverapp.strategy import FedAvg
@@ -24,6 +26,7 @@ from flobc.cli.main import main
 from flobc.config.parameters import build_settings, read_values
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, UsageError
+from flobc.learning.integrations.flower.record_encoding import decode_records, encode_records
 from flobc.learning.task import DataSource, Task, measure
 from flobc.learning.tasks import get_task
 from flobc.node.aggregation import build_optimizer
@@ -231,7 +234,8 @@ def test_a_run_says_which_strategy_is_replaced(
     classic: Task, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     shards = build_shards(RunSettings(trainers=2), classic)
-    assert shards.describe(classic) == []  # FedAvg
+    (note,) = shards.describe(classic)  # FedAvg
+    assert "validators reject updates" in note
     private = f"{MESSAGES} noise=1.0"
     command = ["run", "--task", private, "--trainers=2", "--validators=1", "--rounds=1", "--dir", str(tmp_path / "run")]
     assert main(command) == 0
@@ -372,7 +376,7 @@ def test_a_clients_state_lasts_between_rounds_and_restarts_and_reaches_its_test(
 )
 def test_a_run_says_what_the_strategy_does_not_get(options: str, trainers: int, note: str) -> None:
     task = get_task(f"{PERSONAL} {options}")
-    (said,) = build_shards(RunSettings(trainers=trainers), task).describe(task)
+    _, said = build_shards(RunSettings(trainers=trainers), task).describe(task)
     assert note in said
 
 
@@ -431,7 +435,7 @@ def test_the_central_evaluation_gets_the_number_of_its_round_and_must_not_steer(
     task = get_task(f'{ADAPTIVE} kind="central"')
     result = run(task=task, rounds=3, workers=1, **TWO_CLIENTS)
     assert {height: test.loss for height, test in result.tests.items()} == {0: 0, 1: 1, 2: 2, 3: 3}
-    (note,) = task.notes
+    _, note = task.notes
     assert "must not depend on its results" in note
 
 
@@ -447,14 +451,80 @@ def test_a_system_and_its_trainers_say_before_they_start_that_a_strategy_gets_no
 
 
 @pytest.mark.parametrize(
-    ("large_from", "codec", "is_said"), [(2, "auto", True), (3, "auto", False), (2, "sign", False)]
+    ("given", "codec"), [({}, "float32"), ({"codec": "auto"}, "sign"), ({"preset": "default"}, "sign")]
 )
-def test_a_run_says_that_it_compresses_unasked(
-    large_from: int, codec: str, is_said: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+def test_an_app_gets_exact_updates_unless_an_option_asks_for_compression(
+    given: dict, codec: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("flobc.config.run_settings.COMPRESS_FROM", large_from)
-    run(task=ADAPTIVE, trainers=2, validators=1, rounds=1, workers=1, codec=codec)
-    assert ("compresses its updates with the codec sign" in caplog.text) == is_said
+    monkeypatch.setattr("flobc.config.run_settings.COMPRESS_FROM", 2)
+    assert (
+        build_federation(build_settings({"task": ADAPTIVE, **given}), get_task(ADAPTIVE)).genesis.params.codec == codec
+    )
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_a_clients_model_counts_by_the_examples_that_it_reports(workers: int, tmp_path: Path) -> None:
+    """The clients have 1, 2 and 3 examples, and go half of the way from 9 to 0, 1 and 2."""
+    shutil.copytree(APPS / "classic", tmp_path, dirs_exist_ok=True)
+    package = (tmp_path / "tiny_classic").rename(tmp_path / f"unequal_{workers}")
+    for path, old, new in (
+        (package / "apps.py", "])], 5,", "])], int(self.number) + 1,"),
+        (tmp_path / "pyproject.toml", "tiny_classic", package.name),
+    ):
+        path.write_text(path.read_text().replace(old, new))
+    result = run(task=f"flower:{tmp_path}", trainers=3, validators=1, rounds=1, workers=workers)
+    assert result.vector == pytest.approx((4.5 + 2 * 5 + 3 * 5.5) / 6, abs=1e-4)
+
+
+def test_by_default_a_chain_computes_the_model_of_plain_fedavg_in_every_round() -> None:
+    """The validator's loss rises in each round, which would lower trust and start the backstop."""
+    options = {"task": f'{ADAPTIVE} kind="rows"', "trainers": 3, "validators": 1, "rounds": 4, "workers": 1}
+    assert run(**options).vector == pytest.approx(4, abs=1e-4)
+    assert run(preset="default", **options).vector[0] < 3
+
+
+def test_by_default_validators_reject_an_attackers_updates() -> None:
+    options = {"task": MESSAGES, "trainers": 5, "validators": 1, "rounds": 3, "workers": 1, "task_noise": "seeded"}
+    result = run(attack="sign_flip:factor=8@0.2", **options)
+    assert {row["trainer"] for row in result.updates if row["outcome"] != "accepted"} == set(result.attacks)
+    assert result.test_accuracy > 0.9
+
+
+def test_a_strategy_may_weigh_by_another_metric() -> None:
+    (block,) = run(task=f'{ADAPTIVE} kind="rows"', rounds=1, workers=1, **TWO_CLIENTS).blocks
+    assert sorted(header.num_examples for header in block.body.headers) == [3, 4]
+
+
+def test_an_app_with_fedavg_and_named_arrays_gets_no_server_optimiser() -> None:
+    assert build_settings({"task": MESSAGES}).params.optimizer.name == "none"
+
+
+def test_a_central_evaluation_that_changes_the_configuration_is_announced_and_reported(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """The strategy is plain FedAvg. In Flower, the steps would be 10, 20 and 30."""
+    task = get_task(f'{ADAPTIVE} kind="steering"')
+    assert run(task=task, rounds=3, workers=1, **TWO_CLIENTS).vector[0] == 3
+    assert any("must not depend on its results" in note for note in task.notes)
+    assert caplog.text.count("central evaluation changed 'step' in the configuration") == 1
+
+
+def test_stored_records_keep_their_values_types_and_order() -> None:
+    array = np.arange(6, dtype=np.float16).reshape(2, 3)
+    config = {"z": [b"", b"\xff"], "base64": "text", "flag": True, "none": [], "count": 2**62}
+    records = {"b": ConfigRecord(config), "a": MetricRecord({"x": [1.0, np.inf]}), "c": ArrayRecord([array])}
+    actual = decode_records(encode_records({9: RecordDict(records), 3: RecordDict()}))
+    assert list(actual) == [9, 3]
+    assert repr(actual[9]) == repr(RecordDict(records))
+    assert list(actual[9]) == ["b", "a", "c"]
+    np.testing.assert_array_equal(actual[9]["c"]["0"].numpy(), array, strict=True)
+
+
+@pytest.mark.parametrize("damaged", [b"{", b"\xff", b"[[1]]", b'[[1, [["a", "other", []]]]]', b"3"])
+def test_invalid_stored_state(classic: Task, damaged: bytes) -> None:
+    shard = build_shards(RunSettings(trainers=2, validators=1), classic).trainers[0]
+    with pytest.raises(DataError, match=r"stored state .* is damaged"):
+        classic.train_with_state(classic.initial_vector(0), shard, classic.default_settings, 0, damaged)
 
 
 def test_what_an_app_prints_while_it_is_imported_goes_to_stderr(

@@ -1,5 +1,7 @@
 """State that stays at a trainer, and tasks with local layers."""
 
+from collections import Counter
+
 import numpy as np
 import pytest
 import torch
@@ -7,8 +9,9 @@ from safetensors.torch import load
 from torch import nn
 
 from flobc import Examples, PersonalizedTask, Splits, TorchTask, TrainSettings, run
+from flobc.adapters.filesystem.local_states import FileLocalStates
 from flobc.errors import DataError, UsageError
-from flobc.learning.local_state import StateSlot
+from flobc.simulation.trainers import Trainers
 
 SETTINGS = TrainSettings(learning_rate=0.5, batch_size=16, epochs=2)
 RUN = {"trainers": 2, "validators": 2, "partition": "groups", "validator_partition": "groups", "workers": 1}
@@ -16,18 +19,22 @@ RUN = {"trainers": 2, "validators": 2, "partition": "groups", "validator_partiti
 
 def test_a_repeated_training_reads_the_same_state_and_old_states_are_deleted(tmp_path):
     for number, k in ((1, 0), (2, 0), (2, 1), (10, 0), (10, 1)):
-        StateSlot(tmp_path, 0, number, k).write(f"{number}.{k}".encode())
-    assert [StateSlot(tmp_path, 0, *slot).read() for slot in ((10, 0), (10, 1), (11, 0))] == [b"2.1", b"10.0", b"10.1"]
+        FileLocalStates(tmp_path).write(0, number, k, f"{number}.{k}".encode())
+    assert [FileLocalStates(tmp_path).read(0, *slot) for slot in ((10, 0), (10, 1), (11, 0))] == [
+        b"2.1",
+        b"10.0",
+        b"10.1",
+    ]
     assert len(list((tmp_path / "trainer-0").iterdir())) == 3
-    assert StateSlot(tmp_path, 1, 11).read() == b""
+    assert FileLocalStates(tmp_path).read(1, 11) == b""
 
 
 def test_an_emptied_state_stays_empty(tmp_path):
-    StateSlot(tmp_path, 0, 1).write(b"")
+    FileLocalStates(tmp_path).write(0, 1, 0, b"")
     assert not list(tmp_path.iterdir())
-    StateSlot(tmp_path, 0, 2).write(b"kept")
-    StateSlot(tmp_path, 0, 3).write(b"")
-    assert StateSlot(tmp_path, 0, 4).read() == b""
+    FileLocalStates(tmp_path).write(0, 2, 0, b"kept")
+    FileLocalStates(tmp_path).write(0, 3, 0, b"")
+    assert FileLocalStates(tmp_path).read(0, 4) == b""
 
 
 def load_opposite_sites(source):
@@ -63,10 +70,46 @@ def test_a_resumed_run_continues_with_its_local_layers(tmp_path):
     resumed = run(task=build_task(), rounds=3, directory=tmp_path / "run", **RUN)
     assert np.array_equal(resumed.vector, whole.vector)
     for site in (0, 1):
-        resumed.model.load_state_dict(load(StateSlot(tmp_path / "run" / "local", site, 4).read()), strict=False)
+        resumed.model.load_state_dict(load(FileLocalStates(tmp_path / "run" / "local").read(site, 4)), strict=False)
         own = resumed.test_set[site::2]
         answers = resumed.model(torch.from_numpy(own.features)).argmax(1).numpy()
         assert (answers == own.labels).mean() > 0.85
+
+
+class CountingTask(TorchTask):
+    """Its state has a byte for each training. After each round, it notes the states beside the published updates."""
+
+    def __init__(self):
+        super().__init__("counting", build_model, load_opposite_sites, SETTINGS)
+        self.published = Counter()
+        self.seen = []
+
+    def train_with_state(self, vector, examples, settings, seed, state, *, feedback=()):
+        assert list(feedback) == [b"%d" % height for height in range(1, settings.round)]
+        return self.train(vector, examples, settings, seed), state + b"."
+
+    def get_feedback_receiver(self):
+        return "the test"
+
+    def compute_feedback(self, vector, feedback, states):
+        self.seen.append(([len(state) for state in states], [self.published[index] for index in range(len(states))]))
+        return b"%d" % (len(feedback) + 1)
+
+
+def test_an_evaluation_gets_only_the_states_of_trainings_that_have_ended_in_virtual_time(monkeypatch):
+    """A worker computes a slow trainer's training long before its end, at a moment that differs from run to run."""
+    task = CountingTask()
+    send = Trainers.send
+
+    def count_and_send(self, index, payload):
+        task.published[index] += 1
+        send(self, index, payload)
+
+    monkeypatch.setattr(Trainers, "send", count_and_send)
+    run(task=task, trainers=6, validators=1, rounds=5, workers=1, sync="bap")
+    assert len(task.seen) == 4
+    assert any(len(set(published)) > 1 for _, published in task.seen)
+    assert [stored for stored, _ in task.seen] == [published for _, published in task.seen]
 
 
 def test_a_training_starts_from_the_stored_layers():

@@ -314,6 +314,23 @@ def test_invalid_data_of_which_one_example_reaches_several_updates(parameters, w
 
 
 @pytest.mark.parametrize(
+    ("options", "asked", "added", "clip"),
+    [
+        ("", {"dp_epsilon": 8.0}, "&model=linear", 3),
+        ("", {"dp_noise_multiplier": 4_000_000, "dp_clip": 2_000_000}, "&model=linear", 2),
+        ("&model=mlp", {"dp_epsilon": 8.0}, "", 3),
+        ("&start_from=old.safetensors", {"dp_epsilon": 8.0}, "", 3),
+        ("&model=owner/name", {"dp_epsilon": 8.0}, "", 1),
+        ("", {}, "", 1),
+    ],
+)
+def test_a_private_table_has_defaults_of_its_own(options, asked, added, clip):
+    task = f"data:patients.csv?schema=s.json{options}"
+    settings = build_settings({"task": task, **asked})
+    assert (settings.task, settings.params.privacy.clip) == (task + added, clip * 1_000_000)
+
+
+@pytest.mark.parametrize(
     ("asked", "rate", "schedule"),
     [
         ({"dp_epsilon": 8.0, "rounds": 30}, 10.0, ("linear", 30)),

@@ -190,6 +190,30 @@ def test_a_model_that_misses_the_rare_class_gets_advice(tmp_path, found, expecte
         assert "--class-weight balanced" in advice
 
 
+def test_the_advice_for_a_private_model_names_weights_that_privacy_allows(tmp_path):
+    test = Examples(np.full((30, 1), -1.0), [0] * 6 + [1] * 24)
+    (advice,) = load_rare(tmp_path).list_advice(RISK_IS_X, test, is_private=True)
+    assert "Try --class-weight well=0.25, a larger --dp-epsilon or more --rounds" in advice
+
+
+def test_a_private_run_on_a_table_finds_the_rarer_class_and_resumes_with_the_same_command(tmp_path, capsys):
+    """Always answering the frequent class gives 0.75."""
+    rng = np.random.default_rng(0)
+    kinds = rng.choice(3, (12, 3_000), p=(0.5, 0.3, 0.2))
+    risk = np.take_along_axis(2 * rng.normal(size=(12, 3)), kinds, 1).sum(0) + rng.logistic(size=3_000)
+    columns = {f"c{place}": np.array(["a", "b", "c"])[kind] for place, kind in enumerate(kinds)}
+    columns["y"] = risk > np.quantile(risk, 0.75)
+    public = write(tmp_path / "public.csv", **{name: cells[:300] for name, cells in columns.items()})
+    table = write(tmp_path / "own.csv", **{name: cells[300:] for name, cells in columns.items()})
+    schema = str(tmp_path / "schema.json")
+    assert main(["data", "describe", str(public), "--label=y", "--out", schema]) == 0
+    command = ["run", "--data", str(table), "--label=y", "--schema", schema, "--dp-epsilon=8"]
+    for _ in range(2):
+        capsys.readouterr()
+        assert main([*command, "--validators=1", "--workers=1", "--dir", str(tmp_path / "run"), "--json"]) == 0
+        assert json.loads(capsys.readouterr().out)["test_accuracy"] > 0.8
+
+
 def test_a_run_ends_with_the_advice(tmp_path, capsys):
     assert run(write(tmp_path / "rare.csv", x=NOISE, y=OUTCOME), "--steps", "50", "--class-weight", "1=0.5") == 0
     assert "warning: The model always answers '0' on the test set. Try other weights" in capsys.readouterr().err

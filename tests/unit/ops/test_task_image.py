@@ -137,6 +137,12 @@ def test_the_values_meet_the_formulas_of_the_sizing_page(parameters: int) -> Non
     assert count_bytes(redis["storage"]) >= sizing.compute_redis_disk(chain)
 
 
+def test_a_task_with_exact_updates_gets_room_for_them() -> None:
+    tasks = (WITH_TORCH, dataclasses.replace(WITH_TORCH, codec="float32"))
+    compressed, exact = (build_values("task.py", "image", each, 10)["validators"]["storage"] for each in tasks)
+    assert (compressed, exact) == ("2Gi", "3456Mi")
+
+
 def test_the_chart_runs_one_image_with_the_measured_sizes() -> None:
     image = f"localhost:5000/mine:1@sha256:{'0' * 64}"
     measured = dataclasses.replace(WITH_TORCH, training_bytes=4000 * MIB, tmp_bytes=1000 * MIB)

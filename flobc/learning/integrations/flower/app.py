@@ -22,11 +22,9 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from flwr.app import Context, Message, RecordDict
+from flwr.common import Code, GetParametersIns, Parameters
 from flwr.common.config import get_fused_config_from_dir, get_project_config, parse_config_args
-from flwr.common.serde import recorddict_from_proto, recorddict_to_proto
 from flwr.compat.common import recorddict_compat as classic
-from flwr.compat.common.typing import Code, GetParametersIns, Parameters
-from flwr.proto.recorddict_pb2 import RecordDict as StoredRecordDict
 from flwr.server.strategy import FedAvg as ClassicFedAvg
 from flwr.serverapp import server_app as server_module
 from flwr.serverapp.strategy import Strategy
@@ -36,6 +34,7 @@ from flwr.supercore.task_identity import TaskIdentity
 from flobc.did_you_mean import suggest
 from flobc.errors import DataError, UsageError
 from flobc.learning.integrations.flower.module_globals import ModuleGlobals, find_modules
+from flobc.learning.integrations.flower.record_encoding import decode_records, encode_records
 from flobc.learning.integrations.flower.strategy_adapter import (
     EVALUATE,
     NODES,
@@ -156,14 +155,14 @@ class FlowerApp:
             self._has_warned = True
             logger.warning(
                 "The ClientApp of %s keeps %s in context.state. Each trainer keeps its state, but validators score "
-                "updates with an empty one. If they reject good updates for that reason, use --preset fedavg.",
+                "updates with an empty one. If they reject good updates for that reason, use --scoring none.",
                 self.name,
                 ", ".join(map(repr, context.state)),
             )
         records = list(reply.array_records.values())
         if len(records) != 1:
             raise UsageError(f"The ClientApp of {self.name} returned {len(records)} groups of arrays, not one model.")
-        kept = recorddict_to_proto(context.state).SerializeToString() if context.state else b""
+        kept = encode_records({context.node_id: context.state}) if context.state else b""
         return {name: array.numpy() for name, array in records[0].items()}, _read_reply(reply), kept
 
     def evaluate(self, arrays: Arrays, instructions: Instructions, node: NodeConfig, state: bytes) -> Metrics | None:
@@ -202,8 +201,8 @@ class FlowerApp:
 
     def _build_context(self, node: NodeConfig, state: bytes) -> Context:
         try:
-            records = recorddict_from_proto(StoredRecordDict.FromString(state))
-        except Exception as error:  # protobuf and flwr have error classes of their own
+            (records,) = decode_records(state).values() if state else [RecordDict()]
+        except ValueError as error:
             raise DataError(f"The stored state of a client of {self.name} is damaged; restore or delete it.") from error
         return Context(RUN, get_node_id(int(node["partition-id"])), dict(node), records, dict(self._run_config))
 

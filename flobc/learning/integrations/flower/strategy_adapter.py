@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import json
 import logging
 import time
 from abc import abstractmethod
@@ -16,10 +15,8 @@ import numpy as np
 import numpy.typing as npt
 from flwr import serverapp
 from flwr.app import Array, ArrayRecord, ConfigRecord, Message, MetricRecord, RecordDict
-from flwr.common.serde import recorddict_from_proto, recorddict_to_proto
+from flwr.common import EvaluateIns, Parameters
 from flwr.compat.common import recorddict_compat as classic
-from flwr.compat.common.typing import EvaluateIns, Parameters
-from flwr.proto.recorddict_pb2 import RecordDict as StoredRecordDict
 from flwr.server import strategy as classic_strategies
 from flwr.server.client_manager import SimpleClientManager
 from flwr.server.client_proxy import ClientProxy
@@ -30,6 +27,7 @@ from flwr.supercore.run import Run
 
 from flobc.errors import DataError, UsageError
 from flobc.learning.integrations.flower.module_globals import ModuleGlobals
+from flobc.learning.integrations.flower.record_encoding import decode_records
 from flobc.learning.pytorch.determinism import own_randomness
 
 logger = logging.getLogger(__name__)
@@ -149,10 +147,12 @@ class ServerPlan:
     """The name of a strategy whose aggregation differs from that of FedAvg. The chain's aggregation replaces it."""
     listener: str | None = None
     """The name of a strategy in which the app's own code gets the results of the clients' evaluations."""
-    may_follow_server = False
-    """Whether the app's own code both evaluates centrally and configures the training."""
+    evaluates_centrally = False
+    """Whether the ServerApp has an evaluation of its own. It runs beside the training, so it cannot steer it."""
     own_loop: str | None = None
     """What the app uses instead of Flower's loop over the rounds. A chain runs it only until the first training."""
+    weighted_by = ""
+    """The metric by which a strategy for messages weighs the clients' models."""
     needed = 0
     """How many clients the strategy waits for. It sees at least so many."""
     optimizer: Mapping[str, str | float] = MappingProxyType({})
@@ -259,17 +259,10 @@ class ServerPlan:
         """Return the messages of a round to the selected clients."""
 
 
-def encode_replies(replies: Replies) -> bytes:
-    """Return the clients' replies to a round's evaluation as JSON, in their order."""
-    contents = {node: recorddict_to_proto(content).SerializeToString().hex() for node, content in replies.items()}
-    return json.dumps(contents).encode()
-
-
 def _decode_replies(results: bytes) -> Replies:
     try:
-        stored = {int(node): bytes.fromhex(content) for node, content in json.loads(results).items()}
-        return {node: recorddict_from_proto(StoredRecordDict.FromString(content)) for node, content in stored.items()}
-    except Exception as error:  # protobuf and flwr have error classes of their own
+        return decode_records(results)
+    except ValueError as error:
         raise DataError("A stored evaluation in the run's folder local/evaluations is damaged; restore it.") from error
 
 
@@ -288,9 +281,13 @@ class StrategyPlan(ServerPlan):
             self.replaced = type(self._strategy).__name__
         self.listener = _find_own(self._strategy, "aggregate_evaluate", "evaluate_metrics_aggr_fn")
         self.needed = _count_needed(self._strategy, _NEEDS)
+        self.weighted_by = getattr(_list_wrapped(self._strategy)[-1], "weighted_by_key", "")
         self._evaluate_fn = arguments.get("evaluate_fn")
-        self.may_follow_server = bool(self._evaluate_fn and _find_own(self._strategy, "configure_train"))
-        configs = {kind: arguments.get(f"{kind}_config") or ConfigRecord() for kind in (TRAIN, EVALUATE)}
+        self.evaluates_centrally = self._evaluate_fn is not None
+        given = {kind: arguments.get(f"{kind}_config") for kind in (TRAIN, EVALUATE)}
+        configs = {kind: ConfigRecord() if config is None else config for kind, config in given.items()}
+        self._app_configs = configs
+        self._has_reported_change = False
         # Several plans may get the same records. But a listener may change them to steer the next round.
         self._configs = configs if self.listener else copy.deepcopy(configs)
 
@@ -307,8 +304,25 @@ class StrategyPlan(ServerPlan):
         return configure(number, self.record, self._configs[kind], _SilentGrid(max(self.clients, self.needed)))
 
     def _evaluate(self, number: int, record: ArrayRecord) -> Metrics | None:
+        before = copy.deepcopy(self._app_configs)
         evaluation = None if self._evaluate_fn is None else self._evaluate_fn(number, record)
+        # Flower would use a changed configuration. Here it would arrive late, and only in this process.
+        for kind, config in self._app_configs.items():
+            changed = sorted(name for name in {*config, *before[kind]} if config.get(name) != before[kind].get(name))
+            if changed:
+                config.clear()
+                config.update(before[kind])
+                self._report_change(changed)
         return None if evaluation is None else read_metrics([evaluation])
+
+    def _report_change(self, names: Sequence[str]) -> None:
+        if not self._has_reported_change:
+            self._has_reported_change = True
+            logger.warning(
+                "The app's central evaluation changed %s in the configuration, but the clients keep the old value; to "
+                "steer the training, change it in the strategy's aggregate_evaluate.",
+                ", ".join(map(repr, names)),
+            )
 
 
 class OwnStartPlan(StrategyPlan):
@@ -342,7 +356,7 @@ class ClassicPlan(ServerPlan):
         # Most apps have a callback that only averages metrics. It can steer nothing if Flower configures the training.
         if _find_own(strategy, "configure_fit", "on_fit_config_fn"):
             self.listener = self.listener or _find_own(strategy, "evaluate_metrics_aggregation_fn")
-            self.may_follow_server = bool(_find_own(strategy, "evaluate", "evaluate_fn"))
+        self.evaluates_centrally = bool(_find_own(strategy, "evaluate", "evaluate_fn"))
         self.needed = _count_needed(strategy, _CLASSIC_NEEDS)
         self._manager = _Clients(max(clients, self.needed))
         self._parameters = strategy.initialize_parameters(self._manager) or get_parameters()

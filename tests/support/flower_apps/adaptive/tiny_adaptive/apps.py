@@ -26,6 +26,7 @@ def answer(message, context):
     if message.metadata.message_type == "train":
         context.state["trained"] = MetricRecord()
         content["arrays"] = ArrayRecord([model + config["step"]])
+        content["metrics"]["rows"] = 3 + context.node_config["partition-id"]
     else:
         content["metrics"].update({"loss": compute_loss(model, config, context), "id": context.node_id})
     return Message(content, reply_to=message)
@@ -107,6 +108,14 @@ def main(grid, context):
     def evaluate(number, _arrays):
         return MetricRecord({"loss": float(number)})
 
+    def steer(number, arrays):
+        config["step"] = 10.0 * (number + 1)
+        return evaluate(number, arrays)
+
+    if kind == "rows":
+        FedAvg(weighted_by_key="rows").start(grid, ArrayRecord(FIRST), 3, train_config=config)
+    if kind == "steering":
+        FedAvg().start(grid, ArrayRecord(FIRST), 3, train_config=config, evaluate_fn=steer)
     if kind.startswith("classic"):
         ServerApp(server_fn=lambda _: ServerAppComponents(strategy=build_classic(kind, config)))(grid, context)
     chosen = FedAvg(evaluate_metrics_aggr_fn=follow) if kind == "callback" else Follower()
