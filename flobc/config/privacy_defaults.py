@@ -10,7 +10,7 @@ from typing import Any
 from flobc.config.run_settings import RunSettings
 from flobc.errors import UsageError
 from flobc.learning.privacy.accountant import compute_epsilon, compute_noise, count_updates
-from flobc.learning.task_uri import BALANCED, PREFIX, TaskUri, is_pretrained, parse_data_name
+from flobc.learning.task_uri import BALANCED, PREFIX, TaskUri, is_pretrained, parse_data_name, require_private_encoding
 from flobc.protocol.parameter_fields import PPM as MICRO
 from flobc.protocol.params import PICO, PrivacyParams
 
@@ -102,13 +102,10 @@ def _require_separate_examples(settings: RunSettings) -> None:
             "of every example; choose another --partition."
         )
     kind, _, rest = settings.task.partition(":")
-    if kind == PREFIX and not parse_data_name(rest).schema:
-        raise UsageError(
-            "With differential privacy, your own table needs a --schema that was made from other data. Otherwise each "
-            "example would affect how all others are encoded. Create a schema with: flobc data describe PUBLIC.csv "
-            "--label COLUMN --out SCHEMA.json. For arrays and images, write a task."
-        )
-    if kind == PREFIX and parse_data_name(rest).class_weight == BALANCED:
+    options = parse_data_name(rest) if kind == PREFIX else None
+    if options and not is_pretrained(options.model):  # otherwise it may be images, which only the task can tell
+        require_private_encoding(options)
+    if options and options.class_weight == BALANCED:
         raise UsageError(
             f"With differential privacy, --class-weight cannot be {BALANCED}, because each example would affect the "
             "weights of all others. Give the frequent class a small weight instead, such as --class-weight no=0.05."

@@ -84,6 +84,16 @@ def format_encoding(encoding: Mapping[str, Any]) -> bytes:
     return json.dumps(encoding, sort_keys=True, ensure_ascii=False, separators=(",", ":")).encode()
 
 
+def require_private_encoding(options: TaskUri) -> None:
+    """Check that a table is encoded by a schema, as differential privacy requires. **Raises** UsageError."""
+    if not options.schema:
+        raise UsageError(
+            "With differential privacy, your own table needs a --schema that was made from other data. Otherwise each "
+            "example would affect how all others are encoded. Create a schema with: flobc data describe PUBLIC.csv "
+            "--label COLUMN --out SCHEMA.json. For images, name a pretrained --model; for arrays, write a task."
+        )
+
+
 def is_pretrained(model: str) -> bool:
     """Return whether a model's name means a pretrained one."""
     return "/" in model

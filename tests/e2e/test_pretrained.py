@@ -214,8 +214,25 @@ def test_a_private_run_on_texts_states_its_epsilon_in_the_card(capsys):
     write_bert(Path("bert"))
     assert main(["data", "describe", "topics.csv", "--label", "topic", "--text", "message", "--out", "s.json"]) == 0
     capsys.readouterr()
-    options = "--schema s.json --model bert --trainers 2 --validators 1 --rounds 2 --dp-epsilon 8 --dir run --json"
-    assert main(f"run topics.csv {options}".split()) == 0
+    options = "--model bert --trainers 2 --validators 1 --rounds 2 --dp-epsilon 8 --dir run --json"
+    assert main(f"run topics.csv --label topic {options}".split()) == 2
+    assert "needs a --schema" in capsys.readouterr().err
+    assert not Path("run").exists()
+    assert main(f"run topics.csv --schema s.json {options}".split()) == 0
     epsilon = json.loads(capsys.readouterr().out)["epsilon"]
     assert main(["model", "export", "run", "--out", "out"]) == 0
     assert f"at most epsilon {epsilon:.4g} at delta 1e-05" in Path("out/README.md").read_text()
+
+
+def test_a_resnet_trains_privately_and_is_exported_without_its_images(transformers, capsys):
+    image = write_stripes(Path("images"), count=5) / "down" / "0.png"
+    shutil.copy(image, "new.png")
+    options = "--model timm/resnet18.a1_in1k --image-size 32 --trainers 1 --validators 1 --rounds 1 --dp-epsilon 8"
+    assert main(f"run images {options} --dir run --json".split()) == 0
+    assert 0 < json.loads(capsys.readouterr().out)["epsilon"] <= 8
+    assert main(["model", "export", "run", "--out", "with"]) == 0
+    shutil.rmtree("images")
+    assert main(["model", "export", "run", "--out", "without"]) == 0
+    answers = [transformers.pipeline("image-classification", folder)("new.png") for folder in ("with", "without")]
+    assert answers[0] == answers[1]
+    assert ["| all |" in Path(folder, "README.md").read_text() for folder in ("with", "without")] == [True, False]

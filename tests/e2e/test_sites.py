@@ -2,6 +2,7 @@
 
 import csv
 import json
+import shutil
 from pathlib import Path
 
 import numpy as np
@@ -154,3 +155,23 @@ def test_invalid_statistics_that_disagree(flobc, options, message):
     describe(flobc, "b", **options)
     assert message in flobc("data merge a.json b.json --out schema.json", 2)[1]
     assert not Path("schema.json").exists()
+
+
+def test_the_exported_file_is_that_of_the_task_and_needs_no_data(flobc):
+    flobc(f"{RUN} --rounds 1 --dir run")
+    flobc("model export run --out folder")
+    shutil.rmtree("sites")
+    flobc("model export run --out file.safetensors")
+    assert Path("file.safetensors").read_bytes() == Path("folder/model.safetensors").read_bytes()
+    from_file, from_folder = (json.loads(Path(name).read_text()) for name in ("file.json", "folder/flobc.json"))
+    assert from_file | {"files": None} == from_folder | {"files": None}
+
+
+def test_unchanged_files_are_compared_with_each_other_and_changed_ones_with_the_first_data():
+    write_site("sites/east.csv", 100, shift=1000.0)
+    first = load_own(Path("sites"), DataOptions("ill"))
+    known = DataOptions("ill", encoding=first.encoding)
+    assert len(first.warnings) > 0
+    assert load_own(Path("sites"), known).warnings == first.warnings
+    write_site("sites/east.csv", 100, shift=9000.0)
+    assert any("the model's first data" in warning for warning in load_own(Path("sites"), known).warnings)

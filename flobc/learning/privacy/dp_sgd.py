@@ -72,7 +72,7 @@ def require_gradients(task: Task) -> None:
     if mixing is not None:
         raise UsageError(
             f"{task.name} cannot train with differential privacy, because the tensor {mixing} is a statistic of all "
-            "examples together. Use a layer without running statistics, such as GroupNorm instead of BatchNorm."
+            "examples together. Use GroupNorm instead of BatchNorm, or flobc.freeze_statistics for a pretrained model."
         )
     get_gradient_task(task).require_gradients()
 

@@ -40,6 +40,7 @@ from flobc.learning.task_uri import (
     TaskUri,
     format_encoding,
     is_pretrained,
+    require_private_encoding,
     resolve,
 )
 from flobc.learning.tasks.export_files import load_exported_tensors, read_exported_encoding
@@ -164,6 +165,15 @@ class DataTask(TorchTask):
         if is_pretrained(self._options.model):
             examples = sample_evenly(examples, self._validation_examples)
         return super().judge_many(vectors, examples)
+
+    def require_gradients(self) -> None:
+        """Check also that no example affects how the others are encoded. **Raises** UsageError.
+
+        A pretrained model prepares each image by itself.
+        """
+        if not (is_pretrained(self._options.model) and self.get_encoding().get("pictures")):
+            require_private_encoding(self._options)
+        super().require_gradients()
 
     def _arrange(self, batches: Iterable[Batch], per_pass: int) -> Iterable[Batch]:
         if not is_pretrained(self._options.model):
