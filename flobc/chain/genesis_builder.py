@@ -23,7 +23,7 @@ from flobc.numerics.flat_vectors import check_model
 from flobc.protocol.consensus.sampling import count_sample
 from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, ModelSpec, TensorSpec, validate_codec
 from flobc.protocol.identity import Identity
-from flobc.protocol.params import ChainParams
+from flobc.protocol.params import AUTO, ChainParams
 
 CHUNK_SIZE = 2**17
 SPARSE_CHUNK_SIZE = 2**19
@@ -126,7 +126,25 @@ def build_genesis(
         code=compute_code_digest(settings.task),
     )
     _warn_of_small_samples(params, len(genesis.trainers))
+    _warn_of_preset(settings, task, params.codec)
     return genesis, initial
+
+
+def _warn_of_preset(settings: RunSettings, task: Task, codec: str) -> None:
+    """Warn of what a Flower app loses without being asked: defences with its own preset, or exactness with another."""
+    if getattr(task, "default_preset", None) != "flower":
+        return
+    if settings.preset == "flower":
+        logger.warning(
+            "To compute Flower's model, the preset flower has no trust, no backstop, and no limit on an update's norm "
+            "or on the examples that a trainer claims. If trainers may be dishonest, use --preset default."
+        )
+    elif settings.params.codec == AUTO and codec != "int16":
+        logger.warning(
+            "The app's model is large, so the chain compresses its updates with the codec %s, which Flower does not; "
+            "for results closer to Flower's, use --codec int16.",
+            codec,
+        )
 
 
 def _warn_of_small_samples(params: ChainParams, trainers: int) -> None:

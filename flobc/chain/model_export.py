@@ -80,9 +80,7 @@ def export_model(
         require_free(path, force)
     block, model = _load_model(reader, height, rebuild)
     tensors = _encode_tensors(reader.genesis, model, task, encoding)
-    manifest = _build_manifest(reader, block, model, task)
-    if encoding is not None:
-        manifest |= {"holds_frozen_tensors": True, "encoding": dict(encoding)}
+    manifest = _build_manifest(reader, block, model, task, encoding)
     manifest["files"] = {
         out.name: sha256(tensors).hexdigest(),
         vector_file.name: sha256(encode_model(model)).hexdigest(),
@@ -199,12 +197,18 @@ def _encode_tensors(
     return save({tensor.name: model[start:stop].reshape(tensor.shape) for tensor, start, stop in places} | frozen)
 
 
-def _build_manifest(reader: ChainReader, block: Block | None, model: Vector, task: Task | None) -> dict[str, Any]:
+def _build_manifest(
+    reader: ChainReader,
+    block: Block | None,
+    model: Vector,
+    task: Task | None,
+    encoding: Mapping[str, Any] | None = None,
+) -> dict[str, Any]:
     genesis = reader.genesis
     height = 0 if block is None else block.height
     known = reader.light_client.reconfigurations  # all before the block, because the client has checked it
     validators = genesis.validators if block is None else block.header.validators
-    explained: dict[str, Any] = {"encoding": dict(task.get_encoding())} if isinstance(task, ExplainedTask) else {}
+    encoding = task.get_encoding() if isinstance(task, ExplainedTask) else encoding
     return {
         "format": "flobc-model",
         "version": 1,
@@ -241,8 +245,8 @@ def _build_manifest(reader: ChainReader, block: Block | None, model: Vector, tas
             if each.kind == "frozen"
         ],
         "how_to_check": list(HOW_TO_CHECK),
-        "holds_frozen_tensors": isinstance(task, ExportableTask),
-        **explained,
+        "holds_frozen_tensors": isinstance(task, ExportableTask) or (task is None and encoding is not None),
+        **({} if encoding is None else {"encoding": dict(encoding)}),
     }
 
 

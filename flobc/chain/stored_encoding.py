@@ -29,12 +29,13 @@ def restore_encoding(root: Path | None, task: Task) -> None:
         task.keep_encoding(stored["encoding"])
 
 
-def find_only_frozen(root: Path | None, model: ModelSpec) -> dict[str, Any] | None:
+def find_encoding_for_export(root: Path | None, model: ModelSpec) -> dict[str, Any] | None:
     """Return the encoding of the run in ``root`` if it is the model's only frozen tensor. **Raises** DataError.
 
-    Such a model can be exported without its task, which would import torch and read the data.
+    Such a model can be exported without its task, which would import torch and read the data. A pretrained model needs
+    its task in any case, because the genesis lists a tied tensor under only one of its names.
     """
-    if root is None or (stored := _load(root)) is None:
+    if root is None or (stored := _load(root)) is None or stored["encoding"].get("tune"):
         return None
     encoding: dict[str, Any] = stored["encoding"]
     contents = format_encoding(encoding)

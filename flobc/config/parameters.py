@@ -209,7 +209,7 @@ def build_settings(given: Given, task: object = None) -> RunSettings:
         if "participation" not in given and hasattr(task, "find_participation_ppm"):
             trainers = given.get("trainers", settings.trainers)
             settings = change_settings(settings, {"participation": task.find_participation_ppm(trainers)})
-    return settle_privacy(change_settings(settings, add_table_defaults(given)))
+    return settle_privacy(change_settings(settings, add_table_defaults(given, getattr(task, "name", ""))))
 
 
 def _choose_optimizer(given: Given, task: object) -> Given:
@@ -217,7 +217,7 @@ def _choose_optimizer(given: Given, task: object) -> Given:
 
     With differential privacy there is none, because the learning rate and its schedule were chosen without one. A
     Flower app brings its own. ``--model`` with a pretrained model has none, because fine-tuning comes close to its
-    result in a few rounds. Momentum then overshoots, and moves the weights away from BatchNorm's running statistics.
+    result in a few rounds. Momentum then overshoots.
     """
     if given.get("dp_epsilon") or given.get("dp_noise_multiplier"):
         return {"server_optimizer": "none"}

@@ -42,12 +42,16 @@ def choose_private_task(task: str) -> str:
     return task if table is None or table.model or table.start_from else str(replace(table, model="linear"))
 
 
-def add_table_defaults(given: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the user's parameters. If they ask for private training on a table, add the model and clip for it."""
+def add_table_defaults(given: Mapping[str, Any], name: str = "") -> Mapping[str, Any]:
+    """Return the user's parameters. If they ask for private training on a table, add the model and clip for it.
+
+    ``name`` is that of a task that the caller has as an object. Such a task already has its model.
+    """
     is_private = given.get("dp_epsilon") or given.get("dp_noise_multiplier")
-    if not is_private or _find_table(given.get("task", "")) is None:
+    if not is_private or _find_table(given.get("task", name)) is None:
         return given
-    return {"dp_clip": round(TABLE_CLIP * MICRO), **given, "task": choose_private_task(given["task"])}
+    task = {"task": choose_private_task(given["task"])} if "task" in given else {}
+    return {"dp_clip": round(TABLE_CLIP * MICRO), **given, **task}
 
 
 def _find_table(task: str) -> TaskUri | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 
@@ -15,7 +15,7 @@ class LazyArray:
     """Features of finite float32 numbers, such as images that stay in their files.
 
     Indexing with a slice or an array of indices gives a ``LazyArray`` again, and reads nothing. ``numpy.asarray`` reads
-    all rows, and raises the errors of ``read``. So code that does not know this class computes the same with it.
+    all rows, and raises the errors of ``read``. It has no other methods of an array.
 
     Args:
         sources: Where each row is, as an array of any objects. **Shapes**: (N,).
@@ -39,6 +39,11 @@ class LazyArray:
     def shape(self) -> tuple[int, ...]:
         """The shape of the array with all rows."""
         return (len(self), *self.row_shape)
+
+    def join(self, others: Sequence[LazyArray]) -> LazyArray:
+        """Return these rows and then those of ``others``, which must come from the same array."""
+        sources = np.concatenate([part.sources for part in (self, *others)])
+        return replace(self, sources=sources, checksums=np.concatenate([part.checksums for part in (self, *others)]))
 
     def __len__(self) -> int:
         return len(self.sources)

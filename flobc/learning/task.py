@@ -184,9 +184,15 @@ def describe_features(features: Features) -> str:
 def concatenate(parts: Sequence[Examples]) -> Examples:
     """Return the examples of all parts, in order."""
     named = [dict(list_arrays(part.features)) for part in parts]
-    features = {name: np.concatenate([part[name] for part in named]) for name in named[0]}
+    features = {name: _join([part[name] for part in named]) for name in named[0]}
     labels = np.concatenate([part.labels for part in parts])
     return Examples(features if isinstance(parts[0].features, Mapping) else features[""], labels)
+
+
+def _join(arrays: Sequence[Any]) -> Any:
+    if all(isinstance(array, LazyArray) and array.read is arrays[0].read for array in arrays):
+        return arrays[0].join(arrays[1:])
+    return np.concatenate(arrays)
 
 
 def _as_array(values: Any, name: str) -> Any:

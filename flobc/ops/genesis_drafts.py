@@ -35,6 +35,7 @@ from flobc.protocol.genesis import (
     validate_genesis,
 )
 from flobc.protocol.identity import short_id, validate_public_key
+from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ChainParams
 
 Role = Literal["validator", "trainer", "operator"]
@@ -266,7 +267,11 @@ def describe_genesis(summary: GenesisSummary) -> dict[str, object]:
         "trust": params.trust.policy,
         "aggregator": params.aggregation.rule,
         "codec": params.codec,
+        "scoring": params.scoring.mode,
         "score_metric": params.scoring.metric,
+        "max_regression": params.scoring.max_regression_ppm / PPM,
+        "norm_factor": params.aggregation.norm_factor_ppm / PPM,
+        "claims_share": params.weights.claims_share_ppm / PPM,
         "validators": [key.hex() for key in validators],
         "trainers": [key.hex() for key in summary.trainers],
     }

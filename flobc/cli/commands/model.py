@@ -18,7 +18,7 @@ from flobc.chain.model_export import export_folder, export_model, read_model
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.decryption_keys import load_decryption_keys
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
-from flobc.chain.stored_encoding import find_only_frozen, has_changed, restore_encoding
+from flobc.chain.stored_encoding import find_encoding_for_export, has_changed, restore_encoding
 from flobc.chain.verification import require_chain_id
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options, require_height
 from flobc.cli.click_extensions import Group, argument, bundle, flag, option
@@ -94,14 +94,14 @@ def export(
         require_chain_id(reader.genesis, chain_id)
         if height:
             require_height(height, "--height", reader.height)
-        encoding = find_only_frozen(location.path, reader.genesis.model) if out.suffix else None
+        encoding = find_encoding_for_export(location.path, reader.genesis.model) if out.suffix else None
         if encoding is not None:
             manifest = export_model(reader, out, height, force=force, encoding=encoding)
         elif out.suffix:
-            task, _ = find_task(reader.genesis, location.path, console, with_test=False)
+            task, _ = load_task_and_data(reader.genesis, location.path, console, with_test=False)
             manifest = export_model(reader, out, height, force=force, task=task)
         else:
-            task, splits = find_task(reader.genesis, location.path, console, with_test=True)
+            task, splits = load_task_and_data(reader.genesis, location.path, console, with_test=True)
             manifest = export_folder(reader, out, height, task, key=sign, splits=splits)
     size = sum(file.stat().st_size for file in ([out] if out.suffix else out.iterdir()))
     fields = (("written", out), ("height", manifest["height"]), ("bytes", size))
@@ -131,7 +131,7 @@ def read_source(root: Path | None) -> DataSource | None:
     return find_source(settings.data_directory, settings.seed)
 
 
-def find_task(
+def load_task_and_data(
     genesis: Genesis, root: Path | None, console: Console, *, with_test: bool
 ) -> tuple[Task | None, Splits | None]:
     """Return the chain's task, which provides the frozen tensors, and ``with_test`` the data of the run in ``root``.
@@ -164,7 +164,7 @@ def _load_unchanged(root: Path, task: Task, source: DataSource) -> Splits | None
     try:
         splits = None if isinstance(task, PartitionedTask) else task.load(source)
         return None if splits is None or has_changed(root, splits) else splits
-    except DataError:
+    except (DataError, UsageError):
         return None
 
 

@@ -30,7 +30,8 @@ def freeze_statistics(module: Module) -> Module:
         >>> layer(torch.tensor([[4.0], [6.0]])).round().tolist(), layer.running_mean.tolist()
         ([[4.0], [6.0]], [0.0])
     """
-    for layer in _list_tracking(module):
+    layers: list[Any] = [layer for layer in module.modules() if getattr(layer, _NAMES[0], None) is not None]
+    for layer in layers:
         if not isinstance(layer, nn.InstanceNorm1d | nn.InstanceNorm2d | nn.InstanceNorm3d):
             layer.track_running_stats = False
             layer.register_forward_pre_hook(_leave_training)
@@ -58,11 +59,7 @@ def normalise_by_examples(module: nn.Module) -> bool:
     Running statistics need several rounds to approach the data. Until then, a trained model scores worse than an
     untrained one, and validators would reject every update. Return whether there is such a layer.
     """
-    layers = _list_tracking(module)
+    layers = [layer for layer in module.modules() if getattr(layer, "track_running_stats", False)]
     for layer in layers:
         layer.train()
     return bool(layers)
-
-
-def _list_tracking(module: nn.Module) -> list[Any]:
-    return [layer for layer in module.modules() if getattr(layer, "track_running_stats", False)]

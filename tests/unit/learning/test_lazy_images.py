@@ -15,6 +15,7 @@ from flobc.learning.data import pretrained_images
 from flobc.learning.data.image_folder import list_folder
 from flobc.learning.data.party_files import find_nonfinite_value
 from flobc.learning.data.pretrained_images import open_images
+from flobc.learning.task import concatenate
 from tests.support.pretrained import write_stripes
 
 SIDE = 64
@@ -63,8 +64,9 @@ def test_memory_holds_a_few_batches_and_never_all_images(tmp_path):
     task.train(vector, open_examples(write_stripes(tmp_path, 30))[:4], SETTINGS, seed=1)  # imports what it needs
     tracemalloc.start()
     try:
-        examples = open_examples(tmp_path)
-        examples.digest()
+        opened = open_examples(tmp_path)
+        examples = concatenate([opened[:40], opened[40:]])
+        assert examples.digest() == opened.digest()
         assert find_nonfinite_value(examples) is None
         task.evaluate(task.train(vector, examples, SETTINGS, seed=1).vector, examples)
         peak = tracemalloc.get_traced_memory()[1]

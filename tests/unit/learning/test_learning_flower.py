@@ -454,12 +454,14 @@ def test_a_system_and_its_trainers_say_before_they_start_that_a_strategy_gets_no
     ("given", "codec"), [({}, "float32"), ({"codec": "auto"}, "sign"), ({"preset": "default"}, "sign")]
 )
 def test_an_app_gets_exact_updates_unless_an_option_asks_for_compression(
-    given: dict, codec: str, monkeypatch: pytest.MonkeyPatch
+    given: dict, codec: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("flobc.config.run_settings.COMPRESS_FROM", 2)
     assert (
         build_federation(build_settings({"task": ADAPTIVE, **given}), get_task(ADAPTIVE)).genesis.params.codec == codec
     )
+    assert ("the preset flower has no trust" in caplog.text) == ("preset" not in given)
+    assert ("compresses its updates with the codec sign" in caplog.text) == ("preset" in given)
 
 
 @pytest.mark.parametrize("workers", [1, 2])
