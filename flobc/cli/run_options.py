@@ -77,7 +77,9 @@ class OwnData:
 
 _OWN = "your own data, without code"
 label_option = partial(option, "--label", NAME, "the column to predict")
-partition_by_option = partial(option, "--partition-by", NAME, "a column such as hospital; each party gets whole groups")
+partition_by_option = partial(
+    option, "--partition-by", NAME, "a column such as hospital, or folder for images; each party gets whole groups"
+)
 group_by_option = partial(option, "--group-by", NAME, "a column such as patient_id; rows with one value stay together")
 drop_option = partial(option, "--drop", NAME, "columns not to learn from, separated by commas", multiple=True)
 text_option = partial(option, "--text", NAME, "the column of free text, for a pretrained model")

@@ -144,10 +144,11 @@ def test_validators_score_on_a_sample_and_the_test_uses_all_examples():
     assert task.evaluate(vector, examples).loss == pytest.approx(np.mean(singles), rel=1e-5)
 
 
-def test_every_export_scales_images_to_the_size_of_the_run(transformers):
+@pytest.mark.parametrize("tune", ["lora", "all"])
+def test_every_export_scales_images_to_the_size_of_the_run(transformers, tune):
     image = write_stripes(Path("images"), count=3) / "down" / "0.png"
     options = "--model timm/resnet18.a1_in1k --image-size 40 --trainers 1 --rounds 1 --steps 2 --preset fedavg"
-    assert main(f"run images {options} --validators 1 --dir run".split()) == 0
+    assert main(f"run images {options} --tune {tune} --validators 1 --dir run".split()) == 0
     for out in ("folder", "file.safetensors"):
         assert main(["model", "export", "run", "--out", out]) == 0
     classifier = transformers.pipeline("image-classification", "folder")
@@ -155,7 +156,7 @@ def test_every_export_scales_images_to_the_size_of_the_run(transformers):
     scores = {answer["label"]: answer["score"] for answer in classifier(str(image))}
     for out in ("folder", "file.safetensors"):
         assert predict(Path(out), image).probabilities["down"][0] == pytest.approx(scores["down"], abs=1e-4)
-    continued = get_task("data:images?model=timm/resnet18.a1_in1k&start_from=file.safetensors")
+    continued = get_task(f"data:images?model=timm/resnet18.a1_in1k&tune={tune}&start_from=file.safetensors")
     assert continued.load(DataSource()).test.features["pixel_values"].shape[2:] == (40, 40)
 
 

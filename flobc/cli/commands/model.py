@@ -181,7 +181,7 @@ def _describe_model(task: Task) -> None:
 @model.command(example="model evaluate churn.safetensors --data new-customers.csv")
 @chain_argument
 @option("--data", PATH, "a table, a folder of tables, or a folder of images; all its examples are used")
-@option("--partition-by", NAME, "a column of --data such as hospital; each value gets its own results")
+@option("--partition-by", NAME, "a column such as hospital, or folder for images; each site gets its own results")
 @option("--height", whole(0, metavar="H"), "height of the model (default: the newest); 0 is the first model")
 @data_dir_option
 @reader_options

@@ -22,7 +22,21 @@ def open_picture(source: Path | bytes, name: str) -> Image.Image:
     """Return an image, turned as its camera recorded. **Raises** DataError with ``name`` if the file is damaged."""
     with _opened(source, name) as image:
         image.load()
-        return ImageOps.exif_transpose(image)
+        turned = ImageOps.exif_transpose(image)
+    return _narrow(turned, name) if turned.mode.startswith(("I", "F")) else turned
+
+
+def _narrow(picture: Image.Image, name: str) -> Image.Image:
+    """Return a grey image of 16-bit or real numbers with 8 bits. Pillow would cut the values off, not scale them."""
+    values = np.asarray(picture, dtype=np.float32)
+    lowest, highest = values.min(), values.max()
+    white = 65_535 if picture.mode != "F" else 1 if highest <= 1 else 255
+    if not 0 <= lowest <= highest <= white:
+        raise DataError(
+            f"The image {name} has values from {lowest:g} to {highest:g}, so it is unclear which are black and white; "
+            "save it with 8 or 16 bits, or with values from 0 to 1."
+        )
+    return Image.fromarray((values * (255 / white)).round().astype(np.uint8))
 
 
 def read_contents(source: Path | bytes, name: str) -> bytes:
@@ -54,8 +68,6 @@ def measure(source: Path | bytes, name: str) -> tuple[int, bool]:
 
 def flatten(picture: Image.Image, channels: int) -> Image.Image:
     """Return an image with 8 bits for each of 1 or 3 channels. Transparent parts become white."""
-    if picture.mode.startswith("I"):  # 16 bits per pixel, which Pillow would cut off instead of scaling them
-        picture = Image.fromarray((np.asarray(picture, dtype=np.float32) / 257).clip(0, 255).astype(np.uint8))
     if picture.has_transparency_data:
         picture = picture.convert("RGBA")
         picture = Image.alpha_composite(Image.new("RGBA", picture.size, "white"), picture)

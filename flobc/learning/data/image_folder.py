@@ -1,13 +1,28 @@
-"""List the images of a folder, without reading them. This needs no library for images."""
+"""List the images of a folder and check how they are arranged, without reading them. This needs no image library."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import re
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 
-ENDINGS = frozenset({".png", ".jpg", ".jpeg", ".bmp", ".gif", ".tif", ".tiff", ".webp", ".pgm", ".ppm"})
-PARTS = {"train": "train", "test": "test", "val": "validation", "valid": "validation", "validation": "validation"}
+from flobc.errors import DataError
+
+ENDINGS = frozenset(
+    {".png", ".jpg", ".jpeg", ".jpe", ".jfif", ".bmp", ".gif", ".tif", ".tiff", ".webp", ".avif", ".pgm", ".ppm"}
+)
+PARTS = {
+    **dict.fromkeys(("train", "training"), "train"),
+    **dict.fromkeys(("val", "valid", "validation"), "validation"),
+    **dict.fromkeys(("test", "testing"), "test"),
+}
 """Usual names of the parts of a data set."""
+BY_FOLDER = "folder"
+"""The value of ``--partition-by`` which says that the outermost folders are sites."""
+_DESCRIPTIONS = frozenset({"", ".txt", ".md", ".pdf", ".json", ".jsonl", ".csv", ".xml", ".yaml", ".db", ".ini"})
+"""Endings of files that often lie beside images, and that nobody expects a classifier to read."""
 
 
 @dataclass(frozen=True)
@@ -18,28 +33,101 @@ class ImageFile:
     name: str
     label: str
     part: str = "train"
+    site: str = ""
 
 
-def list_folder(folder: Path) -> list[ImageFile]:
+def list_folder(folder: Path, partition_by: str = "") -> list[ImageFile]:
     """Return the images in a folder that has one folder per class. Hidden files and other files are left out.
 
-    Above the classes, there may be folders such as ``train`` and ``test``.
+    Above the classes, there may be folders such as ``train`` and ``test``. If ``partition_by`` is ``folder``, each site
+    has such a folder. **Raises** DataError for another ``partition_by``, or if a site has no class with images.
     """
-    parts = [each for each in _list_folders(folder) if each.name.lower() in PARTS]
-    if "train" not in {each.name.lower() for each in parts}:
-        parts = [folder]
-    return [
-        ImageFile(file, str(file), by_class.name, part.name.lower() if part is not folder else "train")
-        for part in parts
-        for by_class in _list_folders(part)
-        for file in sorted(by_class.rglob("*"))
-        if is_picture(file)
+    if not partition_by:
+        return [
+            ImageFile(file, str(file), by_class.name, name)
+            for part, name in _find_parts(folder).items()
+            for by_class in _list_folders(part)
+            for file in sorted(by_class.rglob("*"))
+            if is_picture(file) and _is_visible(file, by_class)
+        ]
+    if partition_by != BY_FOLDER:
+        raise DataError(
+            f"{folder.name} is no table, so it has no column {partition_by!r}; if each site has a folder of its own, "
+            f"use --partition-by {BY_FOLDER}."
+        )
+    listed = []
+    for site in _list_folders(folder):
+        if not (own := list_folder(site)):
+            raise DataError(f"The site {site} has no folder of images for each class; leave out --partition-by.")
+        listed += [replace(image, site=site.name) for image in own]
+    return listed
+
+
+def _find_parts(folder: Path) -> dict[Path, str]:
+    """Return the folders that hold the folders of the classes, each with the part that it is."""
+    parts = {}
+    for each in _list_folders(folder):
+        named = {PARTS[word] for word in re.findall("[a-z]+", each.name.lower()) if word in PARTS}
+        if len(named) == 1 and _list_folders(each):  # without folders, it may be a class of trains
+            parts[each] = named.pop()
+    return parts if "train" in parts.values() else {folder: "train"}
+
+
+def require_same_classes(listed: Sequence[ImageFile]) -> None:
+    """Check that no class is spelt in two ways, or lacks images for training. **Raises** DataError."""
+    firsts = {image.label: image for image in reversed(listed)}
+    places = defaultdict(set)
+    for image in listed:
+        places[image.label].add((image.site, image.part))
+    spellings: dict[str, ImageFile] = {}
+    for label, image in sorted(firsts.items()):
+        other = spellings.setdefault(re.sub("[ _-]", "", label.casefold()), image)
+        if places[label].isdisjoint(places[other.label]):  # within one folder, a and A are meant as two classes
+            raise DataError(
+                f"The image {image.name} has the class {label!r}, but {other.name} has {other.label!r}; use one "
+                "spelling."
+            )
+    trained = sorted({image.label for image in listed if PARTS.get(image.part, "train") == "train"})
+    for label in sorted(firsts.keys() - set(trained)):
+        raise DataError(
+            f"The image {firsts[label].name} has the class {label!r}, but the training data has only "
+            f"{', '.join(trained[:10])}; use the same classes in all parts."
+        )
+
+
+def list_doubts(folder: Path, listed: Sequence[ImageFile]) -> list[str]:
+    """Return warnings about files of ``folder`` that are not ``listed``, and about classes that look like sites."""
+    used = {image.source for image in listed}
+    left_out = [
+        file
+        for file in sorted(folder.rglob("*"))
+        if file not in used and file.suffix.lower() not in _DESCRIPTIONS and _is_visible(file, folder)
     ]
+    warnings = []
+    for files, reason in (
+        ([file for file in left_out if is_picture(file)], "only images in the folders of the classes are read"),
+        ([file for file in left_out if not is_picture(file)], "FLoBC cannot read that format; convert them to PNG"),
+    ):
+        if files:
+            warnings.append(f"{len(files)} of the files are left out, such as {files[0]}, because {reason}.")
+    classes = sorted({image.label for image in listed})
+    inner = Counter(each.name for name in classes if (folder / name).is_dir() for each in _list_folders(folder / name))
+    shared = [name for name, count in inner.items() if count > 1]
+    if len(shared) > 1 and not any(image.site for image in listed):
+        warnings.append(
+            f"The model learns to tell {', '.join(classes[:3])} apart, but several of these folders hold the folders "
+            f"{', '.join(shared[:3])}. If the outer folders are sites and not classes, add --partition-by {BY_FOLDER}."
+        )
+    return warnings
 
 
 def is_picture(path: Path) -> bool:
     """Return whether a file is an image, by the ending of its name. Hidden files are not."""
     return path.suffix.lower() in ENDINGS and not path.name.startswith(".")
+
+
+def _is_visible(file: Path, folder: Path) -> bool:
+    return not file.is_dir() and not any(part.startswith(".") for part in file.relative_to(folder).parts)
 
 
 def _list_folders(folder: Path) -> list[Path]:

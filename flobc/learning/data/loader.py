@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -25,8 +25,22 @@ from flobc.learning.data.file_comparison import (
     require_same_spelling,
     require_trained_classes,
 )
-from flobc.learning.data.image_folder import PARTS, ImageFile, list_folder
-from flobc.learning.data.parquet_and_arrow import build_table, is_arrow, list_arrow_pictures, read_any_table, read_arrow
+from flobc.learning.data.image_folder import (
+    PARTS,
+    ImageFile,
+    is_picture,
+    list_doubts,
+    list_folder,
+    require_same_classes,
+)
+from flobc.learning.data.parquet_and_arrow import (
+    build_table,
+    has_pictures,
+    is_arrow,
+    list_arrow_pictures,
+    read_any_table,
+    read_arrow,
+)
 from flobc.learning.data.partitioning import ShardScheme, assign_indices, find_classes, split_stratified
 from flobc.learning.data.party_files import (
     Manifest,
@@ -112,17 +126,13 @@ def load_own(path: Path, data_options: DataOptions) -> LoadedData:
 
     **Raises** DataError if the data is missing, damaged, or of another kind.
     """
-    files = list_files(path)
-    if is_arrow(path):
-        parts = read_arrow(path)
-        if any(part.images for part in parts):
-            _require_no_table_options(path, data_options)
-            return _load_pictures(path.name, list_arrow_pictures(parts, data_options.label), data_options)
-        table, given = build_table(path.name, parts)
-        return _load_table(table, data_options, given=given)
-    if not files:
+    if (pictures := _list_pictures(path, data_options)) is not None:
         _require_no_table_options(path, data_options)
-        return _load_pictures(path.name, list_folder(path), data_options)
+        return _load_pictures(path, pictures, data_options)
+    if is_arrow(path):
+        table, given = build_table(path.name, read_arrow(path))
+        return _load_table(table, data_options, given=given)
+    files = list_files(path)
     kinds = sorted({each.suffix for each in files})
     if len(kinds) > 1:
         raise DataError(f"{path} holds both {' and '.join(kinds)} files; keep one kind.")
@@ -130,6 +140,10 @@ def load_own(path: Path, data_options: DataOptions) -> LoadedData:
         _require_no_table_options(path, data_options)
         if data_options.encode_picture is not None:
             raise DataError(f"{path.name} holds arrays, but a pretrained model needs image files or a table of texts.")
+        if data_options.partition_by:
+            raise DataError(
+                f"{path.name} holds arrays, which have no columns; give each site a file of its own instead."
+            )
         if data_options.size:
             raise DataError(f"{path.name} holds arrays, which are not scaled; leave out --image-size.")
         return _load_arrays(path.name, files, data_options.encoding)
@@ -146,6 +160,26 @@ def load_own(path: Path, data_options: DataOptions) -> LoadedData:
     if "train" not in named or "" in named:
         return _load_table(table, data_options, by_file=True)
     return _load_table(table, data_options, given=np.repeat(named, [len(each) for each in tables]))
+
+
+def _list_pictures(path: Path, data_options: DataOptions) -> list[ImageFile] | None:
+    """Return the images of a folder or of a data set of Hugging Face, or None for other data. **Raises** DataError."""
+    files = list_files(path)
+    sources = [path] if is_arrow(path) else files
+    if sources and all(map(is_arrow, sources)) and has_pictures(sources[0]):
+        if data_options.partition_by:
+            raise DataError(f"The images in {path.name} cannot be divided by a column; leave out --partition-by.")
+        parts = [
+            replace(part, part=_find_part(source) or part.part) if source is not path else part
+            for source in sources
+            for part in read_arrow(source)
+        ]
+        return list_arrow_pictures(parts, data_options.label)
+    # Hugging Face's folders of images often have a table with this name.
+    is_folder = path.is_dir() and not is_arrow(path) and all(file.stem == "metadata" for file in files)
+    if not is_folder or (files and not any(map(is_picture, path.rglob("*")))):
+        return None
+    return list_folder(path, data_options.partition_by)
 
 
 def _find_part(file: Path) -> str:
@@ -177,6 +211,8 @@ def count_groups(path: Path, data_options: DataOptions) -> int:
     """
     if not data_options.partition_by and not (path.is_dir() and list_files(path)):
         return 0
+    if (pictures := _list_pictures(path, data_options)) is not None:
+        return len({picture.site for picture in pictures} - {""})
     groups = load_own(path, data_options).splits.groups
     return 0 if groups is None else len(np.unique(groups))
 
@@ -492,28 +528,39 @@ def _describe_arrays(name: str, count: int, encoding: Mapping[str, Any]) -> str:
     return f"{name}: {count} examples of {size} values; predicts {what if classes else 'a number'}"
 
 
-def _load_pictures(name: str, listed: Sequence[ImageFile], data_options: DataOptions) -> LoadedData:
+def _load_pictures(path: Path, listed: Sequence[ImageFile], data_options: DataOptions) -> LoadedData:
     """Load images and bring them to one size and one number of colours."""
     from flobc.learning.data import image_decoding, pretrained_images  # noqa: PLC0415 - tables do not need Pillow
 
+    name = path.name
     known = data_options.encoding
     if known is not None and not known.get("pictures"):
         raise DataError(f"{name} holds no arrays, but the model was trained on arrays; give it a .npz file.")
     if known is not None and data_options.size not in (0, known["shape"][-1]):
         raise DataError(f"The model was trained on images of {known['shape'][-1]} pixels; leave out --image-size.")
     classes = known["classes"] if known else sorted({picture.label for picture in listed})
+    warnings = (
+        tuple(list_doubts(path, listed))
+        if all(isinstance(each.source, Path) for each in listed) and path.is_dir()
+        else ()
+    )
     if len(classes) < 2 or not listed:
         raise DataError(
             f"{name} holds neither tables or arrays, nor images of at least two classes in a folder each; check the "
-            "path."
+            f"path. {' '.join(warnings)}".strip()
         )
+    if known is None:
+        require_same_classes(listed)
     labels = number_classes(name, np.array([picture.label for picture in listed]), classes)
-    rows = divide(labels, given=np.array([PARTS.get(picture.part, "train") for picture in listed]))
+    sites = np.array([picture.site for picture in listed]) if listed[0].site else None
+    rows = divide(labels, sites, given=np.array([PARTS.get(picture.part, "train") for picture in listed]))
     if data_options.encode_picture is not None:
         inputs = pretrained_images.open_images(listed, data_options.encode_picture)
         parts = [Examples({"pixel_values": inputs}, labels)[part] for part in rows]
         described = {"format": ARRAYS, "shape": list(inputs.row_shape), "classes": classes, "pictures": True}
-        return LoadedData(Splits(*parts), described, (_describe_arrays(name, len(listed), described),))
+        return LoadedData(
+            _build_splits(parts, rows, sites), described, (_describe_arrays(name, len(listed), described),), warnings
+        )
     measured = [image_decoding.measure(picture.source, picture.name) for picture in listed]
     size = data_options.size or image_decoding.choose_size([side for side, _ in measured], _LARGEST_IMAGE)
     channels = 3 if any(coloured for _, coloured in measured) else 1
@@ -526,4 +573,4 @@ def _load_pictures(name: str, listed: Sequence[ImageFile], data_options: DataOpt
         )
     # constants, so that parties with different images encode theirs alike
     encoding = {"mean": 0.5, "scale": 0.25, "classes": classes, "pictures": True}
-    return _standardise(name, Examples(pixels, labels), encoding, rows)
+    return replace(_standardise(name, Examples(pixels, labels), encoding, rows, sites), warnings=warnings)

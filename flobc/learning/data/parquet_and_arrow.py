@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import date, datetime
 from pathlib import Path
@@ -48,18 +49,53 @@ def read_any_table(path: Path) -> Table:
 
 def read_arrow(path: Path) -> list[ArrowTable]:
     """Return each part of a data set. **Raises** DataError if it is damaged."""
+    with _reading(path) as arrow:
+        if path.is_file():
+            return [_convert(arrow, "train", arrow.parquet.read_table(path))]
+        return [_convert(arrow, part, _read_folder(arrow, folder)) for part, folder in _list_parts(path).items()]
+
+
+def has_pictures(path: Path) -> bool:
+    """Return whether a data set has a column of images, without reading its rows. **Raises** like ``read_arrow``."""
+    with _reading(path) as arrow:
+        if path.is_file():
+            schemas = [arrow.parquet.read_schema(path)]
+        else:
+            schemas = [_read_folder(arrow, folder).schema for folder in _list_parts(path).values()]
+        return any(_find_pictures(arrow, schema) for schema in schemas)
+
+
+@contextmanager
+def _reading(path: Path) -> Iterator[Any]:
+    """Context manager: yield the module pyarrow, and turn its errors into DataError."""
     import pyarrow.compute  # noqa: PLC0415 - services that read no data do not need it
     import pyarrow.parquet  # noqa: PLC0415
 
     try:
-        if path.is_file():
-            return [_convert(pyarrow, "train", pyarrow.parquet.read_table(path))]
-        if (path / _PARTS).is_file():
-            parts = json.loads((path / _PARTS).read_text())["splits"]
-            return [_convert(pyarrow, part, _read_folder(pyarrow, path / part)) for part in parts]
-        return [_convert(pyarrow, "train", _read_folder(pyarrow, path))]
+        yield pyarrow
     except (OSError, ValueError, KeyError, TypeError, pyarrow.ArrowException) as error:
         raise DataError(f"Cannot read {path} ({error}); write it again.") from error
+
+
+def _list_parts(path: Path) -> dict[str, Path]:
+    if (path / _PARTS).is_file():
+        return {part: path / part for part in json.loads((path / _PARTS).read_text())["splits"]}
+    return {"train": path}
+
+
+def _read_features(schema: Any) -> dict[str, Mapping[str, Any]]:
+    """Return what Hugging Face's library has recorded about each column, if anything."""
+    described = json.loads((schema.metadata or {}).get(b"huggingface", b"{}"))
+    features = described.get("info", {}).get("features", {})
+    return {name: features[name] if isinstance(features.get(name), dict) else {} for name in schema.names}
+
+
+def _find_pictures(arrow: Any, schema: Any) -> frozenset[str]:
+    """Return the columns that hold image files. Tools such as pandas keep such a column, but not its description."""
+    features = _read_features(schema)
+    structures = (field for field in schema if arrow.types.is_struct(field.type))
+    files = (field.name for field in structures if {inner.name for inner in field.type} >= {"bytes", "path"})
+    return frozenset(name for name in files if features[name].get("_type", "Image") == "Image")
 
 
 def _read_folder(arrow: Any, folder: Path) -> Any:
@@ -72,23 +108,21 @@ def _read_folder(arrow: Any, folder: Path) -> Any:
 
 
 def _convert(arrow: Any, part: str, table: Any) -> ArrowTable:
-    features = json.loads((table.schema.metadata or {}).get(b"huggingface", b"{}")).get("info", {}).get("features", {})
     columns = {}
-    images = set()
+    features = _read_features(table.schema)
+    images = _find_pictures(arrow, table.schema)
     for name in table.column_names:
         column = table.column(name)
-        kind = features.get(name, {}).get("_type") if isinstance(features.get(name), dict) else None
-        if kind == "Image":
-            images.add(name)
+        if name in images:
             values = column.to_pylist()
             columns[name] = [None if value is None else value["bytes"] or b"" for value in values]
-        elif kind == "ClassLabel":
+        elif features[name].get("_type") == "ClassLabel":
             names = features[name]["names"]
             values = column.to_pylist()
             columns[name] = [None if value is None or value < 0 else names[value] for value in values]
         else:
             columns.update((key, values.to_pylist()) for key, values in _flatten(arrow, name, column))
-    return ArrowTable(part, columns, frozenset(images))
+    return ArrowTable(part, columns, images)
 
 
 def _flatten(arrow: Any, name: str, column: Any) -> Iterator[tuple[str, Any]]:

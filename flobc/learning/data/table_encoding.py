@@ -221,7 +221,7 @@ def choose_text_column(table: Table, label: str, unused: Mapping[str, str], text
 
 def is_fitted_to(encoding: TableEncoding, training: Table) -> bool:
     """Return whether these rows have exactly the means, scales and categories of the encoding's inputs."""
-    return all(fit(column, training) == column for column in encoding.columns)
+    return all(column.name in training.columns and fit(column, training) == column for column in encoding.columns)
 
 
 def fit_encoding(label: Label, columns: Sequence[Column], training: Table) -> TableEncoding:

@@ -14,7 +14,7 @@ from torch import nn
 from flobc.errors import DataError
 from flobc.learning.data.csv_tables import join_tables
 from flobc.learning.data.file_comparison import compare_with_schema
-from flobc.learning.data.image_folder import list_folder
+from flobc.learning.data.image_folder import list_doubts, list_folder
 from flobc.learning.data.loader import list_files, number_classes
 from flobc.learning.data.parquet_and_arrow import read_any_table
 from flobc.learning.data.table_encoding import FORMAT, drop_unlabelled, read_encoding
@@ -46,8 +46,7 @@ def evaluate_export(model: Path, data: Path, site_column: str = "") -> Results:
     if exported.encoding["format"] == FORMAT:
         scored, sites = _score_tables(exported, data, site_column)
     else:
-        scored = _score_pictures(exported, data, site_column)
-        sites = None
+        scored, sites = _score_pictures(exported, data, site_column)
     classes = list_classes(exported.encoding)
     metrics, notes = choose_metrics(classes, scored.labels)
     if not classes:
@@ -85,11 +84,14 @@ def _score_tables(
     return scored, np.array(table.files) if len(tables) > 1 else None
 
 
-def _score_pictures(exported: ExportedModel, data: Path, site_column: str) -> Examples:
-    listed = list_folder(data) if data.is_dir() else []
+def _score_pictures(
+    exported: ExportedModel, data: Path, site_column: str
+) -> tuple[Examples, npt.NDArray[np.str_] | None]:
+    listed = list_folder(data, site_column) if data.is_dir() else []
     if not listed or not exported.encoding.get("pictures"):
         raise DataError(f"{data} has no folder of images for each class, or the model was not trained on image files.")
-    if site_column:
-        raise DataError(f"{data.name} is no table, so it has no columns; leave out --partition-by.")
+    for warning in list_doubts(data, listed):
+        logger.warning("%s", warning)
     labels = number_classes(data.name, np.array([each.label for each in listed]), exported.encoding["classes"])
-    return Examples(exported.score_pictures([Path(each.name) for each in listed]).numpy(), labels)
+    scored = Examples(exported.score_pictures([Path(each.name) for each in listed]).numpy(), labels)
+    return scored, np.array([each.site for each in listed]) if site_column else None

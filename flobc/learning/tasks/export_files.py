@@ -34,9 +34,11 @@ def read_exported_encoding(path: Path) -> dict[str, Any]:
 def load_exported_tensors(path: Path, module: nn.Module) -> None:
     """Give ``module`` the values of an export. **Raises** DataError if they do not fit."""
     from safetensors.torch import load_file  # noqa: PLC0415 - loads torch
+    from torch.nn import Module  # noqa: PLC0415
 
     try:
-        module.load_state_dict(load_file(path / "model.safetensors" if path.is_dir() else path))
+        # Torch's own method, because that of transformers' wrapper for timm renames the tensor with the encoding.
+        Module.load_state_dict(module, load_file(path / "model.safetensors" if path.is_dir() else path))
     except Exception as error:  # as above
         raise _build_unreadable(path, error) from error
 
