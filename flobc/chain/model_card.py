@@ -13,18 +13,21 @@ from flobc.chain.privacy_budget import read_spending
 from flobc.chain.readers import ChainReader
 from flobc.config.parameters import PARAMETERS
 from flobc.config.run_settings import RunSettings
+from flobc.learning.task_uri import PREFIX, parse_data_name
 from flobc.protocol.params import PICO
 
+NO_TEST_SET = "it had no test set"
 _METADATA = re.compile(r"---\n.*?\n---\n", re.DOTALL)
 _RULES = ("sync", "scoring", "aggregator", "weight_by", "trust", "server_optimizer", "codec")
 
 
 def build_card(
-    reader: ChainReader, manifest: Mapping[str, Any], results: Sequence[Mapping[str, Any]], begun: str
+    reader: ChainReader, manifest: Mapping[str, Any], results: Sequence[Mapping[str, Any]] | str, begun: str
 ) -> str:
     """Return the card in Markdown. ``begun`` is the card that the model's library has written, or empty.
 
-    ``results`` are rows with ``site``, ``examples`` and metrics. **Raises** like ``build_card_section``.
+    ``results`` are rows with ``site``, ``examples`` and metrics, or the reason why there are none.
+    **Raises** like ``build_card_section``.
     """
     metadata = _METADATA.match(begun)
     start = metadata.end() if metadata else 0
@@ -38,7 +41,7 @@ def build_card(
         opening,
         begun[start:],
         _describe_outputs(manifest.get("encoding", {})),
-        _describe_results(results),
+        _describe_results(results, manifest["task"]),
         _describe_rules(reader, manifest),
         _describe_privacy(reader),
         build_card_section(reader, manifest["height"]),
@@ -56,11 +59,21 @@ def _describe_outputs(encoding: Mapping[str, Any]) -> str:
     return ""
 
 
-def _describe_results(results: Sequence[Mapping[str, Any]]) -> str:
-    if not results:
-        return "## Results\n\nThe export had no test set, so it measured nothing."
+def _describe_results(results: Sequence[Mapping[str, Any]] | str, task: str) -> str:
+    if isinstance(results, str):
+        return (
+            f"## Results\n\nThe export measured nothing, because {results}. Measure the model on new data with "
+            "`flobc model evaluate`."
+        )
+    opening = "The export measured these on the run's test set. The chain does not certify them."
+    kind, _, options = task.partition(":")
+    if kind == PREFIX and parse_data_name(options).start_from:
+        opening += (
+            " The run started from an earlier model. If that model was trained on examples of this test set, the "
+            "results are too good."
+        )
     table = _build_table(list(results[0]), ([_show(value) for value in row.values()] for row in results))
-    return f"## Results\n\nThe export measured these on the run's test set. The chain does not certify them.\n\n{table}"
+    return f"## Results\n\n{opening}\n\n{table}"
 
 
 def _show(value: Any) -> str:

@@ -15,7 +15,7 @@ from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.stores import encode_model
 from flobc.chain.block_checks import read_certified_block
 from flobc.chain.export import require_free, writing
-from flobc.chain.model_card import build_card
+from flobc.chain.model_card import NO_TEST_SET, build_card
 from flobc.chain.model_replay import ModelReplay, load_model
 from flobc.chain.model_signature import sign_folder
 from flobc.chain.readers import ChainReader
@@ -99,14 +99,15 @@ def export_folder(
     task: Task | None = None,
     *,
     key: Path | None = None,
-    splits: Splits | None = None,
+    splits: Splits | str = NO_TEST_SET,
 ) -> dict[str, Any]:
     """Write the model of ``height`` as a folder. Return the manifest.
 
     If the model's library has a folder format, the folder has this format. Otherwise it contains the file
     ``model.safetensors``. It also contains the genesis, and the files ``flobc.vector`` and ``flobc.json``, the vector
     and the manifest of :func:`export_model`. The model card ``README.md`` describes the chain. With ``splits``, it
-    also has the results on their test set. After an error, there is no incomplete folder.
+    also has the results on their test set; a text in their place says why there are none. After an error, there is no
+    incomplete folder.
 
     With ``key``, the folder is signed (:mod:`flobc.chain.model_signature`).
 
@@ -123,7 +124,9 @@ def export_folder(
             write_atomically(partial / "model.safetensors", [_encode_tensors(reader.genesis, model, None)])
         card = partial / "README.md"
         begun = card.read_text(encoding="utf-8") if card.exists() else ""
-        results = measure_all(task, model, splits.test, splits.test_groups) if task and splits else []
+        results: list[dict[str, Any]] | str = splits if isinstance(splits, str) else NO_TEST_SET
+        if task is not None and isinstance(splits, Splits):
+            results = measure_all(task, model, splits.test, splits.test_groups)
         write_atomically(card, [build_card(reader, manifest, results, begun).encode()])
         write_atomically(partial / "genesis", [encode(reader.genesis)])
         write_atomically(partial / "flobc.vector", [encode_model(model)])

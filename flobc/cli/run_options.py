@@ -173,7 +173,7 @@ def find_data(what: str) -> Path | None:
     data = expand_path(what)
     if data.exists():
         return data
-    if data.suffix in (*TABLES, ".npz") or "/" in what:
+    if data.suffix.lower() in (*TABLES, ".npz") or "/" in what:
         raise UsageError(f"There is no file or folder {data}; check the path.")
     return None
 

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import numpy as np
 
+from flobc.chain.data_shards import Shards
 from flobc.chain.genesis_builder import Federation
 from flobc.config.run_settings import RunSettings
-from flobc.errors import NotFoundError
-from flobc.learning.attacks import Attack, AttackerKnowledge, choose_attackers, parse_attack
+from flobc.errors import NotFoundError, UsageError
+from flobc.learning.attacks import Attack, AttackerKnowledge, Backdoor, LabelFlip, choose_attackers, parse_attack
 from flobc.learning.batched_task import prefers_many
-from flobc.learning.task import Examples, Vector
+from flobc.learning.task import Examples, ExplainedTask, Task, Vector
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine
 from flobc.node.local_update import Training
 from flobc.node.seeds import derive_seed
@@ -92,3 +93,24 @@ class HonestUpdateOracle:
 def build_attacks(settings: RunSettings) -> dict[int, Attack]:
     """Return the attack of each attacking trainer. **Raises** UsageError."""
     return choose_attackers(map(parse_attack, settings.attacks), settings.trainers, "trainer")
+
+
+def fit_attack(attack: Attack, task: Task, shards: Shards, index: int) -> Attack:
+    """Return trainer ``index``'s attack for the classes of the data, which its own shard may not all have.
+
+    **Raises** UsageError if the attack would teach a class that the model of a person's own data does not have.
+    """
+    if not isinstance(attack, LabelFlip | Backdoor):
+        return attack
+    if isinstance(task, ExplainedTask):
+        encoding = task.get_encoding()
+        count = len(encoding.get("label", encoding).get("classes", ()))
+        if not count:
+            raise UsageError(f"The attack {attack.name} needs classes, but the label is a number; try sign_flip.")
+        if isinstance(attack, LabelFlip) and attack.classes > count:
+            raise UsageError(f"The data has {count} classes, not {attack.classes}; use label_flip:classes={count}.")
+        if isinstance(attack, Backdoor) and attack.target >= count:
+            raise UsageError(f"The data has no class {attack.target}; give backdoor a target from 0 to {count - 1}.")
+    else:
+        count = int(max(part.labels.max(initial=0) for part in (shards.trainers[index], shards.test))) + 1
+    return replace(attack, classes=attack.classes or count) if isinstance(attack, LabelFlip) else attack

@@ -45,7 +45,7 @@ from flobc.process_memory import limit_kept_memory
 from flobc.protocol.consensus.state import ChainState, build_initial_state, exceeds_norm_bound
 from flobc.protocol.messages import Join, UpdateHeader, compute_update_id
 from flobc.protocol.sync_schemes import is_base_allowed
-from flobc.simulation.attackers import HonestUpdateOracle, build_attacks
+from flobc.simulation.attackers import HonestUpdateOracle, build_attacks, fit_attack
 from flobc.simulation.early_stopping import EarlyStopping
 from flobc.simulation.memory_budget import HELD_BYTES, has_room, move_to_file, release, scores_ahead
 from flobc.simulation.result_tables import ResultCollector, explain_stop
@@ -105,7 +105,10 @@ class SimulationEngine:
         waiting = () if deps.computing is None else _COMPUTED
         self.clock: Scheduler = VirtualScheduler(executor, waiting) if self._is_virtual else WallScheduler(executor)
         self.speeds = Speeds(scenario.speeds, settings.trainers, settings.seed)
-        self.attacks = build_attacks(settings)
+        self.attacks = {
+            index: fit_attack(attack, deps.federation.task, deps.shards, index)
+            for index, attack in build_attacks(settings).items()
+        }
         if stores.models.get(genesis.initial_model) is None:
             stores.models.put(genesis.initial_model, federation.initial_model)
         release(federation.initial_model)

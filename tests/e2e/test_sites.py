@@ -7,7 +7,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from sklearn.metrics import log_loss, roc_auc_score
+from sklearn.metrics import log_loss, mean_absolute_error, r2_score, roc_auc_score
 
 from flobc import run
 from flobc.cli.main import main
@@ -89,10 +89,12 @@ def test_training_continues_with_new_rows_and_from_an_export(flobc):
     assert "The data has changed since the run began" in said
     assert by_site(summary["sites"])["east"] > 0.85
     flobc("model export run --out model")
-    assert "measured nothing" in Path("model/README.md").read_text()
+    assert "measured nothing, because the data has changed" in Path("model/README.md").read_text()
     continued, _ = flobc("run --data sites --start-from model --rounds 1 --validators 1 --dir next")
     assert continued["accuracy_by_height"]["0"] == summary["test_accuracy"]
     assert len(continued["trust"]) == 4
+    flobc("model export next --out continued")
+    assert "started from an earlier model" in Path("continued/README.md").read_text()
     assert "trained with model linear" in flobc("run --data sites --start-from model --model mlp --dir other", 2)[1]
     write_site("sites/east.csv", 200, words=("no", "maybe"))
     assert "east.csv has the ill 'maybe'" in flobc("run --data sites --start-from model --dir other", 2)[1]
@@ -160,6 +162,7 @@ def test_invalid_statistics_that_disagree(flobc, options, message):
 def test_the_exported_file_is_that_of_the_task_and_needs_no_data(flobc):
     flobc(f"{RUN} --rounds 1 --dir run")
     flobc("model export run --out folder")
+    assert "earlier model" not in Path("folder/README.md").read_text()
     shutil.rmtree("sites")
     flobc("model export run --out file.safetensors")
     assert Path("file.safetensors").read_bytes() == Path("folder/model.safetensors").read_bytes()
@@ -175,3 +178,99 @@ def test_unchanged_files_are_compared_with_each_other_and_changed_ones_with_the_
     assert load_own(Path("sites"), known).warnings == first.warnings
     write_site("sites/east.csv", 100, shift=9000.0)
     assert any("the model's first data" in warning for warning in load_own(Path("sites"), known).warnings)
+
+
+def write_columns(name, **columns):
+    Path(name).parent.mkdir(exist_ok=True)
+    with Path(name).open("w", newline="") as file:
+        csv.writer(file).writerows([list(columns), *zip(*columns.values(), strict=True)])
+
+
+def test_r2_and_mae_are_those_of_the_measured_examples(flobc):
+    rng = np.random.default_rng(0)
+    for name, deviation in (("train", 10), ("test", 3)):
+        write_columns(f"noise/{name}.csv", x=rng.normal(size=100), y=rng.normal(50, deviation, 100))
+    summary, _ = flobc("run --data noise --label y --rounds 1 --steps 3 --trainers 2 --validators 1 --dir run")
+    flobc("model export run --out model")
+    predictions = predict(Path("model"), Path("noise"))
+    rows = flobc("model evaluate model --data noise")[0]["sites"]
+    for site in ("train", "test"):
+        chosen = np.array(predictions.columns["file"]) == f"{site}.csv"
+        pair = [np.array(cells, float)[chosen] for cells in (predictions.columns["y"], predictions.values)]
+        assert by_site(rows, "r2")[site] == pytest.approx(r2_score(*pair), abs=1e-4)
+        assert by_site(rows, "mae")[site] == pytest.approx(mean_absolute_error(*pair), abs=1e-4)
+    assert summary["test_r2"] == pytest.approx(by_site(rows, "r2")["test"], abs=1e-5)
+    assert summary.get("test_accuracy") is None
+    assert f"| {summary['test_r2']:.4f} | {summary['test_mae']:.4f} |" in Path("model/README.md").read_text()
+
+
+def test_merged_statistics_keep_the_grouping_of_any_party(flobc):
+    columns = {"who": np.arange(100) // 4, "ward": np.arange(100) % 7, "x": np.arange(100) % 9, "ill": [0, 1] * 50}
+    for name, option in (("a", "--drop who"), ("b", "--group-by who"), ("c", "--group-by ward")):
+        write_columns(f"{name}.csv", **columns)
+        flobc(f"data describe {name}.csv --label ill {option} --statistics {name}.json")
+    flobc("data merge a.json b.json --out schema.json")
+    assert "each who is in one part" in load_own(Path("a.csv"), DataOptions(schema=Path("schema.json"))).notes[-1]
+    assert "b.json is grouped by 'who', but c.json by 'ward'" in flobc("data merge b.json c.json --out s.json", 2)[1]
+
+
+NUMBERS = np.random.default_rng(0).normal(5, 2, 200).round(2)
+
+
+@pytest.mark.parametrize(
+    ("column", "north", "south", "message"),
+    [
+        ("c", ["F", "M"] * 100, ["female", "male"] * 100, "Only south.json has 'female', 'male' in column 'c'"),
+        ("c", NUMBERS, NUMBERS * 10, "in column 'c', but north.json has"),
+        ("c", [0, 0, 1, 1] * 50, [1, 1, 2, 2] * 50, "in column 'c', but north.json has"),
+        ("c", NUMBERS, [""] * 200, "south.json has no values in column 'c'"),
+        ("y", NUMBERS, NUMBERS * 10, "in column 'y', but north.json has"),
+        ("y", ["no", "yes"] * 100, [0, 1] * 100, "Only south.json has '0', '1' in column 'y'"),
+        ("c", NUMBERS, NUMBERS + 1, ""),
+        ("c", ["north"] * 200, ["south"] * 200, ""),
+    ],
+)
+def test_merging_warns_of_other_codes_and_units(flobc, column, north, south, message):
+    for name, cells in (("north", north), ("south", south)):
+        write_columns(f"{name}.csv", **{"x": NUMBERS[::-1], "y": [0, 1] * 100, column: cells})
+        flobc(f"data describe {name}.csv --label y --statistics {name}.json")
+    merged, said = flobc("data merge north.json south.json --out schema.json")
+    assert [message in warning for warning in merged["warnings"]] == [True] * bool(message)
+    assert message in " ".join(said.split())
+
+
+def test_a_site_with_one_class_writes_statistics_and_trains_with_the_schema(flobc):
+    describe(flobc, "a")
+    describe(flobc, "clinic", words=("no", "no"))
+    assert "nothing to learn" in flobc("data describe own/clinic.csv --label ill --out own.json", 2)[1]
+    assert "nothing to learn" in flobc("data merge clinic.json --out schema.json", 2)[1]
+    merged, _ = flobc("data merge a.json clinic.json --out schema.json")
+    assert (merged["schema"]["label"]["classes"], merged["warnings"]) == (["no", "yes"], [])
+    shutil.copy("own/clinic.csv", ".")
+    flobc("run --data clinic.csv --schema schema.json --rounds 1 --trainers 2 --validators 1 --dir run")
+
+
+def test_data_that_a_folder_does_not_use_is_named(flobc):
+    for name in ("east.xlsx", "old.csv.gz", "README.txt", "prepare.py", ".hidden.xlsx", "more/a.csv"):
+        write_site(f"sites/{name}", 5)
+    flobc("data describe sites --label ill --out sites/schema.json")
+    commands = (f"{RUN} --rounds 1 --dir run", "data describe sites --label ill")
+    said = [flobc(line)[1] for line in commands]
+    flobc("model export run --out m.safetensors")
+    write_site("sites/UPPER.CSV", 50)
+    results, from_evaluate = flobc("model evaluate m.safetensors --data sites")
+    predicted, from_predict = flobc("model predict m.safetensors sites")
+    assert results["sites"][0]["examples"] == len(predicted["predictions"]) == 750
+    for text in (*said, from_evaluate, from_predict):
+        assert "sites: east.xlsx, more, old.csv.gz. To use" in " ".join(text.split())
+
+
+def test_attacks_on_labels_fit_the_classes_of_the_data(flobc):
+    write_columns("three.csv", x=NUMBERS, y=["a", "b", "c", "a"] * 50)
+    line = "run --data three.csv --trainers 2 --validators 1 --rounds 1"
+    flobc(f"{line} --label y --attack label_flip@0.5 --dir default")
+    flobc(f"{line} --label y --attack label_flip:classes=3@0.5 --dir given")
+    assert flobc("model evaluate default")[0] == flobc("model evaluate given")[0]
+    assert "classes=3" in flobc(f"{line} --label y --attack label_flip:classes=10@0.5 --dir a", 2)[1]
+    assert "from 0 to 2" in flobc(f"{line} --label y --attack backdoor:target=3@0.5 --dir b", 2)[1]
+    assert "needs classes" in flobc(f"{line} --label x --attack label_flip@0.5 --dir c", 2)[1]

@@ -18,7 +18,7 @@ from flobc.config.value_types import expand_path, text, whole
 from flobc.errors import UsageError
 from flobc.learning.data.column_statistics import compute_statistics, merge_statistics
 from flobc.learning.data.download import SOURCES, fetch_data_set
-from flobc.learning.data.loader import TABLES, DataOptions, load_own, split_table
+from flobc.learning.data.loader import TABLES, DataOptions, describe_left_out, load_own, split_table
 from flobc.learning.data.mnist_files import find_image_set
 from flobc.learning.data.partitioning import parse_scheme
 from flobc.learning.data.party_files import MANIFEST_NAME, read_examples, split_to_directory
@@ -57,7 +57,12 @@ def describe(
     PATH is a table, or a folder with one file per party.
     """
     require_unused(out, statistics)
-    loaded = load_own(file, DataOptions(label or "", partition_by or "", group_by=group_by or "", drop=drop, text=text))
+    is_partial = statistics is not None and out is None
+    data_options = DataOptions(
+        label or "", partition_by or "", group_by=group_by or "", drop=drop, text=text, is_partial=is_partial
+    )
+    loaded = load_own(file, data_options)
+    warnings = [*describe_left_out(file), *loaded.warnings]
     if loaded.training is None:
         raise UsageError(f"{file} is not a table; only tables need a schema.")
     encoding = read_encoding(loaded.encoding, str(file))
@@ -65,9 +70,9 @@ def describe(
         write_json(out, loaded.encoding)
     if statistics is not None:
         write_json(statistics, compute_statistics(loaded.training, encoding))
-    description = {"notes": list(loaded.notes), "warnings": list(loaded.warnings), "schema": loaded.encoding}
+    description = {"notes": list(loaded.notes), "warnings": warnings, "schema": loaded.encoding}
     console.answer(description, loaded.notes[0], build_column_table(encoding))
-    for warning in loaded.warnings:
+    for warning in warnings:
         console.warn(warning)
 
 
@@ -80,9 +85,12 @@ def merge(files: tuple[Path, ...], out: Path, console: Console) -> None:
     Each party writes its FILE with: flobc data describe --statistics FILE
     """
     require_unused(out)
-    encoding = merge_statistics(files)
+    encoding, warnings = merge_statistics(files)
     write_json(out, encoding.to_json())
-    console.answer({"schema": encoding.to_json()}, (("written", out),), build_column_table(encoding))
+    merged = {"warnings": warnings, "schema": encoding.to_json()}
+    console.answer(merged, (("written", out),), build_column_table(encoding))
+    for warning in warnings:
+        console.warn(warning)
 
 
 def require_unused(*paths: Path | None) -> None:
@@ -129,7 +137,7 @@ def split(
     column = partition_by or ""
     path = expand_path(source)
     scheme = parse_scheme(partition or ("groups" if column else "iid"))
-    if path.suffix in TABLES:
+    if path.suffix.lower() in TABLES:
         data_options = DataOptions(label, column, group_by=group_by or "")
         manifest = split_table(path, data_options, out, parties, scheme, seed)
     elif column or group_by:

@@ -14,6 +14,7 @@ import click
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.chain.data_shards import find_source
 from flobc.chain.genesis_builder import validate_same_model
+from flobc.chain.model_card import NO_TEST_SET
 from flobc.chain.model_export import export_folder, export_model, read_model
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.decryption_keys import load_decryption_keys
@@ -133,10 +134,11 @@ def read_source(root: Path | None) -> DataSource | None:
 
 def load_task_and_data(
     genesis: Genesis, root: Path | None, console: Console, *, with_test: bool
-) -> tuple[Task | None, Splits | None]:
+) -> tuple[Task | None, Splits | str]:
     """Return the chain's task, which provides the frozen tensors, and ``with_test`` the data of the run in ``root``.
 
-    If the task or the data that it needs is not available, warn and return no task.
+    In place of data that cannot be used, return the reason. If the task or the data that it needs is not available,
+    warn and return no task.
     """
     source = read_source(root)
     try:
@@ -146,7 +148,7 @@ def load_task_and_data(
             task.describe_with(source or DataSource(get_data_directory()))
         if task.name == genesis.name:
             # First the data, because the task would otherwise load it once more to describe its model.
-            splits = _load_unchanged(root, task, source) if with_test and root and source else None
+            splits = _load_unchanged(root, task, source) if with_test and root and source else NO_TEST_SET
             _describe_model(task)
             return task, splits
         why = f"the task {genesis.task} is called {task.name} here, but {genesis.name} on the chain"
@@ -156,16 +158,20 @@ def load_task_and_data(
         console.warn(
             f"The file lacks the model's frozen tensors, because the chain's task is not available here: {why}"
         )
-    return None, None
+    return None, "the chain's task was not available"
 
 
-def _load_unchanged(root: Path, task: Task, source: DataSource) -> Splits | None:
-    """Return a run's data, or None if it is missing or has changed; its test set may then hold trained examples."""
+def _load_unchanged(root: Path, task: Task, source: DataSource) -> Splits | str:
+    """Return a run's data, or why it cannot be used for results. The reason is published, so it names no files."""
+    if isinstance(task, PartitionedTask):
+        return "the task divides its data itself"
     try:
-        splits = None if isinstance(task, PartitionedTask) else task.load(source)
-        return None if splits is None or has_changed(root, splits) else splits
+        splits = task.load(source)
+        if has_changed(root, splits):
+            return "the data has changed since the run began, and the model may have trained on the new test set"
     except (DataError, UsageError):
-        return None
+        return "the run's data was missing or could not be read"
+    return splits
 
 
 def _describe_model(task: Task) -> None:
@@ -270,7 +276,7 @@ def predict(model_file: Path, file: Path, out: Path | None, console: Console) ->
     """Predict the label of each line of a table, or of images, with an exported model.
 
     MODEL is the exported file or folder of a model that was trained with --data. PATH is a table with the model's
-    columns, or images.
+    columns, a folder of such tables, or images.
     """
     from flobc.learning.tasks.predict import predict as run_model  # noqa: PLC0415 - loads torch
 

@@ -67,15 +67,19 @@ def add_noise(update: Vector, std: float, rng: np.random.Generator) -> Vector:
 
 @dataclass(frozen=True)
 class LabelFlip(Attack):
-    """Trains on wrong labels: for a share ``rate`` of the examples, label l becomes ``classes`` - 1 - l."""
+    """Trains on wrong labels: for a share ``rate`` of the examples, label l becomes ``classes`` - 1 - l.
+
+    ``classes`` = 0 means as many as the data has.
+    """
 
     name: ClassVar[str] = "label_flip"
-    classes: int = 10
+    classes: int = 0
     rate: float = 1.0
 
     def poison_examples(self, examples: Examples, rng: np.random.Generator) -> Examples:
         """Return the examples with mirrored labels."""
-        if len(examples) and examples.labels.max() >= self.classes:
+        classes = self.classes or int(examples.labels.max(initial=0)) + 1
+        if len(examples) and examples.labels.max() >= classes:
             raise UsageError(
                 f"The data has the label {int(examples.labels.max())}, which is too large for "
                 f"label_flip:classes={self.classes}; "
@@ -84,7 +88,7 @@ class LabelFlip(Attack):
         chosen = _over(rng.random(len(examples)) < self.rate, examples.labels)
         if examples.labels.dtype.kind in "iu":  # a negative label means "no label"
             chosen = chosen & (examples.labels >= 0)
-        mirrored = self.classes - 1 - examples.labels
+        mirrored = classes - 1 - examples.labels
         return Examples(examples.features, np.where(chosen, mirrored, examples.labels))
 
 

@@ -38,6 +38,8 @@ NO_NUMBER = MISSING | {"none", "nil", "-", "--", "."}
 FREE_TEXT = "different in nearly every row, as names and free text are"
 CONSTANT = "the same in every row"
 EMPTY = "empty"
+GROUPED = "named by --group-by"
+"""A column with this reason also decides how rows are divided, wherever the encoding is used."""
 MAX_VALUES = 50
 """Number of frequent values of a category that get a column of their own."""
 _MOSTLY = 0.9

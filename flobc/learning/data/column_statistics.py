@@ -11,7 +11,7 @@ import json
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from math import sqrt
+from math import floor, isclose, sqrt
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +22,7 @@ from flobc.learning.data.column_encoding import (
     CONSTANT,
     EMPTY,
     FEW_GAPS,
+    GROUPED,
     MAX_VALUES,
     Column,
     normalise,
@@ -29,6 +30,7 @@ from flobc.learning.data.column_encoding import (
     recognise_kind,
 )
 from flobc.learning.data.csv_tables import Table
+from flobc.learning.data.file_comparison import Spread, compare_numbers, compare_values, shorten
 from flobc.learning.data.table_encoding import Label, TableEncoding
 
 FORMAT = "flobc-statistics-1"
@@ -47,6 +49,10 @@ class _Summary:
     mean: float
     variance: float
     values: Mapping[str, int]
+
+
+_Party = tuple[_Summary, dict[str, _Summary], list[str]]
+"""A party's label, its columns by name, and its classes."""
 
 
 def compute_statistics(training: Table, encoding: TableEncoding) -> dict[str, Any]:
@@ -76,9 +82,13 @@ def _summarise(column: Column, table: Table) -> dict[str, Any]:
     return summary
 
 
-def merge_statistics(paths: Sequence[Path]) -> TableEncoding:
-    """Return the encoding for the parties that wrote these files. **Raises** DataError if they disagree."""
-    parties = [_read(path) for path in sorted(paths)]
+def merge_statistics(paths: Sequence[Path]) -> tuple[TableEncoding, list[str]]:
+    """Return the encoding for the parties that wrote these files, and warnings about other codes or units.
+
+    **Raises** DataError if the parties disagree about the label, the columns or the grouping, or have only one class.
+    """
+    has_names = len({path.name for path in paths}) == len(paths)
+    parties = [_read(path, path.name if has_names else str(path)) for path in sorted(paths)]
     first = parties[0][0]
     for label, columns, _ in parties:
         if label.column != first.column:
@@ -89,9 +99,60 @@ def merge_statistics(paths: Sequence[Path]) -> TableEncoding:
             raise DataError(f"Only one of {first.file} and {label.file} has the column {name!r}; all need the same.")
     merged = _merge([label for label, _, _ in parties])
     classes = _merge_classes({label.file: names for label, _, names in parties})
+    if len(classes) == 1:
+        raise DataError(
+            f"Every {merged.name} of these parties is {classes[0]!r}, so there is nothing to learn; add the statistics "
+            "of a party with another class."
+        )
     label_encoding = Label(merged.name, classes) if classes else Label(merged.name, (), merged.mean, merged.scale)
     inputs = [_merge([columns[name] for _, columns, _ in parties]) for name in sorted(parties[0][1])]
-    return TableEncoding(label_encoding, tuple(inputs))
+    _require_one_grouping([part for _, columns, _ in parties for part in columns.values()])
+    warnings = _compare_classes(parties) if classes else _compare(merged, [label for label, _, _ in parties])
+    for column in inputs:
+        warnings += _compare(column, [columns[column.name] for _, columns, _ in parties])
+    return TableEncoding(label_encoding, tuple(inputs)), shorten(warnings)
+
+
+def _require_one_grouping(parts: Sequence[_Summary]) -> None:
+    grouped = [part for part in parts if part.column.why == GROUPED]
+    for part in grouped:
+        if part.column != grouped[0].column:
+            raise DataError(
+                f"{grouped[0].file} is grouped by {grouped[0].column.name!r}, but {part.file} by "
+                f"{part.column.name!r}; use the same --group-by."
+            )
+
+
+def _compare_classes(parties: Sequence[_Party]) -> list[str]:
+    """Return a warning for each party with classes of its own, unless one party has all classes."""
+    everything = {name for _, _, classes in parties for name in classes}
+    if any(everything == set(classes) for _, _, classes in parties):
+        return []
+    # The statistics do not say how frequent a class is, so all count the same.
+    files = {label.file: Counter(dict.fromkeys(names, label.rows // len(names) or 1)) for label, _, names in parties}
+    return compare_values(parties[0][0].column.name, files, is_label=True)
+
+
+def _compare(column: Column, parts: Sequence[_Summary]) -> list[str]:
+    """Return the warnings that the parties' tables would get in one folder, as far as statistics show the reason."""
+    largest_first = sorted(parts, key=lambda part: -part.rows)
+    # Without values, a column is either empty or too rare to be reported.
+    known = [part for part in largest_first if part.count or part.values or part.column.why.startswith(EMPTY)]
+    if column.kind == "category":
+        return compare_values(column.name, {part.file: Counter(part.values or {"": part.rows}) for part in known})
+    return compare_numbers(column.name, [_find_spread(part) for part in known]) if column.kind == "number" else []
+
+
+def _find_spread(part: _Summary) -> Spread:
+    """Return a party's numbers. Statistics have no limits, but mean and variance show a constant, or two codes."""
+    spread = Spread(part.file, part.mean, sqrt(part.variance), part.rows, part.count)
+    if isclose(part.mean + spread.scale, part.mean):
+        return replace(spread, lowest=part.mean, highest=part.mean, different=1)
+    lowest = floor(part.mean)
+    share = part.mean - lowest
+    if isclose(part.variance, share * (1 - share)):
+        return replace(spread, lowest=lowest, highest=lowest + 1, different=2)
+    return spread
 
 
 def _show_label(label: _Summary) -> str:
@@ -112,10 +173,10 @@ def _merge_classes(by_file: Mapping[str, Sequence[str]]) -> tuple[str, ...]:
 
 
 def _merge(parts: Sequence[_Summary]) -> Column:
-    """Return the encoding of one column. If any party does not learn from it, none does."""
+    """Return the encoding of one column. If any party does not learn from it, or groups by it, all do the same."""
     filled = [part for part in parts if not part.column.why.startswith(EMPTY)] or parts
     first = filled[0]
-    for part in filled:
+    for part in sorted(filled, key=lambda part: part.column.why != GROUPED):
         if part.column.kind == "unused":
             return part.column
     for part in filled:
@@ -143,13 +204,15 @@ def _merge_numbers(column: Column, parts: Sequence[_Summary]) -> Column:
     return replace(column, mean=float(f"{mean:.6g}"), scale=scale, gaps=rows - count > FEW_GAPS * rows)
 
 
-def _read(path: Path) -> tuple[_Summary, dict[str, _Summary], list[str]]:
-    """Return a party's label, its columns by name, and its classes. **Raises** DataError."""
+def _read(path: Path, name: str) -> _Party:
+    """Return a party's statistics. ``name`` is the file's, for messages. **Raises** DataError."""
     try:
         data = json.loads(path.read_text(encoding="utf-8"))
         if data["format"] != FORMAT:
             raise ValueError(f"its format is {data['format']!r}, not {FORMAT!r}")
-        label, *columns = (_read_summary(path.name, data["rows"], item) for item in (data["label"], *data["columns"]))
+        label, *columns = (_read_summary(name, data["rows"], item) for item in (data["label"], *data["columns"]))
+        if (label.column.kind == "number") == bool(data["classes"]):
+            raise ValueError("the label must be either a number or have classes")
         return label, {each.column.name: each for each in columns}, list(map(str, data["classes"]))
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
         raise DataError(

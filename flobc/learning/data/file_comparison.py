@@ -11,7 +11,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from math import sqrt
+from math import inf, sqrt
 from typing import Any
 
 import numpy as np
@@ -37,12 +37,20 @@ _SHOWN_WARNINGS = 8
 
 
 @dataclass(frozen=True)
-class _Reference:
-    """The mean and standard deviation that a column has in the file or schema ``name``."""
+class Spread:
+    """The numbers that a column has in the file or schema ``name``. ``scale`` is their standard deviation.
+
+    ``count`` of the file's ``rows`` have a number. The last three fields keep their defaults if they are unknown.
+    """
 
     name: str
     mean: float
     scale: float
+    rows: int = 0
+    count: int = 0
+    lowest: float = -inf
+    highest: float = inf
+    different: float = inf
 
 
 def require_same_spelling(table: Table, label: Label, labels: npt.NDArray[Any]) -> None:
@@ -91,17 +99,17 @@ def compare_files(table: Table, encoding: TableEncoding, labels: npt.NDArray[Any
     ]
     files = _list_files(table)
     if len(files) < 2:
-        return _shorten(warnings)
+        return shorten(warnings)
     if label.classes:
-        warnings += _compare_values(label.name, [label.classes[each] for each in labels.tolist()], files, is_label=True)
+        warnings += compare_values(
+            label.name, _count([label.classes[each] for each in labels.tolist()], files), is_label=True
+        )
     for column in _list_columns(table, encoding):
         if column.kind == "category":
-            warnings += _compare_values(column.name, map_cells(table.columns[column.name], normalise), files)
+            warnings += compare_values(column.name, _count(map_cells(table.columns[column.name], normalise), files))
         else:
-            numbers = read_numbers(column, table)
-            reference = _find_typical(numbers, files)
-            warnings += _compare_numbers(column.name, numbers, files, reference) if reference else ()
-    return _shorten(warnings)
+            warnings += compare_numbers(column.name, _measure(read_numbers(column, table), files))
+    return shorten(warnings)
 
 
 def compare_with_schema(table: Table, encoding: TableEncoding, name: str) -> list[str]:
@@ -113,8 +121,8 @@ def compare_with_schema(table: Table, encoding: TableEncoding, name: str) -> lis
     warnings: list[str] = []
     for column in _list_columns(table, encoding):
         if column.kind == "number":
-            reference = _Reference(name, column.mean, column.scale)
-            warnings += _compare_numbers(column.name, read_numbers(column, table), files, reference)
+            reference = Spread(name, column.mean, column.scale)
+            warnings += compare_numbers(column.name, _measure(read_numbers(column, table), files), reference)
             continue
         cells = map_cells(table.columns[column.name], normalise)
         limit = _UNKNOWN if len(column.values) < MAX_VALUES else _NEARLY_ALL
@@ -126,7 +134,7 @@ def compare_with_schema(table: Table, encoding: TableEncoding, name: str) -> lis
                     f"{file} has {_show(unknown)} in column {column.name!r}, where {name} has {_show(column.values)}. "
                     "The model ignores unknown values; use the same codes."
                 )
-    return _shorten(warnings)
+    return shorten(warnings)
 
 
 def _list_files(table: Table) -> dict[str, list[int]]:
@@ -163,22 +171,28 @@ def _list_similar_classes(label: Label, labels: npt.NDArray[Any]) -> Iterator[tu
             yield first, number
 
 
-def _compare_values(
-    name: str, cells: Sequence[str], files: Mapping[str, list[int]], *, is_label: bool = False
-) -> list[str]:
-    """Return a warning for each file whose values the other files lack."""
-    everything = Counter(cells)
+def _count(cells: Sequence[str], files: Mapping[str, list[int]]) -> dict[str, Counter[str]]:
+    return {file: Counter(cells[row] for row in rows) for file, rows in files.items()}
+
+
+def compare_values(name: str, files: Mapping[str, Counter[str]], *, is_label: bool = False) -> list[str]:
+    """Return a warning for each file whose values the other files lack. ``files`` counts each one's values."""
+    if len(files) < 2:
+        return []
+    everything: Counter[str] = Counter()
+    for counts in files.values():
+        everything.update(counts)
     warnings = {}
-    for file, rows in files.items():
-        counts = Counter(cells[row] for row in rows)
+    for file, counts in files.items():
+        rows = counts.total()
         others = [value for value, _ in (everything - counts).most_common()]
         unknown = [value for value, count in counts.most_common() if count == everything[value]]
-        is_many = sum(counts[value] for value in unknown) >= _UNKNOWN * len(rows)
+        is_many = sum(counts[value] for value in unknown) >= _UNKNOWN * rows
         # The codes 1 and 2 in place of 0 and 1 have few unknown cells if the second value is rare.
         is_shifted = unknown and others[0] not in counts
         # A file with one value, such as its own city, and a column with many values differ by nature.
         has_codes = is_label or (len(everything) <= MAX_VALUES and (len(counts) > 1 or "" in counts))
-        if _is_respelt(unknown, others) or (has_codes and len(rows) >= _FEWEST_ROWS and (is_many or is_shifted)):
+        if _is_respelt(unknown, others) or (has_codes and rows >= _FEWEST_ROWS and (is_many or is_shifted)):
             warnings[file] = (
                 f"Only {file} has {_show(unknown)} in column {name!r}; the other files have {_show(others)}. If these "
                 "mean the same, use the same codes in all files."
@@ -189,47 +203,53 @@ def _compare_values(
     return list(warnings.values())[1:] if is_label or len(files) == 2 else []
 
 
-def _find_typical(numbers: Numbers, files: Mapping[str, list[int]]) -> _Reference | None:
-    """Return the file with the median mean, the larger of two. Unlike pooled rows, no odd file can distort it."""
-    known = {file: _drop_missing(numbers[rows]) for file, rows in files.items()}
-    references = [
-        _Reference(file, float(values.mean()), float(values.std()))
-        for file, values in known.items()
-        if len(values) >= _FEWEST_ROWS
-    ]
-    means = sorted(reference.mean for reference in references)
-    middle = means[(len(means) - 1) // 2 : len(means) // 2 + 1]
-    return next((reference for reference in references if reference.mean in middle), None)
-
-
-def _compare_numbers(name: str, numbers: Numbers, files: Mapping[str, list[int]], reference: _Reference) -> list[str]:
-    """Return a warning for each file whose numbers are missing, or far from the reference."""
-    warnings = []
+def _measure(numbers: Numbers, files: Mapping[str, list[int]]) -> list[Spread]:
+    spreads = []
     for file, rows in files.items():
-        values = _drop_missing(numbers[rows])
-        if not len(values) and len(rows) >= _FEWEST_ROWS:
-            warnings.append(f"{file} has no values in column {name!r}, but {reference.name} has; they get the mean.")
-        elif len(values) >= _FEWEST_ROWS and _is_far(values, reference):
+        values = numbers[rows][~np.isnan(numbers[rows])]
+        if len(values):
+            limits = (float(values.min()), float(values.max()), len(np.unique(values)))
+            spreads.append(Spread(file, float(values.mean()), float(values.std()), len(rows), len(values), *limits))
+        else:
+            spreads.append(Spread(file, 0.0, 0.0, len(rows)))
+    return spreads
+
+
+def _find_typical(files: Sequence[Spread]) -> Spread | None:
+    """Return the file with the median mean, the first of two. Unlike pooled rows, no odd file can distort it."""
+    large = [file for file in files if file.count >= _FEWEST_ROWS]
+    means = sorted(file.mean for file in large)
+    middle = means[(len(means) - 1) // 2 : len(means) // 2 + 1]
+    return next((file for file in large if file.mean in middle), None)
+
+
+def compare_numbers(name: str, files: Sequence[Spread], reference: Spread | None = None) -> list[str]:
+    """Return a warning for each file whose numbers are missing, or far from the reference (default: a typical file)."""
+    reference = reference or _find_typical(files)
+    if reference is None:
+        return []
+    warnings = []
+    for file in files:
+        if not file.count and file.rows >= _FEWEST_ROWS:
             warnings.append(
-                f"{file} has the mean {values.mean():.3g} and the standard deviation {values.std():.3g} in column "
+                f"{file.name} has no values in column {name!r}, but {reference.name} has; they get the mean."
+            )
+        elif file.count >= _FEWEST_ROWS and _is_far(file, reference):
+            warnings.append(
+                f"{file.name} has the mean {file.mean:.3g} and the standard deviation {file.scale:.3g} in column "
                 f"{name!r}, but {reference.name} has {reference.mean:.3g} and {reference.scale:.3g}; check that both "
                 "use the same unit or codes."
             )
     return warnings
 
 
-def _is_far(values: Numbers, reference: _Reference) -> bool:
-    if values.min() == values.max() or not reference.scale:  # a constant says nothing about its unit
+def _is_far(file: Spread, reference: Spread) -> bool:
+    if file.lowest == file.highest or not reference.scale:  # a constant says nothing about its unit
         return False
-    scale = float(values.std())
-    is_shifted = abs(values.mean() - reference.mean) > _SHIFT * sqrt(scale * reference.scale)
-    is_outside = not values.min() <= reference.mean <= values.max()  # the codes 1 and 2 for 0 and 1
-    is_scaled = not 1 / _FACTOR < scale / reference.scale < _FACTOR and len(np.unique(values)) >= _FEWEST_ROWS
-    return bool(is_shifted or is_outside or is_scaled)
-
-
-def _drop_missing(numbers: Numbers) -> Numbers:
-    return numbers[~np.isnan(numbers)]
+    is_shifted = abs(file.mean - reference.mean) > _SHIFT * sqrt(file.scale * reference.scale)
+    is_outside = not file.lowest <= reference.mean <= file.highest  # the codes 1 and 2 for 0 and 1
+    is_scaled = not 1 / _FACTOR < file.scale / reference.scale < _FACTOR and file.different >= _FEWEST_ROWS
+    return is_shifted or is_outside or is_scaled
 
 
 def _show(values: Iterable[str]) -> str:
@@ -237,6 +257,7 @@ def _show(values: Iterable[str]) -> str:
     return ", ".join(shown[:4]) + (", ..." if len(shown) > 4 else "")
 
 
-def _shorten(warnings: list[str]) -> list[str]:
+def shorten(warnings: list[str]) -> list[str]:
+    """Return the first warnings, and the number of the others if there are many."""
     hidden = len(warnings) - _SHOWN_WARNINGS
     return warnings if hidden < 2 else [*warnings[:_SHOWN_WARNINGS], f"There are {hidden} more such differences."]

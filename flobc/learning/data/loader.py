@@ -18,6 +18,7 @@ import numpy.typing as npt
 
 from flobc.did_you_mean import suggest
 from flobc.errors import DataError
+from flobc.learning.data.column_encoding import GROUPED
 from flobc.learning.data.csv_tables import Table, join_tables, write_table
 from flobc.learning.data.file_comparison import (
     compare_files,
@@ -46,6 +47,7 @@ from flobc.learning.data.repeated_ids import (
 from flobc.learning.data.table_encoding import (
     TableEncoding,
     choose_text_column,
+    describe_numbers_as_classes,
     drop_unlabelled,
     fit_encoding,
     is_fitted_to,
@@ -59,6 +61,13 @@ ARRAYS = "flobc-arrays-1"
 """Format of the encoding of images and other arrays. It has the fields shape, mean and scale, and may have classes."""
 TABLES = (".csv", ".tsv", ".parquet")
 """Endings of files that are tables."""
+_OTHER_DATA = re.compile(
+    r"\.(csv|tsv|parquet|npz|npy|txt|tab|dat|data|xls[xmb]?|ods|jsonl?|xml|dta|xpt|rds|rdata|arff|mat|h5"
+    r"|sav|sas7bdat"  # codespell:ignore sav
+    r"|hdf5|feather|arrow|pq|pkl|sqlite|db|zip|gz|bz2|xz|7z|tar)\b",
+    re.IGNORECASE,
+)
+_ABOUT_DATA = re.compile(r"readme|licen[cs]e|requirements", re.IGNORECASE)
 _SHARD = re.compile(r"-\d+-of-\d+")
 UNBALANCED = 0.8
 """If a class has a larger share of the examples, the accuracy alone says little."""
@@ -75,7 +84,8 @@ class DataOptions:
 
     ``partition_by`` names the column that says whose data a row is, and ``schema`` a file with the encoding.
     Rows with the same value in the column ``group_by`` stay in one part. The model does not learn from the columns
-    ``drop``; an item may be several names with commas between them.
+    ``drop``; an item may be several names with commas between them. A table that ``is_partial`` only contributes to
+    a common schema, so it may have a single class.
 
     For a pretrained model, ``text`` is the column to read; if it is empty, the column is found. ``encode_picture``
     converts an RGB image of Pillow to the model's input. ``encoding`` is an existing model's, which the data gets.
@@ -88,6 +98,7 @@ class DataOptions:
     group_by: str = ""
     drop: tuple[str, ...] = ()
     text: str | None = None
+    is_partial: bool = False
     encoding: Mapping[str, Any] | None = None
     encode_picture: Callable[[Any], npt.NDArray[np.float32]] | None = None
 
@@ -186,8 +197,47 @@ def list_files(path: Path) -> list[Path]:
     if not path.exists():
         raise DataError(f"There is no file or folder {path}; check the path.")
     if path.is_dir():
-        return sorted(each for each in path.iterdir() if each.suffix in (*TABLES, ".npz") and each.name[0] != ".")
+        return [each for each in _list_visible(path) if each.suffix.lower() in (*TABLES, ".npz")]
     return [path]
+
+
+def _list_visible(folder: Path) -> list[Path]:
+    return sorted(each for each in folder.iterdir() if not each.name.startswith("."))
+
+
+def describe_left_out(path: Path) -> list[str]:
+    """Return a warning if a folder of tables or arrays has further data that is not read. **Raises** DataError."""
+    files = list_files(path)
+    if not path.is_dir() or not files:
+        return []
+    names = [each.name for each in _list_visible(path) if each not in files and _looks_like_data(each)]
+    if not names:
+        return []
+    return [
+        f"Left out of {path}: {', '.join(names[:10])}{', ...' if len(names) > 10 else ''}. To use such data, save it "
+        f"directly in this folder as {files[0].suffix.lower()} files."
+    ]
+
+
+def _looks_like_data(path: Path) -> bool:
+    try:
+        if path.is_dir():
+            return bool(list_files(path))
+        if path.suffix == ".json":  # schemas, statistics and manifests often lie beside the tables
+            with path.open("rb") as file:
+                return b'"flobc-' not in file.read(100)
+    except OSError:
+        return False
+    return _OTHER_DATA.search(path.name) is not None and not _ABOUT_DATA.match(path.name)
+
+
+def read_tables(path: Path) -> Table:
+    """Return the rows of a table, or of all tables in a folder, for a model of tables. **Raises** DataError."""
+    files = list_files(path)
+    tables = [read_any_table(file) for file in ([path] if is_arrow(path) else files)]
+    if not tables:
+        raise DataError(f"{path} holds no table, but the model was trained on one; check both paths.")
+    return join_tables(path.name, tables)
 
 
 def _load_table(
@@ -202,16 +252,16 @@ def _load_table(
     groups = np.array(table.files) if by_file and groups is None else groups
     given = None if given is None else given[rows_kept]
     excluded = _list_excluded(table, name, data_options, schema)
-    label = recognise_label(table, name) if schema is None else schema.label
+    label = recognise_label(table, name, is_partial=data_options.is_partial) if schema is None else schema.label
     # Only the classes are needed to divide the rows; the encoding then sees nothing but training data.
     labels = TableEncoding(label, ()).encode_labels(table)
-    if data_options.group_by:
-        rows = _divide_persons(table, data_options.group_by, labels, groups, given)
-        warnings = []
+    group_by, warnings = _choose_grouping(table, data_options.group_by, schema)
+    if group_by:
+        rows = _divide_persons(table, group_by, labels, groups, given)
     else:
         rows = divide(labels, groups, given)
         candidates = [column for column in table.columns if column not in (name, data_options.partition_by)]
-        warnings = describe_repeated_ids(table, candidates, labels, rows[0], rows[2])
+        warnings += describe_repeated_ids(table, candidates, labels, rows[0], rows[2])
     if schema is None:
         require_same_spelling(table, label, labels)
         if given is not None:
@@ -222,7 +272,7 @@ def _load_table(
             recognise_columns(table, name, unused) if text is None else choose_text_column(table, name, unused, text)
         )
         schema = fit_encoding(label, columns, table.select(rows[0].tolist()))
-        warnings += compare_files(table, schema, labels)
+        warnings += describe_numbers_as_classes(table, label) + compare_files(table, schema, labels)
     elif data_options.text and data_options.text != schema.text:
         raise DataError(f"The schema does not have {data_options.text!r} as its text; leave out --text.")
     else:
@@ -231,14 +281,29 @@ def _load_table(
     parts = [schema.encode_examples(table.select(part.tolist())) for part in rows]
     splits = _build_splits(parts, rows, groups)
     notes = list(_describe_table(whole, table, schema, labels))
-    if data_options.group_by:
-        persons = number_persons(table, data_options.group_by)
+    if group_by:
+        persons = number_persons(table, group_by)
         train, validation, test = (len(np.unique(persons[part])) for part in rows)
         notes.append(
-            f"each {data_options.group_by} is in one part: {train} in training, {validation} in validation, {test} in "
-            "the test"
+            f"each {group_by} is in one part: {train} in training, {validation} in validation, {test} in the test"
         )
     return LoadedData(splits, schema.to_json(), tuple(notes), tuple(warnings), table.select(rows[0].tolist()))
+
+
+def _choose_grouping(table: Table, asked: str, schema: TableEncoding | None) -> tuple[str, list[str]]:
+    """Return the column whose rows stay together, or an empty text, and a warning if it is not the encoding's."""
+    known = "" if schema is None else schema.group_by
+    if not known or asked == known:
+        return asked, []
+    origin = f"The encoding was made with --group-by {known!r}"
+    if asked:
+        return asked, [f"{origin}, but the rows are divided by {asked!r}; leave out --group-by to keep the former."]
+    if known not in table.columns:
+        return "", [
+            f"{origin}, but {table.name} has no such column, so single rows are divided. The test results may be far "
+            "better than for new persons; add the column, or name another with --group-by."
+        ]
+    return known, []
 
 
 def _compare_with_known(
@@ -292,7 +357,7 @@ def _list_excluded(table: Table, label: str, data_options: DataOptions, schema: 
                 f"The schema lets the model learn from the column {name!r}, which {option} forbids; write the schema "
                 f"with flobc data describe {option} {name!r}."
             )
-    return {name: f"named by {option}" for name, option in options.items()}
+    return {name: GROUPED if option == "--group-by" else f"named by {option}" for name, option in options.items()}
 
 
 def _divide_persons(
@@ -339,10 +404,9 @@ def _find_groups(table: Table, column: str) -> Names | None:
 
 def _describe_table(whole: Table, table: Table, encoding: TableEncoding, labels: npt.NDArray[Any]) -> Sequence[str]:
     label = encoding.label
-    what = f"{len(label.classes)} classes ({', '.join(label.classes[:5])}{', ...' if len(label.classes) > 5 else ''})"
+    count = "1 class" if len(label.classes) == 1 else f"{len(label.classes)} classes"
+    what = f"{count} ({', '.join(label.classes[:5])}{', ...' if len(label.classes) > 5 else ''})"
     notes = [f"{whole.name}: {len(table)} examples; predicts {label.name}, {what if label.classes else 'a number'}"]
-    if not label.classes:
-        notes.append("accuracy means R2, the share of the variance that the model explains (1 is perfect)")
     share, frequent = find_most_frequent(labels) if label.classes else (0.0, 0)
     if share > UNBALANCED:
         notes.append(
@@ -353,7 +417,9 @@ def _describe_table(whole: Table, table: Table, encoding: TableEncoding, labels:
         notes.append(f"the model reads the column {encoding.text}")
     if len(table) < len(whole):
         notes.append(f"left out: {len(whole) - len(table)} rows without {label.name}")
-    unused = [f"{column.name} ({column.why})" for column in encoding.columns if column.why]
+    unused = [
+        f"{column.name} ({column.why})" for column in encoding.columns if column.why and column.name in table.columns
+    ]
     return [*notes, f"not learnt from: {', '.join(unused)}"] if unused else notes
 
 

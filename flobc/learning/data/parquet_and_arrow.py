@@ -38,7 +38,7 @@ class ArrowTable:
 
 def is_arrow(path: Path) -> bool:
     """Return whether the path is a Parquet file, or a folder of Hugging Face's datasets."""
-    return path.suffix == ".parquet" or (path / _STATE).is_file() or (path / _PARTS).is_file()
+    return path.suffix.lower() == ".parquet" or (path / _STATE).is_file() or (path / _PARTS).is_file()
 
 
 def read_any_table(path: Path) -> Table:

@@ -110,11 +110,11 @@ def read_examples(path: Path | str, label: str = "label") -> Examples:
         (2, 2)
     """
     path = Path(path)
-    if path.suffix not in (".npz", ".csv"):
+    if path.suffix.lower() not in (".npz", ".csv"):
         raise DataError(f"Cannot read {path}: expected a .npz or .csv file, found the ending {path.suffix!r}.")
     if not path.is_file():
         raise DataError(f"There is no file {path}; check the path.")
-    examples = read_npz(path) if path.suffix == ".npz" else read_csv(path, label)
+    examples = read_npz(path) if path.suffix.lower() == ".npz" else read_csv(path, label)
     if len(examples) == 0:
         raise DataError(f"{path} holds no examples; give at least one.")
     gap = find_nonfinite_value(examples)

@@ -19,6 +19,7 @@ from flobc.did_you_mean import suggest
 from flobc.errors import DataError
 from flobc.learning.data.column_encoding import (
     FREE_TEXT,
+    GROUPED,
     MISSING,
     NO_NUMBER,
     Column,
@@ -37,6 +38,8 @@ from flobc.learning.task_uri import TEXT_MODEL
 _MAX_NUMBERED_CLASSES = 20
 """Whole numbers as labels are classes if there are at most this many, with a few examples each."""
 _PER_CLASS = 5
+_STRAY = 0.1
+"""Up to this share of texts among the numbers of a label are mistakes."""
 FORMAT = "flobc-table-1"
 
 
@@ -71,6 +74,11 @@ class TableEncoding:
     def text(self) -> str | None:
         """The name of the column that a pretrained model reads, if there is one. It is then the only input."""
         return next((column.name for column in self.columns if column.kind == "text"), None)
+
+    @property
+    def group_by(self) -> str:
+        """The name of the column whose rows with one value stay in one part, or an empty text."""
+        return next((column.name for column in self.columns if column.why == GROUPED), "")
 
     def encode(self, table: Table) -> npt.NDArray[Any]:
         """Return the inputs of the model. Columns are found by name, so their order does not matter.
@@ -164,24 +172,51 @@ def drop_unlabelled(table: Table, label: str) -> tuple[Table, list[int]]:
     return table if len(rows) == len(table) else table.select(rows), rows
 
 
-def recognise_label(table: Table, name: str) -> Label:
-    """Return whether a column holds classes or numbers. **Raises** DataError if nothing can be learnt from it."""
+def recognise_label(table: Table, name: str, *, is_partial: bool = False) -> Label:
+    """Return whether a column holds classes or numbers. If the table ``is_partial``, others may have further classes.
+
+    **Raises** DataError if nothing can be learnt from the column, or a few of its cells keep it from being a number.
+    """
     cells = table.columns[name]
     numbers = parse_numbers(cells, table.decimal)
     classes = Counter(_name_classes(cells, table.decimal))
-    if len(classes) < 2:
+    if len(classes) < 2 and not is_partial:
         raise DataError(f"Every {name} in {table.name} is {cells[0]!r}, so there is nothing to learn; choose another.")
     if not np.isnan(numbers).any():
         is_few = len(classes) <= _MAX_NUMBERED_CLASSES and len(cells) >= _PER_CLASS * len(classes)
         if not (is_few and bool(np.all(numbers == np.floor(numbers)))):
             return Label(name)
         return Label(name, tuple(sorted(classes, key=float)))
+    texts = _find_texts_among_numbers(cells, numbers)
+    if 0 < len(texts) <= _STRAY * len(cells):
+        raise DataError(
+            f"{table.locate(texts[0])} has the {name} {cells[texts[0]]!r}, where nearly all other values are numbers; "
+            "correct it, or leave it empty. If the numbers are classes, write a letter before each."
+        )
     if 2 * len(classes) > len(cells) and len(cells) >= _PER_CLASS:
         raise DataError(
             f"The column {name!r} of {table.name} has {len(classes)} different texts in {len(cells)} rows, which is "
             "too many to learn; choose a column with numbers, or with texts that repeat."
         )
     return Label(name, tuple(sorted(classes)))
+
+
+def describe_numbers_as_classes(table: Table, label: Label) -> list[str]:
+    """Return a warning if the label has classes only because of the texts among its numbers."""
+    cells = table.columns[label.name]
+    return [
+        f"{table.locate(row)} has the {label.name} {cells[row]!r}, so each number in this column is learnt as a class, "
+        f"{len(label.classes)} classes in all; to predict a number, replace all such texts."
+        for row in _find_texts_among_numbers(cells, parse_numbers(cells, table.decimal))[:1]
+    ]
+
+
+def _find_texts_among_numbers(cells: Sequence[str], numbers: npt.NDArray[np.float64]) -> list[int]:
+    """Return the rows with a text, if the other cells are too many different numbers for classes, or not whole."""
+    values = np.unique(numbers[~np.isnan(numbers)])
+    if len(values) <= (_PER_CLASS if (values % 1).any() else _MAX_NUMBERED_CLASSES):
+        return []
+    return [row for row in np.flatnonzero(np.isnan(numbers)).tolist() if cells[row].lower() not in NO_NUMBER]
 
 
 def _name_classes(cells: Sequence[str], decimal: str) -> list[str]:
@@ -221,7 +256,8 @@ def choose_text_column(table: Table, label: str, unused: Mapping[str, str], text
 
 def is_fitted_to(encoding: TableEncoding, training: Table) -> bool:
     """Return whether these rows have exactly the means, scales and categories of the encoding's inputs."""
-    return all(fit(column, training) == column for column in encoding.columns)
+    used = [column for column in encoding.columns if column.kind != "unused"]
+    return all(column.name in training.columns and fit(column, training) == column for column in used)
 
 
 def fit_encoding(label: Label, columns: Sequence[Column], training: Table) -> TableEncoding:

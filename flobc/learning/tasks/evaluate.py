@@ -12,11 +12,9 @@ import numpy.typing as npt
 from torch import nn
 
 from flobc.errors import DataError
-from flobc.learning.data.csv_tables import join_tables
 from flobc.learning.data.file_comparison import compare_with_schema
 from flobc.learning.data.image_folder import list_folder
-from flobc.learning.data.loader import list_files, number_classes
-from flobc.learning.data.parquet_and_arrow import read_any_table
+from flobc.learning.data.loader import describe_left_out, number_classes, read_tables
 from flobc.learning.data.table_encoding import FORMAT, drop_unlabelled, read_encoding
 from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.site_results import measure_all
@@ -49,9 +47,7 @@ def evaluate_export(model: Path, data: Path, site_column: str = "") -> Results:
         scored = _score_pictures(exported, data, site_column)
         sites = None
     classes = list_classes(exported.encoding)
-    metrics, notes = choose_metrics(classes, scored.labels)
-    if not classes:
-        notes.append("accuracy means R2, relative to the variance of the training data")
+    metrics, notes = choose_metrics(exported.encoding, scored.labels)
     loss = "cross_entropy" if classes else REGRESSION
     task = TorchTask(model.name, _Passing, lambda _: Splits(scored, scored, scored), loss=loss, metrics=metrics)
     return Results(measure_all(task, task.initial_vector(0), scored, sites), notes)
@@ -69,20 +65,18 @@ def _score_tables(
 ) -> tuple[Examples, npt.NDArray[np.str_] | None]:
     """Return the model's outputs with the labels, and the site of each row."""
     encoding = read_encoding(exported.encoding, "The model")
-    tables = [read_any_table(file) for file in list_files(data)]
-    if not tables:
-        raise DataError(f"{data} holds no table, but the model was trained on one; check both paths.")
-    table = join_tables(data.name, tables)
+    table = read_tables(data)
+    has_sites = len(set(table.files)) > 1
     for name in filter(None, (encoding.label.name, site_column)):
         if name not in table.columns:
             raise DataError(f"{table.name} has no column {name!r}; it has {', '.join(list(table.columns)[:20])}.")
     table, _ = drop_unlabelled(table, encoding.label.name)
     scored = Examples(exported.score_rows(encoding.encode(table)).numpy(), encoding.encode_labels(table))
-    for warning in compare_with_schema(table, encoding, "the training data"):
+    for warning in describe_left_out(data) + compare_with_schema(table, encoding, "the training data"):
         logger.warning("%s", warning)
     if site_column:
         return scored, np.array([cell or "(missing)" for cell in table.columns[site_column]])
-    return scored, np.array(table.files) if len(tables) > 1 else None
+    return scored, np.array(table.files) if has_sites else None
 
 
 def _score_pictures(exported: ExportedModel, data: Path, site_column: str) -> Examples:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +22,15 @@ from torch import Tensor, nn
 
 from flobc.did_you_mean import suggest
 from flobc.errors import DataError, UsageError
-from flobc.learning.data.loader import UNBALANCED, DataOptions, LoadedData, find_most_frequent, load_own, read_schema
+from flobc.learning.data.loader import (
+    UNBALANCED,
+    DataOptions,
+    LoadedData,
+    describe_left_out,
+    find_most_frequent,
+    load_own,
+    read_schema,
+)
 from flobc.learning.data.table_encoding import read_encoding
 from flobc.learning.metrics import Array, Metrics, Scorer
 from flobc.learning.models import build_image_cnn, build_mlp, build_resnet18, build_softmax
@@ -67,12 +76,20 @@ HIDDEN = (64, 32)
 SETTINGS = TrainSettings(optimizer="adam", learning_rate=0.002, batch_size=32, epochs=None, steps=10)
 
 
-def _explain_variance(outputs: Any, labels: Tensor) -> Tensor:
-    """Return 1 minus the squared error. Targets have the variance 1, so the mean is R2."""
+def _score_closeness(outputs: Any, labels: Tensor) -> Tensor:
+    """Return 1 minus the squared error. Validators report its mean, because a block needs an accuracy.
+
+    This is not R2, because the examples at hand need not have the variance of the training data.
+    """
     return 1 - (find_scores(outputs).reshape(labels.shape) - labels) ** 2
 
 
-REGRESSION = Objective(OBJECTIVES["mse"].loss, _explain_variance)
+def _compute_absolute_error(scale: float, _estimator: Any, scores: Array, labels: Array) -> float:
+    """Return the mean absolute error in the label's own unit. ``scale`` is the one that standardised the label."""
+    return scale * float(np.abs(scores - labels).mean(dtype=np.float64))
+
+
+REGRESSION = Objective(OBJECTIVES["mse"].loss, _score_closeness, answers="numbers")
 
 
 class DataTask(TorchTask):
@@ -207,18 +224,19 @@ class DataTask(TorchTask):
         pretrained = self._find_pretrained(source)
         if pretrained is not None:
             data_options = replace(data_options, text=options.text, encode_picture=pretrained.encode_picture)
-        data = load_own(resolve(options.path, source.directory), data_options)
+        path = resolve(options.path, source.directory)
+        data = load_own(path, data_options)
         self._choose_model(data.encoding)
         with self._lock:
             if pretrained is not None and has_text(data.encoding):
                 data = _tokenize(data, pretrained)
             if self._data is None:  # a task may load its data several times
-                for warning in data.warnings:
+                for warning in (*describe_left_out(path), *data.warnings):
                     logger.warning("%s", warning)
             self._data = replace(data, training=None)
             classes = list_classes(data.encoding)
             labels = data.splits.train.labels
-            self.metrics, notes = choose_metrics(classes, labels)
+            self.metrics, notes = choose_metrics(data.encoding, labels)
             self._notes = (*data.notes, *self._set_objective(classes, labels), *notes)
             if pretrained is not None and len(data.splits.validation) > self._validation_examples:
                 self._notes += (
@@ -279,9 +297,14 @@ def _tokenize(data: LoadedData, pretrained: PretrainedModel) -> LoadedData:
     return replace(data, splits=replace(data.splits, **parts), notes=(*data.notes, *notes))
 
 
-def choose_metrics(classes: Sequence[str], labels: Array) -> tuple[Metrics, list[str]]:
+def choose_metrics(encoding: Mapping[str, Any], labels: Array) -> tuple[Metrics, list[str]]:
     """Return the metrics that fit these labels, and notes about them."""
-    if not classes or not len(labels) or labels.ndim != 1:
+    classes = list_classes(encoding)
+    if not classes:
+        scale = encoding["target"][1] if "target" in encoding else encoding["label"].get("scale", 1.0)
+        note = "r2 is 1 for a perfect model and 0 for the mean of the labels; mae is the mean error in the label's unit"
+        return {"r2": "r2", "mae": partial(_compute_absolute_error, scale)}, [note]
+    if not len(labels) or labels.ndim != 1:
         return (), []
     share, frequent = find_most_frequent(labels)
     metrics: dict[str, str | Scorer] = {"accuracy": "accuracy"}

@@ -12,7 +12,7 @@ import torch
 from flobc.errors import DataError
 from flobc.learning.data.file_comparison import compare_with_schema
 from flobc.learning.data.image_folder import is_picture
-from flobc.learning.data.parquet_and_arrow import read_any_table
+from flobc.learning.data.loader import describe_left_out, read_tables
 from flobc.learning.data.table_encoding import FORMAT, read_encoding
 from flobc.learning.tasks.exported_model import ExportedModel
 
@@ -33,7 +33,7 @@ class Predictions:
 
 
 def predict(model: Path, data: Path) -> Predictions:
-    """Predict the rows of a table, or images: one file, or all in a folder.
+    """Predict the rows of tables, or images: one file, or all in a folder.
 
     ``model`` is a file or folder that ``flobc model export`` wrote. Columns that seem to have other codes or units than
     in training are logged as warnings.
@@ -51,16 +51,17 @@ def predict(model: Path, data: Path) -> Predictions:
         names = [str(file.relative_to(data) if data.is_dir() else file.name) for file in files]
         return _answer({"file": names}, "class", exported.encoding["classes"], exported.score_pictures(files))
     encoding = read_encoding(exported.encoding, str(model))
-    table = read_any_table(data)
+    table = read_tables(data)
     outputs = exported.score_rows(encoding.encode(table))
     label = encoding.label
     # The label is no input, so its cells may be anything.
     features = replace(table, columns={name: cells for name, cells in table.columns.items() if name != label.name})
-    for warning in compare_with_schema(features, encoding, "the training data"):
+    for warning in describe_left_out(data) + compare_with_schema(features, encoding, "the training data"):
         logger.warning("%s", warning)
-    return _answer(
-        table.columns, label.name, label.classes, outputs if label.classes else outputs * label.scale + label.mean
-    )
+    columns = table.columns
+    if len(set(table.files)) > 1:
+        columns = {"source file" if "file" in columns else "file": table.files, **columns}
+    return _answer(columns, label.name, label.classes, outputs if label.classes else outputs * label.scale + label.mean)
 
 
 def _answer(

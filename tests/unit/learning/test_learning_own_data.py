@@ -20,7 +20,7 @@ from flobc.learning.data.parquet_and_arrow import read_any_table
 from flobc.learning.data.partitioning import parse_scheme
 from flobc.learning.data.party_files import MANIFEST_NAME
 from flobc.learning.pytorch.determinism import single_threaded
-from flobc.learning.task import DataSource
+from flobc.learning.task import DataSource, measure
 from flobc.learning.tasks import get_task
 
 
@@ -131,14 +131,14 @@ def write_known(path, name):
     ("name", "minimum"), [("wine", 0.9), ("breast_cancer", 0.93), ("iris", 0.85), ("diabetes", 0.25)]
 )
 def test_common_tables_are_learnt_with_the_defaults(tmp_path, name, minimum):
-    """Central training with the default settings; the accuracy of numbers is R2."""
+    """Central training with the default settings."""
     write_known(tmp_path / "own.csv", name)
     task = get_task("data:own.csv?label=target")
     splits = task.load(DataSource(tmp_path))
     vector = task.initial_vector(0)
     for seed in range(15):
         vector = task.train(vector, splits.train, task.default_settings, seed).vector
-    assert task.evaluate(vector, splits.test).accuracy >= minimum
+    assert measure(task, vector, splits.test)["r2" if name == "diabetes" else "accuracy"] >= minimum
     assert "not learnt from: id (numbers the rows), name (different" in " ".join(task.notes)
 
 

@@ -305,3 +305,26 @@ def test_each_site_gets_its_own_results(tmp_path, capsys):
     expected = [("north.csv", "1.0000", "1.0000"), ("south.csv", "0.0000", "0.0000"), ("west.csv", "1.0000", "-")]
     assert [(row[0], row[3], row[4]) for row in rows] == expected
     assert sum(int(row[1]) for row in rows) == 80
+
+
+@pytest.mark.parametrize("source", ["schema", "encoding"])
+def test_an_encoding_keeps_its_grouping(tmp_path, source):
+    table = write(tmp_path / "visits.csv", who=PERSON, x=NOISE, y=OUTCOME)
+    grouped = DataOptions("y", group_by="who")
+    first = load_own(table, grouped)
+    known = DataOptions(**{source: write_schema(table, grouped) if source == "schema" else first.encoding})
+    again = load_own(table, known)
+    assert (again.splits.test.digest(), again.notes, again.warnings) == (first.splits.test.digest(), first.notes, ())
+    lacking = load_own(write(tmp_path / "other.csv", x=NOISE, y=OUTCOME), known)
+    assert "--group-by 'who', but other.csv has no such column" in lacking.warnings[0]
+    assert "--group-by" not in " ".join(lacking.notes)
+
+
+def test_texts_among_the_numbers_of_a_label_are_named_with_their_line(tmp_path):
+    def load(*labels):
+        return load_own(write(tmp_path / "stays.csv", x=NOISE, y=labels), DataOptions("y"))
+
+    with pytest.raises(DataError, match=r"Line 3 of stays\.csv has the y '>30', where nearly all"):
+        load("-", ">30", *PERSON[2:] % 30)
+    assert "Line 2 of stays.csv has the y '>30', so each number" in load(*[">30"] * 60, *PERSON[60:] % 30).warnings[0]
+    assert load(*["other"] * 10, *PERSON[10:] % 5).warnings == ()
