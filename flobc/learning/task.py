@@ -171,7 +171,8 @@ def map_arrays(features: Features, change: Callable[[Any], Any]) -> Features:
     """Return the features with ``change`` applied to each array."""
     if isinstance(features, Mapping):
         return {name: change(array) for name, array in features.items()}
-    return change(features)
+    changed: Features = change(features)
+    return changed
 
 
 def describe_features(features: Features) -> str:

@@ -375,5 +375,5 @@ def _list_nodes(examples: Examples) -> list[dict[str, Any]]:
     """Return the ``node_config`` for each partition. **Raises** UsageError if an attack changed the examples."""
     if not isinstance(examples.features, Mapping) or not np.isin(examples.labels, (_AT_CLIENT, _AT_SERVER)).all():
         raise UsageError("A Flower app loads its data itself, so attacks that change examples do not work with it.")
-    columns = {name: array.tolist() for name, array in examples.features.items()}
+    columns = {name: np.asarray(array).tolist() for name, array in examples.features.items()}
     return [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
