@@ -20,6 +20,8 @@ LEARNING_RATE = 10.0
 Without a last round, the rate is half of it, the mean of the line. Gradients are divided by their largest norm, so it
 fits most models.
 """
+IMAGE_LEARNING_RATE = 1.0
+"""The same for images with a pretrained model. With 3 or 10, most steps of a ResNet-18 raised the validator's loss."""
 TABLE_CLIP = 3.0
 """Default largest norm of a row's gradient. With 1, nearly all gradients of a table's rare class are shortened, but few
 of its frequent class, so the model hardly ever predicts the rare one (docs/adr/0025-differential-privacy.md).
@@ -93,9 +95,12 @@ def _choose_rate(settings: RunSettings) -> dict[str, Any]:
     """Return the default learning rate and its schedule. Only a budget says that the chain has a last round."""
     chosen = settings.training
     ends = settings.dp_epsilon and settings.rounds > (chosen.get("warmup_rounds") or 0)
+    kind, _, rest = settings.task.partition(":")
+    has_images = kind == PREFIX and not parse_data_name(rest).schema  # all other private data has one
+    rate = IMAGE_LEARNING_RATE if has_images else LEARNING_RATE
     if not ends or chosen.get("schedule") == "constant":
-        return {"learning_rate": LEARNING_RATE / 2}
-    return {"learning_rate": LEARNING_RATE, "schedule": "linear", "schedule_rounds": settings.rounds}
+        return {"learning_rate": rate / 2}
+    return {"learning_rate": rate, "schedule": "linear", "schedule_rounds": settings.rounds}
 
 
 def _require_separate_examples(settings: RunSettings) -> None:

@@ -39,7 +39,7 @@ def test_a_table_of_texts_becomes_a_pipeline(tmp_path):
 def test_a_folder_of_images_becomes_a_classifier(tmp_path):
     outcomes = follow(list_commands("images"), tmp_path)
     run = find_outcome(outcomes, "flobc run")
-    assert read_metric(run, "accuracy") > 0.73
+    assert read_metric(run, "accuracy") > 0.82
     rows = list(csv.DictReader((run.folder / "predicted.csv").read_text().splitlines()))
     assert len(rows) == 10
     assert sum(row["file"] == f"{row['predicted class']}.png" for row in rows) >= 6
