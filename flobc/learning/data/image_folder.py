@@ -68,9 +68,10 @@ def _find_parts(folder: Path) -> dict[Path, str]:
     parts = {}
     for each in _list_folders(folder):
         named = {PARTS[word] for word in re.findall("[a-z]+", each.name.lower()) if word in PARTS}
-        if len(named) == 1 and _list_folders(each):  # without folders, it may be a class of trains
+        if len(named) == 1:
             parts[each] = named.pop()
-    return parts if "train" in parts.values() else {folder: "train"}
+    is_class = len(parts) == 1 and not _list_folders(*parts)  # such as trains among other vehicles
+    return parts if "train" in parts.values() and not is_class else {folder: "train"}
 
 
 def require_same_classes(listed: Sequence[ImageFile]) -> None:

@@ -58,6 +58,7 @@ def test_trains_are_a_class_and_so_are_small_and_capital_letters():
         ),
         ("north/not_ill north/ill south/Not-ill", "folder", r"north/not_ill/0.png .* but .*south/Not-ill"),
         ("train/a train/b test/a test/c", "", r"test/c/0.png has the class 'c', but the training data has only a, b"),
+        ("train test", "", "nor images of at least two classes .* 10 of the files are left out"),
         ("a b", "hospital", "no column 'hospital'; .* --partition-by folder"),
         ("a b", "folder", "The site images/a has no folder of images for each class"),
     ],
