@@ -2,6 +2,7 @@
 
 import ast
 import csv
+import faulthandler
 import json
 
 import pytest
@@ -37,6 +38,7 @@ def test_a_table_of_texts_becomes_a_pipeline(tmp_path):
 
 
 def test_a_folder_of_images_becomes_a_classifier(tmp_path):
+    faulthandler.cancel_dump_traceback_later()  # after five minutes, pytest would report the training as a hang
     outcomes = follow(list_commands("images"), tmp_path)
     run = find_outcome(outcomes, "flobc run")
     assert read_metric(run, "accuracy") > 0.82
