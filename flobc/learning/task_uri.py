@@ -84,6 +84,11 @@ def format_encoding(encoding: Mapping[str, Any]) -> bytes:
     return json.dumps(encoding, sort_keys=True, ensure_ascii=False, separators=(",", ":")).encode()
 
 
+def list_classes(encoding: Mapping[str, Any]) -> list[str]:
+    """Return the classes that a model for this encoding tells apart. There are none if it predicts a number."""
+    return list(encoding.get("label", encoding).get("classes", ()))
+
+
 def require_private_encoding(options: TaskUri) -> None:
     """Check that a table is encoded by a schema, as differential privacy requires. **Raises** UsageError."""
     if not options.schema:

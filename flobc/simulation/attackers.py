@@ -14,6 +14,7 @@ from flobc.errors import NotFoundError, UsageError
 from flobc.learning.attacks import Attack, AttackerKnowledge, Backdoor, LabelFlip, choose_attackers, parse_attack
 from flobc.learning.batched_task import prefers_many
 from flobc.learning.task import Examples, ExplainedTask, Task, Vector
+from flobc.learning.task_uri import list_classes
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine
 from flobc.node.local_update import Training
 from flobc.node.seeds import derive_seed
@@ -103,8 +104,7 @@ def fit_attack(attack: Attack, task: Task, shards: Shards, index: int) -> Attack
     if not isinstance(attack, LabelFlip | Backdoor):
         return attack
     if isinstance(task, ExplainedTask):
-        encoding = task.get_encoding()
-        count = len(encoding.get("label", encoding).get("classes", ()))
+        count = len(list_classes(task.get_encoding()))
         if not count:
             raise UsageError(f"The attack {attack.name} needs classes, but the label is a number; try sign_flip.")
         if isinstance(attack, LabelFlip) and attack.classes > count:

@@ -225,7 +225,7 @@ def evaluate(
     if isinstance(task, DataDependentTask):
         task.describe_with(source)
     if data is None:
-        splits = _load_test(reader.genesis, task, source)
+        splits = _load_splits(reader.genesis, task, source)
         print_results(measure_chain(reader, height, task, splits), [], console)
         if given is not None and has_changed(given, splits):
             console.warn(
@@ -243,7 +243,7 @@ def evaluate(
     print_results(results.rows, results.notes, console)
 
 
-def _load_test(genesis: Genesis, task: Task, source: DataSource) -> Splits:
+def _load_splits(genesis: Genesis, task: Task, source: DataSource) -> Splits:
     if isinstance(task, PartitionedTask):
         return task.load_partitions(source, max(1, len(genesis.trainers)))
     return task.load(source)

@@ -96,7 +96,7 @@ def require_same_classes(listed: Sequence[ImageFile]) -> None:
         )
 
 
-def list_doubts(folder: Path, listed: Sequence[ImageFile]) -> list[str]:
+def list_image_warnings(folder: Path, listed: Sequence[ImageFile]) -> list[str]:
     """Return warnings about files of ``folder`` that are not ``listed``, and about classes that look like sites."""
     used = {image.source for image in listed}
     left_out = [
@@ -131,5 +131,10 @@ def _is_visible(file: Path, folder: Path) -> bool:
     return not file.is_dir() and not any(part.startswith(".") for part in file.relative_to(folder).parts)
 
 
+def list_visible(folder: Path) -> list[Path]:
+    """Return the files and folders in a folder that are not hidden, sorted by name."""
+    return sorted(each for each in folder.iterdir() if not each.name.startswith("."))
+
+
 def _list_folders(folder: Path) -> list[Path]:
-    return sorted(each for each in folder.iterdir() if each.is_dir() and not each.name.startswith("."))
+    return [each for each in list_visible(folder) if each.is_dir()]

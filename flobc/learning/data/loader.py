@@ -30,8 +30,9 @@ from flobc.learning.data.image_folder import (
     PARTS,
     ImageFile,
     is_picture,
-    list_doubts,
     list_folder,
+    list_image_warnings,
+    list_visible,
     require_same_classes,
 )
 from flobc.learning.data.parquet_and_arrow import (
@@ -233,12 +234,8 @@ def list_files(path: Path) -> list[Path]:
     if not path.exists():
         raise DataError(f"There is no file or folder {path}; check the path.")
     if path.is_dir():
-        return [each for each in _list_visible(path) if each.suffix.lower() in (*TABLES, ".npz")]
+        return [each for each in list_visible(path) if each.suffix.lower() in (*TABLES, ".npz")]
     return [path]
-
-
-def _list_visible(folder: Path) -> list[Path]:
-    return sorted(each for each in folder.iterdir() if not each.name.startswith("."))
 
 
 def describe_left_out(path: Path) -> list[str]:
@@ -246,7 +243,7 @@ def describe_left_out(path: Path) -> list[str]:
     files = list_files(path)
     if not path.is_dir() or not files:
         return []
-    names = [each.name for each in _list_visible(path) if each not in files and _looks_like_data(each)]
+    names = [each.name for each in list_visible(path) if each not in files and _looks_like_data(each)]
     if not names:
         return []
     return [
@@ -606,7 +603,7 @@ def _load_pictures(path: Path, listed: Sequence[ImageFile], data_options: DataOp
         raise DataError(f"The model was trained on images of {known['shape'][-1]} pixels; leave out --image-size.")
     classes = known["classes"] if known else sorted({picture.label for picture in listed})
     warnings = (
-        tuple(list_doubts(path, listed))
+        tuple(list_image_warnings(path, listed))
         if all(isinstance(each.source, Path) for each in listed) and path.is_dir()
         else ()
     )

@@ -13,14 +13,15 @@ from torch import nn
 
 from flobc.errors import DataError
 from flobc.learning.data.file_comparison import compare_with_schema
-from flobc.learning.data.image_folder import list_doubts, list_folder
+from flobc.learning.data.image_folder import list_folder, list_image_warnings
 from flobc.learning.data.loader import describe_left_out, number_classes, read_tables
 from flobc.learning.data.table_encoding import FORMAT, drop_unlabelled, read_encoding
 from flobc.learning.pytorch.task import TorchTask
 from flobc.learning.site_results import measure_all
 from flobc.learning.task import Examples, Splits
+from flobc.learning.task_uri import list_classes
 from flobc.learning.tasks.exported_model import ExportedModel
-from flobc.learning.tasks.own_data import REGRESSION, choose_metrics, list_classes
+from flobc.learning.tasks.own_data import REGRESSION, choose_metrics
 
 logger = logging.getLogger(__name__)
 
@@ -84,7 +85,7 @@ def _score_pictures(
     listed = list_folder(data, site_column) if data.is_dir() else []
     if not listed or not exported.encoding.get("pictures"):
         raise DataError(f"{data} has no folder of images for each class, or the model was not trained on image files.")
-    for warning in list_doubts(data, listed):
+    for warning in list_image_warnings(data, listed):
         logger.warning("%s", warning)
     labels = number_classes(data.name, np.array([each.label for each in listed]), exported.encoding["classes"])
     scored = Examples(exported.score_pictures([Path(each.name) for each in listed]).numpy(), labels)

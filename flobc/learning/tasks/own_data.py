@@ -49,6 +49,7 @@ from flobc.learning.task_uri import (
     TaskUri,
     format_encoding,
     is_pretrained,
+    list_classes,
     require_private_encoding,
     resolve,
 )
@@ -320,11 +321,6 @@ def choose_metrics(encoding: Mapping[str, Any], labels: Array) -> tuple[Metrics,
 def has_text(encoding: Mapping[str, Any]) -> bool:
     """Return whether this is the encoding of a table with a column for a pretrained model."""
     return any(column["kind"] == "text" for column in encoding.get("columns", ()))
-
-
-def list_classes(encoding: Mapping[str, Any]) -> list[str]:
-    """Return the classes that a model for this encoding tells apart. There are none if it predicts a number."""
-    return list(encoding.get("label", encoding).get("classes", ()))
 
 
 def build_module(encoding: Mapping[str, Any], pretrained: PretrainedModel | None = None) -> nn.Module:

@@ -11,7 +11,7 @@ import torch
 
 from flobc.errors import DataError
 from flobc.learning.data.file_comparison import compare_with_schema
-from flobc.learning.data.image_folder import ImageFile, is_picture, list_doubts
+from flobc.learning.data.image_folder import ImageFile, is_picture, list_image_warnings
 from flobc.learning.data.loader import describe_left_out, read_tables
 from flobc.learning.data.table_encoding import FORMAT, read_encoding
 from flobc.learning.tasks.exported_model import ExportedModel
@@ -48,7 +48,7 @@ def predict(model: Path, data: Path) -> Predictions:
                 f"{data} holds no image, or the model was not trained on image files. Check both paths. If the model "
                 "was trained on arrays, use it from Python."
             )
-        for warning in list_doubts(data, [ImageFile(file, str(file), "") for file in files]):
+        for warning in list_image_warnings(data, [ImageFile(file, str(file), "") for file in files]):
             logger.warning("%s", warning)
         names = [str(file.relative_to(data) if data.is_dir() else file.name) for file in files]
         return _answer({"file": names}, "class", exported.encoding["classes"], exported.score_pictures(files))
