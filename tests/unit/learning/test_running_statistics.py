@@ -21,6 +21,7 @@ def build_task(change):
 
 @pytest.mark.parametrize("is_frozen", [False, True])
 def test_only_frozen_statistics_give_one_loss_in_training_scoring_and_use(is_frozen):
+    """ROUND-6: validators use frozen statistics as they are."""
     task = build_task(freeze_statistics if is_frozen else lambda module: module)
     kinds = {tensor.name: tensor.kind for tensor in task.model_info().tensors}
     assert kinds["0.weight"] == "train"
@@ -32,6 +33,7 @@ def test_only_frozen_statistics_give_one_loss_in_training_scoring_and_use(is_fro
 
 
 def test_the_gradients_of_single_examples_add_up_to_the_step():
+    """PRIV-12: with frozen statistics, no example changes the gradient of another one."""
     task = build_task(freeze_statistics)
     task.require_gradients()
     first = task.initial_vector(0)
