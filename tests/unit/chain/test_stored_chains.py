@@ -1,0 +1,148 @@
+"""The stored chains and judgements pin the rules of this protocol version (CHAIN-31).
+
+If one of these tests fails, a rule has changed, and existing chains no longer verify. Undo the change, or raise
+``PROTOCOL_VERSION`` and make the chains again (CONTRIBUTING.md).
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import shutil
+import zipfile
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import flobc
+from flobc.adapters.grpc import LedgerServer
+from flobc.chain.readers import open_chain
+from flobc.chain.verification import verify_chain
+from flobc.errors import DataError
+from flobc.protocol.blocks import Backstop, Block, Closing, Reason
+from flobc.protocol.encoding import U16
+from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis
+from flobc.protocol.messages import Mark
+from flobc.protocol.parameter_fields import CODECS
+from flobc.protocol.params import OPTIMIZERS, RULES
+from flobc.protocol.sync_schemes import SCHEMES
+from flobc.protocol.trust import POLICIES
+from tests.chains import make_chains
+from tests.support.served_chain import ServedChain
+from tests.vectors import make_judgements
+
+HEADS = json.loads((make_chains.FOLDER / "heads.json").read_text())
+CHAINS = {path.name.removesuffix(".flobc.zip"): path for path in make_chains.FOLDER.glob("*.flobc.zip")}
+
+
+@pytest.mark.parametrize("name", sorted(HEADS.keys() | CHAINS.keys()))
+def test_a_stored_chain_verifies_in_full(name: str) -> None:
+    with closing(open_chain(CHAINS[name])) as reader:
+        report = verify_chain(reader, full=True)
+    assert report.head.hex() == HEADS[name]
+    assert report.recomputed == tuple(range(1, report.height + 1))
+    assert report.warnings == ()
+
+
+def read_chain(path: Path) -> tuple[Genesis, list[Block]]:
+    with closing(open_chain(path)) as reader:
+        blocks = (reader.block(height) for height in range(1, reader.height + 1))
+        return reader.genesis, [block for block in blocks if block is not None]
+
+
+def test_the_stored_chains_use_every_shipped_rule() -> None:
+    """A new rule needs a chain: add a scenario to tests/chains/scenarios.yaml."""
+    chains = [read_chain(path) for path in CHAINS.values()]
+    params = [genesis.params for genesis, _ in chains]
+    assert {block.header.rule for _, blocks in chains for block in blocks} >= set(RULES)
+    assert {each.trust.policy for each in params} == set(POLICIES)
+    assert {each.sync.scheme for each in params} == set(SCHEMES)
+    assert {each.scoring.mode for each in params} == {"joint", "alone", "none"}
+    assert {each.optimizer.name for each in params} == set(OPTIMIZERS)
+    assert {each.codec for each in params} == set(CODECS)
+    assert {each.payloads for each in params} == {"encrypted", "open"}
+    assert any(each.privacy.noise for each in params)
+
+
+def test_the_stored_chains_contain_every_kind_of_judgement() -> None:
+    blocks = [block for path in CHAINS.values() for block in read_chain(path)[1]]
+    decisions = [item for block in blocks for item in block.body.decisions]
+    jointly = {item.reason for block in blocks if block.body.passes for item in block.body.decisions}
+    assert jointly == set(Reason) - {Reason.DUPLICATE}
+    assert {item.mark for item in decisions} == set(Mark)
+    assert {block.header.backstop for block in blocks} == set(Backstop)
+    assert {block.header.closing for block in blocks} >= {Closing.COMPLETE, Closing.MAJORITY, Closing.DEADLINE}
+    assert any(block.header.next_configuration for block in blocks)
+    assert any(block.body.evidence for block in blocks)
+    assert any(item.discount < 1 << 16 and item.is_aggregated for item in decisions)
+
+
+@pytest.mark.parametrize("rule", make_judgements.RULES)
+def test_judgements_equal_their_vectors(rule: str) -> None:
+    """JOINT-7, JOINT-8, JOINT-9, JOINT-10, TRUST-20."""
+    vectors = json.loads(make_judgements.PATH.read_text())
+    assert vectors["version"] == PROTOCOL_VERSION
+    assert [make_judgements.RULES[rule](case) for case in vectors[rule]] == [case["result"] for case in vectors[rule]]
+
+
+def test_a_chain_of_this_version_is_never_replaced(tmp_path: Path) -> None:
+    folder = Path(shutil.copytree(make_chains.FOLDER, tmp_path / "chains"))
+    with pytest.raises(SystemExit, match="raise PROTOCOL_VERSION"):
+        make_chains.main(["encrypted"], folder)
+    make_chains.main([], folder)
+    assert all((folder / path.name).read_bytes() == path.read_bytes() for path in CHAINS.values())
+
+
+def write_export(path: Path, change: Callable[[bytes], bytes]) -> Path:
+    """Write a stored chain with a changed genesis."""
+    with zipfile.ZipFile(CHAINS["sampled"]) as source, zipfile.ZipFile(path, "w") as target:
+        for name in source.namelist():
+            target.writestr(name, change(source.read(name)) if name == "genesis" else source.read(name))
+    return path
+
+
+def store_as(kind: str, folder: Path, change: Callable[[bytes], bytes]) -> Path:
+    export = write_export(folder / "00000001-00000003.flobc.zip", change)
+    if kind != "run":
+        return export if kind == "export" else folder
+    with zipfile.ZipFile(export) as source:
+        source.extractall(folder / "run")
+    (folder / "run" / "settings.json").write_text("{}")
+    return folder / "run"
+
+
+@pytest.mark.parametrize("kind", ["run", "export", "archive"])
+@pytest.mark.parametrize(
+    ("version", "has_known_layout"), [(3, True), (3, False), (PROTOCOL_VERSION + 1, False), (1000, True)]
+)
+def test_another_protocol_version_is_one_sentence(
+    tmp_path: Path, kind: str, version: int, has_known_layout: bool
+) -> None:
+    path = store_as(kind, tmp_path, lambda data: version.to_bytes(2) + (data[2:] if has_known_layout else b"other"))
+    with pytest.raises(DataError) as raised:
+        flobc.verify(path)
+    assert str(raised.value).endswith(
+        f"has protocol version {version}, but this release of FLoBC has version {PROTOCOL_VERSION}; use the release "
+        "that made the chain."
+    )
+    assert str(raised.value).startswith(f"The chain in {tmp_path}")
+
+
+def test_ledgers_of_another_protocol_version_are_one_sentence() -> None:
+    @dataclasses.dataclass(frozen=True)
+    class LaterGenesis:
+        version: U16
+        layout: str
+
+    stores = ServedChain()
+    later: Any = LaterGenesis(PROTOCOL_VERSION + 1, "unknown")
+    server = LedgerServer(later, stores.blocks, stores.states, stores.models)
+    address = server.start("127.0.0.1:0")
+    try:
+        with pytest.raises(DataError, match=f"^The chain in {address} has protocol version {PROTOCOL_VERSION + 1},"):
+            flobc.verify(address)
+    finally:
+        server.stop(0)
