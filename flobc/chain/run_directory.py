@@ -37,8 +37,8 @@ from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, RemoteProtocolError, UsageError
 from flobc.ports.stores import BlockStore, ModelStore, PayloadStore, RecordLog, SealStore
 from flobc.protocol.consensus.state import build_initial_state
-from flobc.protocol.encoding import decode, encode
-from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, validate_genesis
+from flobc.protocol.encoding import encode
+from flobc.protocol.genesis import Genesis, decode_genesis, validate_genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams
 
@@ -192,7 +192,7 @@ def load_genesis(root: Path) -> Genesis:
     if not is_run_directory(root):
         raise DataError(f"There is no run in {root}; start one with: flobc run --dir {root}")
     try:
-        return decode(Genesis, read_regular(root / "genesis", _MAX_TEXT_BYTES) or b"")
+        return decode_genesis(read_regular(root / "genesis", _MAX_TEXT_BYTES) or b"", str(root))
     except (RemoteProtocolError, OSError) as error:
         raise DataError(f"The genesis in {root} is damaged ({error}); restore it from a copy or an export.") from error
 
@@ -202,15 +202,17 @@ def load_genesis_file(path: Path) -> Genesis:
 
     Symbolic links are followed, because Kubernetes mounts files as links.
     """
+    sentence = "There is no usable genesis in {} ({}); use the genesis with which the chain started."
     try:
         data = read_regular(path.resolve(), _MAX_TEXT_BYTES)
-        if data is None:
-            raise DataError("there is no such file")
-        return decode(Genesis, data)
-    except (OSError, DataError, RemoteProtocolError) as error:
-        raise DataError(
-            f"There is no usable genesis in {path} ({error}); use the genesis with which the chain started."
-        ) from error
+    except (OSError, DataError) as error:
+        raise DataError(sentence.format(path, error)) from error
+    if data is None:
+        raise DataError(sentence.format(path, "there is no such file"))
+    try:
+        return decode_genesis(data, str(path))
+    except RemoteProtocolError as error:
+        raise DataError(sentence.format(path, error)) from error
 
 
 def settings_to_json(settings: RunSettings) -> dict[str, Any]:
@@ -318,7 +320,5 @@ def require_usable(genesis: Genesis | None, name: str) -> Genesis:
     try:
         validate_genesis(genesis)
     except UsageError as error:
-        if 0 < genesis.version < PROTOCOL_VERSION:  # an unknown version may be damage
-            raise DataError(f"Cannot use the chain in {name}. {error}") from error
         raise DataError(f"The genesis in {name} is damaged ({error}); restore it from a copy or an export.") from error
     return genesis

@@ -21,13 +21,22 @@ from flobc.numerics.thread_pool import for_each
 SKETCH_SIZE = 16_384
 """A cosine on so many coordinates differs from the true one by about 0.01, and by far less if it is near 1."""
 _REPLAY_DISTANCE = 0.02
+"""A replay is at most this far from the last step. In 20 rounds on the digits, no honest update came below 0.3."""
 _REPLAY_DIVISOR = 4
+"""A replay is also so many times closer than the median update. Half the angle is a quarter of the distance."""
 _COPY_DISTANCE = 0.001
+"""A copy is at most this far from its original. On disjoint shards of the digits, no honest pair came below 0.1."""
 _COPY_DIVISOR = 64
+"""A copy is also so many times closer than usual: an eighth of the angle.
+
+This is stricter than for replays, because a round has many pairs, and some pair is close by chance.
+"""
 _MAX_PRODUCTS = 1 << 32
 """With very many updates, copies are searched on fewer coordinates, so that it takes about so many multiplications."""
 _FEWEST_COORDINATES = 256
+"""Unrelated directions in so many coordinates have cosines of about 0.06, so they still never look like copies."""
 _ROWS_AT_ONCE = 512
+"""Distances are computed for so many updates at a time. This limits memory, and changes no result."""
 
 
 @functools.lru_cache(maxsize=4)
@@ -100,6 +109,8 @@ def find_copies(sketches: Float32s) -> npt.NDArray[np.bool_]:
         distances = 1 - directions[rows] @ directions.T
         to_any[rows] = np.where(np.arange(count) != rows[:, None], distances, 2).min(axis=1)
         to_earlier[rows] = np.where(np.arange(count) < rows[:, None], distances, 2).min(axis=1)
+    # The upper quartile, because a copy also puts its original at the distance 0. If a third of the trainers copy
+    # different updates, most distances are 0, and so is their median. A replay changes only its own distance.
     usual = np.sort(to_any)[3 * count // 4]
     is_unusual = (_COPY_DIVISOR * to_earlier < usual) & (usual > _COPY_DISTANCE)
     return np.asarray(is_unusual & (to_earlier <= _COPY_DISTANCE), np.bool_)

@@ -78,7 +78,7 @@ OLDEST_PYTHON = (3, 11)
 _LAST_BYTES = 4_096
 
 
-def check_versions(genesis: Genesis | None) -> Iterator[CheckResult]:
+def check_versions() -> Iterator[CheckResult]:
     """Yield the installed versions, and whether they support the chain's protocol version."""
     python_version = platform.python_version()
     if sys.version_info >= OLDEST_PYTHON:
@@ -92,12 +92,6 @@ def check_versions(genesis: Genesis | None) -> Iterator[CheckResult]:
         yield CheckResult("warning", "torch", "not installed: trainers and validators need it, ledgers do not.")
     if find_spec("crc32c") is None:
         yield CheckResult("warning", "crc32c", "not installed, so Kafka is read at a few MB/s only.")
-    if genesis is not None and genesis.version != PROTOCOL_VERSION:
-        yield CheckResult(
-            "problem",
-            "protocol",
-            f"this release supports version {PROTOCOL_VERSION}, not {genesis.version}; install the chain's release.",
-        )
 
 
 def check_store(usage: Usage, root: Path | None) -> CheckResult:
@@ -555,7 +549,7 @@ def find_target(root: Path) -> DoctorTarget:
 
 def examine(subject: DoctorTarget) -> Iterator[CheckResult]:
     """Run all checks that apply to a subject and yield their findings."""
-    yield from check_versions(subject.genesis)
+    yield from check_versions()
     if subject.root is not None:
         yield check_store(measure_disk(subject.root), subject.root)
         yield from check_keys(subject.root)

@@ -11,13 +11,14 @@ from collections.abc import Collection, Sequence
 from math import prod
 from typing import Literal, Protocol, TypeVar
 
-from flobc.errors import RemoteProtocolError, UsageError
-from flobc.protocol.encoding import U16, U32, U64, Digest, Key, compute_digest
+from flobc.errors import DataError, RemoteProtocolError, UsageError
+from flobc.protocol.encoding import U16, U32, U64, Digest, Key, compute_digest, decode
 from flobc.protocol.identity import validate_public_key
 from flobc.protocol.parameter_fields import validate_parameters
 from flobc.protocol.params import AUTO, COORDINATE_RULES, MAX_JOINT_TRAINERS, ChainParams
 
 PROTOCOL_VERSION = 4
+"""Raise it with each change of a rule that can change a block (CHAIN-31). tests/chains pins this version's rules."""
 MAX_VALIDATORS = 1000
 """Largest number of validators. It limits the keys that an encrypted update contains (PRIV-2)."""
 MAX_RANK = 16
@@ -125,6 +126,29 @@ class Genesis:
     params: ChainParams
     code: bytes = b""
     """The digest of the task's code and requirements; empty for a task that is part of FLoBC (CHAIN-30)."""
+
+
+def has_other_version(data: bytes) -> bool:
+    """Return whether these bytes begin like a genesis of another protocol version. Each version may change the rest.
+
+    Only versions up to 255 count, because other bytes are more likely no genesis at all.
+    """
+    return len(data) >= 2 and data[0] == 0 and data[1] not in (0, PROTOCOL_VERSION)
+
+
+def decode_genesis(data: bytes, source: str) -> Genesis:
+    """Return the genesis in bytes that were read from ``source`` (CHAIN-31).
+
+    **Raises** DataError if it has another protocol version, and RemoteProtocolError if it is damaged.
+    """
+    version = int.from_bytes(data[:2], "big")
+    genesis = None if has_other_version(data) else decode(Genesis, data)
+    if genesis is None or version != PROTOCOL_VERSION:
+        raise DataError(
+            f"The chain in {source} has protocol version {version}, but this release of FLoBC has version "
+            f"{PROTOCOL_VERSION}; use the release that made the chain."
+        )
+    return genesis
 
 
 def get_chain_id(genesis: Genesis) -> bytes:

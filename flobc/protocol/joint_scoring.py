@@ -40,13 +40,30 @@ LOSS_UNIT_BITS = 149
 _LARGEST = float.fromhex("0x1.fffffep127")
 
 GROSS_EVIDENCE = -3 * PPM
-"""The evidence against an update whose harm justifies a rejection."""
+"""The evidence against an update whose harm justifies a rejection. It leaves a quarter of the trust."""
 MILD_EVIDENCE = -PPM
-"""The lowest evidence against any other update."""
+"""The lowest evidence against any other update. It halves the trust."""
 MARK_EVIDENCE = -PPM // 2
-"""The evidence against a replay of the chain's last step, and against a near copy that raises the loss."""
+"""The evidence against a replay of the chain's last step, and against a near copy that raises the loss.
+
+It takes a third of the trust, so a single false mark cannot make a trainer with full trust distrusted.
+"""
 _PROTECTION_PPM = 400_000
 """The largest tolerance for an update that a single validator finds useful, as a share of the parent's loss."""
+_GROSS_DISAGREEMENTS = 2
+"""So many disagreements of a deficit may be sampling error. This protects honest updates on small validation shards."""
+_GROSS_SCALE_PPM = 1_500_000
+"""The rest of a gross deficit exceeds this share of the scale, or ``_GROSS_SPREADS`` spreads if that is less.
+
+This protects an honest site whose classes are overrepresented: its deficit is of the size of the round's other scores.
+"""
+_GROSS_SPREADS = 3
+"""If trainers are alike, the spread is small and shows an outlier long before the scale does.
+
+Three median distances still protect the honest update that has the lowest score by chance.
+"""
+_LONE_SCALE_DIVISOR = 4
+"""With one validator, at least one of so many parts of the scale counts as sampling error, even if scores are equal."""
 
 
 def encode_loss(loss: float) -> int:
@@ -188,7 +205,7 @@ def judge_updates(
     spread = _upper_median(abs(scores[index] - median) for index in normal)
     disagreement = sorted(measure_deviations(by_validator, normal), reverse=True)[faulty]
     if len(assessed) == 1:  # nothing shows the sampling error, so much of what the scores differ by may be one
-        disagreement = max(spread, scale // 4)
+        disagreement = max(spread, scale // _LONE_SCALE_DIVISOR)
     usual_length = max(1, _upper_median(lengths[index] for index in normal))
     parent = abs(sorted(read_loss(losses.parent) for losses in assessed)[faulty])
     allowance = parent * params.accept_tolerance // PPM
@@ -207,8 +224,8 @@ def judge_updates(
         if excess + tolerance >= 0 or params.accept_tolerance >= PPM:
             minimum = RECOVERY_EVIDENCE if scored.weights[index] or excess >= 0 else 0
             return Judgement(score, max(minimum, (excess - error) * PPM // scale), 0)
-        is_gross = excess + max(tolerance, allowance + 2 * disagreement) < -min(3 * scale // 2, 3 * spread)
-        if is_gross:
+        unexplained = -excess - max(tolerance, allowance + _GROSS_DISAGREEMENTS * disagreement)
+        if unexplained > min(scale * _GROSS_SCALE_PPM // PPM, _GROSS_SPREADS * spread):
             return Judgement(score, GROSS_EVIDENCE, -excess)
         return Judgement(score, max(MILD_EVIDENCE, (excess + tolerance) * PPM // scale), 0)
 

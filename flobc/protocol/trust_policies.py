@@ -40,7 +40,9 @@ DISTRUSTED_BELOW = 350_000
 RECOVERY_EVIDENCE = PPM // 20
 """The least evidence for an update whose score is within the tolerance (TRUST-20)."""
 _NEWCOMER_TRUST = 500_000
+"""Above ``DISTRUSTED_BELOW``, so that a newcomer's first update counts, and below the trust of a member."""
 _DISTRUSTED_GAIN_PPM = 250_000
+"""The largest gain of a distrusted trainer in a round, so that one good update does not make up for a rejection."""
 
 
 def is_distrusted(params: TrustParams, entry: TrustEntry) -> bool:

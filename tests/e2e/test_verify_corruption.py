@@ -424,7 +424,7 @@ def test_a_signature_does_not_count_for_a_changed_record(small_chain: Path, tmp_
 def test_genesis_that_is_none_is_a_data_error(small_chain: Path, tmp_path: Path) -> None:
     root = chain.copy_chain(small_chain, tmp_path / "run")
     data = (root / "genesis").read_bytes()
-    for broken in (data[:-1], b"", data[:1] + b"\x07" + data[2:]):
+    for broken in (data[:-1], b"", b"no genesis"):
         (root / "genesis").write_bytes(broken)
         with pytest.raises(DataError, match="damaged"):
             open_chain(root)

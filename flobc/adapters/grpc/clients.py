@@ -32,7 +32,7 @@ from flobc.protocol.configuration import Configuration
 from flobc.protocol.consensus.scoring_phase import MAX_PASSES
 from flobc.protocol.consensus.state import compute_state_digest
 from flobc.protocol.encoding import encode, find_end
-from flobc.protocol.genesis import Genesis
+from flobc.protocol.genesis import Genesis, decode_genesis, has_other_version
 from flobc.protocol.merkle import verify_inclusion
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 
@@ -184,6 +184,7 @@ class LedgerClient:
         self, addresses: Sequence[str], tls: TlsSettings | None = None, timeouts: Timeouts = DEFAULT_TIMEOUTS
     ) -> None:
         self._servers: Connections[LedgerStub] = Connections(addresses, LedgerStub, tls, timeouts)
+        self._name = ",".join(addresses)
         self._call_s = timeouts.call_s
         self._stream_s = timeouts.stream_s
 
@@ -304,10 +305,14 @@ class LedgerClient:
         """Return a server's genesis. The caller must check that its digest is the expected chain id."""
         request = ledger_pb2.GetGenesisRequest()
 
-        def attempt(stub: LedgerStub) -> Genesis:
-            return decode_answer(Genesis, download_object(partial(stub.GetGenesis, request), self._stream_s))
+        def attempt(stub: LedgerStub) -> bytes:
+            data = download_object(partial(stub.GetGenesis, request), self._stream_s)
+            if not has_other_version(data):  # that is no wrong answer, and the other replicas would give the same
+                decode_answer(Genesis, data)
+            return data
 
-        return self._servers.ask("the genesis", attempt)
+        data = self._servers.ask("the genesis", attempt)
+        return None if data is None else decode_genesis(data, self._name)
 
     def get_checkpoint(self) -> Checkpoint | None:
         """Return the checkpoint from which to read a server's chain, or None. The caller must check it."""

@@ -41,7 +41,7 @@ from flobc.ports.stores import Payload
 from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.encryption import SECRET_BYTES
-from flobc.protocol.genesis import Genesis
+from flobc.protocol.genesis import Genesis, decode_genesis
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 
 FORMAT = "flobc-chain"
@@ -140,7 +140,7 @@ class ExportReader(ChainReader):
 
     def _read_genesis(self) -> Genesis:
         try:
-            return decode(Genesis, self._read(GENESIS) or b"")
+            return decode_genesis(self._read(GENESIS) or b"", self.name)
         except RemoteProtocolError as error:
             raise DataError(f"The genesis in {self.name} is damaged ({error}); export the chain again.") from error
 

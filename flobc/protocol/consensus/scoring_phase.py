@@ -57,6 +57,11 @@ GRACE_DIVISOR = 10
 _SMALLEST_PROBE_DIVISOR = 16
 """An update is probed with at least one of so many parts of an equal weight. Less would drown in rounding errors."""
 _SHORT_STEP_DIVISOR = 4
+"""A round has only one short step to try before it takes none, so this step is much shorter than the usual one."""
+_OUTSIDE_PROBE_DIVISOR = 2
+"""An update without weight is probed with one of so many parts of an equal weight, about what it could regain."""
+_WAITING_HARM_DIVISOR = 2
+"""An update with less than one of so many parts of the greatest harm may only look harmful beside the worst one."""
 
 
 def start_scoring(state: ChainState, body: Body, closing: Closing) -> ScoringRound:
@@ -99,7 +104,11 @@ def _plan_pass(body: Body, backstop: Backstop) -> ScoringPass:
     def probe(reason: Reason, weight: int) -> int:
         if weight:
             return -max(weight, smallest)
-        return max(1, WEIGHT_ONE // (2 * count)) if reason in (Reason.ACCEPTED, Reason.LOW_TRUST) else 0
+        return (
+            max(1, WEIGHT_ONE // (_OUTSIDE_PROBE_DIVISOR * count))
+            if reason in (Reason.ACCEPTED, Reason.LOW_TRUST)
+            else 0
+        )
 
     return ScoringPass(backstop, weights, tuple(probe(item.reason, item.weight) for item in body.decisions), {})
 
@@ -248,7 +257,7 @@ def _choose_rejected(state: ChainState, body: Body, judgements: Mapping[int, Jud
         (-item.harm, index) for index, item in judgements.items() if item.harm and body.decisions[index].is_aggregated
     )
     is_last = len(body.passes) >= SCORING_PASSES
-    chosen = [index for negative, index in harmful if is_last or 2 * negative <= harmful[0][0]]
+    chosen = [index for negative, index in harmful if is_last or _WAITING_HARM_DIVISOR * negative <= harmful[0][0]]
     return _limit_exclusions(state, body, chosen)
 
 

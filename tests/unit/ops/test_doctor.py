@@ -6,7 +6,6 @@ import json
 import os
 import time
 from collections.abc import Iterable
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -27,7 +26,6 @@ from flobc.ops.doctor import (
     check_progress,
     check_redis,
     check_store,
-    check_versions,
     compare_heads,
 )
 from flobc.ops.local.free_ports import find_free_port
@@ -135,11 +133,6 @@ def test_a_clock_that_differs() -> None:
     assert check_clock("a clock", 0.5).level == "ok"
     for ahead_s in (3.0, -3.0):
         assert check_clock("a clock", ahead_s).level == "warning"
-
-
-def test_another_protocol_version_is_a_problem() -> None:
-    assert by_level(check_versions(build_genesis()))["problem"] == []
-    assert by_level(check_versions(replace(build_genesis(), version=99)))["problem"] == ["protocol"]
 
 
 def test_servers_that_are_away_are_findings() -> None:

@@ -6,8 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flobc.chain.run_directory import require_usable
-from flobc.errors import DataError, UsageError
+from flobc.errors import UsageError
 from flobc.numerics.aggregation_rules import RULE_NAMES
 from flobc.numerics.codecs.registry import CODEC_NAMES
 from flobc.protocol.consensus.state import build_initial_state
@@ -126,11 +125,6 @@ def test_invalid_min_updates_that_no_round_can_reach():
     with pytest.raises(UsageError, match="No round would ever close"):
         validate_genesis(build_genesis(trainers=3, params=params))
     validate_genesis(build_genesis(trainers=4, params=params))
-
-
-def test_a_chain_of_an_earlier_version_is_not_called_damaged():
-    with pytest.raises(DataError, match=r"^Cannot use the chain in old\. This genesis has protocol version 1"):
-        require_usable(replace(GENESIS, version=1), "old")
 
 
 def test_invalid_version_and_model():
