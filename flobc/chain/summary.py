@@ -36,6 +36,7 @@ _TREATMENTS = {
     Treatment.PER_COORDINATE: "used per coordinate",
     Treatment.LEFT_OUT: "left out by the rule",
     Treatment.TOO_LONG: "left out by the rule for its length",
+    Treatment.UNDISCLOSED: "given to a plug-in rule",
 }
 BACKSTOPS = {
     Backstop.NONE: "did not act",

@@ -14,7 +14,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple, cast
+
+import numpy as np
 
 from flobc.errors import LocalProtocolError, PayloadFault
 from flobc.learning.model_digest import compute_model_digest
@@ -32,6 +35,7 @@ from flobc.numerics.aggregation_rules import (
 from flobc.numerics.codecs.chunking import EncodedSource, decode_update
 from flobc.numerics.codecs.registry import get_codec
 from flobc.numerics.flat_vectors import BaseModel
+from flobc.numerics.numba_support import Float32s, Float64s
 from flobc.numerics.replay_detection import read_sketch
 from flobc.numerics.server_optimizers import MOMENTS, Moments, OptimizerSpec, apply_optimizer
 from flobc.ports.stores import Payload
@@ -41,7 +45,8 @@ from flobc.protocol.individual_scoring import find_probe_shift
 from flobc.protocol.merkle import compute_step_digest, payload_root
 from flobc.protocol.messages import Fault, OptimizerState, RoundResult, Treatment, UpdateHeader, verify_header
 from flobc.protocol.parameter_fields import PPM
-from flobc.protocol.params import PICO, AggregationParams, ChainParams, OptimizerParams
+from flobc.protocol.params import PICO, RULES, AggregationParams, ChainParams, OptimizerParams
+from flobc.protocol.plugin_rules import build_rule_error, call_rule
 
 ReadUpdate = Callable[[bytes, UpdateHeader], Sequence[bytes]]
 
@@ -111,7 +116,29 @@ def build_optimizer(params: OptimizerParams) -> OptimizerSpec:
 def build_rule(params: AggregationParams, num_updates: int) -> RuleSpec:
     """Return the aggregation rule for a round that uses ``num_updates`` updates."""
     byzantine = params.byzantine_ppm * num_updates // PPM
-    return RuleSpec(params.rule, trim_ppm=params.trim_ppm, byzantine=byzantine, selected=params.krum_m)
+    plugin = None if params.rule in RULES else partial(aggregate_by_plugin, params.rule)
+    return RuleSpec(params.rule, params.trim_ppm, byzantine, params.krum_m, plugin)
+
+
+def aggregate_by_plugin(name: str, updates: Float32s, weights: Float64s) -> Vector | None:
+    """Return the aggregate that a user's rule computes, or None if it needs more updates (AGG-36).
+
+    **Shapes**: ``updates`` (n, D), ``weights`` (n,), the result (D,). **Raises** UsageError.
+    """
+    size = updates.shape[1]
+    result = call_rule(name, updates, weights)
+    if result is None:
+        return None
+    try:
+        with np.errstate(over="ignore"):
+            aggregate = np.array(np.asarray(result).astype(np.float32, casting="same_kind"), order="C")
+    except (TypeError, ValueError, RuntimeError) as error:  # torch raises the last for a tensor with a gradient
+        raise build_rule_error(name, f"returned a {type(result).__name__} that is no array of numbers") from error
+    if aggregate.shape != (size,):
+        raise build_rule_error(name, f"returned the shape {aggregate.shape}, not ({size},) like one update")
+    if not np.isfinite(aggregate).all():
+        raise build_rule_error(name, "returned NaN or an infinite number")
+    return aggregate
 
 
 def get_used(body: Body) -> list[tuple[Decision, UpdateHeader]]:

@@ -11,7 +11,7 @@ from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import UpdateHeader, compute_update_id
 from flobc.protocol.roles.validator import MAX_BASES
-from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS, SyncParams, is_base_allowed
+from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS, SyncParams, get_scheme, is_base_allowed
 
 LINGERING_ROUNDS = 2
 """For how many more rounds a node keeps an update after a block decided about it. A worker may still be scoring it."""
@@ -28,7 +28,7 @@ def compute_updates_window_s(sync: SyncParams) -> float | None:
     round that decides about it, and ``LINGERING_ROUNDS`` more. If the chain stalls, validators need the update for
     longer. Trainers then publish it again from their spools.
     """
-    stale_rounds = 0 if sync.scheme == "bsp" and not sync.late_at_full_weight else sync.max_staleness
+    stale_rounds = 0 if get_scheme(sync).is_lockstep and not sync.late_at_full_weight else sync.max_staleness
     if stale_rounds >= UNBOUNDED_STALENESS:
         return None
     return (stale_rounds + 1 + LINGERING_ROUNDS) * LONGEST_ROUND_PERIODS * sync.round_timeout_ms / 1000

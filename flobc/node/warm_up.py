@@ -18,6 +18,7 @@ from flobc.numerics.codecs.chunking import EncodedUpdate
 from flobc.protocol.blocks import FACTOR_ONE
 from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec
 from flobc.protocol.messages import OptimizerState, UpdateHeader
+from flobc.protocol.params import RULES
 
 _SIZE = 64
 _UPDATES = 8
@@ -42,7 +43,10 @@ def warm_up_validator(genesis: Genesis) -> None:
     engine.add(model, chunks, 1.0)
     inputs = [WeightedUpdate(bytes([index]), header, _WEIGHT, FACTOR_ONE) for index in range(_UPDATES)]
     sources = Sources(lambda *_: chunks, lambda _: model)
-    engine.aggregate(tiny.params, inputs, model, OptimizerState(), sources, with_mean=True)
+    params = tiny.params
+    if params.aggregation.rule not in RULES:  # a plug-in has no kernels, and need not work with this model
+        params = replace(params, aggregation=replace(params.aggregation, rule="weighted_mean"))
+    engine.aggregate(params, inputs, model, OptimizerState(), sources, with_mean=True)
 
 
 def _shrink(genesis: Genesis) -> tuple[Genesis, Vector]:

@@ -10,6 +10,8 @@ three kinds of rules:
 - All other rules compare whole updates by their inner products (``distance_based_rules.py``). They derive new weights
   from the inner products, and then take the mean.
 
+``_RULES`` has the steps of each rule. A plug-in takes the place of the last step: it gets all updates as one matrix.
+
 All validators must compute the same bytes. Therefore no rule depends on the order of the updates or the number of
 threads, and ties are broken by the updates' digests. If a round has too few updates for its rule, the clipped mean is
 used instead.
@@ -23,6 +25,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
+import numpy as np
+
 from flobc.errors import LocalProtocolError
 from flobc.numerics.distance_based_rules import (
     Gram,
@@ -32,7 +36,7 @@ from flobc.numerics.distance_based_rules import (
     squared_distances,
 )
 from flobc.numerics.flat_vectors import DISCOUNT_ONE, WEIGHT_ONE, Layout, UpdateRows, Updates, check_weights, tabulate
-from flobc.numerics.numba_support import Float32s
+from flobc.numerics.numba_support import Float32s, Float64s
 from flobc.numerics.order_statistics import median_of_rows, trimmed_mean_of_rows
 from flobc.numerics.weighted_mean import mean_of_rows
 
@@ -40,7 +44,9 @@ CLIPPED_MEAN = "norm_clipped_weighted_mean"
 """The value of ``Shares.rule_used`` if there are fewer updates than the rule needs."""
 _FAR = 1 << 10
 
-TreatmentName = Literal["unused", "used", "shortened", "reweighted", "per_coordinate", "left_out", "too_long"]
+TreatmentName = Literal[
+    "unused", "used", "shortened", "reweighted", "per_coordinate", "left_out", "too_long", "undisclosed"
+]
 """The members of ``flobc.protocol.messages.Treatment`` by name, because ``numerics`` does not import ``protocol``."""
 
 
@@ -55,6 +61,8 @@ class RuleSpec:
     """``krum``, ``multi_krum``: the expected number of malicious updates (f)."""
     selected: int = 0
     """``multi_krum``: how many updates to average (m). 0 means the number of updates minus ``byzantine``."""
+    plugin: Callable[[Float32s, Float64s], Float32s | None] | None = None
+    """The function of a rule that is not shipped, from updates (n, D) and weights (n,) to their aggregate (AGG-36)."""
 
 
 @dataclass(frozen=True)
@@ -79,20 +87,31 @@ class RuleResult:
 
 def minimum_updates(rule: RuleSpec) -> int:
     """Return how many updates of positive weight ``rule`` needs (AGG-26). With fewer, the clipped mean is used."""
-    match rule.name:
-        case "weighted_mean":
-            return 0
-        case "norm_clip":
-            return 1
-        case "median" | "geometric_median" | "centered_clipping":
-            return 3
-        case "trimmed_mean":
-            # With equal weights, this number of updates is needed to cut off a whole update at either end.
-            return max(3, -(-1_000_000 // rule.trim_ppm)) if rule.trim_ppm else 1
-        case "krum":
-            return 2 * rule.byzantine + 3
-        case _:
-            return max(2 * rule.byzantine + 3, rule.byzantine + rule.selected)
+    return _get_steps(rule.name).minimum(rule)
+
+
+_Ties = Sequence[tuple[bytes, int]]
+"""The digest and the position of each row's update. They decide between updates that a rule finds equal."""
+_Reweigh = Callable[[RuleSpec, Gram, Sequence[int], _Ties], list[int]]
+_Combine = Callable[[RuleSpec, Float32s, UpdateRows, _Ties], Float32s | None]
+
+
+@dataclass(frozen=True)
+class _Steps:
+    """The steps of a rule, in their order.
+
+    - ``minimum``: returns how many updates the rule needs.
+    - ``clips``: whether all updates are shortened to their median norm.
+    - ``reweigh``: returns new weights from the inner products of the updates.
+    - ``combine``: returns the model plus the aggregate, or None if there are too few updates after all.
+    - ``treatment``: what a block says about an update that took part, if not "used" or "shortened".
+    """
+
+    minimum: Callable[[RuleSpec], int]
+    clips: bool = False
+    reweigh: _Reweigh | None = None
+    combine: _Combine = lambda rule, model, rows, ties: mean_of_rows(model, rows)
+    treatment: TreatmentName | None = None
 
 
 @dataclass(frozen=True)
@@ -141,15 +160,16 @@ def apply_rule(
     check_weights(weights, discounts, len(updates))
     mixture = _mix_by_norms(rule, weights, discounts, norms, clips)
     rows = tabulate(updates, mixture.weights, mixture.discounts, layout)
-    if mixture.name in _BY_DISTANCE:
-        mixture = _mix_by_distances(rule, mixture, rows, norms, keys)
+    steps = _get_steps(mixture.name)
+    ties = [(keys[at] if keys else b"", at) for at in rows.positions]
+    if steps.reweigh is not None:
+        products = inner_products(rows, max(norms[at] for at in rows.positions))
+        mixture = _reweigh(mixture, rows, steps.reweigh(rule, products, rows.weights.tolist(), ties))
         rows = tabulate(rows.source, mixture.weights, mixture.discounts, layout)
-    if mixture.name == "median":
-        result = median_of_rows(model, rows)
-    elif mixture.name == "trimmed_mean":
-        result = trimmed_mean_of_rows(model, rows, rule.trim_ppm)
-    else:
-        result = mean_of_rows(model, rows)
+    result = steps.combine(rule, model, rows, ties)
+    if result is None:
+        mixture = _mix_by_norms(RuleSpec(CLIPPED_MEAN), weights, discounts, norms, clips)
+        result = mean_of_rows(model, tabulate(rows.source, mixture.weights, mixture.discounts, layout))
     return RuleResult(result, mixture.get_shares())
 
 
@@ -164,20 +184,23 @@ def are_shares_possible(
 ) -> bool:
     """Return whether ``apply_rule`` can report ``shares`` for some updates with these norms (AGG-33).
 
-    The arguments determine all shares, unless the rule compares the updates' distances.
+    The arguments determine all shares, unless the rule compares the updates' distances. No plug-in is called.
     """
+    if rule.plugin is not None and shares.rule_used == CLIPPED_MEAN:
+        rule = RuleSpec(CLIPPED_MEAN)
     mixture = _mix_by_norms(rule, weights, discounts, norms, clips)
     expected = mixture.get_shares()
-    if mixture.name not in _BY_DISTANCE:
+    steps = _get_steps(mixture.name)
+    if steps.reweigh is None:
         return shares == expected
     selected = 0
     for before, treatment, value in zip(expected.treatments, shares.treatments, shares.values, strict=True):
         is_given = before in ("used", "shortened")
-        is_kept = is_given and treatment == (before if mixture.name in _KRUM else "reweighted")
+        is_kept = is_given and treatment == (steps.treatment or before)
         if not is_kept and (value or treatment != ("left_out" if is_given else before)):
             return False
         selected += is_kept
-    if mixture.name in _KRUM and selected != _count_selected(rule, mixture.weights):
+    if steps.reweigh is _weigh_by_krum and selected != _count_selected(rule, mixture.weights):
         return False
     return shares.rule_used == mixture.name and sum(shares.values) <= sum(mixture.weights)
 
@@ -189,15 +212,16 @@ def _mix_by_norms(
     factors = discounts
     if clips is not None:
         factors = [discount * clip // DISCOUNT_ONE for discount, clip in zip(discounts, clips, strict=True)]
-    near = _leave_out_far(weights, factors, norms) if rule.name in _BY_DISTANCE else weights
+    near = _leave_out_far(weights, factors, norms) if _get_steps(rule.name).reweigh else weights
     name = CLIPPED_MEAN if _count_positive(near) < minimum_updates(rule) else rule.name
-    clipped = _clip(near, factors, norms) if name in (CLIPPED_MEAN, "norm_clip") else factors
+    steps = _get_steps(name)
+    clipped = _clip(near, factors, norms) if steps.clips else factors
 
     def get_treatment(at: int) -> TreatmentName:
         if not near[at]:
             return "too_long" if weights[at] else "unused"
-        if name in _BY_COORDINATE:
-            return "per_coordinate"
+        if steps.treatment is not None and steps.reweigh is None:
+            return steps.treatment
         return "shortened" if clipped[at] < discounts[at] else "used"
 
     return _Mixture(name, near, clipped, [get_treatment(at) for at in range(len(weights))])
@@ -234,27 +258,13 @@ def _clip(weights: Sequence[int], discounts: Sequence[int], norms: Sequence[int]
     ]
 
 
-def _mix_by_distances(
-    rule: RuleSpec, mixture: _Mixture, rows: UpdateRows, norms: Sequence[int], keys: Sequence[bytes] | None
-) -> _Mixture:
-    """Return the new weights that a rule derives from the inner products of the updates in ``rows``."""
-    products = inner_products(rows, max(norms[at] for at in rows.positions))
-    given = [mixture.weights[at] for at in rows.positions]
-    if rule.name in _KRUM:
-        ties = [(keys[at] if keys else b"", at) for at in rows.positions]
-        krum_weights = _weigh_by_krum(rule, products, given, ties)
-    else:
-        # The shares in the center are multiplied by the total weight, so that few updates move the model by less.
-        mass = rows.mass
-        krum_weights = [share * mass // WEIGHT_ONE for share in _CENTERS[rule.name](products, given)]
+def _reweigh(mixture: _Mixture, rows: UpdateRows, new_weights: Sequence[int]) -> _Mixture:
+    """Return the mixture with a new weight for each of the ``rows``."""
     weights = list(mixture.weights)
     treatments = list(mixture.treatments)
-    for at, weight in zip(rows.positions, krum_weights, strict=True):
+    for at, weight in zip(rows.positions, new_weights, strict=True):
         weights[at] = weight
-        if not weight:
-            treatments[at] = "left_out"
-        elif rule.name in _CENTERS:
-            treatments[at] = "reweighted"
+        treatments[at] = (_get_steps(mixture.name).treatment or treatments[at]) if weight else "left_out"
     return replace(mixture, weights=weights, treatments=treatments)
 
 
@@ -262,9 +272,7 @@ def _count_selected(rule: RuleSpec, weights: Sequence[int]) -> int:
     return 1 if rule.name == "krum" else rule.selected or _count_positive(weights) - rule.byzantine
 
 
-def _weigh_by_krum(
-    rule: RuleSpec, products: Gram, weights: Sequence[int], ties: Sequence[tuple[bytes, int]]
-) -> list[int]:
+def _weigh_by_krum(rule: RuleSpec, products: Gram, weights: Sequence[int], ties: _Ties) -> list[int]:
     """Return new weights, which are positive only for the updates with the lowest Krum scores (AGG-24).
 
     On a tie, the update with the greater weight comes first, then the update with the lesser item in ``ties``.
@@ -283,12 +291,49 @@ def _weigh_by_krum(
     return [weight * mass // selected_mass if row in selected else 0 for row, weight in enumerate(weights)]
 
 
-_KRUM = ("krum", "multi_krum")
-_CENTERS: dict[str, Callable[[Gram, Sequence[int]], list[int]]] = {
-    "geometric_median": find_geometric_median,
-    "centered_clipping": clip_to_center,
+def _move_to_center(find_shares: Callable[[Gram, Sequence[int]], list[int]]) -> _Steps:
+    """Return the steps of a rule that moves the model towards a center of the updates (AGG-27, AGG-28)."""
+
+    def reweigh(rule: RuleSpec, products: Gram, weights: Sequence[int], ties: _Ties) -> list[int]:
+        # The shares in the center are multiplied by the total weight, so that few updates move the model by less.
+        mass = sum(weights)
+        return [share * mass // WEIGHT_ONE for share in find_shares(products, weights)]
+
+    return _Steps(lambda _: 3, reweigh=reweigh, treatment="reweighted")
+
+
+def _ask_plugin(rule: RuleSpec, model: Float32s, rows: UpdateRows, ties: _Ties) -> Float32s | None:
+    """Return the model plus a plug-in's aggregate, times the total weight like the result of every rule (AGG-36)."""
+    assert rule.plugin is not None
+    order = sorted(range(len(ties)), key=ties.__getitem__)
+    aggregate = rule.plugin(rows.read_matrix(order), rows.weights[order] / np.float64(rows.mass))
+    if aggregate is None:
+        return None
+    return mean_of_rows(model, tabulate([aggregate], [rows.mass], [DISCOUNT_ONE], rows.layout))
+
+
+_RULES = {
+    "weighted_mean": _Steps(lambda _: 0),
+    "median": _Steps(
+        lambda _: 3, combine=lambda rule, model, rows, ties: median_of_rows(model, rows), treatment="per_coordinate"
+    ),
+    "trimmed_mean": _Steps(
+        # With equal weights, this number of updates is needed to cut off a whole update at either end.
+        lambda rule: max(3, -(-1_000_000 // rule.trim_ppm)) if rule.trim_ppm else 1,
+        combine=lambda rule, model, rows, ties: trimmed_mean_of_rows(model, rows, rule.trim_ppm),
+        treatment="per_coordinate",
+    ),
+    "krum": _Steps(lambda rule: 2 * rule.byzantine + 3, reweigh=_weigh_by_krum),
+    "multi_krum": _Steps(
+        lambda rule: max(2 * rule.byzantine + 3, rule.byzantine + rule.selected), reweigh=_weigh_by_krum
+    ),
+    "geometric_median": _move_to_center(find_geometric_median),
+    "centered_clipping": _move_to_center(clip_to_center),
+    "norm_clip": _Steps(lambda _: 1, clips=True),
 }
-"""Rules that move the model towards a center of the updates (AGG-27, AGG-28). Each returns the shares in the center."""
-_BY_DISTANCE = (*_KRUM, *_CENTERS)
-_BY_COORDINATE = ("median", "trimmed_mean")
-RULE_NAMES = ("weighted_mean", *_BY_COORDINATE, *_BY_DISTANCE, "norm_clip")
+RULE_NAMES = tuple(_RULES)
+_PLUGIN = _Steps(lambda _: 1, combine=_ask_plugin, treatment="undisclosed")
+
+
+def _get_steps(name: str) -> _Steps:
+    return _RULES.get("norm_clip" if name == CLIPPED_MEAN else name, _PLUGIN)

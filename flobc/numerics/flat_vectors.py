@@ -333,6 +333,17 @@ class UpdateRows:
         """Sum of the weights, in units of 2^-20."""
         return int(self.weights.sum(dtype=np.int64))
 
+    def read_matrix(self, order: Sequence[int]) -> Float32s:
+        """Return the rows in this order as one float32[n, D] matrix, discounted and with clipped statistics."""
+        positions = [self.positions[row] for row in order]
+        matrix = np.empty((len(order), self.layout.size), np.float32)
+        for index, (start, stop) in enumerate(self.source.parts):
+            np.stack(self.source.read(index, positions), out=matrix[:, start:stop])
+        trained = self.layout.trained
+        matrix[:, trained:] = _clip_statistics(matrix[:, trained:])
+        matrix *= (self.discounts[order] / DISCOUNT_ONE).astype(np.float32)[:, None]
+        return matrix
+
     def for_each_part(
         self, work: Callable[[int, int, Addresses], None], sparse: Callable[[int, int, Entries], None] | None = None
     ) -> None:

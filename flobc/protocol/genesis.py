@@ -16,6 +16,7 @@ from flobc.protocol.encoding import U16, U32, U64, Digest, Key, compute_digest, 
 from flobc.protocol.identity import validate_public_key
 from flobc.protocol.parameter_fields import validate_parameters
 from flobc.protocol.params import AUTO, COORDINATE_RULES, MAX_JOINT_TRAINERS, ChainParams
+from flobc.protocol.sync_schemes import get_scheme
 
 PROTOCOL_VERSION = 4
 """Raise it with each change of a rule that can change a block (CHAIN-31). tests/chains pins this version's rules."""
@@ -273,7 +274,7 @@ def validate_admission(params: ChainParams, members: int) -> None:
         return
     if not members:
         raise UsageError("An allowlist without trainers would admit nobody; name at least one trainer.")
-    maximum = members * (1 if sync.scheme == "bsp" else sync.max_updates_per_round)
+    maximum = members * (1 if get_scheme(sync).is_lockstep else sync.max_updates_per_round)
     if sync.min_updates > maximum:
         raise UsageError(
             f"No round would ever close: sync.min_updates is {sync.min_updates}, but {members} trainers publish at "

@@ -64,6 +64,8 @@ class Treatment(enum.IntEnum):
     """The update was too far from the other updates."""
     TOO_LONG = 6
     """The update was left out before any distance was computed (AGG-31)."""
+    UNDISCLOSED = 7
+    """A plug-in got the update. The chain does not know what part the update has in the plug-in's result."""
 
 
 class Mark(enum.IntEnum):

@@ -8,6 +8,7 @@ from dataclasses import Field, dataclass, field, fields, is_dataclass
 from typing import Any, Literal, get_args
 
 from flobc.errors import UsageError
+from flobc.protocol.plugin_rules import parse_pinned
 
 PPM = 1_000_000
 CodecName = Literal["float32", "int16", "int8", "sign", "sparse"]
@@ -32,6 +33,7 @@ class Declaration:
       - ``switch``: true or false, stored as the first or the second of ``choices``.
 
     - ``is_option``: whether users can set the parameter.
+    - ``takes_plugin``: whether the pinned name of a user's rule is allowed besides the ``choices`` (CHAIN-32).
     """
 
     description: str
@@ -42,6 +44,7 @@ class Declaration:
     choices: tuple[str, ...] = ()
     unit: Literal["", "share", "heights", "micro", "pico", "norm", "halvings", "switch"] = ""
     is_option: bool = True
+    takes_plugin: bool = False
 
     def describe(self, of: type) -> str:
         """Return a text that says which values are allowed. ``of`` is the parameter's type."""
@@ -58,7 +61,7 @@ class Declaration:
     def allows(self, value: object, of: type) -> bool:
         """Return whether a value has the type ``of`` and is within the range."""
         if self.choices:
-            return value in self.choices
+            return value in self.choices or (self.takes_plugin and parse_pinned(value) is not None)
         # Compare types exactly: isinstance() accepts a bool as an int, but the two have different encodings.
         if of is not object and type(value) not in ((int, float) if of is float else (of,)):
             return False

@@ -106,7 +106,9 @@ class AggregationParams:
     update's own round, and a longer update is shortened (JOINT-2). Only scoring alone uses ``norm_cap``.
     """
 
-    rule: str = declare("weighted_mean", "rule that computes the next model", name="aggregator", choices=RULES)
+    rule: str = declare(
+        "weighted_mean", "rule that computes the next model", name="aggregator", choices=RULES, takes_plugin=True
+    )
     byzantine_ppm: U32 = declare(
         300_000, "share of the updates that krum and multi_krum assume to be bad", name="byzantine_share", maximum=PPM
     )

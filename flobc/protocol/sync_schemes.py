@@ -23,12 +23,15 @@ time.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from numbers import Integral
 
 from flobc.protocol.parameter_fields import PPM, declare
+from flobc.protocol.plugin_rules import build_rule_error, call_rule
 
 SCHEMES = ("bsp", "ssp", "bap", "adaptive")
+"""The names of the shipped schemes. ``_SCHEMES`` says what they do."""
 
 UNBOUNDED_STALENESS = 2**31 - 1
 """A ``max_staleness`` that no chain reaches; it means "no limit"."""
@@ -45,7 +48,7 @@ class SyncParams:
     ``adaptive`` use ``majority_ratio_ppm``.
     """
 
-    scheme: str = declare("bap", "when a round closes", name="sync", choices=SCHEMES)
+    scheme: str = declare("bap", "when a round closes", name="sync", choices=SCHEMES, takes_plugin=True)
     round_timeout_ms: int = declare(
         60_000, "longest time that a round waits for updates", minimum=1, maximum=7 * 24 * 3_600_000
     )
@@ -130,7 +133,7 @@ class RoundView:
     - ``finished_at_step``: the number of finished trainers when ``step`` began. It determines how long ``ssp`` extends
       the round.
     - ``arrivals_ms``: how long the first update of each trainer in the last block took to arrive; only for
-      ``adaptive``.
+      ``adaptive`` and plug-ins.
     """
 
     active: tuple[bytes, ...]
@@ -142,6 +145,59 @@ class RoundView:
     arrivals_ms: tuple[int, ...] = ()
 
 
+@dataclass(frozen=True)
+class SyncScheme:
+    """What a scheme decides. Steps, timers and discounts are the same for all schemes.
+
+    - ``get_target``: returns for how many finished trainers the round waits, or None to wait for the deadline. The view
+      has at least one active trainer. A plug-in is such a function.
+    - ``closing``: the reason that a block states if the target closed its round.
+    - ``is_lockstep``: whether a trainer has only one update per base, which must not be late.
+    - ``extends``: whether step 1 is an extension for the trainers that have not finished.
+    - ``reads_arrivals``: whether ``get_target`` needs ``arrivals_ms``, which takes time to compute.
+    """
+
+    get_target: Callable[[SyncParams, RoundView], int | None]
+    closing: str = "majority"
+    is_lockstep: bool = False
+    extends: bool = False
+    reads_arrivals: bool = False
+
+
+def _wait_for_all(params: SyncParams, view: RoundView) -> int | None:
+    return None if params.barrier_only_at_timeout else len(view.active)
+
+
+def _wait_for_majority(params: SyncParams, view: RoundView) -> int:
+    return -(-len(view.active) * params.majority_ratio_ppm // PPM)
+
+
+def _wait_for_fastest(params: SyncParams, view: RoundView) -> int:
+    return choose_target(view.arrivals_ms, _wait_for_majority(params, view), len(view.active), params.max_staleness)
+
+
+def _ask_plugin(params: SyncParams, view: RoundView) -> int | None:
+    target = call_rule(params.scheme, params, view)
+    if target is not None and not (isinstance(target, Integral) and 1 <= int(target) <= len(view.active)):
+        problem = f"returned {target!r}, not None or a whole number from 1 to {len(view.active)}"
+        raise build_rule_error(params.scheme, problem)
+    return None if target is None else int(target)
+
+
+_SCHEMES = {
+    "bsp": SyncScheme(_wait_for_all, "complete", is_lockstep=True),
+    "ssp": SyncScheme(_wait_for_all, "complete", extends=True),
+    "bap": SyncScheme(_wait_for_majority),
+    "adaptive": SyncScheme(_wait_for_fastest, reads_arrivals=True),
+}
+_PLUGIN = SyncScheme(_ask_plugin, reads_arrivals=True)
+
+
+def get_scheme(params: SyncParams) -> SyncScheme:
+    """Return the scheme that valid params name (SYNC-20). Only its ``get_target`` needs a plug-in's code."""
+    return _SCHEMES.get(params.scheme, _PLUGIN)
+
+
 def decide(params: SyncParams, view: RoundView) -> str | None:
     """Return why the round closes at this record: "complete", "majority" or "deadline".
 
@@ -149,7 +205,7 @@ def decide(params: SyncParams, view: RoundView) -> str | None:
     """
     if _has_enough(params, view.decided_updates):
         if _is_count_reached(params, view):
-            return "complete" if params.scheme in ("bsp", "ssp") else "majority"
+            return get_scheme(params).closing
         if view.step > 0 and not _is_extended(params, view) and _has_enough(params, view.decided_at_step):
             return "deadline"
     return None
@@ -183,7 +239,7 @@ def count_finished(active: tuple[bytes, ...], decided_trainers: tuple[bytes, ...
 
 def get_oldest_base(params: SyncParams, head_height: int) -> int:
     """Return the lowest base from which an update may be decided while ``head_height`` is the newest block."""
-    if params.scheme == "bsp" and not params.late_at_full_weight:
+    if get_scheme(params).is_lockstep and not params.late_at_full_weight:
         return head_height
     return max(0, head_height - params.max_staleness)
 
@@ -195,7 +251,7 @@ def is_base_allowed(params: SyncParams, base_height: int, head_height: int) -> b
 
 def is_k_allowed(params: SyncParams, k: int) -> bool:
     """Return whether a trainer may publish update number ``k`` (counted from 0) from one base."""
-    return 0 <= k < (1 if params.scheme == "bsp" else params.max_updates_per_round)
+    return 0 <= k < (1 if get_scheme(params).is_lockstep else params.max_updates_per_round)
 
 
 def compute_discount(params: SyncParams, staleness: int) -> int:
@@ -212,15 +268,7 @@ def _has_enough(params: SyncParams, decided_updates: int) -> bool:
 
 def get_target(params: SyncParams, view: RoundView) -> int | None:
     """Return for how many finished trainers the round waits, or None if it closes only at a deadline."""
-    active = len(view.active)
-    if active == 0:
-        return None
-    minimum = -(-active * params.majority_ratio_ppm // PPM)
-    if params.scheme == "bap":
-        return minimum
-    if params.scheme == "adaptive":
-        return choose_target(view.arrivals_ms, minimum, active, params.max_staleness)
-    return None if params.barrier_only_at_timeout else active
+    return get_scheme(params).get_target(params, view) if view.active else None
 
 
 def _is_count_reached(params: SyncParams, view: RoundView) -> bool:
@@ -234,4 +282,4 @@ def _count_unfinished_at_step(view: RoundView) -> int:
 
 def _is_extended(params: SyncParams, view: RoundView) -> bool:
     """Return whether ``ssp`` extends the round in this step, because some trainers had not finished in step 0."""
-    return params.scheme == "ssp" and view.step == 1 and _count_unfinished_at_step(view) > 0
+    return view.step == 1 and get_scheme(params).extends and _count_unfinished_at_step(view) > 0

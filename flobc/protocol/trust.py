@@ -37,7 +37,9 @@ class TrustParams:
     **Units**: trust in 1e-6 of the initial trust, scores in 1e-6, ``_ppm`` in 1e-6 of a whole.
     """
 
-    policy: str = declare("flobc_plus", "how trainers gain and lose trust", name="trust", choices=POLICIES)
+    policy: str = declare(
+        "flobc_plus", "how trainers gain and lose trust", name="trust", choices=POLICIES, takes_plugin=True
+    )
     rate_ppm: int = declare(2 * PPM, "trust gained per unit of credit", name="trust_rate", maximum=100 * PPM)
     decay_ppm: int = declare(
         100_000,

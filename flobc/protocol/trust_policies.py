@@ -12,10 +12,13 @@ paper does, and ``none`` keeps all trainers equal.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from numbers import Integral
 
 from flobc.errors import LocalProtocolError
 from flobc.protocol.parameter_fields import PPM, compute_lower_median
+from flobc.protocol.plugin_rules import build_rule_error, call_rule
 from flobc.protocol.trust import (
     INITIAL_TRUST,
     TRUST_ONE,
@@ -33,8 +36,6 @@ from flobc.protocol.trust import (
 _COHORT = 3
 _DISCOUNT_BITS = 16
 
-_WITH_PROBATION = ("flobc_plus", "penalty")
-"""The policies under which each trainer has a trust of its own. The others divide a whole."""
 DISTRUSTED_BELOW = 350_000
 """Under ``penalty``, an update starts outside of the round's mean if its trainer has less trust (TRUST-22)."""
 RECOVERY_EVIDENCE = PPM // 20
@@ -45,12 +46,36 @@ _DISTRUSTED_GAIN_PPM = 250_000
 """The largest gain of a distrusted trainer in a round, so that one good update does not make up for a rejection."""
 
 
+@dataclass(frozen=True)
+class TrustPolicy:
+    """What a trust policy decides.
+
+    - ``credit``: returns the state after a round, given the round's decided updates and its height.
+    - ``divides_whole``: whether all trust sums to ``TRUST_ONE``. If not, each trainer has a trust of its own, and
+      newcomers are on probation.
+    - ``newcomer_trust``: the trust of a newcomer on probation, if that is above the floor.
+    - ``distrusted_below``: with less trust, an update starts outside of the round's mean.
+    - ``has_reserve``: whether trust above the initial value gives no more weight.
+    """
+
+    credit: Callable[[TrustParams, TrustState, Sequence[Scored], int], TrustState]
+    divides_whole: bool = False
+    newcomer_trust: int = 0
+    distrusted_below: int = 0
+    has_reserve: bool = False
+
+
+def get_policy(params: TrustParams) -> TrustPolicy:
+    """Return the policy that valid params name (TRUST-24). Only its ``credit`` needs a plug-in's code."""
+    return _POLICIES.get(params.policy, _PLUGIN)
+
+
 def is_distrusted(params: TrustParams, entry: TrustEntry) -> bool:
     """Return whether joint scoring gives this trainer's updates no weight until they have shown use (TRUST-22)."""
-    return params.policy == "penalty" and entry.trust < DISTRUSTED_BELOW
+    return entry.trust < get_policy(params).distrusted_below
 
 
-def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Scored]) -> TrustState:
+def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Scored], height: int) -> TrustState:
     """Return the trust of all trainers after a round under the policy ``penalty`` (TRUST-20, TRUST-21).
 
     Trust changes by a factor, and waiting earns nothing. Trust above the initial value gives no more weight. It is a
@@ -69,9 +94,17 @@ def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Sc
         else:
             maximum = _DISTRUSTED_GAIN_PPM if is_distrusted(params, entry) else PPM
             trust = entry.trust * (PPM + min(result.evidence, maximum)) // PPM
-        probation = entry.probation and (entry.probation - 1 if result.used else params.probation_rounds)
-        entries[trainer] = TrustEntry(max(params.floor, min(trust, params.cap)), probation, entry.admitted_height)
+        entries[trainer] = _set_trust(params, entry, trust, _count_down(params, entry, result.used))
     return TrustState(entries)
+
+
+def _set_trust(params: TrustParams, entry: TrustEntry, trust: int, probation: int) -> TrustEntry:
+    return TrustEntry(max(params.floor, min(trust, params.cap)), probation, entry.admitted_height)
+
+
+def _count_down(params: TrustParams, entry: TrustEntry, used: bool) -> int:
+    """Return the probation after an update. It begins again unless the update was used."""
+    return entry.probation and (entry.probation - 1 if used else params.probation_rounds)
 
 
 def credit_members(params: TrustParams, state: TrustState, results: Sequence[Scored], height: int) -> TrustState:
@@ -90,8 +123,46 @@ def credit_members(params: TrustParams, state: TrustState, results: Sequence[Sco
             entries[trainer] = _penalise(params, entry)
         else:
             credit = _compute_credit(params, state.references, cohorts, result)
-            entries[trainer] = _reward(params, entry, credit, result.used)
+            entries[trainer] = _move(params, entry, credit, _count_down(params, entry, result.used))
     return TrustState(entries, _update_references(params, state.references, cohorts, height))
+
+
+def _add_scores(params: TrustParams, state: TrustState, results: Sequence[Scored], height: int) -> TrustState:
+    trust, heights = _read_shares(state)
+    for result in results:  # t_i <- max(t_i + score_i, 0) for every update in turn, then normalise
+        trust[result.trainer] = max(trust[result.trainer] + result.score * (TRUST_ONE // PPM), 0)
+    return build_shares(trust, heights)
+
+
+def _keep_equal(params: TrustParams, state: TrustState, results: Sequence[Scored], height: int) -> TrustState:
+    return state
+
+
+def _ask_plugin(params: TrustParams, state: TrustState, results: Sequence[Scored], height: int) -> TrustState:
+    """Return the trust that a plug-in computes. Floor, cap and probation apply as under ``penalty`` (TRUST-24)."""
+    counted = _select_counted(results)
+    changed = call_rule(params.policy, _read_shares(state)[0], tuple(counted.values()))
+    if not isinstance(changed, Mapping) or not changed.keys() <= state.entries.keys():
+        raise build_rule_error(params.policy, "did not return a dictionary whose keys are trainers")
+    entries = {}
+    for trainer, entry in state.entries.items():
+        trust = changed.get(trainer, entry.trust)
+        if not isinstance(trust, Integral):
+            raise build_rule_error(params.policy, f"returned the trust {trust!r}, not a whole number of millionths")
+        probation = _count_down(params, entry, counted[trainer].used) if trainer in counted else entry.probation
+        entries[trainer] = _set_trust(params, entry, int(trust), probation)
+    return TrustState(entries)
+
+
+_POLICIES = {
+    "none": TrustPolicy(_keep_equal, divides_whole=True),
+    "flobc": TrustPolicy(_add_scores, divides_whole=True),
+    "flobc_plus": TrustPolicy(credit_members),
+    "penalty": TrustPolicy(
+        apply_penalties, newcomer_trust=_NEWCOMER_TRUST, distrusted_below=DISTRUSTED_BELOW, has_reserve=True
+    ),
+}
+_PLUGIN = TrustPolicy(_ask_plugin, newcomer_trust=_NEWCOMER_TRUST)
 
 
 def limit_probation(params: TrustParams, state: TrustState, trainers: Sequence[bytes]) -> dict[bytes, int]:
@@ -100,7 +171,7 @@ def limit_probation(params: TrustParams, state: TrustState, trainers: Sequence[b
     The trust of trainers on probation is scaled down if together they would hold more than ``probation_share_ppm`` of
     the sum. Nothing is scaled if all of ``trainers`` are on probation.
     """
-    maximum = INITIAL_TRUST if params.policy == "penalty" else params.cap
+    maximum = INITIAL_TRUST if get_policy(params).has_reserve else params.cap
     trust = {trainer: min(state.entries[trainer].trust, maximum) for trainer in sorted(trainers)}
     on_probation = [trainer for trainer in trust if state.entries[trainer].probation]
     probation = sum(trust[trainer] for trainer in on_probation)
@@ -201,13 +272,6 @@ def _penalise(params: TrustParams, entry: TrustEntry) -> TrustEntry:
     return TrustEntry(entry.trust - lost, params.probation_rounds, entry.admitted_height)
 
 
-def _reward(params: TrustParams, entry: TrustEntry, credit: int, used: bool) -> TrustEntry:
-    if not entry.probation:
-        return _move(params, entry, credit, probation=0)
-    probation = entry.probation - 1 if used else params.probation_rounds
-    return _move(params, entry, credit, probation)
-
-
 def _move(params: TrustParams, entry: TrustEntry, credit: int, probation: int) -> TrustEntry:
     step = (INITIAL_TRUST - entry.trust) * params.decay_ppm // PPM + credit * params.rate_ppm // PPM
     # On probation, trust can fall but not rise. So a trainer gains no trust by waiting or by a single good update.
@@ -223,13 +287,13 @@ def admit(params: TrustParams, state: TrustState, trainer: bytes, height: int) -
     """
     if trainer in state.entries:
         raise LocalProtocolError("TRUST-2", "a trainer that is not admitted yet", trainer.hex())
-    if params.policy in _WITH_PROBATION:
-        first = max(params.floor, _NEWCOMER_TRUST) if params.policy == "penalty" else params.floor
-        newcomer = TrustEntry(first, params.probation_rounds, height)
+    policy = get_policy(params)
+    if not policy.divides_whole:
+        newcomer = TrustEntry(max(params.floor, policy.newcomer_trust), params.probation_rounds, height)
         return TrustState(build_entries({**state.entries, trainer: newcomer}), state.references)
     trust, heights = _read_shares(state)
     heights[trainer] = height
-    if params.policy == "none":
+    if policy.credit is _keep_equal:
         return build_shares(dict.fromkeys(heights, 1), heights)
     # The new trainer gets a share of 1/N. The shares of all other trainers are scaled down in proportion.
     share = TRUST_ONE // len(heights)
@@ -238,7 +302,7 @@ def admit(params: TrustParams, state: TrustState, trainer: bytes, height: int) -
 
 def admit_genesis(params: TrustParams, trainers: Sequence[bytes]) -> TrustState:
     """Return the trust state of a new chain, in which all genesis members have equal trust."""
-    if params.policy in _WITH_PROBATION:
+    if not get_policy(params).divides_whole:
         return TrustState(build_entries({trainer: TrustEntry(INITIAL_TRUST, 0, 0) for trainer in trainers}))
     return build_shares(dict.fromkeys(trainers, 1), {})
 
@@ -254,13 +318,9 @@ def carry(
     staying = {key: state.entries[key] for key in trainers if key in state.entries}
     if params.policy != old.policy or not staying:
         return admit_genesis(params, trainers)
-    if params.policy in _WITH_PROBATION:
+    if not get_policy(params).divides_whole:
         limited = {
-            key: TrustEntry(
-                max(params.floor, min(params.cap, entry.trust)),
-                min(entry.probation, params.probation_rounds),
-                entry.admitted_height,
-            )
+            key: _set_trust(params, entry, entry.trust, min(entry.probation, params.probation_rounds))
             for key, entry in staying.items()
         }
         state = TrustState(build_entries(limited), state.references)
@@ -280,16 +340,7 @@ def credit(params: TrustParams, state: TrustState, results: Sequence[Scored], he
     **Raises** LocalProtocolError (TRUST-3) if a result's trainer is not admitted.
     """
     _require_admitted(state, [result.trainer for result in results])
-    if params.policy == "flobc_plus":
-        return credit_members(params, state, results, height)
-    if params.policy == "penalty":
-        return apply_penalties(params, state, results)
-    if params.policy == "none":
-        return state
-    trust, heights = _read_shares(state)
-    for result in results:  # t_i <- max(t_i + score_i, 0) for every update in turn, then normalise
-        trust[result.trainer] = max(trust[result.trainer] + result.score * (TRUST_ONE // PPM), 0)
-    return build_shares(trust, heights)
+    return get_policy(params).credit(params, state, results, height)
 
 
 def effective_trust(params: TrustParams, state: TrustState, trainers: Sequence[bytes]) -> dict[bytes, int]:
@@ -300,7 +351,7 @@ def effective_trust(params: TrustParams, state: TrustState, trainers: Sequence[b
     **Raises** LocalProtocolError (TRUST-3) if one of them is not admitted.
     """
     _require_admitted(state, trainers)
-    if params.policy in _WITH_PROBATION:
+    if not get_policy(params).divides_whole:
         return limit_probation(params, state, trainers)
     return {trainer: state.entries[trainer].trust for trainer in sorted(trainers)}
 

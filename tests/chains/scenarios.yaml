@@ -39,3 +39,11 @@ private:
 sampled:
   run: {trainers: 8, validators: 1, rounds: 3, sync: bsp, participation: 50%, aggregator: centered_clipping, codec: int8}
   attacks: {trainers: ["scaling:factor=3@25%"]}
+joint_passes:
+  run: {trainers: 12, validators: 1, rounds: 3, sync: bsp, scoring: joint, norm_factor: 0%, server_optimizer: none, codec: int8}
+  training: {epochs: 4}
+  attacks: {trainers: ["sign_flip:factor=24@8%", "sign_flip:factor=13@8%", "sign_flip:factor=6@8%", "sign_flip:factor=3@8%"]}
+joint_large_site:
+  run: {trainers: 7, validators: 1, rounds: 2, sync: bsp, scoring: joint, claims_share: 100%, norm_factor: 100%, codec: int8}
+  training: {batch_size: 2, learning_rate: 0.002}
+  data: {partition: "quantity:0.1"}

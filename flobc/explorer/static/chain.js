@@ -8,7 +8,9 @@ const CLOSINGS = ["genesis", "complete", "majority", "deadline", "reconfiguratio
 
 const REASONS = ["accepted", "low score", "fault", "superseded", "duplicate", "low trust", "backstop"];
 const FAULTS = ["none", "bad length", "bad encoding", "non finite", "out of range", "norm mismatch", "norm bound"];
-const TREATMENTS = ["unused", "used", "shortened", "reweighted", "per coordinate", "left out", "too long"];
+const TREATMENTS = [
+  "unused", "used", "shortened", "reweighted", "per coordinate", "left out", "too long", "undisclosed",
+];
 const MARKS = ["-", "replay", "copy"];
 // The same words as in flobc/chain/summary.py, by reason, by treatment, and by level.
 const BY_REASON = [
@@ -17,7 +19,7 @@ const BY_REASON = [
 ];
 const BY_TREATMENT = [
   "has no weight", "used", "used, but shortened", "used, but reweighted by the rule", "used per coordinate",
-  "left out by the rule", "left out by the rule for its length",
+  "left out by the rule", "left out by the rule for its length", "given to a plug-in rule",
 ];
 const BACKSTOPS = ["did not act", "step without the server optimiser", "a quarter of the step", "no step"];
 const WEIGHT_ONE = 2 ** 20, FACTOR_ONE = 2 ** 16;

@@ -100,6 +100,7 @@ def _plan_pass(body: Body, backstop: Backstop) -> ScoringPass:
         return ScoringPass(backstop, weights, (), {})
     count = sum(item.is_scored for item in body.decisions)
     smallest = max(1, WEIGHT_ONE // (_SMALLEST_PROBE_DIVISOR * count))
+    outside = max(1, WEIGHT_ONE // (_OUTSIDE_PROBE_DIVISOR * count))
 
     def probe(reason: Reason, weight: int) -> int:
         if weight:

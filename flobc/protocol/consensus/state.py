@@ -57,7 +57,7 @@ from flobc.protocol.messages import (
 )
 from flobc.protocol.parameter_fields import compute_lower_median
 from flobc.protocol.params import ChainParams
-from flobc.protocol.sync_schemes import RoundView, is_base_allowed
+from flobc.protocol.sync_schemes import RoundView, get_scheme, is_base_allowed
 from flobc.protocol.trust import TrustState
 from flobc.protocol.trust_policies import admit_genesis
 
@@ -371,7 +371,7 @@ class ChainState:
             step=self.core.step,
             decided_at_step=self.core.decided_at_step,
             finished_at_step=self.core.finished_at_step,
-            arrivals_ms=find_arrivals(last) if self.params.sync.scheme == "adaptive" else (),
+            arrivals_ms=find_arrivals(last) if get_scheme(self.params.sync).reads_arrivals else (),
         )
 
     @property

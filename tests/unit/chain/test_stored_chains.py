@@ -6,24 +6,21 @@ If one of these tests fails, a rule has changed, and existing chains no longer v
 
 from __future__ import annotations
 
-import dataclasses
 import json
 import shutil
 import zipfile
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 import flobc
-from flobc.adapters.grpc import LedgerServer
+from flobc.adapters.grpc import LedgerServer, servicers
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.errors import DataError
 from flobc.protocol.blocks import Backstop, Block, Closing, Reason
-from flobc.protocol.encoding import U16
 from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis
 from flobc.protocol.messages import Mark
 from flobc.protocol.parameter_fields import CODECS
@@ -131,15 +128,10 @@ def test_another_protocol_version_is_one_sentence(
     assert str(raised.value).startswith(f"The chain in {tmp_path}")
 
 
-def test_ledgers_of_another_protocol_version_are_one_sentence() -> None:
-    @dataclasses.dataclass(frozen=True)
-    class LaterGenesis:
-        version: U16
-        layout: str
-
+def test_ledgers_of_another_protocol_version_are_one_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(servicers, "encode", lambda _: (PROTOCOL_VERSION + 1).to_bytes(2) + b"another layout")
     stores = ServedChain()
-    later: Any = LaterGenesis(PROTOCOL_VERSION + 1, "unknown")
-    server = LedgerServer(later, stores.blocks, stores.states, stores.models)
+    server = LedgerServer(stores.genesis, stores.blocks, stores.states, stores.models)
     address = server.start("127.0.0.1:0")
     try:
         with pytest.raises(DataError, match=f"^The chain in {address} has protocol version {PROTOCOL_VERSION + 1},"):
