@@ -52,7 +52,7 @@ $(FLOWER_VENV)/.ready: $(READY) requirements/flower.txt
 
 # The list of allowed skips is empty: this environment exists so that these tests run.
 test-flower: $(FLOWER_VENV)/.ready ## the tests of Flower apps, in an environment of their own
-	@OMP_NUM_THREADS=1 $(FLOWER_VENV)/bin/python -m pytest --allowed-skips=/dev/null tests/unit/learning/test_learning_flower.py $(ARGS)
+	@OMP_NUM_THREADS=1 $(FLOWER_VENV)/bin/python -m pytest --allowed-skips=/dev/null tests/unit/frameworks/test_flower.py $(ARGS)
 
 soak: $(READY) ## hurt a whole system again and again, and try every model of the zoo: about two hours
 	@$(BIN)/uv pip install -q --python $(BIN)/python -c requirements/lock.txt -c requirements/torch.txt -r tests/zoo/requirements.txt

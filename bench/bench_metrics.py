@@ -22,7 +22,7 @@ from typing import Any, TypeVar
 
 from flobc.adapters.prometheus import Metrics
 from flobc.config.run_settings import RunSettings
-from flobc.node.thread_limits import prepare_worker
+from flobc.frameworks.thread_limits import prepare_worker
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import start_kafka
 from flobc.ops.local.redis import start_redis

@@ -21,11 +21,11 @@ from bench.stopwatch import Stopwatch, TimedFunctions
 from flobc import api
 from flobc.chain.round_observers import Observer, RoundReport
 from flobc.config.run_settings import RunSettings, get_preset
-from flobc.learning import model_digest
 from flobc.node import chain_followers, learning_engine, local_update, schedulers, trainer, validator
 from flobc.numerics import weighted_mean
 from flobc.numerics.codecs.chunking import EncodedSource
 from flobc.process_memory import keep_freed_memory
+from flobc.task_api import model_digest
 
 TRAINERS = 10
 VALIDATORS = 4

@@ -19,11 +19,9 @@ import numpy as np
 from scipy.stats import spearmanr
 
 from flobc import run
-from flobc.chain.data_shards import build_shards
 from flobc.chain.model_replay import ModelReplay
 from flobc.config.run_settings import RunSettings
-from flobc.learning.batched_task import judge_many
-from flobc.learning.task import Examples, Vector
+from flobc.federation.data_shards import build_shards
 from flobc.node.aggregation import UpdateEngine
 from flobc.node.payload_encryption import PayloadReader
 from flobc.protocol.blocks import FACTOR_ONE, Block
@@ -32,6 +30,8 @@ from flobc.protocol.trust import WEIGHT_ONE
 from flobc.report.machine_info import describe_machine
 from flobc.simulation.run_result import RunResult
 from flobc.simulation.runner import choose_settings
+from flobc.task_api.batched_task import judge_many
+from flobc.task_api.task import Examples, Vector
 
 PARTITIONS = ("dirichlet:0.5", "quantity:0.3", "label:2")
 GAMES = ("mean", "partial")

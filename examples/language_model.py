@@ -6,7 +6,7 @@ It needs ``pip install 'flobc[huggingface]'``, but downloads no model or data. T
 million parameters) and random weights. Its texts are sequences of numbers.
 
 To use a real model, give its name or folder instead of ``build_gpt2``. Convert your texts to tokens with
-:func:`flobc.learning.integrations.huggingface.tokenize`.
+:func:`flobc.frameworks.huggingface.tokenize`.
 """
 
 from dataclasses import replace
@@ -17,7 +17,7 @@ from torch import nn
 from transformers import GPT2Config, GPT2LMHeadModel
 
 from flobc import DataSource, Examples, Splits
-from flobc.learning.integrations.huggingface import FINE_TUNING, build_hugging_face_task
+from flobc.frameworks.huggingface import FINE_TUNING, build_hugging_face_task
 
 LENGTH = 16
 TOKENS = 500

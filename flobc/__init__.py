@@ -12,16 +12,18 @@ if TYPE_CHECKING:
     from flobc.api import run, simulate, verify
     from flobc.chain.verification import VerifyReport
     from flobc.config.run_settings import RunSettings
+    from flobc.data.partitioning import split_three_ways
+    from flobc.data.party_files import read_examples
     from flobc.errors import DataError, FlobcError, UsageError, VerificationError
-    from flobc.learning.data.partitioning import split_three_ways
-    from flobc.learning.data.party_files import read_examples
-    from flobc.learning.objectives import Objective
-    from flobc.learning.privacy.secret_seed import get_public_seed
-    from flobc.learning.pytorch.dataset_adapters import collect_examples
-    from flobc.learning.pytorch.personalized_task import PersonalizedTask
-    from flobc.learning.pytorch.running_statistics import freeze_statistics
-    from flobc.learning.pytorch.task import TorchTask
-    from flobc.learning.task import (
+    from flobc.frameworks.pytorch.dataset_adapters import collect_examples
+    from flobc.frameworks.pytorch.objectives import Objective
+    from flobc.frameworks.pytorch.personalized_task import PersonalizedTask
+    from flobc.frameworks.pytorch.running_statistics import freeze_statistics
+    from flobc.frameworks.pytorch.task import TorchTask
+    from flobc.privacy.secret_seed import get_public_seed
+    from flobc.simulation.run_result import RunResult
+    from flobc.simulation.simulate import SimulationResult
+    from flobc.task_api.task import (
         DataSource,
         Evaluation,
         Examples,
@@ -32,10 +34,8 @@ if TYPE_CHECKING:
         TrainResult,
         Vector,
     )
-    from flobc.learning.tasks.registry import get_task
-    from flobc.learning.train_settings import TrainSettings
-    from flobc.simulation.run_result import RunResult
-    from flobc.simulation.simulate import SimulationResult
+    from flobc.task_api.train_settings import TrainSettings
+    from flobc.tasks.registry import get_task
 
 __all__ = [
     "DataError",
@@ -80,25 +80,25 @@ _MODULES = {
     "FlobcError": "flobc.errors",
     "UsageError": "flobc.errors",
     "VerificationError": "flobc.errors",
-    "split_three_ways": "flobc.learning.data.partitioning",
-    "read_examples": "flobc.learning.data.party_files",
-    "Objective": "flobc.learning.objectives",
-    "get_public_seed": "flobc.learning.privacy.secret_seed",
-    "collect_examples": "flobc.learning.pytorch.dataset_adapters",
-    "PersonalizedTask": "flobc.learning.pytorch.personalized_task",
-    "freeze_statistics": "flobc.learning.pytorch.running_statistics",
-    "TorchTask": "flobc.learning.pytorch.task",
-    "DataSource": "flobc.learning.task",
-    "Evaluation": "flobc.learning.task",
-    "Examples": "flobc.learning.task",
-    "ModelInfo": "flobc.learning.task",
-    "Splits": "flobc.learning.task",
-    "Task": "flobc.learning.task",
-    "TensorInfo": "flobc.learning.task",
-    "TrainResult": "flobc.learning.task",
-    "Vector": "flobc.learning.task",
-    "get_task": "flobc.learning.tasks.registry",
-    "TrainSettings": "flobc.learning.train_settings",
+    "split_three_ways": "flobc.data.partitioning",
+    "read_examples": "flobc.data.party_files",
+    "Objective": "flobc.frameworks.pytorch.objectives",
+    "get_public_seed": "flobc.privacy.secret_seed",
+    "collect_examples": "flobc.frameworks.pytorch.dataset_adapters",
+    "PersonalizedTask": "flobc.frameworks.pytorch.personalized_task",
+    "freeze_statistics": "flobc.frameworks.pytorch.running_statistics",
+    "TorchTask": "flobc.frameworks.pytorch.task",
+    "DataSource": "flobc.task_api.task",
+    "Evaluation": "flobc.task_api.task",
+    "Examples": "flobc.task_api.task",
+    "ModelInfo": "flobc.task_api.task",
+    "Splits": "flobc.task_api.task",
+    "Task": "flobc.task_api.task",
+    "TensorInfo": "flobc.task_api.task",
+    "TrainResult": "flobc.task_api.task",
+    "Vector": "flobc.task_api.task",
+    "get_task": "flobc.tasks.registry",
+    "TrainSettings": "flobc.task_api.train_settings",
     "RunResult": "flobc.simulation.run_result",
     "run": "flobc.api",
     "SimulationResult": "flobc.simulation.simulate",

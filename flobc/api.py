@@ -21,11 +21,11 @@ from flobc.config.parameters import read_values, spell
 from flobc.config.run_settings import RunSettings
 from flobc.config.value_types import digest, expand_path
 from flobc.errors import UsageError
-from flobc.learning.task import Task
 from flobc.simulation.run_result import Callback, RunResult
 from flobc.simulation.runner import choose_settings, run_federation
 from flobc.simulation.scenario_loader import load_simulation, read_simulation
 from flobc.simulation.simulate import SimulationResult, run_simulation
+from flobc.task_api.task import Task
 
 if TYPE_CHECKING:
     from flobc.adapters.grpc import TlsSettings

@@ -7,7 +7,6 @@ import threading
 from collections.abc import Collection, Iterator
 from typing import Generic, TypeVar
 
-from flobc.learning.task import Vector
 from flobc.ports.stores import (
     ModelEntry,
     Payload,
@@ -18,6 +17,7 @@ from flobc.ports.stores import (
 from flobc.protocol.blocks import Block, Header, compute_header_digest
 from flobc.protocol.messages import Seal, UpdateHeader
 from flobc.protocol.roles.log_checkpoint import Checkpoint
+from flobc.task_api.task import Vector
 
 V = TypeVar("V")
 

@@ -28,7 +28,6 @@ from flobc.chain.readers import ChainReader
 from flobc.chain.readers.export import ExportReader
 from flobc.chain.verify_segments import Segment, get_header_digest
 from flobc.errors import DataError, TransientError, UsageError, VerificationError
-from flobc.learning.task import Vector
 from flobc.ports.object_store import ObjectStore
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import Block, Reconfigurations, compute_header_digest
@@ -40,6 +39,7 @@ from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.messages import Seal
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from flobc.protocol.roles.optimizer_access import list_public_vectors
+from flobc.task_api.task import Vector
 
 PART_BLOCKS = 1_000
 """Most new blocks in a part. It limits the memory and disk that writing and verifying a part need."""

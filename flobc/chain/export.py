@@ -32,12 +32,12 @@ from flobc.chain.readers.export import (
     get_payload_entry,
 )
 from flobc.errors import DataError, NotFoundError, UsageError
-from flobc.learning.model_digest import compute_model_digest
 from flobc.node.payload_encryption import PayloadReader
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.roles.optimizer_access import list_public_vectors
+from flobc.task_api.model_digest import compute_model_digest
 
 
 def require_free(out: Path, force: bool) -> None:

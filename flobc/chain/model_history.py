@@ -20,14 +20,14 @@ from dataclasses import dataclass
 
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.errors import DataError, FlobcError, PayloadFault, TransientError
-from flobc.learning.model_digest import compute_model_digest
-from flobc.learning.model_spec import build_step_coding
-from flobc.learning.task import Vector
 from flobc.ports.ledger_client import ModelSource
 from flobc.ports.stores import ModelEntry
 from flobc.ports.telemetry import get_current_trace, within
 from flobc.protocol.blocks import Header
 from flobc.protocol.genesis import Genesis
+from flobc.task_api.model_digest import compute_model_digest
+from flobc.task_api.model_spec import build_step_coding
+from flobc.task_api.task import Vector
 
 SHORTEST_INTERVAL = 16
 """A ledger can compute the models of at least so many blocks, unless its store is full."""

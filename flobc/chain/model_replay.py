@@ -7,7 +7,6 @@ from contextlib import contextmanager
 
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, NotFoundError, ProtocolError, VerificationError
-from flobc.learning.task import Vector
 from flobc.node.aggregation import (
     Sources,
     UpdateEngine,
@@ -33,6 +32,7 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.merkle import verify_inclusion
 from flobc.protocol.messages import RoundResult, UpdateHeader, compute_update_id, verify_header
 from flobc.protocol.roles.light_client import Certificate, LightClient
+from flobc.task_api.task import Vector
 
 
 @contextmanager

@@ -8,11 +8,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import read_regular
-from flobc.chain.genesis_builder import derive_identity
+from flobc.attacks import choose_attackers, parse_attack
 from flobc.chain.local_system_directory import NAMES, is_system_directory, load_plan
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
+from flobc.chain.sandbox_keys import derive_identity
 from flobc.errors import DataError
-from flobc.learning.attacks import choose_attackers, parse_attack
 
 _MAX_BYTES = 1 << 24
 _MAX_NAME = 60

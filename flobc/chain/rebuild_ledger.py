@@ -23,8 +23,6 @@ from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.remote_ledgers import open_kafka_log
 from flobc.chain.run_directory import load_genesis, require_usable
 from flobc.errors import DataError, RemoteProtocolError, UsageError, VerificationError
-from flobc.learning.model_digest import compute_model_digest
-from flobc.learning.task import Vector
 from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import decode_state
 from flobc.protocol.consensus.state_machine import fold_log
@@ -33,6 +31,8 @@ from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.protocol.roles.optimizer_access import list_public_vectors
+from flobc.task_api.model_digest import compute_model_digest
+from flobc.task_api.task import Vector
 
 
 @dataclass(frozen=True)

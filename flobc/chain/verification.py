@@ -25,7 +25,6 @@ from flobc.chain.model_replay import ModelReplay, damage_breaks, load_model
 from flobc.chain.privacy_budget import compute_spending, read_spending
 from flobc.chain.readers import ChainReader
 from flobc.errors import DataError, IncompleteError, VerificationError
-from flobc.learning.task import Vector
 from flobc.node.aggregation import UpdateEngine, find_result_defect, get_used
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.erasure import is_forgotten
@@ -34,6 +33,7 @@ from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.messages import Ready, RecoveryPiece, Seal, Signed, read_record
 from flobc.protocol.roles.light_client import LightClient
+from flobc.task_api.task import Vector
 
 Progress = Callable[[int, int], None]
 

@@ -25,9 +25,9 @@ from flobc.chain.verification import (
     mark_forgotten,
 )
 from flobc.errors import VerificationError
-from flobc.learning.task import Vector
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.state import ChainState
+from flobc.task_api.task import Vector
 
 
 @dataclass(frozen=True)

@@ -75,7 +75,7 @@ class _WarningHandler(logging.Handler):
 @contextmanager
 def show_task_warnings(console: Console) -> Iterator[None]:
     """Context manager: print what is logged about data, models and a new chain like the command's own warnings."""
-    names = ("flobc.learning", "flobc.chain.stored_encoding", "flobc.chain.genesis_builder", "flobc.ops.local.system")
+    names = ("flobc.frameworks", "flobc.tasks", "flobc.federation", "flobc.ops.local.system")
     loggers = [logging.getLogger(name) for name in names]
     handler = _WarningHandler(console)
     for logger in loggers:

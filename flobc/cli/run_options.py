@@ -20,12 +20,12 @@ from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS, Given, Parameter
 from flobc.config.run_settings import RunSettings, build_train_settings, validate_settings
 from flobc.config.value_types import accept_plain, choice, expand_path, path, text
+from flobc.data.loader import TABLES, DataOptions, count_groups
+from flobc.data.task_uri import IMAGE_MODELS, TUNINGS, VALIDATION_EXAMPLES, TaskUri, is_pretrained
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
-from flobc.learning.data.loader import TABLES, DataOptions, count_groups
-from flobc.learning.task_uri import IMAGE_MODELS, TUNINGS, VALIDATION_EXAMPLES, TaskUri, is_pretrained
-from flobc.learning.tasks import shipped_names
-from flobc.learning.tasks.export_files import read_exported_encoding
+from flobc.tasks import shipped_names
+from flobc.tasks.export_files import read_exported_encoding
 
 _MAX_TRAINERS = 50
 """With more groups, each trainer gets several, unless ``--trainers`` says otherwise."""
@@ -220,9 +220,9 @@ def check_settings(settings: RunSettings, console: Console) -> None:
     **Raises** UsageError.
     """
     # These load torch, which the commands for keys and invitations do not need.
-    from flobc.learning.pytorch.device import set_device  # noqa: PLC0415
-    from flobc.learning.tasks import get_task  # noqa: PLC0415
+    from flobc.frameworks.pytorch.device import set_device  # noqa: PLC0415
     from flobc.simulation.attackers import build_attacks  # noqa: PLC0415
+    from flobc.tasks import get_task  # noqa: PLC0415
 
     validate_settings(settings)
     build_attacks(settings)

@@ -13,15 +13,15 @@ from decimal import Decimal
 from typing import Any
 
 from flobc.config import value_types
-from flobc.config.privacy_defaults import add_table_defaults, choose_private_task, settle_privacy
 from flobc.config.run_settings import DEFAULT_OPTIMIZERS, DEFAULT_SCORING, RunSettings, get_preset
 from flobc.config.value_types import ValueType, accept_plain
+from flobc.data.task_uri import PREFIX, is_pretrained, parse_data_name
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
-from flobc.learning.task_uri import PREFIX, is_pretrained, parse_data_name
-from flobc.learning.train_settings import TrainSettings
+from flobc.federation.privacy_defaults import add_table_defaults, choose_private_task, settle_privacy
 from flobc.protocol.parameter_fields import Declaration, get_type
 from flobc.protocol.params import AUTO, OPTIMIZERS, ChainParams
+from flobc.task_api.train_settings import TrainSettings
 
 TRAINING = "local training"
 FEDERATION = "federation"
@@ -200,7 +200,7 @@ def build_settings(given: Given, task: object = None) -> RunSettings:
     ``task`` is the task, if the caller has it as an object. A Flower app brings defaults of its own.
     """
     if task is None and given.get("task", "").startswith("flower:"):
-        from flobc.learning.tasks import get_task  # noqa: PLC0415 - loads the app and its libraries
+        from flobc.tasks import get_task  # noqa: PLC0415 - loads the app and its libraries
 
         task = get_task(given["task"])
     settings = get_preset(given.get("preset", getattr(task, "default_preset", "default")))

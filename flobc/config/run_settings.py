@@ -12,7 +12,6 @@ from typing import Any, Literal, get_args
 from flobc.config.value_types import ValueType, choice, path, text
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
-from flobc.learning.train_settings import TrainSettings
 from flobc.protocol.parameter_fields import PPM, convert_parameters, declare, validate_parameters
 from flobc.protocol.params import (
     AUTO,
@@ -25,6 +24,7 @@ from flobc.protocol.params import (
 )
 from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS, SyncParams
 from flobc.protocol.trust import TrustParams, WeightParams
+from flobc.task_api.train_settings import TrainSettings
 
 Clock = Literal["virtual", "wall"]
 Device = Literal["auto", "cpu", "cuda"]
@@ -33,13 +33,13 @@ Monitor = Literal["loss", "accuracy"]
 
 
 def _check_scheme(given: str) -> None:
-    from flobc.learning.data.partitioning import parse_scheme  # noqa: PLC0415 - loads numpy, needed only if a scheme is given
+    from flobc.data.partitioning import parse_scheme  # noqa: PLC0415 - loads numpy, needed only if a scheme is given
 
     parse_scheme(given)
 
 
 def _check_attack(given: str) -> None:
-    from flobc.learning.attacks import parse_attack  # noqa: PLC0415 - as above
+    from flobc.attacks import parse_attack  # noqa: PLC0415 - as above
 
     parse_attack(given)
 

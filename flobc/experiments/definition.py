@@ -19,8 +19,8 @@ from flobc.config.yaml_loader import Located, Node, SourceFile, nest, parse_docu
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.experiments.metrics import BASELINE_MEASURE, LEAKAGE_MEASURES, MEASURES
+from flobc.experiments.privacy_attacks.registry import PRIVACY_ATTACKS
 from flobc.experiments.privacy_attacks.threat_models import POSITIONS
-from flobc.learning.privacy_attacks import PRIVACY_ATTACKS
 
 CHARTS = ("curves", "trust", "points", "heat_map", "images")
 VARIES = ("grid", "one_at_a_time")

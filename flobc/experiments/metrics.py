@@ -12,16 +12,14 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from flobc.chain.data_shards import Shards, build_shards
+from flobc.attacks import Backdoor
 from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import Observer, RoundReport
 from flobc.chain.run_directory import Stores
 from flobc.chain.verification import verify_chain
 from flobc.errors import FlobcError
 from flobc.experiments.privacy_attacks.evaluation import attack_chain
-from flobc.learning.attacks import Backdoor
-from flobc.learning.task import Examples, Task, Vector, concatenate
-from flobc.learning.tasks import get_task
+from flobc.federation.data_shards import Shards, build_shards
 from flobc.node.seeds import derive_seed
 from flobc.protocol.genesis import get_quorum
 from flobc.protocol.messages import Seal, decode_record
@@ -34,6 +32,8 @@ from flobc.simulation.result_tables import Results
 from flobc.simulation.runner import open_stores
 from flobc.simulation.scenario_loader import SimulationSpec, read_simulation
 from flobc.simulation.simulate import build_federation, build_results
+from flobc.task_api.task import Examples, Task, Vector, concatenate
+from flobc.tasks import get_task
 from flobc.version import __version__
 
 Record = dict[str, Any]

@@ -25,7 +25,7 @@ from flobc.config.directories import get_data_directory
 from flobc.errors import FlobcError, UsageError
 from flobc.experiments.metrics import Record, measure
 from flobc.experiments.trials import ResourceUsage, Trial
-from flobc.node.thread_limits import limit_threads
+from flobc.frameworks.thread_limits import limit_threads
 from flobc.numerics.flat_vectors import Layout, build_candidate
 from flobc.numerics.thread_pool import inline
 from flobc.process_memory import keep_freed_memory, reduced_garbage_collection

@@ -21,11 +21,11 @@ from typing import Any
 from flobc.adapters.filesystem.atomic_files import read_regular, remove_unfinished, write_atomically
 from flobc.chain.run_directory import settings_to_json
 from flobc.config.yaml_loader import SourceFile, build_node, merge, write_node
+from flobc.data.download import SOURCES
+from flobc.data.mnist_files import find_image_set
 from flobc.errors import DataError, UsageError
 from flobc.experiments.definition import Experiment, Part, Point
 from flobc.experiments.metrics import Record, TrialResult
-from flobc.learning.data.download import SOURCES
-from flobc.learning.data.mnist_files import find_image_set
 from flobc.report.text_formatting import show_count
 from flobc.simulation.scenario_loader import SimulationSpec, check_simulation
 from flobc.version import __version__

@@ -13,13 +13,13 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse, RedirectResponse, Response
 
 from flobc.chain.contribution import MEANING, TITLES, choose_extremes, describe_range, find_obstacle, list_cells
-from flobc.config.privacy_defaults import get_epsilon
 from flobc.errors import VerificationError
 from flobc.explorer.contributions_and_notices import count_summable, read_statement
 from flobc.explorer.queries import MIN_PREFIX, SearchResult
 from flobc.explorer.sqlite_index import Row, describe_outcome
 from flobc.explorer.state import Explorer
 from flobc.explorer.svg_charts import SHORT_DIGITS, Bar, Series, draw_bars, draw_chart
+from flobc.privacy.accountant import get_epsilon
 from flobc.protocol.blocks import Block, UpdateProof, compute_header_digest, find_update_proof
 from flobc.protocol.consensus.erasure import count_forgetting
 from flobc.protocol.encoding import encode

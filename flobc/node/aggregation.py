@@ -17,9 +17,6 @@ from dataclasses import dataclass
 from typing import NamedTuple, cast
 
 from flobc.errors import LocalProtocolError, PayloadFault
-from flobc.learning.model_digest import compute_model_digest
-from flobc.learning.model_spec import build_step_coding
-from flobc.learning.task import Vector
 from flobc.node.payload_encryption import PayloadReader
 from flobc.numerics.aggregation_rules import (
     RuleResult,
@@ -42,6 +39,9 @@ from flobc.protocol.merkle import compute_step_digest, payload_root
 from flobc.protocol.messages import Fault, OptimizerState, RoundResult, Treatment, UpdateHeader, verify_header
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import PICO, AggregationParams, ChainParams, OptimizerParams
+from flobc.task_api.model_digest import compute_model_digest
+from flobc.task_api.model_spec import build_step_coding
+from flobc.task_api.task import Vector
 
 ReadUpdate = Callable[[bytes, UpdateHeader], Sequence[bytes]]
 

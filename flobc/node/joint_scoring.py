@@ -15,8 +15,6 @@ from functools import partial
 import numpy as np
 
 from flobc.errors import DataError, NotFoundError, TransientError
-from flobc.learning.batched_task import judge_many
-from flobc.learning.task import Evaluation, Examples, Vector
 from flobc.node.aggregation import get_inputs
 from flobc.node.learning_engine import LearningEngine
 from flobc.numerics.replay_detection import find_copies, find_replays
@@ -25,6 +23,8 @@ from flobc.protocol.joint_scoring import encode_loss, list_probed
 from flobc.protocol.messages import Losses, Mark
 from flobc.protocol.roles.duty_types import Assess
 from flobc.protocol.trust import WEIGHT_ONE
+from flobc.task_api.batched_task import judge_many
+from flobc.task_api.task import Evaluation, Examples, Vector
 
 BATCH_BYTES = 1 << 25
 """The models of one batch take at most this much memory, unless a single model is larger."""

@@ -18,8 +18,6 @@ from dataclasses import dataclass, field
 from typing import Generic, TypeAlias, TypeVar
 
 from flobc.errors import LocalProtocolError, NotFoundError
-from flobc.learning.batched_task import judge_many
-from flobc.learning.task import Evaluation, Examples, Task, Vector
 from flobc.node.aggregation import (
     Aggregated,
     CheckedPayload,
@@ -41,6 +39,8 @@ from flobc.protocol.genesis import SCORE_ONE, Genesis
 from flobc.protocol.individual_scoring import LOSS_LIMIT
 from flobc.protocol.messages import Fault, Mark, RoundResult, UpdateHeader
 from flobc.protocol.params import ChainParams
+from flobc.task_api.batched_task import judge_many
+from flobc.task_api.task import Evaluation, Examples, Task, Vector
 
 V = TypeVar("V")
 

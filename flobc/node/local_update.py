@@ -1,6 +1,6 @@
 """Train a model locally, and encode the result as an unsigned update.
 
-Nothing here needs a key or the chain's state, so it can run in another process (:mod:`flobc.node.task_workers`).
+Nothing here needs a key or the chain's state, so it can run in another process (:mod:`flobc.simulation.task_workers`).
 """
 
 from __future__ import annotations
@@ -14,20 +14,20 @@ from typing import Protocol, cast
 import numpy as np
 
 from flobc.errors import PayloadFault, UsageError
-from flobc.learning.batched_task import train_many
-from flobc.learning.evaluation_feedback import FeedbackTask
-from flobc.learning.local_state import StatefulTask
-from flobc.learning.model_spec import build_step_coding
-from flobc.learning.privacy.dp_sgd import Mechanism, train_privately
-from flobc.learning.privacy.secret_seed import SecretSeed
-from flobc.learning.task import Examples, Task, TrainResult, TrainSettings, Vector
 from flobc.numerics.codecs.chunking import EncodedUpdate, chunk_bounds, count_chunk_bytes, decode_update, encode_update
 from flobc.numerics.flat_vectors import BaseModel
+from flobc.privacy.dp_sgd import Mechanism, train_privately
+from flobc.privacy.secret_seed import SecretSeed
 from flobc.protocol.consensus.sampling import count_sample
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.individual_scoring import find_probe_shift
 from flobc.protocol.merkle import chunk_digest
 from flobc.protocol.parameter_fields import PPM as MICRO
+from flobc.task_api.batched_task import train_many
+from flobc.task_api.evaluation_feedback import FeedbackTask
+from flobc.task_api.local_state import StatefulTask
+from flobc.task_api.model_spec import build_step_coding
+from flobc.task_api.task import Examples, Task, TrainResult, TrainSettings, Vector
 
 
 class UpdateCoding:

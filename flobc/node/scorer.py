@@ -8,8 +8,6 @@ from contextlib import suppress
 from typing import Protocol
 
 from flobc.errors import NotFoundError
-from flobc.learning.batched_task import judge_many
-from flobc.learning.task import Evaluation, Examples, Vector
 from flobc.node.joint_scoring import assess
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, to_micros
 from flobc.protocol.blocks import Header
@@ -18,6 +16,8 @@ from flobc.protocol.individual_scoring import compute_score
 from flobc.protocol.messages import BaseReport, Fault, Losses, RoundResult, Vote
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
+from flobc.task_api.batched_task import judge_many
+from flobc.task_api.task import Evaluation, Examples, Vector
 
 MAX_AHEAD = 4096
 """So many evaluations wait for their update. Trainers abandon some updates, so those never arrive."""

@@ -24,9 +24,8 @@ from functools import partial
 
 import numpy as np
 
+from flobc.attacks import Attack, AttackerKnowledge, OmniscientAttack
 from flobc.errors import DataError, PayloadFault, UsageError
-from flobc.learning.attacks import Attack, AttackerKnowledge, OmniscientAttack
-from flobc.learning.task import Examples, TrainSettings, Vector
 from flobc.node.batched_training import AddTraining, train_jointly
 from flobc.node.chain_followers import Environment
 from flobc.node.learning_engine import LearningEngine
@@ -46,6 +45,7 @@ from flobc.protocol.messages import Join, UpdateHeader, encode_record, sign
 from flobc.protocol.roles import trainer as rules
 from flobc.protocol.roles.duty_types import Duty, Publish, Train
 from flobc.protocol.sync_schemes import is_base_allowed
+from flobc.task_api.task import Examples, TrainSettings, Vector
 
 logger = logging.getLogger(__name__)
 

@@ -10,14 +10,14 @@ from dataclasses import replace
 
 import numpy as np
 
-from flobc.learning.model_spec import build_step_coding
-from flobc.learning.task import Vector
 from flobc.node.aggregation import Sources, UpdateEngine, WeightedUpdate
 from flobc.node.local_update import UpdateCoding, make_update
 from flobc.numerics.codecs.chunking import EncodedUpdate
 from flobc.protocol.blocks import FACTOR_ONE
 from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec
 from flobc.protocol.messages import OptimizerState, UpdateHeader
+from flobc.task_api.model_spec import build_step_coding
+from flobc.task_api.task import Vector
 
 _SIZE = 64
 _UPDATES = 8

@@ -16,7 +16,6 @@ from pydantic import ConfigDict, TypeAdapter, ValidationError
 
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
 from flobc.adapters.filesystem.stores import FileModels
-from flobc.chain.genesis_builder import build_genesis, state_budget
 from flobc.chain.run_directory import (
     is_run_directory,
     load_genesis_file,
@@ -25,8 +24,7 @@ from flobc.chain.run_directory import (
 )
 from flobc.config.run_settings import RunSettings, validate_settings
 from flobc.errors import DataError, RemoteProtocolError, UsageError
-from flobc.learning.task_code import validate_same_code
-from flobc.learning.tasks import get_task
+from flobc.federation.genesis_builder import build_genesis, state_budget
 from flobc.protocol.genesis import (
     Genesis,
     get_chain_id,
@@ -37,6 +35,8 @@ from flobc.protocol.genesis import (
 from flobc.protocol.identity import short_id, validate_public_key
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ChainParams
+from flobc.tasks import get_task
+from flobc.tasks.task_code import validate_same_code
 
 Role = Literal["validator", "trainer", "operator"]
 

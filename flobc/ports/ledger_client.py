@@ -8,11 +8,11 @@ from functools import partial
 from typing import Protocol
 
 from flobc.errors import DataError
-from flobc.learning.task import Vector
 from flobc.protocol.blocks import Block, CertifiedHeader
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import Checkpoint
+from flobc.task_api.task import Vector
 
 MAX_PAGE = 1_000
 """The most blocks that a ledger lists at once."""

@@ -8,13 +8,13 @@ from dataclasses import dataclass, field
 from typing import Protocol, TypeAlias, TypeVar, overload
 
 from flobc.errors import DataError, LocalProtocolError
-from flobc.learning.task import Vector
 from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import compute_state_digest
 from flobc.protocol.encoding import U64, Digest
 from flobc.protocol.identity import Identity, PublicKey
 from flobc.protocol.messages import Seal, UpdateHeader
 from flobc.protocol.roles.log_checkpoint import Checkpoint
+from flobc.task_api.task import Vector
 
 V = TypeVar("V")
 V_co = TypeVar("V_co", covariant=True)

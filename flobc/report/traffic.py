@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from flobc.learning.model_spec import build_step_coding
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.parameter_fields import count_keys_bytes
 from flobc.report.text_formatting import show_size
+from flobc.task_api.model_spec import build_step_coding
 
 
 @dataclass(frozen=True)

@@ -9,11 +9,10 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 
-from flobc.chain.data_shards import ShardAssignment, find_nonfinite_training_value
 from flobc.chain.invitations import find_health_issue
 from flobc.chain.problem_notices import WINDOW, Notice, NoticeWatch
 from flobc.errors import FlobcError
-from flobc.learning.task import Task
+from flobc.federation.data_shards import ShardAssignment, find_nonfinite_training_value
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import Block
@@ -23,6 +22,7 @@ from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.runtime.metrics import count_notices
+from flobc.task_api.task import Task
 
 FILE_NAME = "health-issues"
 """Name of a file in a service's data directory. It lists the nodes that do not take part in the chain, with causes."""

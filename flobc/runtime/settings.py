@@ -15,9 +15,9 @@ from flobc.adapters.grpc import TlsSettings
 from flobc.adapters.grpc.connections import Addresses
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.redis.client import RedisSettings
-from flobc.chain.data_shards import ShardAssignment
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
+from flobc.federation.data_shards import ShardAssignment
 from flobc.runtime.credentials import File, GrpcAccess, KafkaAccess, RedisAccess, validate_access
 
 FILE_OPTION = "--settings"

@@ -7,14 +7,12 @@ from dataclasses import dataclass, field, replace
 
 import numpy as np
 
-from flobc.chain.data_shards import Shards
-from flobc.chain.genesis_builder import Federation
+from flobc.attacks import Attack, AttackerKnowledge, Backdoor, LabelFlip, choose_attackers, parse_attack
 from flobc.config.run_settings import RunSettings
+from flobc.data.task_uri import list_classes
 from flobc.errors import NotFoundError, UsageError
-from flobc.learning.attacks import Attack, AttackerKnowledge, Backdoor, LabelFlip, choose_attackers, parse_attack
-from flobc.learning.batched_task import prefers_many
-from flobc.learning.task import Examples, ExplainedTask, Task, Vector
-from flobc.learning.task_uri import list_classes
+from flobc.federation.data_shards import Shards
+from flobc.federation.genesis_builder import Federation
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine
 from flobc.node.local_update import Training
 from flobc.node.seeds import derive_seed
@@ -24,6 +22,8 @@ from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import Identity
 from flobc.protocol.roles.duty_types import Train
 from flobc.simulation.memory_budget import HELD_BYTES
+from flobc.task_api.batched_task import prefers_many
+from flobc.task_api.task import Examples, ExplainedTask, Task, Vector
 
 MAX_KNOWN = 50
 """Attackers know the updates of at most this many honest trainers. More updates would hardly help them."""

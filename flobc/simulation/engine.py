@@ -19,14 +19,13 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
-from flobc.chain.data_shards import Shards
-from flobc.chain.genesis_builder import Federation
 from flobc.chain.round_observers import Observer, TestReport
 from flobc.chain.run_directory import Stores
-from flobc.config.privacy_defaults import count_affordable
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, FlobcError
-from flobc.learning.task import RoundAwareTask, Task, measure
+from flobc.federation.data_shards import Shards
+from flobc.federation.genesis_builder import Federation
+from flobc.frameworks.thread_limits import limited_threads, prepare_worker
 from flobc.node.aggregation import is_genuine
 from flobc.node.chain_followers import Environment, SharedLog
 from flobc.node.learning_engine import LearningEngine
@@ -34,13 +33,13 @@ from flobc.node.payload_encryption import PayloadReader
 from flobc.node.retention import Retention
 from flobc.node.schedulers import VirtualScheduler, WallScheduler
 from flobc.node.scorer import LocalScorer
-from flobc.node.thread_limits import limited_threads, prepare_worker
 from flobc.node.trainer import TrainerContext
 from flobc.node.validator import ValidatorNode
 from flobc.numerics.codecs.chunking import EncodedUpdate
 from flobc.numerics.thread_pool import available_cores, inline
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import LazyChunks, Payload
+from flobc.privacy.accountant import count_affordable
 from flobc.process_memory import limit_kept_memory
 from flobc.protocol.consensus.state import ChainState, build_initial_state, exceeds_norm_bound
 from flobc.protocol.messages import Join, UpdateHeader, compute_update_id
@@ -53,6 +52,7 @@ from flobc.simulation.scenario import Scenario
 from flobc.simulation.stragglers import Speeds
 from flobc.simulation.trainer_states import TrainerStates
 from flobc.simulation.trainers import Trainers, TrainingPool
+from flobc.task_api.task import RoundAwareTask, Task, measure
 
 _KEPT_IF_LARGE_BYTES = 1 << 26
 NETWORK_MS = 5

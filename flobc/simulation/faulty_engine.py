@@ -12,9 +12,9 @@ import functools
 import hashlib
 from concurrent.futures import Future
 
-from flobc.chain.genesis_builder import derive_identity, derive_operator
+from flobc.attacks.byzantine_validators import choose_accomplices
+from flobc.chain.sandbox_keys import derive_identity, derive_operator
 from flobc.errors import FlobcError
-from flobc.learning.model_spec import build_step_coding
 from flobc.node.chain_followers import Appender, Environment, LiveFollower
 from flobc.node.scorer import Scorer
 from flobc.node.validator import ValidatorNode
@@ -32,7 +32,6 @@ from flobc.protocol.messages import (
     encode_record,
     sign,
 )
-from flobc.simulation.byzantine_validators import choose_accomplices
 from flobc.simulation.churn import list_cuts, plan_churn
 from flobc.simulation.clock_skew import NodeClock
 from flobc.simulation.distributions import draw_share
@@ -40,6 +39,7 @@ from flobc.simulation.engine import EngineDeps, SimulationEngine
 from flobc.simulation.network import Network, Node
 from flobc.simulation.scenario_loader import SimulationSpec, list_joiners
 from flobc.simulation.validators import BatchScorer, VirtualValidator
+from flobc.task_api.model_spec import build_step_coding
 
 HEADER_BYTES = 400
 """Size of an update in the log beyond its payload: its header and the frames of its records."""

@@ -15,10 +15,10 @@ import numpy as np
 
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads
 from flobc.chain.run_directory import Stores, open_residual_files
-from flobc.learning.task import Vector
 from flobc.numerics.thread_pool import available_cores
 from flobc.process_memory import measure_free_bytes
 from flobc.protocol.genesis import Genesis
+from flobc.task_api.task import Vector
 
 HELD_BYTES = 1 << 28
 """The updates of a round stay in memory if they need at most this much."""

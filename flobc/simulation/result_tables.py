@@ -8,8 +8,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from flobc.chain.data_shards import Shards
-from flobc.chain.genesis_builder import Federation
+from flobc.attacks import Attack
 from flobc.chain.round_observers import Observer, RoundReport, TestReport
 from flobc.chain.summary import (
     BlockSummary,
@@ -18,7 +17,8 @@ from flobc.chain.summary import (
     summarize_block,
 )
 from flobc.config.run_settings import RunSettings, describe_fault_tolerance
-from flobc.learning.attacks import Attack
+from flobc.federation.data_shards import Shards
+from flobc.federation.genesis_builder import Federation
 from flobc.ports.scheduler import Scheduler
 from flobc.protocol.consensus.state import ChainState
 from flobc.report.writer import build_json, build_rows_csv, write_files

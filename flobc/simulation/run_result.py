@@ -12,7 +12,6 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.chain.contribution import describe_contribution, describe_range, read_statement
-from flobc.chain.genesis_builder import Federation
 from flobc.chain.problem_notices import WINDOW, Notice, NoticeWatch, describe_notice
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.in_process import StoresReader
@@ -27,15 +26,16 @@ from flobc.chain.summary import (
     summarize_block,
 )
 from flobc.chain.verification import VerifyReport, verify_chain
+from flobc.data.site_results import measure_alone, measure_sites
 from flobc.errors import NotFoundError, UsageError
-from flobc.learning.site_results import measure_alone, measure_sites
-from flobc.learning.task import AdvisingTask, Examples, ExportableTask, Splits, Vector
+from flobc.federation.genesis_builder import Federation
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.report.text_formatting import show_count
+from flobc.task_api.task import AdvisingTask, Examples, ExportableTask, Splits, Vector
 
 Row = dict[str, Any]
 """One row of a table. ``pandas.DataFrame`` accepts a list of rows."""

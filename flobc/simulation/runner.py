@@ -16,8 +16,6 @@ import numpy as np
 from flobc.adapters.experiment_trackers import Tracker, open_tracker
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.stores import FilePayloads
-from flobc.chain.data_shards import build_shards
-from flobc.chain.genesis_builder import Federation, build_federation, validate_same_model
 from flobc.chain.round_observers import Observer, RoundReport, TestReport
 from flobc.chain.run_directory import (
     SCENARIO,
@@ -35,18 +33,15 @@ from flobc.chain.run_directory import (
     save_settings,
     validate_no_simulation,
 )
-from flobc.chain.stored_encoding import record_data, restore_encoding
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS, build_settings, change_settings, read_values
-from flobc.config.privacy_defaults import validate_budget
 from flobc.config.run_settings import RunSettings, end_schedule, validate_settings
 from flobc.errors import UsageError
-from flobc.learning.batched_task import SerialTask
-from flobc.learning.pytorch.device import set_device
-from flobc.learning.task import Task
-from flobc.learning.task_code import validate_same_code
-from flobc.learning.tasks import get_task
-from flobc.node.task_workers import TaskInProcesses
+from flobc.federation.data_shards import build_shards
+from flobc.federation.genesis_builder import Federation, build_federation, validate_same_model
+from flobc.federation.privacy_defaults import validate_budget
+from flobc.federation.stored_encoding import record_data, restore_encoding
+from flobc.frameworks.pytorch.device import set_device
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import SEED_BYTES, Identity
@@ -54,6 +49,11 @@ from flobc.report.machine_info import describe_machine
 from flobc.simulation.engine import EngineDeps, SimulationEngine
 from flobc.simulation.memory_budget import count_workers, has_room, move_to_disk, move_to_file
 from flobc.simulation.run_result import Callback, RunResult, build_history_row
+from flobc.simulation.task_workers import TaskInProcesses
+from flobc.task_api.batched_task import SerialTask
+from flobc.task_api.task import Task
+from flobc.tasks import get_task
+from flobc.tasks.task_code import validate_same_code
 
 logger = logging.getLogger(__name__)
 

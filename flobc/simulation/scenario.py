@@ -11,10 +11,10 @@ from typing import Annotated
 
 from pydantic import Field
 
+from flobc.attacks.byzantine_validators import parse_validator_attack
 from flobc.config.file_validation import FileModel, build_model, parsed
 from flobc.config.parameters import FEDERATION, PARAMETERS, TRAINING, Given
 from flobc.config.value_types import ValueType, choice, duration, number, rate, share, text, whole
-from flobc.simulation.byzantine_validators import parse_validator_attack
 from flobc.simulation.distributions import Constant, Distribution, Nodes, NodeSelection, distribution_of
 
 ACTIONS = ("join", "leave", "crash", "return", "remove")

@@ -7,17 +7,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from flobc.chain.data_shards import Shards, build_shards
-from flobc.chain.genesis_builder import Federation, build_genesis, derive_identities
 from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import Observer
 from flobc.chain.run_directory import settings_to_json
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.config.run_settings import build_train_settings
-from flobc.learning.batched_task import prefers_many
-from flobc.learning.pytorch.device import get_device, set_device
-from flobc.learning.task import Task
-from flobc.learning.tasks import get_task
+from flobc.federation.data_shards import Shards, build_shards
+from flobc.federation.genesis_builder import Federation, build_genesis, derive_identities
+from flobc.frameworks.pytorch.device import get_device, set_device
 from flobc.numerics.thread_pool import available_cores
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.parameter_fields import PPM
@@ -26,6 +23,9 @@ from flobc.simulation.faulty_engine import FaultyEngine
 from flobc.simulation.result_tables import Results, save_results
 from flobc.simulation.runner import open_processes, open_stores
 from flobc.simulation.scenario_loader import SimulationSpec, list_joiners
+from flobc.task_api.batched_task import prefers_many
+from flobc.task_api.task import Task
+from flobc.tasks import get_task
 
 MIN_FOR_PROCESSES = 200
 """With fewer trainers per round, no worker processes are used, because starting them takes longer than they save."""

@@ -1,4 +1,4 @@
-"""The states that the trainers of one process keep for themselves (:mod:`flobc.learning.local_state`)."""
+"""The states that the trainers of one process keep for themselves (:mod:`flobc.task_api.local_state`)."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from functools import partial
 from pathlib import Path
 
 from flobc.adapters.filesystem.local_states import FileLocalStates
-from flobc.learning.evaluation_feedback import FeedbackTask
-from flobc.learning.local_state import StatefulTask, StateMeasuringTask
-from flobc.learning.task import Examples, Task, Vector
+from flobc.task_api.evaluation_feedback import FeedbackTask
+from flobc.task_api.local_state import StatefulTask, StateMeasuringTask
+from flobc.task_api.task import Examples, Task, Vector
 
 
 class TrainerStates:

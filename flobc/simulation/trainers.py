@@ -7,9 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from flobc.learning.attacks import Attack
-from flobc.learning.batched_task import prefers_many
-from flobc.learning.task import Examples, TrainSettings
+from flobc.attacks import Attack
 from flobc.node.batched_training import Finish, train_jointly
 from flobc.node.chain_followers import Environment, Follower
 from flobc.node.learning_engine import LearningEngine
@@ -22,6 +20,8 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Join, UpdateHeader
 from flobc.simulation.clock_skew import NodeClock
 from flobc.simulation.stragglers import Speeds
+from flobc.task_api.batched_task import prefers_many
+from flobc.task_api.task import Examples, TrainSettings
 
 R = TypeVar("R")
 

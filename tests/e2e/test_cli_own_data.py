@@ -12,10 +12,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from flobc.chain.data_shards import ShardAssignment, build_shards, load_training_shards
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
-from flobc.learning.tasks import get_task
+from flobc.federation.data_shards import ShardAssignment, build_shards, load_training_shards
+from flobc.tasks import get_task
 
 
 @pytest.fixture

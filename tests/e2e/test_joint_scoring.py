@@ -13,7 +13,8 @@ import pytest
 import flobc
 from examples.numpy_task import task
 from flobc.adapters.filesystem.stores import FileBlocks
-from flobc.chain.genesis_builder import derive_identity
+from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS
+from flobc.chain.sandbox_keys import derive_identity
 from flobc.errors import DataError, TransientError
 from flobc.node import joint_scoring
 from flobc.node.aggregation import UpdateEngine
@@ -22,7 +23,6 @@ from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Reason
 from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, list_solo, read_loss
 from flobc.protocol.messages import Mark
 from flobc.protocol.trust import WEIGHT_ONE
-from flobc.simulation.byzantine_validators import VALIDATOR_ATTACKS
 from tests.support.embedded import Simulation, build_settings
 from tests.support.simulations import simulate_text
 

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from flobc import run
-from flobc.chain.data_shards import build_shards
 from flobc.cli.main import main
 from flobc.config.run_settings import RunSettings, get_preset
 from flobc.experiments.privacy_attacks.evaluation import LeakageEvaluation
 from flobc.experiments.privacy_attacks.threat_models import POSITIONS, ObservedChain
-from flobc.learning.tasks import get_task
+from flobc.federation.data_shards import build_shards
+from flobc.tasks import get_task
 
 ONE_STEP = {"steps": 1, "batch_size": 8, "optimizer": "sgd", "learning_rate": 0.1}
 """Each update gives away most of its examples."""

@@ -11,11 +11,11 @@ import pytest
 import torch
 
 from flobc import DataSource, get_task, run
-from flobc.chain.model_export import export_folder
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
 from flobc.errors import DataError, UsageError
-from flobc.learning.tasks.predict import predict
+from flobc.federation.model_export import export_folder
+from flobc.tasks.predict import predict
 from tests.support.pretrained import write_bert, write_stripes, write_topics
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]

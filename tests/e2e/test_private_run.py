@@ -9,13 +9,13 @@ import pytest
 
 from flobc import run
 from flobc.adapters.filesystem.stores import FilePayloads
-from flobc.chain.data_shards import build_shards
-from flobc.chain.genesis_builder import build_federation
 from flobc.chain.privacy_budget import compute_spending, read_spending
 from flobc.chain.readers import open_chain
 from flobc.chain.round_observers import Observer
 from flobc.cli.main import main
 from flobc.errors import UsageError
+from flobc.federation.data_shards import build_shards
+from flobc.federation.genesis_builder import build_federation
 from flobc.simulation.engine import EngineDeps, SimulationEngine
 from flobc.simulation.runner import choose_settings, open_stores
 from tests.support.crashes import Killed, KillSwitch

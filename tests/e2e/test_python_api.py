@@ -13,10 +13,10 @@ from sklearn.datasets import load_diabetes
 from torch import nn
 
 from flobc import run
+from flobc.data.partitioning import split_three_ways
 from flobc.errors import UsageError
-from flobc.learning.data.partitioning import split_three_ways
-from flobc.learning.pytorch.task import TorchTask
-from flobc.learning.task import DataSource, Examples, Splits, TrainSettings
+from flobc.frameworks.pytorch.task import TorchTask
+from flobc.task_api.task import DataSource, Examples, Splits, TrainSettings
 
 ATTACKED = {"task": "digits:softmax", "trainers": 5, "rounds": 3, "attack": "sign_flip:factor=3@0.2"}
 

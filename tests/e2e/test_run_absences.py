@@ -11,10 +11,10 @@ import pytest
 from examples.numpy_task import SoftmaxRegression
 from flobc.chain.round_observers import RoundReport
 from flobc.errors import FlobcError
-from flobc.learning.task import TrainResult
 from flobc.protocol.blocks import Reason
 from flobc.protocol.trust import INITIAL_TRUST
 from flobc.simulation.engine import SimulationEngine
+from flobc.task_api.task import TrainResult
 from tests.support.embedded import RoundRecorder, Simulation, build_settings
 from tests.support.forgers import ForgedRun, publish_nothing
 

@@ -12,9 +12,9 @@ from torch import nn
 from flobc import run
 from flobc.config.parameters import change_settings
 from flobc.config.run_settings import get_preset
-from flobc.learning.data.partitioning import split_three_ways
-from flobc.learning.pytorch.task import TorchTask
-from flobc.learning.task import DataSource, Examples, Splits, TrainSettings
+from flobc.data.partitioning import split_three_ways
+from flobc.frameworks.pytorch.task import TorchTask
+from flobc.task_api.task import DataSource, Examples, Splits, TrainSettings
 from tests.support.plain_averaging import average_plainly
 
 

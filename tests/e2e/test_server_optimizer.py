@@ -12,14 +12,13 @@ from flobc.adapters.filesystem.stores import get_model_name
 from flobc.adapters.grpc.clients import require_block_layout
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.export import export_chain
-from flobc.chain.model_export import export_model
 from flobc.chain.model_replay import ModelReplay
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.config.parameters import build_settings, read_values
 from flobc.errors import UsageError, VerificationError
 from flobc.experiments.privacy_attacks.known_model_changes import read_last_round
-from flobc.learning.task import Evaluation, Examples, ModelInfo, Splits, TensorInfo, TrainResult, TrainSettings
+from flobc.federation.model_export import export_model
 from flobc.node.aggregation import Sources, UpdateEngine, build_unchanged_result, find_result_defect, get_inputs
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.payload_encryption import PayloadReader
@@ -29,6 +28,7 @@ from flobc.protocol.consensus.state import build_closed_round
 from flobc.protocol.encoding import encode
 from flobc.protocol.messages import OptimizerState, Treatment
 from flobc.protocol.params import PICO
+from flobc.task_api.task import Evaluation, Examples, ModelInfo, Splits, TensorInfo, TrainResult, TrainSettings
 from tests.support import small_chain
 
 pytestmark = pytest.mark.e2e

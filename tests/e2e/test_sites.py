@@ -11,8 +11,8 @@ from sklearn.metrics import log_loss, mean_absolute_error, r2_score, roc_auc_sco
 
 from flobc import run
 from flobc.cli.main import main
-from flobc.learning.data.loader import DataOptions, load_own
-from flobc.learning.tasks.predict import predict
+from flobc.data.loader import DataOptions, load_own
+from flobc.tasks.predict import predict
 from tests.support.pretrained import write_stripes
 
 pytestmark = pytest.mark.e2e

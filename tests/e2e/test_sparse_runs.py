@@ -14,20 +14,20 @@ from flobc import TorchTask, TrainSettings, run
 from flobc.adapters.filesystem.object_store import FolderStore
 from flobc.chain.archive import archive_chain, list_parts
 from flobc.chain.export import export_chain
-from flobc.chain.genesis_builder import build_federation, choose_params
 from flobc.chain.model_replay import ModelReplay
 from flobc.chain.readers import open_chain
 from flobc.config.parameters import build_settings, read_values
 from flobc.config.run_settings import COMPRESS_FROM, build_default, settle_codec
 from flobc.errors import UsageError, VerificationError
-from flobc.learning.model_spec import build_model_spec
-from flobc.learning.tasks import get_task
+from flobc.federation.genesis_builder import build_federation, choose_params
 from flobc.node.aggregation import find_result_defect
 from flobc.node.local_update import find_mechanism
 from flobc.protocol.blocks import Closing
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import ModelSpec, TensorSpec
 from flobc.protocol.roles.trainer import choose_residual
+from flobc.task_api.model_spec import build_model_spec
+from flobc.tasks import get_task
 from tests.support.dialogue import Chain, build_params, digest
 
 pytestmark = pytest.mark.e2e

@@ -21,13 +21,13 @@ from flobc.adapters.filesystem.decryption_key_store import FileSecrets, StoredSe
 from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.chain.audit_keys import encode_grant
 from flobc.chain.export import export_chain
-from flobc.chain.model_export import export_model
 from flobc.chain.model_replay import build_update_proof
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.round_observers import Observer, RoundReport
 from flobc.chain.verification import verify_chain
 from flobc.cli.main import main
 from flobc.errors import DataError, FlobcError, UsageError, VerificationError
+from flobc.federation.model_export import export_model
 from flobc.node.payload_encryption import PayloadReader
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.merkle import merkle_root

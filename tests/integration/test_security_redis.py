@@ -13,8 +13,8 @@ from flobc.adapters.grpc import TlsSettings
 from flobc.adapters.redis.client import RedisClient, RedisSettings, check_server
 from flobc.adapters.redis.stores import RedisModels, RedisStates
 from flobc.errors import FlobcError, UsageError
-from flobc.learning.model_digest import compute_model_digest
 from flobc.protocol.consensus.state import compute_state_digest
+from flobc.task_api.model_digest import compute_model_digest
 from tests.support.certificates import build_authority, build_tls
 from tests.support.secure_redis import SecureRedis, start_secure_redis
 

@@ -18,7 +18,7 @@ from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import EXIT_STOPPED, EXIT_USAGE, EXIT_VERIFICATION, main
 from flobc.config.run_settings import RunSettings
 from flobc.errors import TransientError
-from flobc.node.thread_limits import prepare_worker
+from flobc.frameworks.thread_limits import prepare_worker
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.system import create_system
 from flobc.protocol.genesis import get_chain_id

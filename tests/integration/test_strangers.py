@@ -14,15 +14,15 @@ import pytest
 
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.redis.client import RedisClient
-from flobc.chain.data_shards import build_shards
 from flobc.chain.local_system_directory import open_secrets
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
-from flobc.learning.privacy_attacks import flatten
-from flobc.learning.tasks import get_task
+from flobc.experiments.privacy_attacks.registry import flatten
+from flobc.federation.data_shards import build_shards
 from flobc.node.payload_encryption import PayloadReader
 from flobc.ports.stores import Payload
+from flobc.tasks import get_task
 from tests.support.system import WholeSystem, whole_system
 from tests.support.topics import read_whole
 

@@ -11,9 +11,9 @@ from flobc.chain.readers import ChainReader, open_chain
 from flobc.cli.main import main
 from flobc.config.directories import get_data_directory
 from flobc.errors import FlobcError
-from flobc.learning.task import DataSource
-from flobc.learning.tasks import get_task
 from flobc.protocol.blocks import compute_header_digest
+from flobc.task_api.task import DataSource
+from flobc.tasks import get_task
 from tests.support.chain_replay import replay
 from tests.support.system import WholeSystem, whole_system
 from tests.support.system_logs import read_heads_by_height

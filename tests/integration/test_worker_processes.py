@@ -20,12 +20,12 @@ import flobc.simulation.simulate as simulation
 from flobc import run
 from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, FlobcError
-from flobc.learning.task import DataSource, Examples
-from flobc.learning.tasks import get_task
 from flobc.node.scorer import LocalScorer
-from flobc.node.task_workers import TaskInProcesses
 from flobc.simulation.scenario_loader import read_simulation
 from flobc.simulation.simulate import run_simulation
+from flobc.simulation.task_workers import TaskInProcesses
+from flobc.task_api.task import DataSource, Examples
+from flobc.tasks import get_task
 from tests.support.ports import wait_until
 
 pytestmark = pytest.mark.slow
@@ -91,8 +91,8 @@ SCRIPT = """
 import os
 import torch
 import flobc
-from flobc.learning.tasks import get_task
-from flobc.learning.pytorch.task import TorchTask
+from flobc.tasks import get_task
+from flobc.frameworks.pytorch.task import TorchTask
 
 class Model(torch.nn.Sequential):
     def __init__(self):

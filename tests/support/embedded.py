@@ -6,17 +6,17 @@ import dataclasses
 from typing import Any
 
 from examples.numpy_task import task as numpy_task
-from flobc.chain.data_shards import build_shards
-from flobc.chain.genesis_builder import Federation, build_federation
 from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import Observer, RoundReport
 from flobc.chain.run_directory import Stores, build_memory_stores
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.config.run_settings import RunSettings
-from flobc.learning.task import Task
+from flobc.federation.data_shards import build_shards
+from flobc.federation.genesis_builder import Federation, build_federation
 from flobc.protocol.blocks import Block, Decision
 from flobc.protocol.consensus.state import ChainState
 from flobc.simulation.engine import EngineDeps, SimulationEngine
+from flobc.task_api.task import Task
 from tests.support.dialogue import build_joint_params
 
 CHUNK_SIZE = 4

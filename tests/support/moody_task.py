@@ -10,7 +10,7 @@ from pathlib import Path
 
 import numpy as np
 
-from flobc.learning.task import Evaluation, Examples, Vector
+from flobc.task_api.task import Evaluation, Examples, Vector
 from tests.support.paced_task import QUICK_S, PacedRegression
 
 MOODS = "FLOBC_TEST_MOODS"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from examples.numpy_task import SoftmaxRegression
-from flobc.learning.task import Examples, TrainResult, TrainSettings, Vector
+from flobc.task_api.task import Examples, TrainResult, TrainSettings, Vector
 
 TRAINING_S = 0.3
 QUICK_S = 0.1

@@ -6,14 +6,14 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from flobc.chain.data_shards import build_shards
 from flobc.config.run_settings import RunSettings
-from flobc.learning.objectives import OBJECTIVES, Objective, count_answers
-from flobc.learning.pytorch.batches import Batch, load_batch
-from flobc.learning.pytorch.model_factory import find_dtype
-from flobc.learning.pytorch.task import TorchTask
-from flobc.learning.task import Evaluation, Task, TrainSettings
+from flobc.federation.data_shards import build_shards
+from flobc.frameworks.pytorch.batches import Batch, load_batch
+from flobc.frameworks.pytorch.model_factory import find_dtype
+from flobc.frameworks.pytorch.objectives import OBJECTIVES, Objective, count_answers
+from flobc.frameworks.pytorch.task import TorchTask
 from flobc.node.seeds import derive_seed
+from flobc.task_api.task import Evaluation, Task, TrainSettings
 
 
 def average_plainly(task: Task, settings: RunSettings) -> Evaluation:

@@ -28,11 +28,11 @@ from flobc.adapters.memory_stores import (
     MemorySteps,
 )
 from flobc.adapters.redis.stores import LedgerStores
-from flobc.chain.data_shards import build_shards
-from flobc.chain.genesis_builder import build_federation
 from flobc.chain.model_history import ModelHistory
 from flobc.config.run_settings import RunSettings, build_train_settings
-from flobc.learning.tasks import get_task
+from flobc.federation.data_shards import build_shards
+from flobc.federation.genesis_builder import build_federation
+from flobc.frameworks.thread_limits import prepare_worker
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.chain_followers import LightFollower
 from flobc.node.learning_engine import LearningEngine
@@ -40,7 +40,6 @@ from flobc.node.model_updates import ModelUpdater
 from flobc.node.payload_encryption import PayloadReader, ReadingStores
 from flobc.node.peer_fetching import FetchedModels
 from flobc.node.scorer import LocalScorer
-from flobc.node.thread_limits import prepare_worker
 from flobc.node.trainer import TrainerContext, TrainerSpec
 from flobc.ports.telemetry import NO_TRACES, Tracer
 from flobc.protocol.blocks import Block
@@ -51,6 +50,7 @@ from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.runtime.event_loop import UPDATE_PARTITIONS, EventLoop, Topics
 from flobc.runtime.log_start_position import Snapshots, find_validator_start
 from flobc.runtime.metrics import StopHeight
+from flobc.tasks import get_task
 from flobc_ledger.pruning import Pruner
 from flobc_ledger.recorder import Recorder
 from flobc_ledger.service import LedgerService

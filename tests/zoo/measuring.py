@@ -24,16 +24,16 @@ import torch
 from safetensors.torch import load_file
 
 from flobc import run
-from flobc.chain.data_shards import build_shards
-from flobc.chain.model_export import export_model
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.config.run_settings import RunSettings, get_preset
-from flobc.learning.objectives import OBJECTIVES
-from flobc.learning.pytorch.batches import load_batch
-from flobc.learning.pytorch.model_factory import find_dtype
-from flobc.learning.pytorch.task import TorchTask
-from flobc.learning.task import Evaluation, Task
+from flobc.federation.data_shards import build_shards
+from flobc.federation.model_export import export_model
+from flobc.frameworks.pytorch.batches import load_batch
+from flobc.frameworks.pytorch.model_factory import find_dtype
+from flobc.frameworks.pytorch.objectives import OBJECTIVES
+from flobc.frameworks.pytorch.task import TorchTask
+from flobc.task_api.task import Evaluation, Task
 from tests.support.plain_averaging import average_plainly, evaluate_plainly, feed_few
 from tests.zoo.architectures import ZOO, Architecture
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from flobc.learning.task import (
+from flobc.task_api.task import (
     DataSource,
     Evaluation,
     Examples,

@@ -6,7 +6,7 @@ import math
 
 import fashion_training as training
 
-from flobc.learning.task import (
+from flobc.task_api.task import (
     DataSource,
     Evaluation,
     Examples,

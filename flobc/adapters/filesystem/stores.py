@@ -14,12 +14,12 @@ import numpy as np
 
 from flobc.adapters.filesystem.atomic_files import RecycledFiles, measure_open, read_regular, write_atomically
 from flobc.errors import DataError, RemoteProtocolError
-from flobc.learning.task import Vector
 from flobc.ports.stores import LazyChunks, Payload, require_sealing
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.messages import Seal, UpdateHeader, decode_record, encode_record
+from flobc.task_api.task import Vector
 
 MAX_TENSOR_BYTES = 1 << 32
 """Longest file of a payload or model. A longer one would not fit into a reader's memory."""

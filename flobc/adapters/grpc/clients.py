@@ -25,7 +25,6 @@ from flobc.adapters.grpc.resumable_downloads import (
 from flobc.adapters.grpc.streaming import DIGEST_BYTES, MAX_BLOCK_BYTES, MAX_HEIGHT
 from flobc.adapters.grpc.stubs import BlobsStub, LedgerStub
 from flobc.errors import DataError, RemoteProtocolError, UsageError
-from flobc.learning.task import Vector
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import EMPTY_BODY, Block, UpdateProof
 from flobc.protocol.configuration import Configuration
@@ -35,6 +34,7 @@ from flobc.protocol.encoding import encode, find_end
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.merkle import verify_inclusion
 from flobc.protocol.roles.log_checkpoint import Checkpoint
+from flobc.task_api.task import Vector
 
 NUM_DECISIONS_AT = 112
 HEADER_BYTES = 249

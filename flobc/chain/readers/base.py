@@ -12,7 +12,6 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 
 from flobc.errors import DataError
-from flobc.learning.task import Vector
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import EMPTY_BODY, Block, CertifiedHeader
 from flobc.protocol.configuration import Configuration, get_first_configuration
@@ -22,6 +21,7 @@ from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
+from flobc.task_api.task import Vector
 
 POLL_S = 0.5
 """Time between two checks of stored files for new blocks."""

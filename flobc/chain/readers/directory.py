@@ -10,7 +10,6 @@ from pathlib import Path
 from flobc.adapters.filesystem.atomic_files import open_regular, read_regular
 from flobc.adapters.filesystem.record_log import LogReader
 from flobc.adapters.filesystem.stores import MAX_BLOCK_BYTES, FileModels, FilePayloads, get_block_path, read_block
-from flobc.chain.genesis_builder import derive_identity
 from flobc.chain.readers.base import ChainReader
 from flobc.chain.run_directory import (
     is_run_directory,
@@ -21,11 +20,12 @@ from flobc.chain.run_directory import (
     load_tests,
     require_usable,
 )
+from flobc.chain.sandbox_keys import derive_identity
 from flobc.errors import DataError
-from flobc.learning.task import Vector
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import encode
+from flobc.task_api.task import Vector
 
 
 class DirectoryReader(ChainReader):

@@ -36,13 +36,13 @@ from flobc.adapters.filesystem.stores import (
 from flobc.chain.readers.base import ChainReader
 from flobc.chain.run_directory import require_usable
 from flobc.errors import DataError, RemoteProtocolError
-from flobc.learning.task import Vector
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.encryption import SECRET_BYTES
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.log_checkpoint import Checkpoint
+from flobc.task_api.task import Vector
 
 FORMAT = "flobc-chain"
 VERSION = 1

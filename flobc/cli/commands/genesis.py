@@ -23,10 +23,10 @@ from flobc.cli.run_options import (
 )
 from flobc.cli.shared_options import DIR, FILE, KEY
 from flobc.config.parameters import PARAMETERS, Given, build_settings
-from flobc.config.privacy_defaults import require_rounds
 from flobc.config.run_settings import RunSettings
 from flobc.config.value_types import digest, expand_path
 from flobc.errors import UsageError
+from flobc.federation.privacy_defaults import require_rounds
 from flobc.ops.genesis_drafts import (
     Draft,
     Role,

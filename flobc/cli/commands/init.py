@@ -8,8 +8,8 @@ from pathlib import Path
 from flobc.cli.click_extensions import argument, command
 from flobc.cli.output import Console
 from flobc.config.value_types import path
+from flobc.data.party_files import new_directory
 from flobc.errors import UsageError
-from flobc.learning.data.party_files import new_directory
 from flobc.version import __version__
 
 _TASK = '''"""The model and the data of {name}. Change both; everything else is up to FLoBC.

@@ -10,7 +10,7 @@ from flobc.cli.click_extensions import Group
 from flobc.cli.output import Console
 from flobc.config.parameters import PARAMETERS
 from flobc.config.run_settings import PRESETS, get_preset
-from flobc.learning.tasks import get_task, shipped_names
+from flobc.tasks import get_task, shipped_names
 
 
 @click.group("list", cls=Group)

@@ -12,14 +12,9 @@ from typing import Any
 import click
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
-from flobc.chain.data_shards import find_source
-from flobc.chain.genesis_builder import validate_same_model
-from flobc.chain.model_card import NO_TEST_SET
-from flobc.chain.model_export import export_folder, export_model, read_model
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.decryption_keys import load_decryption_keys
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
-from flobc.chain.stored_encoding import find_encoding_for_export, has_changed, restore_encoding
 from flobc.chain.verification import require_chain_id
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options, require_height
 from flobc.cli.click_extensions import Group, argument, bundle, flag, option
@@ -30,7 +25,14 @@ from flobc.cli.shared_options import FILE, NAME, PATH, chain_id_option, data_dir
 from flobc.config.directories import get_data_directory
 from flobc.config.value_types import path, whole
 from flobc.errors import DataError, TransientError, UsageError
-from flobc.learning.task import (
+from flobc.federation.data_shards import find_source
+from flobc.federation.genesis_builder import validate_same_model
+from flobc.federation.model_card import NO_TEST_SET
+from flobc.federation.model_export import export_folder, export_model, read_model
+from flobc.federation.stored_encoding import find_encoding_for_export, has_changed, restore_encoding
+from flobc.ops.polling import wait_until
+from flobc.protocol.genesis import Genesis
+from flobc.task_api.task import (
     DataDependentTask,
     DataSource,
     ExplainedTask,
@@ -39,9 +41,7 @@ from flobc.learning.task import (
     Splits,
     Task,
 )
-from flobc.learning.tasks import get_task
-from flobc.ops.polling import wait_until
-from flobc.protocol.genesis import Genesis
+from flobc.tasks import get_task
 
 
 @click.group(cls=Group)
@@ -206,7 +206,7 @@ def evaluate(
     PATH is an exported model, or a chain as for export. Without --data, the chain's task loads its test set from
     --data-dir. --data needs a model that was trained with --data.
     """
-    from flobc.learning.tasks.evaluate import evaluate_export  # noqa: PLC0415 - loads torch
+    from flobc.tasks.evaluate import evaluate_export  # noqa: PLC0415 - loads torch
 
     if partition_by and data is None:
         raise UsageError("--partition-by needs --data; name a table.")
@@ -251,7 +251,7 @@ def _load_splits(genesis: Genesis, task: Task, source: DataSource) -> Splits:
 
 def measure_chain(reader: ChainReader, height: int | None, task: Task, splits: Splits) -> list[dict[str, Any]]:
     """Return the results of a certified model on the task's test set. **Raises** UsageError for another model."""
-    from flobc.learning.site_results import measure_all  # noqa: PLC0415 - as above
+    from flobc.data.site_results import measure_all  # noqa: PLC0415 - as above
 
     validate_same_model(task, reader.genesis)
     return measure_all(task, read_model(reader, height), splits.test, splits.test_groups)
@@ -278,7 +278,7 @@ def predict(model_file: Path, file: Path, out: Path | None, console: Console) ->
     MODEL is the exported file or folder of a model that was trained with --data. PATH is a table with the model's
     columns, a folder of such tables, or images.
     """
-    from flobc.learning.tasks.predict import predict as run_model  # noqa: PLC0415 - loads torch
+    from flobc.tasks.predict import predict as run_model  # noqa: PLC0415 - loads torch
 
     if out is not None and out.exists():
         raise UsageError(f"{out} exists already and is never overwritten; choose another name.")

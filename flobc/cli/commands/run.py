@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flobc import api
-from flobc.chain.genesis_builder import choose_params
 from flobc.chain.privacy_budget import compute_spending, describe_spending
 from flobc.chain.problem_notices import list_sentences
 from flobc.chain.readers import open_chain
@@ -56,11 +55,12 @@ from flobc.config.parameters import PARAMETERS, Given, build_settings, change_se
 from flobc.config.run_settings import RunSettings, end_schedule
 from flobc.config.value_types import text
 from flobc.errors import DataError, UsageError
-from flobc.learning.tasks import get_task
+from flobc.federation.genesis_builder import choose_params
 from flobc.process_memory import keep_freed_memory
 from flobc.protocol.blocks import Reason, compute_header_digest
 from flobc.report.text_formatting import show_count
 from flobc.simulation.run_result import Row, RunResult
+from flobc.tasks import get_task
 
 if TYPE_CHECKING:
     from flobc.explorer.background_process import BackgroundExplorer

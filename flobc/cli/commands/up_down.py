@@ -22,9 +22,9 @@ from flobc.cli.run_options import (
 )
 from flobc.cli.shared_options import system_option
 from flobc.config.parameters import Given, build_settings, find_conflict
-from flobc.config.privacy_defaults import require_rounds
 from flobc.config.value_types import whole
 from flobc.errors import UsageError
+from flobc.federation.privacy_defaults import require_rounds
 from flobc.ops.local.system import create_system, start_system, stop_system
 from flobc.report.text_formatting import show_count
 from flobc.report.traffic import compute_traffic

@@ -20,12 +20,9 @@ from typing import Any
 
 import numpy as np
 
-from flobc.chain.data_shards import Shards
-from flobc.chain.genesis_builder import Federation
 from flobc.experiments.privacy_attacks.image_serialization import encode_pictures
 from flobc.experiments.privacy_attacks.known_model_changes import PublicRound, list_changes, read_last_round
-from flobc.experiments.privacy_attacks.threat_models import POSITIONS, ObservedChain, PartyView
-from flobc.learning.privacy_attacks import (
+from flobc.experiments.privacy_attacks.registry import (
     PRIVACY_ATTACKS,
     AttackResult,
     BackgroundKnowledge,
@@ -34,9 +31,12 @@ from flobc.learning.privacy_attacks import (
     Table,
     flatten,
 )
-from flobc.learning.pytorch.batches import list_used
-from flobc.learning.task import Examples, concatenate
+from flobc.experiments.privacy_attacks.threat_models import POSITIONS, ObservedChain, PartyView
+from flobc.federation.data_shards import Shards
+from flobc.federation.genesis_builder import Federation
+from flobc.frameworks.pytorch.batches import list_used
 from flobc.node.seeds import derive_seed
+from flobc.task_api.task import Examples, concatenate
 
 MAX_PICTURES = 8
 ORIGINAL = "original"

@@ -10,10 +10,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from flobc.errors import DataError, NotFoundError, PayloadFault
+from flobc.experiments.privacy_attacks.registry import ObservedChange
 from flobc.experiments.privacy_attacks.threat_models import PartyView
-from flobc.learning.privacy_attacks import ObservedChange
-from flobc.learning.pytorch.batches import count_steps
-from flobc.learning.task import TrainSettings, Vector
+from flobc.frameworks.pytorch.batches import count_steps
 from flobc.node.aggregation import UpdateEngine, build_optimizer
 from flobc.numerics.codecs.chunking import decode_update
 from flobc.protocol.blocks import Block
@@ -23,6 +22,7 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.messages import UpdateHeader
 from flobc.protocol.roles.optimizer_access import is_optimizer_state_private
 from flobc.protocol.trust import WEIGHT_ONE
+from flobc.task_api.task import TrainSettings, Vector
 
 
 @dataclass(frozen=True, eq=False)

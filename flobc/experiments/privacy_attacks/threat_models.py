@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.chain.export import export_chain
-from flobc.chain.genesis_builder import Federation
 from flobc.chain.readers import ChainReader, open_chain
+from flobc.federation.genesis_builder import Federation
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.payload_transfer import Assembler, build_records
 from flobc.ports.stores import Payload

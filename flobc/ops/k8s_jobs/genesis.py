@@ -16,21 +16,21 @@ from pathlib import Path
 
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileModels
-from flobc.chain.data_shards import find_source
-from flobc.chain.genesis_builder import compute_first_model
 from flobc.chain.invitations import create_invitation, load_invitation
 from flobc.chain.run_directory import load_genesis, load_genesis_file
 from flobc.config.directories import get_data_directory
 from flobc.errors import RemoteProtocolError, TransientError, UsageError
-from flobc.learning.model_digest import compute_model_digest
-from flobc.learning.task import DataDependentTask
-from flobc.learning.task_code import validate_same_code
-from flobc.learning.tasks import get_task
+from flobc.federation.data_shards import find_source
+from flobc.federation.genesis_builder import compute_first_model
 from flobc.ops.k8s_jobs.api_client import RETRY_S, NamespaceClient
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import decode
 from flobc.protocol.genesis import Genesis, validate_genesis
 from flobc.protocol.identity import Identity
+from flobc.task_api.model_digest import compute_model_digest
+from flobc.task_api.task import DataDependentTask
+from flobc.tasks import get_task
+from flobc.tasks.task_code import validate_same_code
 
 ROLES = ("trainer", "validator")
 OPTIONS = "flobc/options"

@@ -27,8 +27,6 @@ from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.grpc import LedgerClient, is_serving
-from flobc.chain.data_shards import build_shards
-from flobc.chain.genesis_builder import build_federation, state_budget
 from flobc.chain.local_system_directory import (
     CHECKPOINT,
     NAMES,
@@ -44,9 +42,8 @@ from flobc.chain.readers.remote_ledgers import ASKING
 from flobc.chain.run_directory import load_genesis, load_settings, save_genesis_and_settings
 from flobc.config.run_settings import RunSettings, validate_settings
 from flobc.errors import FlobcError, UsageError
-from flobc.learning.evaluation_feedback import describe_missing_feedback
-from flobc.learning.task import ExplainedTask, PartitionedTask
-from flobc.learning.tasks import get_task
+from flobc.federation.data_shards import build_shards
+from flobc.federation.genesis_builder import build_federation, state_budget
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import start_kafka
 from flobc.ops.local.redis import start_redis
@@ -56,6 +53,9 @@ from flobc.protocol.genesis import validate_admission
 from flobc.protocol.identity import Identity
 from flobc.report.text_formatting import show_count
 from flobc.runtime.settings import FILE_PREFIX, KEY_INDEX
+from flobc.task_api.evaluation_feedback import describe_missing_feedback
+from flobc.task_api.task import ExplainedTask, PartitionedTask
+from flobc.tasks import get_task
 
 logger = logging.getLogger(__name__)
 

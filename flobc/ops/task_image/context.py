@@ -15,7 +15,7 @@ from pathlib import Path
 
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
-from flobc.learning.task_code import PROJECT, TaskCode, find_task_code, read_requirements
+from flobc.tasks.task_code import PROJECT, TaskCode, find_task_code, read_requirements
 
 _OWN_REQUIREMENT = re.compile(r"flobc(?![\w.-])\s*(?:\[(?P<extras>[^\]]*)\])?", re.IGNORECASE)
 _EXTRA = re.compile(r"""(?P<requirement>[^;]*);\s*extra == ["'](?P<extra>[^"']+)["']""")

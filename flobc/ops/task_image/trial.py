@@ -20,13 +20,13 @@ from contextlib import redirect_stdout, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from flobc.chain.data_shards import ShardAssignment, load_training_shards, load_validation_shard
-from flobc.chain.genesis_builder import build_genesis
 from flobc.config.parameters import build_settings
 from flobc.errors import FlobcError, describe_origin
-from flobc.learning.tasks import get_task
+from flobc.federation.data_shards import ShardAssignment, load_training_shards, load_validation_shard
+from flobc.federation.genesis_builder import build_genesis
 from flobc.protocol.parameter_fields import CodecName
 from flobc.protocol.params import AUTO
+from flobc.tasks import get_task
 
 _SERVICES = ("flobc_trainer.service", "flobc_validator.service")
 

@@ -1,6 +1,6 @@
 """The program ``flobc-trainer``, also ``python -m flobc_trainer``."""
 
-from flobc.node.thread_limits import prepare_worker
+from flobc.frameworks.thread_limits import prepare_worker
 from flobc.runtime.main import run_service
 from flobc.runtime.settings import TrainerSettings
 from flobc.runtime.tracing import traced

@@ -24,7 +24,6 @@ from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.invitations import find_join
 from flobc.chain.run_directory import load_genesis_file
 from flobc.errors import FlobcError, LogLostError
-from flobc.learning.task import Vector
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.chain_followers import Environment, LightFollower
 from flobc.node.model_updates import ModelUpdater
@@ -56,6 +55,7 @@ from flobc.runtime.participation_monitor import (
     build_nonfinite_value_finder,
 )
 from flobc.runtime.settings import TrainerSettings, split_addresses
+from flobc.task_api.task import Vector
 from flobc_trainer.task_setup import KEPT_MODELS, build_engine, build_joint, build_learning, load_task
 from flobc_trainer.update_spool import SavedModelFiles, TrainerStorage, open_storage, recall_headers
 

@@ -7,25 +7,25 @@ from collections.abc import Sequence
 from math import inf
 
 from flobc.adapters.filesystem.local_states import FileLocalStates
-from flobc.chain.data_shards import load_training_shards
-from flobc.chain.genesis_builder import read_training, validate_same_model
-from flobc.config.privacy_defaults import count_affordable
 from flobc.errors import UsageError
-from flobc.learning.batched_task import prefers_many
-from flobc.learning.evaluation_feedback import describe_missing_feedback
-from flobc.learning.local_state import StatefulTask
-from flobc.learning.privacy.dp_sgd import require_gradients
-from flobc.learning.pytorch.device import set_device
-from flobc.learning.task import Examples, Task
-from flobc.learning.task_code import validate_same_code
-from flobc.learning.tasks import get_task
+from flobc.federation.data_shards import load_training_shards
+from flobc.federation.genesis_builder import read_training, validate_same_model
+from flobc.frameworks.pytorch.device import set_device
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.trainer import TrainerContext
 from flobc.ports.stores import ModelStore
+from flobc.privacy.accountant import count_affordable
+from flobc.privacy.dp_sgd import require_gradients
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import TrainerSettings
+from flobc.task_api.batched_task import prefers_many
+from flobc.task_api.evaluation_feedback import describe_missing_feedback
+from flobc.task_api.local_state import StatefulTask
+from flobc.task_api.task import Examples, Task
+from flobc.tasks import get_task
+from flobc.tasks.task_code import validate_same_code
 
 logger = logging.getLogger(__name__)
 

@@ -21,18 +21,16 @@ from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSteps
 from flobc.adapters.grpc import BlobClient
 from flobc.adapters.prometheus import Metrics
-from flobc.chain.data_shards import find_nonfinite_validation_value, load_validation_shard
-from flobc.chain.genesis_builder import validate_same_model
 from flobc.errors import DataError, FlobcError, TransientError, UsageError, describe_origin
-from flobc.learning.pytorch.device import set_device
-from flobc.learning.task_code import validate_same_code
-from flobc.learning.tasks import get_task
+from flobc.federation.data_shards import find_nonfinite_validation_value, load_validation_shard
+from flobc.federation.genesis_builder import validate_same_model
+from flobc.frameworks.pytorch.device import set_device
+from flobc.frameworks.thread_limits import prepare_worker
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.payload_encryption import PayloadReader, ReadingStores
 from flobc.node.peer_fetching import FetchedModels, get_payload
 from flobc.node.retention import LINGERING_ROUNDS
 from flobc.node.scorer import LocalScorer
-from flobc.node.thread_limits import prepare_worker
 from flobc.node.warm_up import warm_up_validator
 from flobc.ports.telemetry import get_current_trace, within
 from flobc.process_memory import RELEASE_S, keep_freed_memory, keep_freed_models, release_freed_memory
@@ -48,6 +46,8 @@ from flobc.protocol.roles.optimizer_access import build_credential
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.main import LoggedOutput, set_up_logging
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
+from flobc.tasks import get_task
+from flobc.tasks.task_code import validate_same_code
 
 BATCH_SIZE = 8
 """Limit for the number of updates that are scored together.

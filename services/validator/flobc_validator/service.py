@@ -29,8 +29,6 @@ from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals
 from flobc.adapters.grpc import BlobClient, BlobServer
 from flobc.chain.run_directory import load_genesis_file
 from flobc.errors import UsageError
-from flobc.learning.model_spec import build_step_coding
-from flobc.learning.task_code import validate_same_code
 from flobc.node.aggregation import is_genuine
 from flobc.node.chain_followers import Environment, LiveFollower
 from flobc.node.payload_encryption import ReadingStores
@@ -61,6 +59,8 @@ from flobc.runtime.metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, announ
 from flobc.runtime.participation_monitor import FILE_NAME, HealthIssues
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
 from flobc.runtime.tracing import list_trace_ids
+from flobc.task_api.model_spec import build_step_coding
+from flobc.tasks.task_code import validate_same_code
 from flobc_validator.log_recovery import LogRecovery
 from flobc_validator.scoring_pool import ScoringProcesses, open_reading_stores, watch_workers
 from flobc_validator.tracing import TracedLog, TracedScorer, ValidatorTraces

@@ -8,11 +8,11 @@ import pytest
 
 from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FileModels
-from flobc.chain.genesis_builder import read_training
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
-from flobc.learning.tasks import get_task
+from flobc.federation.genesis_builder import read_training
 from flobc.protocol.genesis import get_chain_id
+from flobc.tasks import get_task
 from tests.support.dialogue import identity
 
 TASK = ["--task", "synthetic:examples=50", "--quiet"]

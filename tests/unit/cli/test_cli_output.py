@@ -75,7 +75,7 @@ def test_data_list_knows_what_is_there(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "mnist").mkdir()
-    monkeypatch.setattr("flobc.learning.data.mnist_files.SYSTEM_DATA_SETS", tmp_path / "system")
+    monkeypatch.setattr("flobc.data.mnist_files.SYSTEM_DATA_SETS", tmp_path / "system")
     monkeypatch.setenv("FLOBC_DATA_DIR", str(tmp_path))
     assert main(["data", "list", "--json"]) == 0
     listed = json.loads(capsys.readouterr().out)

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from flobc.chain.genesis_builder import build_federation
 from flobc.chain.run_directory import save_genesis_and_settings
 from flobc.cli.commands.run import find_unfinished
 from flobc.cli.output import Console
 from flobc.cli.run_directories import claim_run
 from flobc.config.run_settings import RunSettings
-from flobc.learning.tasks import get_task
+from flobc.federation.genesis_builder import build_federation
+from flobc.tasks import get_task
 
 SETTINGS = RunSettings(task="synthetic:parameters=10", trainers=1, validators=1, rounds=2)
 

@@ -19,9 +19,9 @@ from flobc.config.parameters import (
 from flobc.config.run_settings import PRESETS, RunSettings, end_schedule, get_preset, validate_settings
 from flobc.config.yaml_loader import parse_document
 from flobc.errors import UsageError
-from flobc.learning.train_settings import TrainSettings
 from flobc.protocol.parameter_fields import declare, validate_parameters
 from flobc.simulation.scenario import Scenario
+from flobc.task_api.train_settings import TrainSettings
 from tests.support.command_line import parse_parameters
 from tools.docs import PAGE, build_page
 

@@ -9,7 +9,6 @@ import pytest
 
 from examples.numpy_task import task
 from flobc import run
-from flobc.chain.data_shards import build_shards
 from flobc.config.run_settings import RunSettings
 from flobc.errors import UsageError
 from flobc.experiments.definition import read_experiment
@@ -17,6 +16,7 @@ from flobc.experiments.metrics import measure
 from flobc.experiments.runner import RunOptions, report
 from flobc.experiments.statistics import choose_worst
 from flobc.experiments.trials import Overrides, ResourceUsage, TrialStore, list_trials
+from flobc.federation.data_shards import build_shards
 from flobc.node.seeds import derive_seed
 from flobc.simulation.scenario_loader import read_simulation
 from tests.support.experiments import make_part_results, make_result

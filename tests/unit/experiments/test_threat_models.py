@@ -16,7 +16,7 @@ from flobc.experiments.privacy_attacks.known_model_changes import (
     read_last_round,
 )
 from flobc.experiments.privacy_attacks.threat_models import POSITIONS, ObservedChain
-from flobc.learning.task import Vector
+from flobc.task_api.task import Vector
 
 TRAINERS = 4
 STRANGERS = ("outsider", "kafka_host")

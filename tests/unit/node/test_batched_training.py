@@ -9,13 +9,13 @@ import pytest
 
 from examples.numpy_task import SoftmaxRegression
 from flobc.adapters.memory_stores import MemoryModels
-from flobc.chain.genesis_builder import build_federation
 from flobc.config.run_settings import RunSettings
-from flobc.learning.batched_task import BatchedTask
-from flobc.learning.task import DataSource, Evaluation, Examples, TrainResult, TrainSettings, Vector
+from flobc.federation.genesis_builder import build_federation
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
+from flobc.task_api.batched_task import BatchedTask
+from flobc.task_api.task import DataSource, Evaluation, Examples, TrainResult, TrainSettings, Vector
 from tests.support.hand_scheduler import HandScheduler
 
 TASK = "examples.numpy_task:task"

@@ -4,14 +4,14 @@ import pytest
 
 from flobc import run
 from flobc.adapters.memory_stores import MemoryModels
-from flobc.chain.data_shards import build_shards
-from flobc.chain.genesis_builder import build_federation
 from flobc.config.run_settings import RunSettings
-from flobc.learning.tasks import get_task
+from flobc.federation.data_shards import build_shards
+from flobc.federation.genesis_builder import build_federation
 from flobc.node import scorer as scoring
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.scorer import LocalScorer
 from flobc.simulation import memory_budget
+from flobc.tasks import get_task
 from tests.support.dialogue import digest
 
 

@@ -6,12 +6,12 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from flobc.chain.genesis_builder import build_federation
 from flobc.config.run_settings import RunSettings
 from flobc.errors import UsageError
-from flobc.learning.task import DataSource, Examples, TrainResult, TrainSettings, Vector
-from flobc.learning.tasks import get_task
+from flobc.federation.genesis_builder import build_federation
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
+from flobc.task_api.task import DataSource, Examples, TrainResult, TrainSettings, Vector
+from flobc.tasks import get_task
 
 SETTINGS = RunSettings(task="synthetic:parameters=1000", chunk_size=300)
 TRIVIAL = get_task(SETTINGS.task)

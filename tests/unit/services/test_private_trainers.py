@@ -9,12 +9,9 @@ import pytest
 
 from examples.numpy_task import task
 from flobc.adapters.memory_stores import MemoryModels
-from flobc.chain.genesis_builder import build_federation, read_training, state_budget
 from flobc.config.run_settings import RunSettings
 from flobc.errors import UsageError
-from flobc.learning.privacy.accountant import count_updates
-from flobc.learning.privacy.secret_seed import get_public_seed
-from flobc.learning.task import DataSource
+from flobc.federation.genesis_builder import build_federation, read_training, state_budget
 from flobc.node.chain_followers import Environment, Follower
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
@@ -23,10 +20,13 @@ from flobc.node.seeds import Durations
 from flobc.node.trainer import TrainerNode, TrainerSpec
 from flobc.numerics.codecs.chunking import EncodedUpdate
 from flobc.ports.stores import Payload
+from flobc.privacy.accountant import count_updates
+from flobc.privacy.secret_seed import get_public_seed
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import ChainParams, PrivacyParams
 from flobc.runtime.settings import TrainerSettings
+from flobc.task_api.task import DataSource
 from flobc_trainer.task_setup import build_learning, load_task
 from tests.support.dialogue import Chain, build_genesis, build_params
 

@@ -14,16 +14,16 @@ from flobc import run
 from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.prometheus import Metrics
-from flobc.chain.data_shards import build_shards
-from flobc.chain.genesis_builder import build_federation
 from flobc.config.run_settings import RunSettings
 from flobc.errors import NotFoundError, TransientError, UsageError
-from flobc.learning.tasks import get_task
+from flobc.federation.data_shards import build_shards
+from flobc.federation.genesis_builder import build_federation
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.scorer import LocalScorer
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.roles.duty_types import EvaluateBase
 from flobc.runtime.settings import ValidatorSettings
+from flobc.tasks import get_task
 from flobc_validator.scoring_pool import ScoringProcesses
 from tests.support.dialogue import digest
 

@@ -8,8 +8,8 @@ import numpy as np
 
 from examples.numpy_task import task
 from flobc.adapters.memory_stores import MemoryModels
-from flobc.chain.genesis_builder import build_federation
 from flobc.config.run_settings import get_preset
+from flobc.federation.genesis_builder import build_federation
 from flobc_trainer.task_setup import KEPT_MODELS, build_engine
 
 

@@ -5,10 +5,10 @@ import re
 import pytest
 
 from examples.numpy_task import task as numpy_task
+from flobc.data.partitioning import parse_scheme, split_examples
 from flobc.errors import FlobcError
-from flobc.learning.data.partitioning import parse_scheme, split_examples
-from flobc.learning.task import DataSource
 from flobc.node.seeds import derive_seed
+from flobc.task_api.task import DataSource
 from tests.support.simulations import TINY, simulate_text
 
 BAP = "run: {trainers: 6, validators: 4, rounds: 6, sync: bap, majority_ratio: 60%, round_timeout: 5s}\n"

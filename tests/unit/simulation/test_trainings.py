@@ -8,14 +8,14 @@ import numpy as np
 import pytest
 
 from examples.numpy_task import SoftmaxRegression, task
-from flobc.chain.genesis_builder import build_federation
 from flobc.chain.run_directory import build_memory_stores
-from flobc.learning.task import DataSource, Examples, TrainResult, TrainSettings, Vector
+from flobc.federation.genesis_builder import build_federation
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
 from flobc.node.schedulers import VirtualScheduler
 from flobc.simulation import trainers as trainings
 from flobc.simulation.trainers import TrainingPool
+from flobc.task_api.task import DataSource, Examples, TrainResult, TrainSettings, Vector
 from tests.support.embedded import build_settings
 
 SHARD = task.load(DataSource()).train[np.arange(20)]

@@ -8,6 +8,17 @@ from types import SimpleNamespace
 
 import pytest
 
+from flobc.attacks.byzantine_validators import (
+    VALIDATOR_ATTACKS,
+    AttackerContext,
+    Deflation,
+    Equivocating,
+    Inflation,
+    LazyCopy,
+    RandomScores,
+    Silent,
+    parse_validator_attack,
+)
 from flobc.errors import NotFoundError, UsageError
 from flobc.protocol.consensus.state import PendingUpdate, VoteEntry
 from flobc.protocol.identity import Identity
@@ -24,17 +35,6 @@ from flobc.protocol.messages import (
     encode_record,
     sign,
     verify_message,
-)
-from flobc.simulation.byzantine_validators import (
-    VALIDATOR_ATTACKS,
-    AttackerContext,
-    Deflation,
-    Equivocating,
-    Inflation,
-    LazyCopy,
-    RandomScores,
-    Silent,
-    parse_validator_attack,
 )
 from tests.support.hand_scheduler import HandScheduler
 

@@ -1,0 +1,378 @@
+"""Dishonest validators. Each consists of an honest validator and a wrapper around its scorer or its log.
+
+An attack is written ``NAME:key=value,key=value@SHARE``, for instance ``silent@0.25``. To add an attack, write a frozen
+dataclass and enter it in ``_KINDS``. The fields of the dataclass are the options of the attack.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Collection, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass, replace
+from typing import ClassVar
+
+from flobc.attacks import AttackSpec, choose_attackers, parse_spec
+from flobc.config.run_settings import RunSettings
+from flobc.federation.genesis_builder import Federation
+from flobc.node.chain_followers import Appender
+from flobc.node.scorer import Scorer
+from flobc.node.seeds import derive_bits
+from flobc.ports.scheduler import Scheduler
+from flobc.protocol.blocks import Header
+from flobc.protocol.consensus.state import ChainState, ClosedRound
+from flobc.protocol.genesis import SCORE_ONE
+from flobc.protocol.identity import Identity
+from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, encode_loss, list_probed, read_loss
+from flobc.protocol.messages import (
+    Assessment,
+    Fault,
+    Losses,
+    Mark,
+    Ready,
+    Record,
+    RoundResult,
+    Seal,
+    UpdateHeader,
+    Vote,
+    VoteBatch,
+    decode_record,
+    encode_record,
+    sign,
+)
+from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
+from flobc.protocol.trust import WEIGHT_ONE
+
+
+@dataclass(frozen=True)
+class AttackerContext:
+    """Knowledge of an attacking validator: its number and key, the run's seed, and the other attackers.
+
+    ``trainers`` and ``validators`` are the attackers' public keys. ``get_state`` returns the state at the end of the
+    log.
+    """
+
+    index: int
+    identity: Identity
+    seed: int
+    score_step: int
+    trainers: frozenset[bytes]
+    validators: frozenset[bytes]
+    clock: Scheduler
+    get_state: Callable[[], ChainState]
+
+
+@dataclass
+class DelegatingScorer:
+    """A scorer that passes every call to another scorer. Subclasses override ``score`` and ``assess``."""
+
+    scorer: Scorer
+
+    def __post_init__(self) -> None:
+        self.max_jobs = self.scorer.max_jobs
+        self.batch_size = self.scorer.batch_size
+
+    def evaluate(self, duty: EvaluateBase) -> BaseEvaluation:
+        """Return the true loss and accuracy of a certified model."""
+        return self.scorer.evaluate(duty)
+
+    def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
+        """Return honest votes on the updates."""
+        return self.scorer.score(duties, elapsed_ms)
+
+    def assess(self, duty: Assess) -> Losses:
+        """Return the true losses."""
+        return self.scorer.assess(duty)
+
+    def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
+        """Aggregate the round honestly."""
+        return self.scorer.aggregate(closed, parent)
+
+
+@dataclass(frozen=True)
+class ValidatorAttack:
+    """Base class of validators' attacks. Its methods change nothing; each attack overrides one or both of them."""
+
+    name: ClassVar[str] = ""
+
+    def wrap_scorer(self, scorer: Scorer, who: AttackerContext) -> Scorer:
+        """Return the scorer that replaces the honest one."""
+        return scorer
+
+    def wrap_log(self, log: Appender, who: AttackerContext) -> Appender:
+        """Return a wrapper around ``log``. The validator writes its records to this wrapper."""
+        return log
+
+
+@dataclass(frozen=True)
+class Silent(ValidatorAttack):
+    """Publishes no records."""
+
+    name: ClassVar[str] = "silent"
+
+    def wrap_log(self, log: Appender, who: AttackerContext) -> Appender:
+        """Return a log that drops every record."""
+        return _NoLog()
+
+
+@dataclass(frozen=True)
+class Equivocating(ValidatorAttack):
+    """Contradicts itself. After each vote, it publishes the opposite vote.
+
+    After each ready or seal, it publishes a ready or seal for another block.
+    """
+
+    name: ClassVar[str] = "equivocating"
+
+    def wrap_log(self, log: Appender, who: AttackerContext) -> Appender:
+        """Return a log that appends a contradicting record after each record."""
+        return _DoubleLog(log, who)
+
+
+@dataclass(frozen=True)
+class LazyCopy(ValidatorAttack):
+    """Does not score updates.
+
+    It waits ``wait_ms`` for other validators' votes on an update, and copies one of the votes.
+
+    **Source**: the verifier's dilemma, Luu, Teutsch, Kulkarni and Saxena, CCS 2015.
+    """
+
+    name: ClassVar[str] = "lazy_copy"
+    wait_ms: float = 500.0
+
+    def wrap_scorer(self, scorer: Scorer, who: AttackerContext) -> Scorer:
+        """Return a scorer that votes 0 without looking at the updates."""
+        return _NoScorer(scorer)
+
+    def wrap_log(self, log: Appender, who: AttackerContext) -> Appender:
+        """Return a log that delays this validator's votes, and replaces them by copies of other validators' votes."""
+        return _CopyLog(log, who, round(self.wait_ms))
+
+
+class _NoLog:
+    """A log that drops every record."""
+
+    def append(self, key: bytes, value: bytes) -> Future[None]:
+        """Drop a record."""
+        return Future()
+
+
+@dataclass(frozen=True)
+class _DoubleLog:
+    log: Appender
+    who: AttackerContext
+
+    def append(self, key: bytes, value: bytes) -> Future[None]:
+        answer = self.log.append(key, value)
+        other = _contradict(decode_record(value))
+        if other is not None:
+            self.log.append(key, encode_record(sign(other, self.who.identity)))
+        return answer
+
+
+def _contradict(record: Record) -> VoteBatch | Ready | Seal | None:
+    if isinstance(record, VoteBatch):
+        return replace(record, votes=tuple(replace(vote, score=-vote.score, fault=Fault.NONE) for vote in record.votes))
+    if isinstance(record, Ready | Seal):
+        return replace(record, header=hashlib.sha256(record.header).digest())
+    return None
+
+
+class _NoScorer(DelegatingScorer):
+    """Votes 0 on every update, and finds the loss 0 for every model."""
+
+    def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
+        return [Vote(duty.update, 0, Fault.NONE, elapsed_ms) for duty in duties]
+
+    def assess(self, duty: Assess) -> Losses:
+        probed = len(list_probed(duty.scoring.current.probes))
+        return Losses(
+            0, 0, 0, (0,) * probed, (0,) * len(duty.solo), (Mark.NONE,) * (0 if duty.scoring.number else probed)
+        )
+
+
+@dataclass(frozen=True)
+class _CopyLog:
+    log: Appender
+    who: AttackerContext
+    wait_ms: int
+
+    def append(self, key: bytes, value: bytes) -> Future[None]:
+        record = decode_record(value)
+        if not isinstance(record, VoteBatch | Assessment):
+            return self.log.append(key, value)
+        own = record
+        answer = Future[None]()
+
+        def send() -> None:
+            copied = self._copy(own) if isinstance(own, VoteBatch) else self._copy_losses(own)
+            if copied is not None:
+                self.log.append(key, encode_record(sign(copied, self.who.identity)))
+            answer.set_result(None)  # the validator votes again later on updates without a vote
+
+        self.who.clock.call_later(self.wait_ms, send)
+        return answer
+
+    def _copy_losses(self, own: Assessment) -> Assessment | None:
+        """Return the assessment with another validator's losses. The solo losses are guessed."""
+        scoring = self.who.get_state().scoring
+        if scoring is None or (scoring.height, scoring.number) != (own.height, own.number):
+            return None
+        for key in sorted(set(scoring.current.losses).difference(self.who.validators)):
+            other = scoring.current.losses[key]
+            return replace(own, losses=replace(other, solo=(other.mean,) * len(own.losses.solo)))
+        return None
+
+    def _copy(self, batch: VoteBatch) -> VoteBatch | None:
+        """Return the batch with copied votes. It needs no update headers, because the log already contains them."""
+        state = self.who.get_state()
+        votes = tuple(copy for vote in batch.votes if (copy := self._find_other(state, vote)) is not None)
+        return replace(batch, votes=votes, headers=()) if votes else None
+
+    def _find_other(self, state: ChainState, vote: Vote) -> Vote | None:
+        pending = state.core.pending.get(vote.update)
+        others = {} if pending is None else pending.votes
+        for key in sorted(set(others).difference(self.who.validators)):
+            return replace(vote, score=others[key].score, fault=others[key].fault)
+        return None
+
+
+@dataclass(frozen=True)
+class FalseVotes(ValidatorAttack):
+    """Base class of attacks that score honestly and then falsify the votes."""
+
+    def wrap_scorer(self, scorer: Scorer, who: AttackerContext) -> Scorer:
+        """Return a scorer that falsifies the honest votes."""
+        return _FalseScorer(scorer, self, who)
+
+    def choose_score(self, header: UpdateHeader, who: AttackerContext) -> int | None:
+        """Return the false score of an update in 1e-6 units, or None to keep the true one."""
+        raise NotImplementedError
+
+    def falsify_model(self, losses: Losses) -> Losses:
+        """Return the losses with a false loss of the round's model, or unchanged."""
+        return losses
+
+
+class RandomScores(FalseVotes):
+    """Votes with random scores and reports no faults."""
+
+    name = "random"
+
+    def choose_score(self, header: UpdateHeader, who: AttackerContext) -> int | None:
+        """Return a random score."""
+        steps = SCORE_ONE // who.score_step
+        bits = derive_bits(who.seed, "random score", who.index, header.update_id.hex())
+        return (bits % (2 * steps + 1) - steps) * who.score_step
+
+
+class Inflation(FalseVotes):
+    """Gives attacking trainers the highest score for any update."""
+
+    name = "inflation"
+
+    def choose_score(self, header: UpdateHeader, who: AttackerContext) -> int | None:
+        """Return the highest score if the trainer is an attacker."""
+        return _find_highest(who) if header.trainer in who.trainers else None
+
+
+class Deflation(FalseVotes):
+    """Gives honest trainers the lowest score."""
+
+    name = "deflation"
+
+    def choose_score(self, header: UpdateHeader, who: AttackerContext) -> int | None:
+        """Return the lowest score if the trainer is honest."""
+        return None if header.trainer in who.trainers else -_find_highest(who)
+
+
+class Collusion(FalseVotes):
+    """Gives attacking trainers the highest score and honest ones the lowest, and finds every model perfect."""
+
+    name = "collusion"
+
+    def choose_score(self, header: UpdateHeader, who: AttackerContext) -> int | None:
+        """Return the highest score for an attacker, and otherwise the lowest."""
+        return _find_highest(who) if header.trainer in who.trainers else -_find_highest(who)
+
+    def falsify_model(self, losses: Losses) -> Losses:
+        """Return losses that never ask for the backstop, and that mark no update."""
+        return replace(losses, mean=encode_loss(0), model=encode_loss(0), marks=(Mark.NONE,) * len(losses.marks))
+
+
+def _find_highest(who: AttackerContext) -> int:
+    return SCORE_ONE // who.score_step * who.score_step
+
+
+@dataclass
+class _FalseScorer(DelegatingScorer):
+    attack: FalseVotes
+    who: AttackerContext
+
+    def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
+        votes = super().score(duties, elapsed_ms)
+        scores = [self.attack.choose_score(duty.header, self.who) for duty in duties]
+        return [
+            vote if vote is None or score is None else replace(vote, score=score, fault=Fault.NONE)
+            for vote, score in zip(votes, scores, strict=True)
+        ]
+
+    def assess(self, duty: Assess) -> Losses:
+        """Return losses from which the false scores follow. The highest score is ``_LIE`` times the parent's loss."""
+        losses = self.attack.falsify_model(super().assess(duty))
+        probes = duty.scoring.current.probes
+        mean, parent = (read_loss(bits) / 2**LOSS_UNIT_BITS for bits in (losses.mean, losses.parent))
+        probed = list(losses.probed)
+        for index, position in enumerate(list_probed(probes)):
+            score = self.attack.choose_score(duty.scoring.body.headers[position], self.who)
+            if score is not None:
+                probed[index] = encode_loss(
+                    mean - _LIE * abs(parent) * score / SCORE_ONE * probes[position] / WEIGHT_ONE
+                )
+        return replace(losses, probed=tuple(probed))
+
+
+_LIE = 100
+_KINDS: tuple[type[ValidatorAttack], ...] = (
+    Silent,
+    RandomScores,
+    Inflation,
+    Deflation,
+    Collusion,
+    Equivocating,
+    LazyCopy,
+)
+VALIDATOR_ATTACKS: dict[str, type[ValidatorAttack]] = {kind.name: kind for kind in _KINDS}
+
+
+def parse_validator_attack(text: str) -> AttackSpec[ValidatorAttack]:
+    """Parse ``NAME:key=value@SHARE``. **Raises** UsageError that names the invalid part."""
+    return parse_spec(text, VALIDATOR_ATTACKS, "validator attack")
+
+
+def choose_accomplices(
+    attacks: tuple[str, ...],
+    settings: RunSettings,
+    federation: Federation,
+    trainers: Collection[int],
+    clock: Scheduler,
+    get_state: Callable[[], ChainState],
+) -> dict[int, tuple[ValidatorAttack, AttackerContext]]:
+    """Return the attack and the knowledge of each dishonest validator, by the validator's number.
+
+    ``trainers`` are the numbers of the attacking trainers.
+    """
+    chosen = choose_attackers(map(parse_validator_attack, attacks), settings.validators, "validator")
+    friends = frozenset(federation.trainers[index].public_key for index in trainers)
+    fellows = frozenset(federation.validators[index].public_key for index in chosen)
+    step = max(1, settings.params.scoring.score_step)
+    return {
+        index: (
+            attack,
+            AttackerContext(
+                index, federation.validators[index], settings.seed, step, friends, fellows, clock, get_state
+            ),
+        )
+        for index, attack in sorted(chosen.items())
+    }

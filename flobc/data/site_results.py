@@ -1,0 +1,92 @@
+"""Measure a model on the test examples of each site, and compare it with what each site learns alone."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.data.partitioning import list_members
+from flobc.errors import UsageError
+from flobc.task_api.local_state import StatefulTask
+from flobc.task_api.task import Examples, Splits, Task, TrainSettings, Vector, measure
+
+ALONE_FACTOR = 3
+"""A site alone trains so many times per round. The default server optimiser makes a chain's steps 2.8 times as long."""
+
+
+def measure_all(task: Task, vector: Vector, test: Examples, sites: npt.NDArray[np.str_] | None) -> list[dict[str, Any]]:
+    """Return a row with the site ``all`` for the whole test set, and then those of :func:`measure_sites`."""
+    whole = measure(task, vector, test)
+    return [{"site": "all", "examples": len(test), **whole}, *measure_sites(task, vector, test, sites, whole)]
+
+
+def measure_sites(
+    task: Task, vector: Vector, test: Examples, sites: npt.NDArray[np.str_] | None, metrics: Iterable[str]
+) -> list[dict[str, Any]]:
+    """Return a row for each site, with ``site``, ``examples`` and the ``metrics`` that the whole test set has.
+
+    A metric is NaN if a site's examples do not define it. **Shapes**: ``vector`` (D,), ``sites`` (N,).
+    """
+    if sites is None:
+        return []
+    names, members = np.unique(sites, return_inverse=True)
+    undefined = dict.fromkeys(metrics, math.nan)
+    return [
+        {"site": name, "examples": len(rows), **_measure_site(task, vector, test[rows], undefined)}
+        for name, rows in zip(names.tolist(), list_members(members), strict=True)
+    ]
+
+
+def measure_alone(
+    task: Task, first: Vector, splits: Splits, rounds: Sequence[TrainSettings], metrics: Iterable[str]
+) -> list[dict[str, Any]]:
+    """Return the rows of :func:`measure_sites` for models that each site trains on its own examples only.
+
+    Each site starts from ``first``, and trains :data:`ALONE_FACTOR` times with the settings of each of the ``rounds``.
+    It keeps the model with the lowest loss on its own validation examples, or the last one if it has none. Sites
+    without training or test examples have no row. **Shapes**: ``first`` (D,).
+    """
+    if splits.groups is None or splits.test_groups is None:
+        return []
+    undefined = dict.fromkeys(metrics, math.nan)
+    rows = []
+    for site in np.intersect1d(splits.groups, splits.test_groups).tolist():
+        train = splits.train[np.flatnonzero(splits.groups == site)]
+        validation = splits.validation[np.flatnonzero(splits.validation_groups == site)]
+        test = splits.test[np.flatnonzero(splits.test_groups == site)]
+        vector = _train_alone(task, first, train, validation, rounds)
+        rows.append({"site": site, "examples": len(test), **_measure_site(task, vector, test, undefined)})
+    return rows
+
+
+def _train_alone(
+    task: Task, first: Vector, train: Examples, validation: Examples, rounds: Sequence[TrainSettings]
+) -> Vector:
+    vector = first
+    best = first
+    lowest = math.inf
+    state = b""
+    for seed, settings in enumerate(each for each in rounds for _ in range(ALONE_FACTOR)):
+        if isinstance(task, StatefulTask):
+            result, state = task.train_with_state(vector, train, settings, seed, state)
+        else:
+            result = task.train(vector, train, settings, seed)
+        vector = result.vector
+        loss = task.evaluate(vector, validation).loss if len(validation) else -seed
+        if loss < lowest:
+            lowest = loss
+            best = vector
+    return best
+
+
+def _measure_site(task: Task, vector: Vector, examples: Examples, undefined: dict[str, float]) -> dict[str, float]:
+    try:
+        return undefined | measure(task, vector, examples)
+    except UsageError:  # the metrics worked on the whole test set, so this site lacks a class that one needs
+        evaluation = task.evaluate(vector, examples)
+        known = {"loss": evaluation.loss, "accuracy": evaluation.accuracy}
+        return {name: known.get(name, math.nan) for name in undefined}

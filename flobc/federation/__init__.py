@@ -1,0 +1,1 @@
+"""Settings and a task become a genesis and shards, and a model becomes files."""

@@ -1,0 +1,222 @@
+"""Create a chain's genesis. In a sandbox, also derive all keys from one seed."""
+
+from __future__ import annotations
+
+import dataclasses
+import hashlib
+import json
+import logging
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from flobc.chain.sandbox_keys import derive_identity
+from flobc.config.run_settings import RunSettings, build_train_settings, encode_train_settings, settle_codec
+from flobc.data.task_uri import ENCODING
+from flobc.errors import UsageError
+from flobc.federation.data_shards import find_source
+from flobc.node.seeds import derive_seed
+from flobc.numerics.flat_vectors import check_model
+from flobc.privacy.dp_sgd import require_gradients
+from flobc.protocol.consensus.sampling import count_sample
+from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, ModelSpec, TensorSpec, validate_codec
+from flobc.protocol.identity import Identity
+from flobc.protocol.params import AUTO, ChainParams
+from flobc.task_api.model_digest import compute_model_digest
+from flobc.task_api.model_spec import build_layout, build_model_spec
+from flobc.task_api.task import DataDependentTask, Task, TrainSettings, Vector
+from flobc.tasks.task_code import compute_code_digest
+
+CHUNK_SIZE = 2**17
+SPARSE_CHUNK_SIZE = 2**19
+"""Default numbers per chunk. Each chunk costs every validator the same time, however few bytes the codec leaves."""
+FEWEST_HIDING = 3
+"""Of fewer updates, each trainer can compute the others from the public models."""
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class Federation:
+    """The data from which a run in one process creates its nodes."""
+
+    task: Task
+    training: TrainSettings
+    genesis: Genesis
+    initial_model: Vector
+    trainers: tuple[Identity, ...]
+    validators: tuple[Identity, ...]
+
+
+def derive_identities(settings: RunSettings) -> tuple[tuple[Identity, ...], tuple[Identity, ...]]:
+    """Return the trainers' and the validators' keys of a sandbox, derived from its seed."""
+    trainers = tuple(derive_identity(settings.seed, "trainer", index) for index in range(settings.trainers))
+    validators = tuple(derive_identity(settings.seed, "validator", index) for index in range(settings.validators))
+    return trainers, validators
+
+
+def build_federation(
+    settings: RunSettings, task: Task, keys: tuple[tuple[Identity, ...], tuple[Identity, ...]] | None = None
+) -> Federation:
+    """Return the data from which a run in one process creates its nodes.
+
+    ``keys`` are the trainers' and the validators' keys. By default, they are derived from the seed.
+
+    **Raises** UsageError if no chain can run with these parameters.
+    """
+    trainers, validators = keys or derive_identities(settings)
+    genesis, initial = build_genesis(
+        settings, task, [key.public_key for key in trainers], [key.public_key for key in validators]
+    )
+    training = build_train_settings(task.default_settings, settings.training)
+    return Federation(task, training, genesis, initial, trainers, validators)
+
+
+def choose_params(settings: RunSettings, task: Task, spec: ModelSpec) -> ChainParams:
+    """Return the params of a new chain: those of ``settings``, with the codec that suits the task if that is ``auto``.
+
+    A task may use any optimizer, unless it has the attribute ``has_own_loop`` and that is false.
+    """
+    optimizer = build_train_settings(task.default_settings, settings.training).optimizer
+    is_sgd = optimizer == "sgd" and not getattr(task, "has_own_loop", True)
+    return settle_codec(settings.params, spec.count("train"), is_sgd=is_sgd)
+
+
+def choose_chunk_size(params: ChainParams, spec: ModelSpec) -> int:
+    """Return the default number of coordinates in a chunk."""
+    # Running statistics are not compressed, so many of them would make a large chunk too long for a record.
+    has_few_statistics = spec.size - spec.count("train") <= CHUNK_SIZE
+    return SPARSE_CHUNK_SIZE if params.codec == "sparse" and has_few_statistics else CHUNK_SIZE
+
+
+def build_genesis(
+    settings: RunSettings, task: Task, trainers: Iterable[bytes], validators: Iterable[bytes]
+) -> tuple[Genesis, Vector]:
+    """Return the genesis for these public keys, and the first model.
+
+    **Shapes**: (D,). **Raises** UsageError if the training settings are invalid.
+    """
+    training = build_train_settings(task.default_settings, settings.training)
+    if isinstance(task, DataDependentTask):
+        task.describe_with(find_source(settings.data_directory, settings.seed))
+    if settings.params.privacy.noise:
+        require_gradients(task)
+    spec = build_model_spec(task.model_info(), CHUNK_SIZE)
+    params = choose_params(settings, task, spec)
+    validate_codec(params)  # now, so that nothing is written for a chain that cannot run
+    spec = dataclasses.replace(spec, chunk_size=settings.chunk_size or choose_chunk_size(params, spec))
+    initial = compute_first_model(task, spec, settings.seed)
+    genesis = Genesis(
+        version=PROTOCOL_VERSION,
+        name=task.name,
+        task=settings.task,
+        training=encode_train_settings(training),
+        salt=hashlib.sha256(f"flobc/1/run/{settings.seed}".encode()).digest(),
+        model=spec,
+        initial_model=compute_model_digest(initial, spec.chunk_size),
+        validators=tuple(sorted(validators)),
+        trainers=tuple(sorted(trainers)),
+        params=params,
+        code=compute_code_digest(settings.task),
+    )
+    _warn_of_small_samples(params, len(genesis.trainers))
+    _warn_of_preset(settings, task, params.codec)
+    return genesis, initial
+
+
+def _warn_of_preset(settings: RunSettings, task: Task, codec: str) -> None:
+    """Warn of what a Flower app loses without being asked: defences with its own preset, or exactness with another."""
+    if getattr(task, "default_preset", None) != "flower":
+        return
+    if settings.preset == "flower":
+        logger.warning(
+            "To compute Flower's model, the preset flower has no trust, no backstop, and no limit on an update's norm "
+            "or on the examples that a trainer claims. If trainers may be dishonest, use --preset default."
+        )
+    elif settings.params.codec == AUTO and codec != "int16":
+        logger.warning(
+            "The app's model is large, so the chain compresses its updates with the codec %s, which Flower does not; "
+            "for results closer to Flower's, use --codec int16.",
+            codec,
+        )
+
+
+def _warn_of_small_samples(params: ChainParams, trainers: int) -> None:
+    drawn = count_sample(params.sync, trainers)
+    if params.payloads == "encrypted" and drawn < min(FEWEST_HIDING, trainers):
+        logger.warning(
+            "Each round draws only %d of the %d trainers, so the models reveal single updates although these are "
+            "encrypted; raise --participation, or set --min-updates %d.",
+            drawn,
+            trainers,
+            FEWEST_HIDING,
+        )
+
+
+_BUDGET = "dp_epsilon"
+"""The name of the trainers' privacy budget among the training settings in a genesis."""
+
+
+def state_budget(genesis: Genesis, epsilon: float) -> Genesis:
+    """Return the genesis with a privacy budget for all trainers that choose none themselves (PRIV-17)."""
+    if not epsilon:
+        return genesis
+    training = {**json.loads(genesis.training), _BUDGET: epsilon}
+    return dataclasses.replace(genesis, training=json.dumps(training, sort_keys=True, separators=(",", ":")))
+
+
+def read_training(genesis: Genesis, task: Task) -> tuple[TrainSettings, float]:
+    """Return how the trainers of a chain train, and their privacy budget, which is 0 if the genesis states none."""
+    training = json.loads(genesis.training)
+    budget = float(training.pop(_BUDGET, 0.0))
+    return build_train_settings(task.default_settings, training), budget
+
+
+def compute_first_model(task: Task, spec: ModelSpec, seed: int) -> Vector:
+    """Return the first model of a chain with this seed. **Shapes**: (D,)."""
+    return check_model(task.initial_vector(derive_seed(seed, "model")), build_layout(spec))
+
+
+def validate_same_model(task: Task, genesis: Genesis) -> None:
+    """Check that a task's model is the same as the chain's, including frozen tensors (CHAIN-19).
+
+    **Raises** UsageError that names the first different tensor.
+    """
+    ours = build_model_spec(task.model_info(), genesis.model.chunk_size).tensors
+    theirs = genesis.model.tensors
+    if ours == theirs:
+        return
+    for mine, other in zip(ours, theirs, strict=False):
+        if mine.name != other.name:
+            break
+        if mine.name == ENCODING and mine != other:
+            raise UsageError(
+                f"The data of {task.name} is encoded differently here than on the chain: it has changed, or belongs to "
+                "another party. Use the data or schema with which the chain was created, or begin a new chain from "
+                "its exported model with --start-from (docs/data.md)."
+            )
+        if dataclasses.replace(mine, digest=other.digest) == other:
+            if mine.digest == other.digest:
+                continue
+            raise UsageError(
+                f"The frozen tensor {mine.name} of {task.name} has other values here than on the chain; use the "
+                "weights with which the chain was created."
+            )
+        if (
+            "frozen" in (mine.kind, other.kind)
+            and dataclasses.replace(mine, kind=other.kind, digest=other.digest) == other
+        ):
+            party = "this party" if mine.kind == "frozen" else "the maker of the genesis"
+            raise UsageError(
+                f"The tensor {mine.name} of {task.name} is of kind {mine.kind} here, but {other.kind} on the chain. "
+                f"The kind comes from a trial training step, which needs examples. Check that {party} had "
+                "examples. If so, the two models differ."
+            )
+        raise UsageError(
+            f"The tensor {mine.name} of {task.name} is {_describe(mine)} here, but {_describe(other)} on the chain; "
+            "use the model with which the chain was created."
+        )
+    raise UsageError(f"The model of {task.name} has other tensors than the model on the chain; use the chain's model.")
+
+
+def _describe(tensor: TensorSpec) -> str:
+    return f"{tensor.dtype} of shape {tensor.shape}, kind {tensor.kind}"

@@ -1,0 +1,107 @@
+"""Write the model card of an exported model: its chain, the chain's rules, privacy, results and contributions."""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from flobc.chain.contribution import build_card_section
+from flobc.chain.privacy_budget import read_spending
+from flobc.chain.readers import ChainReader
+from flobc.config.parameters import PARAMETERS
+from flobc.config.run_settings import RunSettings
+from flobc.data.task_uri import PREFIX, parse_data_name
+from flobc.protocol.params import PICO
+
+NO_TEST_SET = "it had no test set"
+_METADATA = re.compile(r"---\n.*?\n---\n", re.DOTALL)
+_RULES = ("sync", "scoring", "aggregator", "weight_by", "trust", "server_optimizer", "codec")
+
+
+def build_card(
+    reader: ChainReader, manifest: Mapping[str, Any], results: Sequence[Mapping[str, Any]] | str, begun: str
+) -> str:
+    """Return the card in Markdown. ``begun`` is the card that the model's library has written, or empty.
+
+    ``results`` are rows with ``site``, ``examples`` and metrics, or the reason why there are none.
+    **Raises** like ``build_card_section``.
+    """
+    metadata = _METADATA.match(begun)
+    start = metadata.end() if metadata else 0
+    opening = (
+        f"# Model of height {manifest['height']}\n\nThis model was trained with FLoBC on the chain "
+        f"`{manifest['chain']}`, whose task is `{manifest['task']}`. The file `flobc.json` contains its certificate "
+        "and says how to check it."
+    )
+    sections = (
+        begun[:start],
+        opening,
+        begun[start:],
+        _describe_outputs(manifest.get("encoding", {})),
+        _describe_results(results, manifest["task"]),
+        _describe_rules(reader, manifest),
+        _describe_privacy(reader),
+        build_card_section(reader, manifest["height"]),
+    )
+    return "\n\n".join(section.strip() for section in sections if section.strip()) + "\n"
+
+
+def _describe_outputs(encoding: Mapping[str, Any]) -> str:
+    label = encoding.get("label", encoding)
+    if "classes" in label:
+        return f"## Outputs\n\nThe classes are, in this order: {', '.join(label['classes'])}."
+    if "name" in label:
+        scale = f"Multiply it by {label.get('scale', 1.0)} and add {label.get('mean', 0.0)}"
+        return f"## Outputs\n\nThe output is standardised. {scale} to get {label['name']}."
+    return ""
+
+
+def _describe_results(results: Sequence[Mapping[str, Any]] | str, task: str) -> str:
+    if isinstance(results, str):
+        return (
+            f"## Results\n\nThe export measured nothing, because {results}. Measure the model on new data with "
+            "`flobc model evaluate`."
+        )
+    opening = "The export measured these on the run's test set. The chain does not certify them."
+    kind, _, options = task.partition(":")
+    if kind == PREFIX and parse_data_name(options).start_from:
+        opening += (
+            " The run started from an earlier model. If that model was trained on examples of this test set, the "
+            "results are too good."
+        )
+    table = _build_table(list(results[0]), ([_show(value) for value in row.values()] for row in results))
+    return f"## Results\n\n{opening}\n\n{table}"
+
+
+def _show(value: Any) -> str:
+    if isinstance(value, float):
+        return f"{value:.4f}" if math.isfinite(value) else "-"
+    return str(value).replace("|", r"\|")
+
+
+def _describe_rules(reader: ChainReader, manifest: Mapping[str, Any]) -> str:
+    settings = RunSettings(params=reader.find_configuration().params)
+    rules = [(name, PARAMETERS[name].show(PARAMETERS[name].get(settings))) for name in _RULES]
+    training = json.loads(reader.genesis.training)
+    rules.append(("training", ", ".join(f"{name} {value}" for name, value in training.items() if value)))
+    return (
+        f"## Rules\n\nThe block needed the seals of {manifest['quorum']} of {len(manifest['validators'])} validators. "
+        f"At its newest block, the chain had these rules:\n\n{_build_table(('parameter', 'value'), rules)}"
+    )
+
+
+def _describe_privacy(reader: ChainReader) -> str:
+    spent = read_spending(reader)
+    if not spent:
+        return "## Privacy\n\nThe chain has no differential privacy, so the model may reveal training examples."
+    return (
+        f"## Privacy\n\nUp to block {reader.height}, each trainer spent at most epsilon {max(spent.values()):.4g} at "
+        f"delta {reader.genesis.params.privacy.delta / PICO:g} for each of its training examples."
+    )
+
+
+def _build_table(titles: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    return "\n".join(f"| {' | '.join(row)} |" for row in (titles, ["---"] * len(titles), *rows))

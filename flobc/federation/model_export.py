@@ -1,0 +1,266 @@
+"""Export a certified model to files, with all data that is needed to verify the model without FLoBC."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Mapping
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.adapters.filesystem.stores import encode_model
+from flobc.chain.block_checks import read_certified_block
+from flobc.chain.export import require_free, writing
+from flobc.chain.model_replay import ModelReplay, load_model
+from flobc.chain.readers import ChainReader
+from flobc.data.party_files import new_directory, require_new
+from flobc.data.site_results import measure_all
+from flobc.data.task_uri import ENCODING, format_encoding
+from flobc.errors import DataError, UsageError
+from flobc.federation.model_card import NO_TEST_SET, build_card
+from flobc.federation.model_signature import sign_folder
+from flobc.node.aggregation import UpdateEngine
+from flobc.protocol.blocks import Block, Header, compute_header_digest
+from flobc.protocol.consensus.state import build_initial_state
+from flobc.protocol.encoding import encode
+from flobc.protocol.genesis import Genesis, get_chain_id, get_quorum, place_tensors
+from flobc.task_api.task import ExplainedTask, ExportableTask, Splits, Task, Vector
+
+HOW_TO_CHECK = (
+    "1. The vector file holds the model as little-endian float32 numbers; 'tensors' lists the coordinates of each "
+    "tensor. Split the file into pieces of 4 * chunk_size bytes. Their RFC 6962 Merkle root (SHA-256) is model_digest.",
+    "2. 'header' is the canonical encoding of the block's header, which contains model_digest. header_digest is the "
+    "SHA-256 of the byte 14, the text 'flobc/1/Header' and the bytes of 'header'.",
+    "3. 'certificate' lists seals. Each is an Ed25519 signature over the byte 12, the text 'flobc/1/Seal', chain (32 "
+    "bytes), validator (32 bytes), height (8 bytes, big-endian) and header_digest (32 bytes). At least 'quorum' of the "
+    "'validators' must have signed.",
+    "4. Each tensor in the safetensors file has the values of its coordinates in the vector, rounded to the tensor's "
+    "dtype. A tied tensor appears under several names with the same values.",
+    "5. Frozen tensors are not in the vector. The genesis holds the SHA-256 of each one, computed over a text such as "
+    "'float32[3,4]' and the little-endian elements. The digest of the genesis is the chain id.",
+    "6. If 'configured_at' is 0, the 'validators' are those of the genesis. Otherwise the block of that height "
+    "appointed them. 'reconfigurations' has the encoded header and certificate of each such block, oldest first "
+    "(spec/CHAIN.md).",
+)
+
+
+def export_model(
+    reader: ChainReader,
+    out: Path,
+    height: int | None = None,
+    force: bool = False,
+    rebuild: bool = True,
+    task: Task | None = None,
+    *,
+    encoding: Mapping[str, Any] | None = None,
+) -> dict[str, Any]:
+    """Write the model of ``height`` (default: the newest) to ``out`` and return its manifest.
+
+    Three files are written:
+
+    - ``NAME.safetensors`` (``out``): the tensors. Frozen tensors are included only if the chain's ``task`` is given.
+      They are checked against their digests. If the only one is the data's ``encoding``, that can be given instead.
+    - ``NAME.vector``: the flat vector, from which the chain computes the model's digest.
+    - ``NAME.json``: the manifest. For a model of a person's own data, it says how inputs are encoded.
+
+    If the model is not stored, it is recomputed from payloads, unless ``rebuild`` is False.
+
+    **Raises** UsageError if the height is invalid, or if a file exists and ``force`` is not set. **Raises** DataError
+    if the model is neither stored nor recomputable, and VerificationError if a block or model is invalid.
+    """
+    if out.suffix != ".safetensors":
+        raise UsageError(f"The file name {out.name} does not end in .safetensors; choose one that does.")
+    vector_file = out.with_suffix(".vector")
+    manifest_file = out.with_suffix(".json")
+    for path in (out, vector_file, manifest_file):
+        require_free(path, force)
+    block, model = _load_model(reader, height, rebuild)
+    tensors = _encode_tensors(reader.genesis, model, task, encoding)
+    manifest = _build_manifest(reader, block, model, task, encoding)
+    manifest["files"] = {
+        out.name: sha256(tensors).hexdigest(),
+        vector_file.name: sha256(encode_model(model)).hexdigest(),
+    }
+    with writing(out):
+        write_atomically(vector_file, [encode_model(model)])
+        write_atomically(out, [tensors])
+        write_atomically(manifest_file, [json.dumps(manifest, indent=2).encode(), b"\n"])
+    return manifest
+
+
+def export_folder(
+    reader: ChainReader,
+    out: Path,
+    height: int | None = None,
+    task: Task | None = None,
+    *,
+    key: Path | None = None,
+    splits: Splits | str = NO_TEST_SET,
+) -> dict[str, Any]:
+    """Write the model of ``height`` as a folder. Return the manifest.
+
+    If the model's library has a folder format, the folder has this format. Otherwise it contains the file
+    ``model.safetensors``. It also contains the genesis, and the files ``flobc.vector`` and ``flobc.json``, the vector
+    and the manifest of :func:`export_model`. The model card ``README.md`` describes the chain. With ``splits``, it
+    also has the results on their test set; a text in their place says why there are none. After an error, there is no
+    incomplete folder.
+
+    With ``key``, the folder is signed (:mod:`flobc.federation.model_signature`).
+
+    **Raises** the errors of :func:`export_model`, and UsageError if ``out`` is not empty, the key cannot be used, or
+    the folder loads as another model.
+    """
+    require_new(out)
+    block, model = _load_model(reader, height, rebuild=True)
+    manifest = _build_manifest(reader, block, model, task)
+    with new_directory(out) as partial:
+        if isinstance(task, ExportableTask):
+            task.save_folder(model, reader.genesis.model, partial)
+        else:
+            write_atomically(partial / "model.safetensors", [_encode_tensors(reader.genesis, model, None)])
+        card = partial / "README.md"
+        begun = card.read_text(encoding="utf-8") if card.exists() else ""
+        results: list[dict[str, Any]] | str = splits if isinstance(splits, str) else NO_TEST_SET
+        if task is not None and isinstance(splits, Splits):
+            results = measure_all(task, model, splits.test, splits.test_groups)
+        write_atomically(card, [build_card(reader, manifest, results, begun).encode()])
+        write_atomically(partial / "genesis", [encode(reader.genesis)])
+        write_atomically(partial / "flobc.vector", [encode_model(model)])
+        files = sorted(path for path in partial.rglob("*") if path.is_file())
+        for path in files:
+            shutil.copymode(card, path)  # safetensors writes files that only their owner can read
+        manifest["files"] = {str(path.relative_to(partial)): sha256(path.read_bytes()).hexdigest() for path in files}
+        write_atomically(partial / "flobc.json", [json.dumps(manifest, indent=2).encode(), b"\n"])
+        if key is not None:
+            sign_folder(partial, key)
+    return manifest
+
+
+def read_model(reader: ChainReader, height: int | None = None) -> Vector:
+    """Return the certified model of ``height`` (default: the newest). **Raises** like :func:`export_model`."""
+    return _load_model(reader, height, rebuild=True)[1]
+
+
+def _load_model(reader: ChainReader, height: int | None, rebuild: bool) -> tuple[Block | None, Vector]:
+    """Return the certified block of ``height`` (None for height 0) and its model.
+
+    If ``rebuild`` is True and the model is not stored, it is recomputed from the newest stored model before it.
+
+    **Shapes**: (D,). **Raises** DataError if required data is missing, VerificationError if a block, model or payload
+    is invalid.
+    """
+    height = reader.height if height is None else height
+    if not 0 <= height <= reader.height:
+        raise UsageError(f"There is no block {height} in {reader.name}; choose a height from 0 to {reader.height}.")
+    engine = UpdateEngine(reader.genesis)
+    blocks: list[Block | None] = []
+    for start in range(height, -1 if rebuild else height - 1, -1):
+        block = read_certified_block(reader, start) if start else None
+        header = build_initial_state(reader.genesis).head.header if block is None else block.header
+        blocks.append(block)
+        # Later models also depend on the moments of the server optimiser.
+        needed = (header.model,) if start == height else header.vectors
+        loaded_models = {digest: load_model(reader, engine, digest, start) for digest in needed}
+        vectors = {digest: vector for digest, vector in loaded_models.items() if vector is not None}
+        if len(vectors) == len(loaded_models):
+            break
+    else:
+        earlier = " It cannot be recomputed either, because no earlier model is stored." if rebuild else ""
+        raise DataError(
+            f"The model of height {height} is not stored in {reader.name}.{earlier} Choose a newer block, or a copy "
+            "of the chain with that model."
+        )
+    replay = ModelReplay(reader, header)
+    replay.vectors = vectors
+    for block in filter(None, blocks[-2::-1]):
+        missing = replay.advance(block)
+        if missing is not None:
+            raise DataError(
+                f"The model of height {block.height} is not stored in {reader.name} and cannot be recomputed "
+                f"({missing}); choose another height or a copy with payloads."
+            )
+        header = block.header
+    return blocks[0], replay.vectors[header.model]
+
+
+def _encode_tensors(
+    genesis: Genesis, model: Vector, task: Task | None, encoding: Mapping[str, Any] | None = None
+) -> bytes:
+    """Return the contents of the safetensors file."""
+    if isinstance(task, ExportableTask):
+        return task.encode_model(model, genesis.model)
+    from safetensors.numpy import save  # noqa: PLC0415 - the ledger's image has no safetensors
+
+    places = place_tensors(genesis.model.tensors)
+    frozen = {} if encoding is None else {ENCODING: np.frombuffer(format_encoding(encoding), np.uint8)}
+    return save({tensor.name: model[start:stop].reshape(tensor.shape) for tensor, start, stop in places} | frozen)
+
+
+def _build_manifest(
+    reader: ChainReader,
+    block: Block | None,
+    model: Vector,
+    task: Task | None,
+    encoding: Mapping[str, Any] | None = None,
+) -> dict[str, Any]:
+    genesis = reader.genesis
+    height = 0 if block is None else block.height
+    known = reader.light_client.reconfigurations  # all before the block, because the client has checked it
+    validators = genesis.validators if block is None else block.header.validators
+    encoding = task.get_encoding() if isinstance(task, ExplainedTask) else encoding
+    return {
+        "format": "flobc-model",
+        "version": 1,
+        "task": genesis.task,
+        "chain": get_chain_id(genesis).hex(),
+        "height": height,
+        "model_digest": UpdateEngine(genesis).compute_digest(model).hex(),
+        "header_digest": None if block is None else compute_header_digest(block.header).hex(),
+        "header": None if block is None else encode(block.header).hex(),
+        "header_fields": None if block is None else _describe_header(block.header),
+        "quorum": get_quorum(len(validators)),
+        "validators": [key.hex() for key in validators],
+        "configured_at": 0 if block is None else block.header.configured_at,
+        "reconfigurations": [encode(item).hex() for item in known if item.header.height < height],
+        "trainers": [key.hex() for key in genesis.trainers],
+        "certificate": [
+            {"validator": seal.validator.hex(), "signature": seal.signature.hex()}
+            for seal in (() if block is None else block.certificate)
+        ],
+        "chunk_size": genesis.model.chunk_size,
+        "tensors": [
+            {
+                "name": tensor.name,
+                "shape": list(tensor.shape),
+                "dtype": tensor.dtype,
+                "kind": tensor.kind,
+                "coordinates": [start, stop],
+            }
+            for tensor, start, stop in place_tensors(genesis.model.tensors)
+        ],
+        "frozen_tensors": [
+            {"name": each.name, "shape": list(each.shape), "dtype": each.dtype, "sha256": each.digest.hex()}
+            for each in genesis.model.tensors
+            if each.kind == "frozen"
+        ],
+        "how_to_check": list(HOW_TO_CHECK),
+        "holds_frozen_tensors": isinstance(task, ExportableTask) or (task is None and encoding is not None),
+        **({} if encoding is None else {"encoding": dict(encoding)}),
+    }
+
+
+def _describe_header(header: Header) -> dict[str, Any]:
+    return {
+        "parent": header.parent.hex(),
+        "closing_position": header.closing_position,
+        "log_digest": header.log_digest.hex(),
+        "decisions_root": header.decisions_root.hex(),
+        "passes_root": header.passes_root.hex(),
+        "backstop": header.backstop.name.lower(),
+        "state": header.state.hex(),
+        "model": header.model.hex(),
+    }

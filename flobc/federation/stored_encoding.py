@@ -1,0 +1,78 @@
+"""Keep the encoding of a run's data, so that the run can be resumed and exported after the data has changed.
+
+The genesis holds only the encoding's digest, which also protects this file.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from pathlib import Path
+from typing import Any
+
+from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
+from flobc.chain.run_directory import is_run_directory
+from flobc.data.task_uri import format_encoding
+from flobc.errors import DataError
+from flobc.protocol.genesis import ModelSpec
+from flobc.task_api.task import ExplainedTask, Splits, Task, compute_tensor_digest
+
+logger = logging.getLogger(__name__)
+
+_FILE = "encoding.json"
+_MAX_BYTES = 1 << 26
+
+
+def restore_encoding(root: Path | None, task: Task) -> None:
+    """Let ``task`` use the encoding with which the run in ``root`` began, if there is one. **Raises** DataError."""
+    if root is not None and isinstance(task, ExplainedTask) and (stored := _load(root)):
+        task.keep_encoding(stored["encoding"])
+
+
+def find_encoding_for_export(root: Path | None, model: ModelSpec) -> dict[str, Any] | None:
+    """Return the encoding of the run in ``root`` if it is the model's only frozen tensor. **Raises** DataError.
+
+    Such a model can be exported without its task, which would import torch and read the data. A pretrained model needs
+    its task in any case, because the genesis lists a tied tensor under only one of its names.
+    """
+    if root is None or (stored := _load(root)) is None or stored["encoding"].get("tune"):
+        return None
+    encoding: dict[str, Any] = stored["encoding"]
+    contents = format_encoding(encoding)
+    frozen = [tensor.digest for tensor in model.tensors if tensor.kind == "frozen"]
+    return encoding if frozen == [compute_tensor_digest("uint8", (len(contents),), contents)] else None
+
+
+def record_data(root: Path, task: Task, splits: Splits | None) -> None:
+    """Store the encoding of a new run. Warn if a resumed run has other data than at its start."""
+    if splits is None or not isinstance(task, ExplainedTask):
+        return
+    if _load(root) is None:
+        stored = {"encoding": dict(task.get_encoding()), "digests": _compute_digests(splits)}
+        write_atomically(root / _FILE, [json.dumps(stored, indent=1).encode(), b"\n"])
+    elif has_changed(root, splits):
+        logger.warning(
+            "The data has changed since the run began. The model keeps its encoding, but the examples are divided "
+            "anew, so it may have trained on some of the test set. Measure it on new data with flobc model evaluate."
+        )
+
+
+def has_changed(root: Path, splits: Splits) -> bool:
+    """Return whether the run in ``root`` is known to have begun with other data. **Raises** DataError."""
+    stored = _load(root)
+    return stored is not None and stored["digests"] != _compute_digests(splits)
+
+
+def _compute_digests(splits: Splits) -> list[str]:
+    return [part.digest() for part in (splits.train, splits.validation, splits.test)]
+
+
+def _load(root: Path) -> dict[str, Any] | None:
+    data = read_regular(root / _FILE, _MAX_BYTES) if is_run_directory(root) else None
+    if data is None:
+        return None
+    try:
+        stored = json.loads(data)
+        return {"encoding": dict(stored["encoding"]), "digests": stored["digests"]}
+    except (ValueError, TypeError, KeyError, RecursionError) as error:
+        raise DataError(f"{root / _FILE} is damaged ({error}); restore it, or delete it.") from error

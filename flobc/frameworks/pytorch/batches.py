@@ -1,0 +1,264 @@
+"""Convert examples to torch tensors, and choose the order of the batches in training."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+
+from flobc.errors import DataError
+from flobc.frameworks.pytorch.determinism import build_generator
+from flobc.task_api.lazy_array import LazyArray
+from flobc.task_api.task import Examples, Indices, TrainSettings, describe_features, list_arrays
+
+Inputs = Tensor | dict[str, Tensor]
+"""The arguments of a module: either one tensor, or named tensors that are passed as keyword arguments."""
+
+_WIDER = {np.dtype(np.float64): np.float32, np.dtype(np.uint16): np.int32, np.dtype(np.uint32): np.int64}
+"""Replacements for dtypes that torch or most models cannot use."""
+
+EVALUATION_BATCH = 256
+"""With so many images, the widest activations of small models fit into the cache: twice as fast as 2048."""
+LARGE_MODEL = 1 << 24
+"""A model is large if it has this many numbers, frozen ones included."""
+_LARGE_EXAMPLE = 1 << 13
+
+
+@dataclass(frozen=True)
+class Batch:
+    """Examples as tensors. **Shapes**: (N, ...) each."""
+
+    inputs: Inputs
+    labels: Tensor
+
+    def __len__(self) -> int:
+        return len(self.labels)
+
+    @property
+    def example_size(self) -> int:
+        """How many numbers the inputs of one example have."""
+        inputs = self.inputs.values() if isinstance(self.inputs, dict) else [self.inputs]
+        return sum(math.prod(tensor.shape[1:]) for tensor in inputs)
+
+    def select(self, indices: Tensor) -> Batch:
+        """Return the examples at ``indices``, in that order."""
+        labels = self.labels.index_select(0, indices)
+        if isinstance(self.inputs, dict):
+            return Batch({name: tensor.index_select(0, indices) for name, tensor in self.inputs.items()}, labels)
+        return Batch(self.inputs.index_select(0, indices), labels)
+
+    def split(self, size: int) -> Iterator[Batch]:
+        """Yield all examples in batches of ``size``."""
+        for start in range(0, len(self), size):
+            part = slice(start, start + size)
+            if isinstance(self.inputs, dict):
+                yield Batch({name: tensor[part] for name, tensor in self.inputs.items()}, self.labels[part])
+            else:
+                yield Batch(self.inputs[part], self.labels[part])
+
+    def feed(self, module: nn.Module, feeds_labels: bool) -> Any:
+        """Return the module's output for these inputs."""
+        more = {"labels": self.labels} if feeds_labels else {}
+        if isinstance(self.inputs, dict):
+            return module(**self.inputs, **more)
+        return module(self.inputs, **more)
+
+
+@dataclass(frozen=True)
+class LazyBatch:
+    """Examples that become tensors only part by part, because some of their features are read from files."""
+
+    examples: Examples
+    labels: Tensor
+    load: Callable[[Examples], Batch]
+
+    def __len__(self) -> int:
+        return len(self.labels)
+
+    @property
+    def example_size(self) -> int:
+        """How many numbers the inputs of one example have."""
+        return sum(math.prod(array.shape[1:]) for _, array in list_arrays(self.examples.features))
+
+    def select(self, indices: Tensor) -> Batch:
+        """Return the examples at ``indices``, in that order."""
+        return self.load(self.examples[indices.cpu().numpy()])
+
+    def split(self, size: int) -> Iterator[Batch]:
+        """Yield all examples in batches of ``size``."""
+        return (self.load(self.examples[start : start + size]) for start in range(0, len(self), size))
+
+
+class Batches:
+    """The batches of one training, as pairs of inputs and labels. Each pass over them has a new random order.
+
+    It is used like a ``DataLoader``. The first pass has as many batches as ``epochs`` or ``steps`` say, and so has
+    each further one.
+    """
+
+    def __init__(self, batch: Batch | LazyBatch, settings: TrainSettings, seed: int) -> None:
+        self._batch = batch
+        self._settings = settings
+        self._generator = build_generator(seed)
+
+    def __len__(self) -> int:
+        return count_steps(len(self._batch), self._settings)
+
+    def __iter__(self) -> Iterator[tuple[Inputs, Tensor]]:
+        for part in self.select():
+            yield part.inputs, part.labels
+
+    def select(self) -> Iterator[Batch]:
+        """Yield the same batches as objects."""
+        device = self._batch.labels.device
+        for indices in iterate_batches(len(self._batch), self._settings, self._generator):
+            yield self._batch.select(indices.to(device))
+
+
+def open_batch(
+    examples: Examples, device: torch.device, shape: tuple[int, ...] | None, dtype: torch.dtype
+) -> Batch | LazyBatch:
+    """Do the same as :func:`load_batch`, but leave features that are in files there until a part is selected."""
+    load = partial(load_batch, device=device, shape=shape, dtype=dtype)
+    if len(examples) and any(isinstance(array, LazyArray) for _, array in list_arrays(examples.features)):
+        return LazyBatch(examples, _load_labels(examples, device), load)
+    return load(examples)
+
+
+def load_batch(
+    examples: Examples, device: torch.device, shape: tuple[int, ...] | None, dtype: torch.dtype = torch.float32
+) -> Batch:
+    """Return all examples as tensors. Real numbers are converted to ``dtype``, the dtype of the model.
+
+    If the features are a single array, each example is reshaped to ``shape``, unless that is None.
+
+    **Raises** DataError if there are no examples, if they are not numbers, or if they cannot be reshaped.
+    """
+    if len(examples) == 0:
+        raise DataError("There are no examples to train or score on; check the shard.")
+    features = examples.features
+    for name, array in (*list_arrays(features), ("labels", examples.labels)):
+        if array.dtype.kind not in "fiubc":
+            raise DataError(f"The {name or 'features'} should be numbers, but are {array.dtype}; encode them first.")
+    labels = _load_labels(examples, device)
+    if isinstance(features, Mapping):
+        return Batch({name: _as_tensor(np.asarray(array), device, dtype) for name, array in features.items()}, labels)
+    if shape is not None:
+        try:
+            features = features.reshape(len(examples), *shape)
+        except ValueError as error:
+            raise DataError(
+                f"The model takes examples of shape {shape}, but these have shape {describe_features(features)}; "
+                "give data of the right size."
+            ) from error
+    return Batch(_as_tensor(features, device, dtype), labels)
+
+
+def _load_labels(examples: Examples, device: torch.device) -> Tensor:
+    wanted = np.int64 if examples.labels.dtype.kind in "iub" else np.float32
+    return _as_tensor(examples.labels.astype(wanted, copy=False), device, torch.float32)
+
+
+def _as_tensor(array: np.ndarray, device: torch.device, dtype: torch.dtype) -> Tensor:
+    """Return the array as a tensor. The tensor shares the array's memory if possible."""
+    ready = array.astype(_WIDER.get(array.dtype, array.dtype), copy=False)
+    if not ready.dtype.isnative:
+        ready = ready.astype(ready.dtype.newbyteorder("="))
+    if not ready.flags.writeable or any(stride < 0 for stride in ready.strides):
+        ready = np.array(ready)
+    tensor = torch.from_numpy(ready).to(device)
+    return tensor.to(dtype) if tensor.is_floating_point() else tensor
+
+
+def split_for_evaluation(batch: Batch | LazyBatch, parameters: int, training_batch: int) -> Iterator[Batch]:
+    """Yield the examples in their order, in batches for a model with so many ``parameters``.
+
+    The outputs of GPT-2 for 256 texts of 128 tokens would take 6.6 GB. So large models, models with many answers per
+    example, and large examples get batches of ``training_batch`` examples.
+    """
+    is_large = parameters * math.prod(batch.labels.shape[1:]) >= LARGE_MODEL or batch.example_size >= _LARGE_EXAMPLE
+    return batch.split(min(training_batch, EVALUATION_BATCH) if is_large else EVALUATION_BATCH)
+
+
+def split_for_statistics(batch: Batch | LazyBatch) -> Iterator[Batch]:
+    """Yield the examples in batches whose mean and variance are close to those of all examples.
+
+    So batches are large, of equal size and shuffled, always in the same way. Shards are often sorted by class, and
+    BatchNorm would remove from a batch of one class what distinguishes this class.
+    """
+    if len(batch) <= EVALUATION_BATCH:
+        return batch.split(len(batch))
+    order = torch.randperm(len(batch), generator=build_generator(0)).to(batch.labels.device)
+    return map(batch.select, order.tensor_split(math.ceil(len(batch) / EVALUATION_BATCH)))
+
+
+def group_by_length(batches: Iterable[Batch], window: int) -> Iterator[Batch]:
+    """Yield the texts of each ``window`` batches in as many new batches, whose texts have similar lengths.
+
+    A batch takes as long as if all its texts were the longest. The new batches follow in the order of their earliest
+    texts, so shuffled batches do not come out sorted. **Shapes**: the input ``attention_mask`` (B, tokens).
+    """
+    remaining = iter(batches)
+    while group := list(itertools.islice(remaining, window)):
+        named: list[Any] = [batch.inputs for batch in group]
+        inputs = {name: torch.cat([each[name] for each in named]) for name in named[0]}
+        joined = Batch(inputs, torch.cat([batch.labels for batch in group]))
+        order = inputs["attention_mask"].sum(1).argsort(stable=True)
+        parts = torch.split(order, [len(batch) for batch in group])
+        yield from map(joined.select, sorted(parts, key=lambda part: int(part.min())))
+
+
+def iterate_batches(count: int, settings: TrainSettings, generator: torch.Generator) -> Iterator[Tensor]:
+    """Yield the indices of the examples in each batch, for ``epochs`` passes or ``steps`` batches in total.
+
+    Each pass over the examples has a new random order.
+    """
+    for order, lengths in iterate_orders(count, settings, generator):
+        yield from torch.split(order, lengths)
+
+
+def iterate_orders(
+    count: int, settings: TrainSettings, generator: torch.Generator
+) -> Iterator[tuple[Tensor, list[int]]]:
+    """Yield the order of the examples and the lengths of the batches, once for each pass over the examples."""
+    whole = _split_pass(count, settings.batch_size)
+    left = settings.steps
+    passes = settings.epochs
+    while left != 0 and passes != 0:
+        order = torch.randperm(count, generator=generator)
+        lengths = whole
+        if left is not None and left < len(whole):
+            lengths = whole[:left]
+            order = order[: sum(lengths)]
+        if left is not None:
+            left -= len(lengths)
+        if passes is not None:
+            passes -= 1
+        yield order, lengths
+
+
+def list_used(count: int, settings: TrainSettings, seed: int) -> Indices:
+    """Return in ascending order which of ``count`` examples a training with this seed uses."""
+    return np.unique(torch.cat(list(iterate_batches(count, settings, build_generator(seed)))).numpy())
+
+
+def count_steps(count: int, settings: TrainSettings) -> int:
+    """Return how many batches :func:`iterate_batches` yields."""
+    return settings.steps or (settings.epochs or 0) * len(_split_pass(count, settings.batch_size))
+
+
+def _split_pass(count: int, batch_size: int) -> list[int]:
+    """Return the lengths of the batches in one pass over ``count`` examples."""
+    full, rest = divmod(count, batch_size)
+    lengths = [batch_size] * full + [rest] * (rest > 0)
+    if len(lengths) > 1 and lengths[-1] == 1:
+        # BatchNorm cannot normalise a single example, so it joins the previous batch.
+        lengths[-2:] = [lengths[-2] + 1]
+    return lengths

@@ -1,0 +1,91 @@
+"""Data from people's own code: the loader of a task, and datasets of other libraries, which become arrays."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+import numpy as np
+
+from flobc.errors import DataError, FlobcError, describe_origin
+from flobc.frameworks.pytorch.determinism import own_randomness
+from flobc.task_api.task import DataSource, Examples, Splits
+
+
+def collect_examples(dataset: Any, label: str = "label") -> Examples:
+    """Read a dataset of another library into arrays.
+
+    Args:
+        dataset: A torch ``Dataset``, a Hugging Face dataset, a WebDataset or any iterable. Each item is a pair of input
+            and label, or a dictionary. Names that begin with two underscores are left out, such as WebDataset's
+            ``__key__``. If one other name is left, it is the only input.
+        label: The name of the label in a dictionary.
+
+    Raises:
+        DataError: The dataset is empty, an item is neither a pair nor a dictionary, or the items differ in shape.
+
+    Examples:
+        >>> from flobc import collect_examples
+        >>> collect_examples([{"pixels": [0, 1], "digit": 7}, {"pixels": [1, 1], "digit": 2}], "digit").labels.tolist()
+        [7, 2]
+    """
+    columns: dict[str, Any] = {}
+    labels: Any = []
+    for item in _iterate(dataset):
+        inputs, target = _split_item(item, label)
+        if isinstance(target, Mapping):
+            raise DataError(
+                f"Each label of the dataset is a dictionary with {', '.join(map(str, target))}; put all targets into "
+                "one array of the same shape for every example (docs/tasks.md#examples-of-different-sizes)."
+            )
+        labels.append(np.asarray(target))
+        for name, value in inputs.items():
+            columns.setdefault(name, []).append(np.asarray(value))
+    if not labels:
+        raise DataError(f"The dataset ({type(dataset).__name__}) is empty; check where it reads its files.")
+    return Examples(columns if len(columns) > 1 else next(iter(columns.values())), labels)
+
+
+def _iterate(dataset: Any) -> Iterable[Any]:
+    if hasattr(dataset, "collate_fn"):
+        raise DataError("A DataLoader returns batches, but single examples are needed; give its dataset instead.")
+    if isinstance(dataset, Iterable):
+        return dataset
+    return (dataset[index] for index in range(len(dataset)))  # a torch Dataset may accept every index
+
+
+def _split_item(item: Any, label: str) -> tuple[dict[str, Any], Any]:
+    """Return the inputs by name, and the label. A single input has an empty name."""
+    if isinstance(item, Mapping):
+        inputs = {str(name): value for name, value in item.items() if name != label and not str(name).startswith("__")}
+        if label in item and inputs:
+            return inputs, item[label]
+        raise DataError(
+            f"The dataset's items need the label {label!r} and at least one input, but have the names "
+            f"{', '.join(map(str, item))}; name the label with collect_examples(dataset, label=...)."
+        )
+    if isinstance(item, tuple | list) and len(item) == 2:
+        return {"": item[0]}, item[1]
+    raise DataError(
+        f"Each item of the dataset should be a pair of input and label, or a dictionary, not a {type(item).__name__}"
+        f"{f' of {len(item)}' if isinstance(item, tuple | list) else ''}; convert the items first."
+    )
+
+
+def call_loader(name: str, loader: Callable[[DataSource], Splits], source: DataSource) -> Splits:
+    """Return what the loader of the task ``name`` returns. Random numbers that it draws come from the data's seed.
+
+    So every node of a chain divides the data in the same way, even if the loader forgets to pass a seed.
+
+    **Raises** DataError if the loader fails.
+    """
+    try:
+        with own_randomness(source.seed):
+            splits = loader(source)
+    except FlobcError:
+        raise
+    except Exception as error:  # the user's own loader may raise anything
+        raise DataError(f"Loading the data of {name} failed ({describe_origin(error)}).") from error
+    if not isinstance(splits, Splits):
+        raise DataError(f"The loader of {name} should return Splits, not {type(splits).__name__}.")
+    return splits

@@ -1,0 +1,293 @@
+"""Makes training with torch reproducible: the result depends on the seed, not on other threads.
+
+Torch, numpy and Python each have a default random generator, which all threads of a process share. If two threads draw
+from the same generator at the same time, neither gets a reproducible sequence. Code that may draw therefore runs inside
+a :class:`RandomStream`. The stream first waits until no other thread draws. Then it sets all default generators to the
+state of its own sequence, and restores them afterwards. This works for every operation and device.
+
+Most models draw no random numbers, or only in ``torch.nn.Dropout``. They run in parallel and never wait, because
+:class:`SeededDropout` takes its masks from a generator of the current call.
+:func:`~flobc.frameworks.pytorch.model_probe.probe` finds out whether other parts of a model draw random numbers.
+
+A :class:`~flobc.privacy.secret_seed.SecretSeed` fills the whole state of each generator. ``torch.manual_seed``
+on a CPU and ``numpy.random.seed`` use only 32 bits of an integer, and an attacker can try all of them.
+
+The result of a sum depends on how many threads compute it. So a worker pool for training calls :func:`single_threaded`
+in each worker.
+"""
+
+from __future__ import annotations
+
+import random
+import secrets
+import threading
+from collections.abc import Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+import torch
+from torch import Tensor, nn
+from torch.autograd.graph import Node
+from torch.overrides import TorchFunctionMode
+
+from flobc.errors import UsageError
+from flobc.privacy.secret_seed import SecretSeed
+
+AnyGenerator = torch.Generator | random.Random | np.random.RandomState | np.random.Generator
+
+_SEED_SPACE = 2**63
+_NUMPY_SEED_SPACE = 2**32
+_TWISTER_WORDS = 624
+"""The state of the Mersenne Twister, in words of 32 bits."""
+_SECRET_WORDS = 8
+
+_turn = threading.RLock()
+"""A thread holds this lock while it uses the process's default random generators."""
+
+
+def single_threaded() -> None:
+    """Make torch compute in the calling thread alone, without further threads.
+
+    Use it as the initializer of a worker pool.
+    """
+    torch.set_num_threads(1)
+
+
+@contextmanager
+def one_thread() -> Iterator[None]:
+    """Context manager: make torch use one thread, and restore the number of threads afterwards."""
+    threads = torch.get_num_threads()
+    single_threaded()
+    try:
+        yield
+    finally:
+        torch.set_num_threads(threads)
+
+
+def build_generator(seed: int, device: torch.device | str = "cpu") -> torch.Generator:
+    """Return a new torch generator. The seed may be any integer."""
+    return torch.Generator(device=device).manual_seed(seed % _SEED_SPACE)
+
+
+@dataclass(frozen=True)
+class GeneratorStates:
+    """The states of all default random generators of this process."""
+
+    torch: tuple[Tensor, ...]
+    numpy: dict[str, Any]
+    python: tuple[Any, ...]
+
+    @classmethod
+    def read(cls) -> GeneratorStates:
+        """Return the current states. If another thread is drawing random numbers, first wait until it has finished."""
+        with _turn:
+            states = tuple(generator.get_state() for generator in _list_torch_generators())
+            return cls(states, np.random.get_state(legacy=False), random.getstate())
+
+    def write(self) -> None:
+        """Restore these states."""
+        for generator, state in zip(_list_torch_generators(), self.torch, strict=False):
+            generator.set_state(state)
+        np.random.set_state(self.numpy)
+        random.setstate(self.python)
+
+    def equals(self, other: GeneratorStates) -> bool:
+        """Return whether the states are equal, which means that no random number was drawn between them."""
+        mine = self.numpy["state"]
+        theirs = other.numpy["state"]
+        return (
+            len(self.torch) == len(other.torch)
+            and all(torch.equal(a, b) for a, b in zip(self.torch, other.torch, strict=True))
+            and mine["pos"] == theirs["pos"]
+            and np.array_equal(mine["key"], theirs["key"])
+            and self.python == other.python
+        )
+
+
+def _list_torch_generators() -> tuple[torch.Generator, ...]:
+    """Return the CPU's default generator and, once CUDA is in use, the default generators of all GPUs."""
+    if not torch.cuda.is_initialized():  # type: ignore[no-untyped-call]
+        return (torch.default_generator,)
+    return (torch.default_generator, *torch.cuda.default_generators)
+
+
+class RandomStream:
+    """One call's sequence of random numbers from the default generators of torch, numpy and Python."""
+
+    def __init__(self, seed: int) -> None:
+        self._seed = seed
+        self._states: GeneratorStates | None = None
+
+    @contextmanager
+    def drawing(self) -> Iterator[None]:
+        """Context manager: let the default generators continue this sequence, and restore them afterwards.
+
+        Other threads wait until the block ends. The thread inside the block may call ``drawing`` again.
+        """
+        with _turn:
+            before = GeneratorStates.read()
+            try:
+                if self._states is None:
+                    _seed_all(self._seed)
+                else:
+                    self._states.write()
+                yield
+                self._states = GeneratorStates.read()
+            finally:
+                before.write()
+
+
+def _seed_all(seed: int) -> None:
+    for index, generator in enumerate(_list_torch_generators()):
+        seed_generator(generator, separate_seed(seed, f"torch/{index}"))
+    np.random.seed(_convert_for_numpy(separate_seed(seed, "numpy")))
+    random.seed(_widen(separate_seed(seed, "python")))
+
+
+def seed_from_system() -> None:
+    """Seed the default generators of this process with randomness from the operating system."""
+    _seed_all(SecretSeed(0, secrets.token_bytes(32)))
+
+
+def separate_seed(seed: int, label: str) -> int:
+    """Return an independent seed for ``label`` if ``seed`` is secret. A public seed is returned as it is."""
+    return seed.derive(label) if isinstance(seed, SecretSeed) else seed
+
+
+def seed_generator(generator: AnyGenerator, seed: int) -> None:
+    """Seed a generator of torch, numpy or Python. A secret seed gives it 256 secret bits; on a GPU, 63.
+
+    **Raises** UsageError if the seed is secret and this version of torch stores its state in an unknown form.
+    """
+    if isinstance(generator, random.Random):
+        generator.seed(_widen(seed))
+    elif isinstance(generator, np.random.RandomState):
+        generator.seed(_convert_for_numpy(seed))
+    elif isinstance(generator, np.random.Generator):
+        generator.bit_generator.state = type(generator.bit_generator)(_widen(seed)).state
+    elif isinstance(seed, SecretSeed) and generator.device.type == "cpu":
+        _fill_twister(generator, seed.generate_state(_TWISTER_WORDS))
+    else:
+        generator.manual_seed(seed % _SEED_SPACE)
+
+
+def _widen(seed: int) -> int:
+    if isinstance(seed, SecretSeed):
+        return int.from_bytes(seed.generate_state(_SECRET_WORDS).astype("<u4").tobytes(), "little")
+    return seed % _SEED_SPACE
+
+
+def _convert_for_numpy(seed: int) -> int | npt.NDArray[np.uint32]:
+    return seed.generate_state(_SECRET_WORDS) if isinstance(seed, SecretSeed) else seed % _NUMPY_SEED_SPACE
+
+
+def _fill_twister(generator: torch.Generator, words: npt.NDArray[np.uint32]) -> None:
+    """Replace all words in the state of a CPU generator. **Shapes**: (624,)."""
+    state = bytearray(generator.manual_seed(0).get_state().numpy().tobytes())
+    # torch does not document where the words are. But after a known seed they are the standard ones, so search them.
+    standard = np.random.RandomState(0).get_state(legacy=False)["state"]["key"].astype(np.uint64).tobytes()
+    start = state.find(standard)
+    if start < 0:
+        raise UsageError(
+            f"FLoBC cannot give the random generator of torch {torch.version.__version__} a secret state, so others "
+            "could compute a task's noise; install the version of torch in requirements/torch.txt."
+        )
+    state[start : start + len(standard)] = words.astype(np.uint64).tobytes()
+    generator.set_state(torch.frombuffer(state, dtype=torch.uint8))
+
+
+def own_randomness(seed: int) -> AbstractContextManager[None]:
+    """Context manager: seed the default generators for this thread alone, and restore them afterwards."""
+    return RandomStream(seed).drawing()
+
+
+class RecomputationDetector(TorchFunctionMode):
+    """Detects whether a backward pass computes parts of the module again (activation checkpointing).
+
+    Only such a part calls torch while it records a graph during a backward pass.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.reran = False
+
+    def backward(self, loss: Tensor) -> None:
+        """Compute the gradients of ``loss``, and set ``reran``."""
+        # torch switches a mode off inside each function that it intercepts, so a mode around ``backward`` would see
+        # nothing of the pass. Instead, each node of the graph enters the mode before it runs and leaves it afterwards.
+        for node in _list_nodes(loss):
+            node.register_prehook(self._before_node)
+            node.register_hook(self._after_node)
+        loss.backward()  # type: ignore[no-untyped-call]
+
+    def _before_node(self, *_gradients: object) -> None:
+        self.__enter__()  # type: ignore[no-untyped-call]
+
+    def _after_node(self, *_gradients: object) -> None:
+        self.__exit__(None, None, None)  # type: ignore[no-untyped-call]
+
+    def __torch_function__(
+        self, func: Any, types: Iterable[type], args: tuple[Any, ...] = (), kwargs: dict[str, Any] | None = None
+    ) -> Any:
+        """Run ``func``, and note whether torch records a graph."""
+        self.reran = self.reran or torch.is_grad_enabled()
+        return func(*args, **(kwargs or {}))
+
+
+def _list_nodes(loss: Tensor) -> set[Node]:
+    """Return the nodes of the graph that computes the gradients of ``loss``, without its leaves.
+
+    A leaf only stores a parameter's gradient. It can outlive the graph, and a hook would stay on it.
+    """
+    nodes: set[Node] = set()
+    waiting = [loss.grad_fn]
+    while waiting:
+        node = waiting.pop()
+        if node is not None and node not in nodes and node.next_functions:
+            nodes.add(node)
+            waiting += [child for child, _ in node.next_functions]
+    return nodes
+
+
+class GeneratorSlot:
+    """Holds the random generator of the current call, so that modules can use it."""
+
+    def __init__(self) -> None:
+        self.generator: torch.Generator | None = None
+
+
+class SeededDropout(nn.Dropout):
+    """``torch.nn.Dropout`` that takes its mask from the generator of the current call.
+
+    **Source**: Srivastava et al. 2014, in the inverted form of ``torch.nn.Dropout``.
+    """
+
+    slot: GeneratorSlot
+
+    def forward(self, input: Tensor) -> Tensor:
+        """During training, set each element to 0 with probability ``p`` and scale up the others."""
+        if not self.training or self.p == 0.0:
+            return input
+        keep = 1.0 - self.p
+        generator = self.slot.generator
+        if generator is not None and generator.device.type != input.device.type:
+            generator = None  # torch then uses its default generator, and the probe notices this
+        mask = torch.empty_like(input).bernoulli_(keep, generator=generator)
+        if keep > 0.0:
+            mask.div_(keep)
+        return input.mul_(mask) if self.inplace else input * mask
+
+
+def seed_dropout(module: nn.Module, slot: GeneratorSlot) -> None:
+    """Turn every ``torch.nn.Dropout`` inside ``module`` into a :class:`SeededDropout`, in place.
+
+    The objects stay the same, so references to them and to their ``p`` remain valid. Subclasses and other kinds of
+    dropout draw from the default generators.
+    """
+    for part in module.modules():
+        if type(part) is nn.Dropout:
+            part.__class__ = SeededDropout
+            part.slot = slot  # type: ignore[assignment]

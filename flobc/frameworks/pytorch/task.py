@@ -1,0 +1,453 @@
+"""Turns any ``torch.nn.Module`` and a loader into a :class:`~flobc.task_api.task.Task`."""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+
+from flobc.errors import DataError, FlobcError, UsageError, describe_origin
+from flobc.frameworks.pytorch.batches import (
+    Batch,
+    Batches,
+    count_steps,
+    load_batch,
+    open_batch,
+    split_for_evaluation,
+    split_for_statistics,
+)
+from flobc.frameworks.pytorch.custom_loop import CustomLoopMixin, TrainModel, train_with
+from flobc.frameworks.pytorch.dataset_adapters import call_loader
+from flobc.frameworks.pytorch.determinism import GeneratorStates
+from flobc.frameworks.pytorch.device import get_device
+from flobc.frameworks.pytorch.export import ExportMixin
+from flobc.frameworks.pytorch.flat_parameters import FlatModule
+from flobc.frameworks.pytorch.metrics import MetricAccumulator, Metrics
+from flobc.frameworks.pytorch.model_factory import (
+    ModelBuilder,
+    ModelFactory,
+    describe_module,
+    find_dtype,
+    find_other_frozen,
+    read_vector,
+)
+from flobc.frameworks.pytorch.model_probe import ModelTraits, list_candidates, list_marks, probe, take_few
+from flobc.frameworks.pytorch.objectives import OBJECTIVES, Objective
+from flobc.frameworks.pytorch.per_sample_gradients import PerSampleGradientMixin
+from flobc.frameworks.pytorch.running_statistics import normalise_by_examples
+from flobc.frameworks.pytorch.training import Keep, LocalTraining, sum_scores
+from flobc.privacy.secret_seed import SecretSeed, get_public_seed
+from flobc.task_api.task import (
+    DataSource,
+    Evaluation,
+    Examples,
+    ModelInfo,
+    Splits,
+    TrainResult,
+    TrainSettings,
+    Vector,
+    describe_features,
+)
+
+if TYPE_CHECKING:
+    from flobc.frameworks.pytorch.vmap_training import BatchedModel
+
+logger = logging.getLogger(__name__)
+
+# Dropout masks and the order of batches come from different random sequences, on every device.
+_NOISE_STREAM = 0x5EED
+_EVALUATION_SEED = 0x5C02E
+"""Seed of the random numbers that a model draws during evaluation. It is constant, so that scores are comparable."""
+# With more parameters, a step of eight models at once does not fit into the cache (docs/tasks.md).
+_LARGEST_TOGETHER = 32_768
+
+
+@dataclass(eq=False)
+class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
+    """A task made of a function that builds a ``torch.nn.Module``, and a function that loads data.
+
+    Parameters with a gradient are part of the chain's model, and so are buffers that training changes, such as
+    BatchNorm's running mean. Everything else is frozen, and must be equal at all parties.
+
+    Training is deterministic: equal vector, examples, settings and seed give bit-identical results, whatever other
+    threads do. The order of batches and the masks of ``nn.Dropout`` come from the public part of the seed, and all
+    other random numbers from the trainer's secret.
+
+    Args:
+        name: A short name, for people and for the genesis.
+        build_model: Takes no argument, and returns a new module. The module gets a batch of features, of shape (B,
+            ...).
+        load_splits: Takes a ``DataSource``, and returns ``Splits``.
+        default_settings: How trainers train, unless a run says otherwise.
+        loss: ``cross_entropy`` (outputs of shape (B, C)), ``binary_cross_entropy``, ``mse``, ``model`` (the module
+            computes its own loss), or an ``Objective``.
+        input_shape: The shape to give each example, so that rows of a CSV file fit an image model.
+        metrics: What to show for the test set: names of scikit-learn's scorers such as ``f1_macro``, ``perplexity``, or
+            a dictionary of scorers.
+        train_model: Replaces the training loop. It gets the module, the batches and the ``TrainSettings``, and changes
+            the module's weights.
+
+    Raises:
+        UsageError: ``loss`` is an unknown name.
+
+    Examples:
+        >>> from sklearn.datasets import load_iris
+        >>> from torch import nn
+        >>> from flobc import Examples, TorchTask, TrainSettings, run, split_three_ways
+        >>> def load(source):
+        ...     features, labels = load_iris(return_X_y=True)
+        ...     return split_three_ways(Examples(features - features.mean(0), labels), validation=40, test=30)
+        >>> task = TorchTask("iris", lambda: nn.Linear(4, 3), load, TrainSettings(learning_rate=0.5, epochs=5))
+        >>> result = run(task=task, trainers=2, rounds=3)
+        >>> result.test_accuracy > 0.85
+        True
+        >>> result.model
+        Linear(in_features=4, out_features=3, bias=True)
+    """
+
+    name: str
+    build_model: ModelBuilder
+    load_splits: Callable[[DataSource], Splits]
+    default_settings: TrainSettings = field(default_factory=TrainSettings)
+    loss: str | Objective = "cross_entropy"
+    input_shape: tuple[int, ...] | None = None
+    metrics: Metrics = ()
+    train_model: TrainModel | None = None
+
+    def __post_init__(self) -> None:
+        if isinstance(self.loss, str) and self.loss not in OBJECTIVES:
+            raise UsageError(
+                f"The loss must be one of {', '.join(sorted(OBJECTIVES))} or an Objective, not {self.loss!r}."
+            )
+        self.has_own_loop = self.train_model is not None
+        self._objective = OBJECTIVES[self.loss] if isinstance(self.loss, str) else self.loss
+        self._factory = ModelFactory(self.name, self.build_model, self._size_layers)
+        self._local = threading.local()
+        self._lock = threading.RLock()
+        self._info: ModelInfo | None = None
+        self._traits: ModelTraits | None = None
+        self._few: Examples | None = None
+        self._source = DataSource()
+        self._is_described = False
+        self._frozen: dict[torch.device, dict[str, Tensor]] = {}
+        self._trains_together: dict[tuple[int, ...], bool] = {}
+        self._part_sizes: dict[str, int] = {}
+        self._evaluates_together = True
+        self._watched_steps = 0
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Return what a worker process needs. It builds its own locks and modules, and makes its own trial steps."""
+        rebuilt = ("_factory", "_local", "_lock", "_frozen", "_traits", "_watched_steps")
+        return {name: value for name, value in vars(self).items() if name not in rebuilt}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Restore the result of ``__getstate__``."""
+        vars(self).update(state)
+        TorchTask.__post_init__(self)
+        vars(self).update(state)  # ``__post_init__`` has reset what the task knew about its data
+
+    def model_info(self) -> ModelInfo:
+        """Return the module's tensors, in the order of its state dict.
+
+        This may load a few examples for a trial training step, which shows which tensors change.
+        """
+        with self._lock:
+            if self._info is None:
+                module = self._factory.build(seed=0)
+                candidates = bool(list_candidates(module))
+                tried = candidates or bool(list_marks(module))
+                moving = self._find_moving(required=candidates and self._is_described) if tried else frozenset()
+                self._info = describe_module(module, moving)
+            return self._info
+
+    def describe_with(self, source: DataSource) -> None:
+        """Set the data source for ``model_info``, which fails if it needs examples and finds none."""
+        with self._lock:
+            self._source = source
+            self._is_described = True
+            if self._traits is None:
+                self._info = None  # the tensors may have been listed without examples
+
+    def initial_vector(self, seed: int) -> Vector:
+        """Return the vector of a module built with ``seed``, or with 0 if its frozen tensors depend on the seed.
+
+        All parties build their frozen tensors with the seed 0. The other tensors must come from the same module,
+        because a builder may compute both together, as PiSSA does.
+        """
+        info = self.model_info()
+        module = self._factory.build(seed)
+        if find_other_frozen(module, info) is not None:
+            logger.info("%s has random frozen tensors, so its first model is the same for all seeds.", self.name)
+            module = self._factory.build(seed=0)
+        return read_vector(module, info)
+
+    def load(self, source: DataSource) -> Splits:
+        """Return the loader's data set. **Raises** DataError when the loader fails."""
+        splits = call_loader(self.name, self.load_splits, source)
+        if self._few is None:  # a validator may have no training data
+            self._few = next((take_few(part) for part in (splits.train, splits.validation) if len(part)), None)
+        return splits
+
+    def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
+        """Train from ``vector``. The optimizer is new each time, so no state is kept between rounds."""
+        with self._explained(examples):
+            steps = count_steps(len(examples), settings)
+            if steps <= self._watched_steps or not (self.train_model or self._find_traits(examples).remembers):
+                return self._train(vector, examples, settings, seed)
+            with self._lock:  # alone, so that no other thread draws or changes shared tensors
+                result = self._train_watched(vector, examples, settings, seed)
+                self._watched_steps = max(steps, self._watched_steps)
+                return result
+
+    def _train(
+        self,
+        vector: Vector,
+        examples: Examples,
+        settings: TrainSettings,
+        seed: int,
+        only: Sequence[slice] | None = None,
+    ) -> TrainResult:
+        """Train all weights, or with FLoBC's own loop ``only`` those at some coordinates."""
+        replica = self._replica(vector, examples, seed)
+        traits = self._find_traits(examples)
+        batch = open_batch(examples, replica.flat.device, self.input_shape, replica.dtype)
+        batches = Batches(batch, settings, get_public_seed(seed))
+        replica.module.train()
+        dropout_seed = get_public_seed(seed) + _NOISE_STREAM
+        noise_seed = seed if isinstance(seed, SecretSeed) else dropout_seed
+        draws = traits.draws_training or self.train_model is not None
+        with replica.seeded(noise_seed, draws, dropout_seed=dropout_seed):
+            if self.train_model is not None and only is None:
+                train_with(self.train_model, replica, batches, settings)
+                return TrainResult(replica.read(), len(examples), math.nan)
+            arranged = self._arrange(batches.select(), len(examples) // settings.batch_size)
+            loss = LocalTraining(replica, self._objective, settings, only).run(arranged)
+        return TrainResult(replica.read(), len(examples), loss)  # after the optimizer has freed its memory
+
+    def _arrange(self, batches: Iterable[Batch], _per_pass: int) -> Iterable[Batch]:
+        """Return the same examples in the form that the model computes fastest. A pass has ``_per_pass`` batches."""
+        return batches
+
+    def _train_watched(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
+        """Train a module. Check whether later steps draw random numbers or change a frozen tensor.
+
+        **Raises** UsageError if a later step changes a frozen tensor, or if the task's own loop changes nothing.
+        """
+        before = GeneratorStates.read()
+        result = self._train(vector, examples, settings, seed)
+        traits = self._find_traits(examples)
+        if not (traits.draws_training or GeneratorStates.read().equals(before)):
+            self._traits = replace(traits, draws_training=True)
+            result = self._train(vector, examples, settings, seed)
+        changed = self._replica(vector, examples, seed).find_changed()
+        if changed is not None:
+            raise UsageError(
+                f"Training changes the tensor {changed} of {self.name}, but not in its first steps. So FLoBC treats it "
+                "as frozen; let the model change it in every step, or build it with requires_grad=True."
+            )
+        if self.train_model is not None and np.array_equal(result.vector, vector):
+            raise UsageError(
+                f"The training loop of {self.name} changed no weight. It should take at least one step, even if there "
+                "are few batches, and change the model that it gets, not a copy."
+            )
+        return result
+
+    def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
+        """Score ``vector`` in evaluation mode, in float32; sums over batches are in float64."""
+        return self._evaluate(vector, examples, judged=False)
+
+    def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
+        """Return ``loss`` and the task's metrics on the test set."""
+        sheet = MetricAccumulator(self._objective, self.metrics, examples.labels)
+        return sheet.compute(self._evaluate(vector, examples, judged=False, keep=sheet.keep))
+
+    def judge_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
+        """Score each vector like :meth:`evaluate_many`, but let BatchNorm use the statistics of the examples."""
+        if all(tensor.kind in ("train", "frozen") for tensor in self.model_info().tensors) or len(examples) < 2:
+            return self.evaluate_many(vectors, examples)
+        return [self._evaluate(vector, examples, judged=True) for vector in vectors]
+
+    def _evaluate(self, vector: Vector, examples: Examples, *, judged: bool, keep: Keep | None = None) -> Evaluation:
+        with torch.no_grad(), self._explained(examples):
+            replica = self._replica(vector, examples, _EVALUATION_SEED)
+            traits = self._find_traits(examples)
+            batch = open_batch(examples, replica.flat.device, self.input_shape, replica.dtype)
+            replica.module.eval()
+            parts = split_for_evaluation(batch, replica.size, self.default_settings.batch_size)
+            if judged and normalise_by_examples(replica.module):
+                parts = split_for_statistics(batch)
+            arranged = self._arrange(parts, len(examples) // self.default_settings.batch_size)
+            seeded = replica.seeded(_EVALUATION_SEED, traits.draws_evaluation, dropout_seed=_EVALUATION_SEED)
+            with seeded, replica.drawing():
+                loss, correct, answers = sum_scores(replica, self._objective, arranged, keep)
+        if not answers:
+            raise DataError(f"Cannot score {self.name}, because none of the examples has a label; check the shard.")
+        return Evaluation(loss / answers, correct / answers, len(examples))
+
+    def prefers_many(self, examples: Examples) -> bool:
+        """Return whether training several models in one pass works and is faster. The first call tries it."""
+        if not isinstance(examples.features, np.ndarray):
+            return False
+        shape = examples.features.shape[1:]
+        if shape not in self._trains_together:
+            self._trains_together[shape] = self._fits_stack(examples, training=True) and self._try_together(examples)
+        return self._trains_together[shape]
+
+    def _fits_stack(self, examples: Examples, *, training: bool) -> bool:
+        """Return whether the model is small and its output depends only on its vector and one array of examples."""
+        has_loop = training and self.train_model is not None
+        if has_loop or not isinstance(examples.features, np.ndarray) or self._objective.feeds_labels:
+            return False
+        with self._explained(examples):
+            size = self.model_info().total_size
+            return size <= _LARGEST_TOGETHER and self._find_traits(examples).is_function(training=training)
+
+    def _try_together(self, examples: Examples) -> bool:
+        few = examples[: self.default_settings.batch_size]
+        with self._explained(few):
+            return self._ensemble().can_train(self.initial_vector(0), few, self._objective.loss)
+
+    def train_many(
+        self, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
+    ) -> list[TrainResult]:
+        """Train each vector on its own shard, all in one pass if that is faster."""
+        results = None
+        # Clipping the gradient of a stack would use one norm for all its models together.
+        plain = not settings.clip_norm and settings.autocast == "none"
+        if len(vectors) > 1 and plain and self.prefers_many(shards[0]):
+            public = [get_public_seed(seed) for seed in seeds]  # these models draw nothing but the order of batches
+            results = self._ensemble().train_many(vectors, shards, settings, public, self._objective.loss)
+        if results is None:
+            pairs = zip(vectors, shards, seeds, strict=True)
+            results = [self.train(vector, shard, settings, seed) for vector, shard, seed in pairs]
+        return results
+
+    def evaluate_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
+        """Score each vector, all in one pass if that is faster."""
+        together = len(vectors) > 1 and self._evaluates_together and self._fits_stack(examples, training=False)
+        if together:
+            batch_size = self.default_settings.batch_size
+            if scores := self._ensemble().evaluate_many(vectors, examples, self._objective, batch_size):
+                return scores
+        evaluations = [self.evaluate(vector, examples) for vector in vectors]
+        # Scoring one by one worked, so the common pass failed because of the model, not because of the examples.
+        self._evaluates_together = self._evaluates_together and not together
+        return evaluations
+
+    def _ensemble(self) -> BatchedModel:
+        """Return this thread's module for stacks of vectors."""
+        from flobc.frameworks.pytorch.vmap_training import BatchedModel  # noqa: PLC0415  slow to import
+
+        device = get_device()
+        ensembles: dict[torch.device, BatchedModel] = self._local.__dict__.setdefault("ensembles", {})
+        if device not in ensembles:
+            ensembles[device] = BatchedModel(self._factory.build(seed=0), self.model_info(), device, self.input_shape)
+        return ensembles[device]
+
+    @contextmanager
+    def _explained(self, examples: Examples) -> Iterator[None]:
+        """Context manager: turn any error of the model into a DataError that describes the examples."""
+        if self._few is None and len(examples):
+            self._few = take_few(examples)
+        try:
+            yield
+        except FlobcError:
+            raise
+        except Exception as error:  # torch or the user's own model may raise anything
+            labels = examples.labels
+            raise DataError(
+                f"{self.name} cannot use examples of shape {describe_features(examples.features)} with labels "
+                f"{labels.min()} to {labels.max()} of shape {labels.shape[1:]} ({describe_origin(error)}). Check that "
+                "data, model, loss and attacks fit together."
+            ) from error
+
+    def _replica(self, vector: Vector, examples: Examples, seed: int) -> FlatModule:
+        """Return this thread's module, loaded with ``vector``."""
+        info = self.model_info()
+        info.require_vector(vector)
+        device = get_device()
+        replicas: dict[torch.device, FlatModule] = self._local.__dict__.setdefault("replicas", {})
+        if device not in replicas:
+            traits = self._find_traits(examples)
+            with self._lock:  # one at a time, because each has its own copy of frozen tensors at first
+                module = self._factory.build(seed=0)
+                frozen = self._frozen.setdefault(device, {})
+                replicas[device] = FlatModule(module, info, traits, device, frozen)
+        replicas[device].load(vector, seed)
+        return replicas[device]
+
+    def _find_traits(self, examples: Examples) -> ModelTraits:
+        """Return how the model behaves, determined once from the first examples.
+
+        **Raises** UsageError if training changes a tensor that ``model_info`` listed as frozen because it had no data.
+        """
+        with self._lock:
+            if self._traits is None:
+                self._traits = self._probe(take_few(examples))
+                frozen = {tensor.name for tensor in self.model_info().tensors if tensor.kind == "frozen"}
+                for name in sorted(self._traits.moving & frozen):
+                    raise UsageError(
+                        f"Training changes the tensor {name} of {self.name}. FLoBC treats it as frozen, because "
+                        "no data was available when the model's tensors were listed; load the data first."
+                    )
+            return self._traits
+
+    def _find_moving(self, *, required: bool) -> frozenset[str]:
+        """Return the names of tensors without gradient that training changes, found by a trial training step.
+
+        If the step fails, return no names, or **raise** DataError if ``required`` is True.
+        """
+        try:
+            if self._traits is None:
+                few = self._load_few()
+                with self._explained(few):
+                    self._traits = self._probe(few)
+        except DataError as error:
+            if required:
+                raise DataError(
+                    f"The trial training step of {self.name} failed: {error} FLoBC needs it to find out which tensors "
+                    "to send. Provide a few examples with the shape of the real data."
+                ) from error
+        return frozenset() if self._traits is None else self._traits.moving
+
+    def _probe(self, few: Examples) -> ModelTraits:
+        def compute_loss(module: nn.Module) -> Tensor:
+            batch = load_batch(few, torch.device("cpu"), self.input_shape, find_dtype(module))
+            return self._objective.loss(batch.feed(module, self._objective.feeds_labels), batch.labels)
+
+        traits = probe(lambda: self._factory.build(seed=0), compute_loss)
+        if traits.set_up is not None:
+            raise UsageError(
+                f"The model of {self.name} sets {traits.set_up} when it sees its first batch. It would do so again in "
+                "every training. Run the model on a batch in build_model, or keep the flag that marks the "
+                "model as initialised in a float32 buffer."
+            )
+        return traits
+
+    def _load_few(self) -> Examples:
+        if self._few is None:
+            self.load(self._source)
+        if self._few is None:
+            raise DataError(f"The data of {self.name} is empty; check the loader.")
+        return self._few
+
+    def _run_few(self, module: nn.Module) -> Any:
+        """Return a module's outputs for a few examples. **Raises** DataError if the task finds no data."""
+        batch = load_batch(self._load_few(), torch.device("cpu"), self.input_shape, find_dtype(module))
+        return batch.feed(module, self._objective.feeds_labels)
+
+    def _size_layers(self, module: nn.Module) -> None:
+        """Run the module on a few examples, so that lazy layers get their sizes. **Raises** DataError."""
+        few = self._load_few()
+        with torch.no_grad(), self._explained(few):
+            batch = load_batch(few, torch.device("cpu"), self.input_shape)
+            batch.feed(module.eval(), self._objective.feeds_labels)  # evaluation mode keeps running statistics
+            module.train()

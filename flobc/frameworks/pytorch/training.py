@@ -1,0 +1,172 @@
+"""Train one model locally: forward pass, backward pass, and gradient descent on the flat vector of a replica.
+
+The optimizers here are not the classes of ``torch.optim``. Creating one of those imports torch's compiler, which takes
+three seconds in every process.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import nullcontext
+from typing import Any
+
+import torch
+from torch import Tensor
+from torch.optim.adam import adam
+from torch.optim.adamw import adamw
+
+from flobc.frameworks.pytorch.batches import Batch
+from flobc.frameworks.pytorch.flat_parameters import FlatModule
+from flobc.frameworks.pytorch.objectives import Objective, count_answers
+from flobc.task_api.task import TrainSettings
+
+Keep = Callable[[Any, Tensor], None]
+"""A function that gets a model's output for a batch, and the labels."""
+
+
+class Sgd:
+    """Stochastic gradient descent with momentum and weight decay, like ``torch.optim.SGD``."""
+
+    def __init__(self, parameters: list[Tensor], gradients: list[Tensor], settings: TrainSettings) -> None:
+        self._pairs = list(zip(parameters, gradients, strict=True))
+        self._settings = settings
+        self._velocities = [torch.zeros_like(parameter) for parameter in parameters] if settings.momentum else []
+
+    def step(self) -> None:
+        """Take one step."""
+        settings = self._settings
+        for index, (parameter, gradient) in enumerate(self._pairs):
+            if settings.weight_decay:
+                gradient.add_(parameter, alpha=settings.weight_decay)
+            direction = gradient
+            if settings.momentum:
+                direction = self._velocities[index].mul_(settings.momentum).add_(gradient)
+            parameter.add_(direction, alpha=-settings.learning_rate)
+
+
+class Adam:
+    """Adam with the usual constants. It calls the same functions as ``torch.optim.Adam(fused=True)`` and ``AdamW``.
+
+    **Source**: Kingma and Ba 2015, algorithm 1; Loshchilov and Hutter 2019, algorithm 2.
+    """
+
+    def __init__(self, parameters: list[Tensor], gradients: list[Tensor], settings: TrainSettings) -> None:
+        self._parameters = parameters
+        self._gradients = gradients
+        self._settings = settings
+        self._first_moments = [torch.zeros_like(parameter) for parameter in parameters]
+        self._second_moments = [torch.zeros_like(parameter) for parameter in parameters]
+        self._steps = [torch.zeros((), dtype=torch.float32, device=tensor.device) for tensor in parameters]
+
+    def step(self) -> None:
+        """Take one step."""
+        apply = adamw if self._settings.optimizer == "adamw" else adam
+        apply(
+            self._parameters,
+            self._gradients,
+            self._first_moments,
+            self._second_moments,
+            [],
+            self._steps,
+            fused=True,
+            lr=self._settings.learning_rate,
+            beta1=0.9,
+            beta2=0.999,
+            weight_decay=self._settings.weight_decay,
+            eps=1e-8,
+            amsgrad=False,
+            maximize=False,
+        )
+
+
+Optimizer = Sgd | Adam
+
+
+def build_optimizer(parameters: list[Tensor], gradients: list[Tensor], settings: TrainSettings) -> Optimizer:
+    """Return a new optimizer for tensors and their gradients, which have the same shapes."""
+    kind = Sgd if settings.optimizer == "sgd" else Adam
+    return kind(parameters, gradients, settings)
+
+
+class LocalTraining:
+    """Optimizer and loss of one call of ``train``. It changes all weights, or ``only`` those at some coordinates."""
+
+    def __init__(
+        self, replica: FlatModule, objective: Objective, settings: TrainSettings, only: Sequence[slice] | None = None
+    ) -> None:
+        self._replica = replica
+        self._objective = objective
+        self._settings = settings
+        mu = settings.proximal_mu
+        self._weights = replica.trained if only is None else [replica.flat[place] for place in only]
+        self._gradients = replica.gradients if only is None else [replica.gradient[place] for place in only]
+        self._anchors = [parameter.clone() for parameter in self._weights] if mu else []
+        self._optimizer = build_optimizer(self._weights, self._gradients, settings)
+        self._loss = torch.zeros((), dtype=torch.float64, device=replica.flat.device)
+        self._seen = 0
+
+    def run(self, batches: Iterable[Batch]) -> float:
+        """Take one step for each batch, and return the mean loss of their examples."""
+        for batch in batches:
+            self._step(batch)
+        return self._loss.item() / self._seen
+
+    def _step(self, batch: Batch) -> None:
+        """Take one optimizer step."""
+        replica = self._replica
+        settings = self._settings
+        with replica.drawing():  # keep this block short, because other trainings that draw random numbers wait for it
+            with self._autocast():
+                outputs = batch.feed(replica.module, self._objective.feeds_labels)
+                loss = self._objective.loss(outputs, batch.labels)
+            if replica.recomputes:
+                replica.differentiate(loss)
+        if not replica.recomputes:
+            replica.differentiate(loss)
+        with torch.no_grad():
+            replica.collect()
+            if settings.clip_norm:
+                self._clip()
+            if settings.proximal_mu:
+                self._add_proximal_gradient()
+            self._optimizer.step()
+            self._loss += loss.double() * len(batch)
+        replica.round_weights()
+        self._seen += len(batch)
+
+    def _autocast(self) -> Any:
+        if self._settings.autocast == "none":
+            return nullcontext()
+        return torch.autocast(self._replica.flat.device.type, getattr(torch, self._settings.autocast))
+
+    def _clip(self) -> None:
+        """Limit the norm of the gradient to ``clip_norm``, like ``torch.nn.utils.clip_grad_norm_``."""
+        gradient = self._replica.gradient
+        gradient.mul_((self._settings.clip_norm / (gradient.norm() + 1e-6)).clamp(max=1.0))
+
+    def _add_proximal_gradient(self) -> None:
+        mu = self._settings.proximal_mu
+        for parameter, gradient, anchor in zip(self._weights, self._gradients, self._anchors, strict=True):
+            gradient.add_(parameter - anchor, alpha=mu)
+
+
+def sum_scores(
+    replica: FlatModule, objective: Objective, batches: Iterable[Batch], keep: Keep | None = None
+) -> tuple[float, float, int]:
+    """Return the sum of the losses, the number of correct answers and the number of all answers.
+
+    ``keep`` also gets each batch's outputs and labels.
+    """
+    loss = torch.zeros((), dtype=torch.float64, device=replica.flat.device)
+    correct = torch.zeros_like(loss)
+    answers = 0
+    for part in batches:
+        outputs = part.feed(replica.module, objective.feeds_labels)
+        count = count_answers(part.labels)
+        if count:
+            loss += objective.loss(outputs, part.labels).double() * count
+            correct += objective.correct(outputs, part.labels).double().mean() * count
+            answers += count
+        if keep is not None:
+            keep(outputs, part.labels)
+    return loss.item(), correct.item(), answers

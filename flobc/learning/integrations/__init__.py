@@ -1,1 +1,0 @@
-"""Tasks from other libraries: Flower apps, and models of Hugging Face's transformers."""

@@ -1,0 +1,1 @@
+"""The interface between FLoBC and a learning task. It knows no framework, data format or chain."""

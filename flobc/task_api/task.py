@@ -1,0 +1,513 @@
+"""The interface of a learning task: one object that knows a model, its data, and how to train and score it.
+
+The interface uses flat float32 vectors, so a task can be written with any library. Any object with the methods of
+:class:`Task` can be trained by a federation.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cached_property
+from math import prod
+from pathlib import Path
+from typing import Any, Protocol, runtime_checkable
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import DataError, UsageError
+from flobc.protocol.genesis import ModelSpec, TensorKind, place_tensors
+from flobc.task_api.lazy_array import LazyArray
+from flobc.task_api.train_settings import TrainSettings as TrainSettings  # noqa: PLC0414 - a part of what a task is
+
+Vector = npt.NDArray[np.float32]
+"""A model as the chain stores it: all its tensors in one float32 array of shape (D,)."""
+Indices = npt.NDArray[np.int64]
+Features = npt.NDArray[Any] | Mapping[str, npt.NDArray[Any] | LazyArray]
+"""Features are one array, or several arrays by name. The model gets named arrays as keyword arguments."""
+
+
+@dataclass(frozen=True)
+class TensorInfo:
+    """One named tensor of a model.
+
+    Args:
+        name: Its name in exported files.
+        shape: Its shape. A complex tensor has an additional last dimension of 2, for real and imaginary part.
+        dtype: Its type in the model's library, such as ``float32``.
+        kind: ``train`` tensors are learnt. ``buffer`` and ``variance`` tensors are running statistics; they are
+            aggregated too, and variances are never negative. ``frozen`` tensors never change and are not sent.
+        digest: Only for ``frozen`` tensors: the result of ``compute_tensor_digest``, which makes sure that all parties
+            use the same values.
+    """
+
+    name: str
+    shape: tuple[int, ...]
+    dtype: str
+    kind: TensorKind
+    digest: bytes = b""
+
+    @property
+    def size(self) -> int:
+        """Number of elements."""
+        return prod(self.shape)
+
+
+def compute_tensor_digest(dtype: str, shape: tuple[int, ...], contents: bytes | memoryview) -> bytes:
+    """Return a tensor's SHA-256 (CHAIN-19).
+
+    The hash is computed over dtype and shape in ASCII, such as ``float32[3,4]``, followed by the elements in
+    little-endian order.
+    """
+    hasher = hashlib.sha256(f"{dtype}[{','.join(map(str, shape))}]".encode())
+    hasher.update(contents)
+    return hasher.digest()
+
+
+@dataclass(frozen=True)
+class ModelInfo:
+    """The tensors of a model. The chain stores a model as one float32 vector of all tensors that are not ``frozen``.
+
+    Args:
+        tensors: The tensors, in the order in which they lie in the vector.
+
+    Examples:
+        >>> from flobc import ModelInfo, TensorInfo
+        >>> weight = TensorInfo("weight", (3, 2), "float32", "train")
+        >>> ModelInfo((weight, TensorInfo("bias", (3,), "float32", "train"))).size
+        9
+    """
+
+    tensors: tuple[TensorInfo, ...]
+
+    @cached_property
+    def size(self) -> int:
+        """Length of the flat vector."""
+        return sum(tensor.size for tensor in self.tensors if tensor.kind != "frozen")
+
+    @cached_property
+    def total_size(self) -> int:
+        """Number of elements in all tensors, frozen ones included."""
+        return sum(tensor.size for tensor in self.tensors)
+
+    @cached_property
+    def layout(self) -> tuple[tuple[TensorInfo, int, int], ...]:
+        """Each tensor of the vector with its range ``[start, stop)``."""
+        return place_tensors(self.tensors)
+
+    def require_vector(self, vector: Vector) -> None:
+        """Check that ``vector`` is a float32 vector of this model. **Raises** UsageError."""
+        if vector.dtype != np.float32 or vector.shape != (self.size,):
+            raise UsageError(
+                f"This model is a float32 vector of {self.size} values, but a {vector.dtype} array of shape "
+                f"{vector.shape} was given; use the task with which the chain was created."
+            )
+
+
+@dataclass(frozen=True, eq=False)
+class Examples:
+    """Labelled examples. Indexing with a slice or an array of indices gives ``Examples`` again.
+
+    Args:
+        features: One array of shape (N, ...), or several by name, such as token ids and attention mask. The model gets
+            named arrays as keyword arguments. Lists and tensors are converted to arrays. A named array may be a
+            :class:`~flobc.task_api.lazy_array.LazyArray`.
+        labels: Class numbers of shape (N,), or targets of shape (N, ...).
+
+    Raises:
+        DataError: The arrays differ in length, or the examples differ in shape.
+
+    Examples:
+        >>> from flobc import Examples
+        >>> examples = Examples([[0.0, 1.0], [1.0, 0.0], [1.0, 1.0]], [1, 1, 0])
+        >>> len(examples), examples[:2].features.shape
+        (3, (2, 2))
+    """
+
+    features: Features
+    labels: npt.NDArray[Any]
+
+    def __post_init__(self) -> None:
+        features: Features
+        if isinstance(self.features, Mapping):
+            features = {name: _as_array(array, f"features {name!r}") for name, array in self.features.items()}
+        else:
+            features = _as_array(self.features, "features")
+        object.__setattr__(self, "features", features)
+        object.__setattr__(self, "labels", _as_array(self.labels, "labels"))
+        for name, array in list_arrays(features):
+            if len(array) != len(self.labels):
+                where = f" in {name!r}" if name else ""
+                raise DataError(
+                    f"Every example needs one label, but there are {len(array)} examples{where} "
+                    f"and {len(self.labels)} labels; check the data."
+                )
+
+    def __len__(self) -> int:
+        return len(self.labels)
+
+    def __getitem__(self, indices: Indices | slice) -> Examples:
+        return Examples(map_arrays(self.features, lambda array: array[indices]), self.labels[indices])
+
+    def digest(self) -> str:
+        """SHA-256 in hex over all arrays with their names, dtypes and shapes."""
+        hasher = hashlib.sha256()
+        for name, array in (*list_arrays(self.features), ("", self.labels)):
+            hasher.update(f"{name}{array.dtype.str}{array.shape}".encode())
+            hasher.update(np.ascontiguousarray(array.checksums if isinstance(array, LazyArray) else array).data)
+        return hasher.hexdigest()
+
+
+def list_arrays(features: Features) -> list[tuple[str, npt.NDArray[Any] | LazyArray]]:
+    """Return the arrays of features, ordered by name; a single array has an empty name."""
+    return sorted(features.items()) if isinstance(features, Mapping) else [("", features)]
+
+
+def map_arrays(features: Features, change: Callable[[Any], Any]) -> Features:
+    """Return the features with ``change`` applied to each array."""
+    if isinstance(features, Mapping):
+        return {name: change(array) for name, array in features.items()}
+    changed: Features = change(features)
+    return changed
+
+
+def describe_features(features: Features) -> str:
+    """Return the shape of one example, or of each of its arrays by name, as text."""
+    if isinstance(features, Mapping):
+        return ", ".join(f"{name} {array.shape[1:]}" for name, array in features.items())
+    return str(features.shape[1:])
+
+
+def concatenate(parts: Sequence[Examples]) -> Examples:
+    """Return the examples of all parts, in order."""
+    named = [dict(list_arrays(part.features)) for part in parts]
+    features = {name: _join([part[name] for part in named]) for name in named[0]}
+    labels = np.concatenate([part.labels for part in parts])
+    return Examples(features if isinstance(parts[0].features, Mapping) else features[""], labels)
+
+
+def _join(arrays: Sequence[Any]) -> Any:
+    if all(isinstance(array, LazyArray) and array.read is arrays[0].read for array in arrays):
+        return arrays[0].join(arrays[1:])
+    return np.concatenate(arrays)
+
+
+def _as_array(values: Any, name: str) -> Any:
+    if isinstance(values, LazyArray):
+        return values
+    if isinstance(values, np.ndarray) and values.ndim and values.dtype != object:
+        return values
+    converted = None
+    if not isinstance(values, Mapping):
+        with suppress(TypeError, ValueError, RuntimeError):
+            converted = np.asarray(values)
+    if converted is None or converted.ndim == 0 or converted.dtype == object:
+        hint = "All examples need the same shape; pad the shorter ones (docs/tasks.md#examples-of-different-sizes)."
+        if isinstance(values, Mapping):
+            hint = "Put all targets into one array, and let an Objective read it (docs/tasks.md#losses)."
+        elif not isinstance(values, Sequence | np.ndarray):
+            hint = "Convert a dataset of another library with flobc.collect_examples."
+        raise DataError(
+            f"The {name} should be an array with one row per example, but this {type(values).__name__} cannot become "
+            f"one. {hint}"
+        )
+    return converted
+
+
+@dataclass(frozen=True, eq=False)
+class Splits:
+    """Disjoint parts of a data set.
+
+    Args:
+        train: What trainers learn from. It is divided among them by ``partition``.
+        validation: What validators score updates on. It is divided among them by ``validator_partition``.
+        test: What the results that people see are measured on. It has no effect on the chain.
+        groups: The group of each training example, such as its hospital, for ``partition="groups"``. Shape (N,).
+        validation_groups: The same for ``validator_partition="groups"``.
+        test_groups: The same for the accuracy at each site.
+
+    Raises:
+        DataError: A part is not ``Examples``, or the groups do not have one name for each example.
+
+    Examples:
+        >>> from flobc import Examples, Splits
+        >>> examples = Examples([[0.1], [0.2], [0.3], [0.4]], [0, 1, 0, 1])
+        >>> splits = Splits(examples[:2], examples[2:3], examples[3:], groups=["north", "south"])
+        >>> splits.groups.tolist()
+        ['north', 'south']
+    """
+
+    train: Examples
+    validation: Examples
+    test: Examples
+    groups: npt.NDArray[np.str_] | None = field(default=None, kw_only=True)
+    validation_groups: npt.NDArray[np.str_] | None = field(default=None, kw_only=True)
+    test_groups: npt.NDArray[np.str_] | None = field(default=None, kw_only=True)
+
+    def __post_init__(self) -> None:
+        for name in ("train", "validation", "test"):
+            part: object = getattr(self, name)
+            if not isinstance(part, Examples):
+                raise DataError(
+                    f"The {name} data should be Examples, but is a {type(part).__name__}. Convert a dataset of torch "
+                    "or another library with flobc.collect_examples."
+                )
+        self._convert_groups("groups", "training", len(self.train))
+        self._convert_groups("validation_groups", "validation", len(self.validation))
+        self._convert_groups("test_groups", "test", len(self.test))
+
+    def _convert_groups(self, name: str, part: str, count: int) -> None:
+        if getattr(self, name) is None:
+            return
+        names = np.asarray(getattr(self, name)).astype(np.str_)
+        if names.shape != (count,):
+            raise DataError(
+                f"The {name} should name the group of each {part} example, so {count} names, but have the shape "
+                f"{names.shape}."
+            )
+        object.__setattr__(self, name, names)
+
+
+@dataclass(frozen=True)
+class Evaluation:
+    """What a task's ``evaluate`` returns.
+
+    Args:
+        loss: The mean loss of an example. It may be negative, or NaN.
+        accuracy: The share of correct answers, from 0 to 1, or NaN if the task has none.
+        examples: The number of examples.
+    """
+
+    loss: float
+    accuracy: float
+    examples: int
+
+
+@dataclass(frozen=True, eq=False)
+class TrainResult:
+    """What a task's ``train`` returns.
+
+    Args:
+        vector: The trained model, float32 of shape (D,).
+        examples: The number of examples that were used.
+        loss: Their mean loss during training.
+    """
+
+    vector: Vector
+    examples: int
+    loss: float
+
+
+@dataclass(frozen=True)
+class DataSource:
+    """Where a task finds its data. FLoBC passes it to the task's ``load``.
+
+    Args:
+        directory: The folder of data sets, which ``data_dir`` sets.
+        seed: The run's seed, for data that is generated or divided at random.
+
+    Examples:
+        >>> from flobc import DataSource, get_task
+        >>> get_task("digits").load(DataSource()).test.features.shape
+        (270, 1, 8, 8)
+    """
+
+    directory: Path | None = None
+    seed: int = 0
+
+
+@runtime_checkable
+class DataDependentTask(Protocol):
+    """Optional interface of a task whose model can only be described with examples."""
+
+    def describe_with(self, source: DataSource) -> None:
+        """Set the data source. This is called before ``model_info``, which may need some examples."""
+
+
+@runtime_checkable
+class PartitionedTask(Protocol):
+    """Optional interface of a task whose data is already divided, so FLoBC must not divide it."""
+
+    def load_partitions(self, source: DataSource, partitions: int) -> Splits:
+        """Return one example per partition in ``train`` and ``validation``; ``test`` may have any examples.
+
+        Trainer i gets example i of ``train``. The validators get the examples of ``validation`` in turn. An update's
+        weight follows the number of examples in its ``TrainResult``.
+        """
+
+
+@runtime_checkable
+class RoundAwareTask(Protocol):
+    """Optional interface of a task whose test needs the number of the round."""
+
+    def mark_round(self, test: Examples, height: int) -> Examples:
+        """Return the test set with which the model of this height is measured."""
+
+
+@runtime_checkable
+class NotingTask(Protocol):
+    """Optional interface of a task that tells people how it understood their data or program."""
+
+    @property
+    def notes(self) -> Sequence[str]:
+        """Sentences to show before the training. The data was loaded before."""
+
+
+@runtime_checkable
+class ExplainedTask(NotingTask, Protocol):
+    """Optional interface of a task that decides itself how to read its data, and says so."""
+
+    def get_encoding(self) -> Mapping[str, Any]:
+        """How the inputs and outputs of the model are encoded, as JSON data. An exported model includes it."""
+
+    def keep_encoding(self, encoding: Mapping[str, Any]) -> None:
+        """Use an earlier result of ``get_encoding``, instead of deriving one from the data. Call this first."""
+
+
+@runtime_checkable
+class AdvisingTask(Protocol):
+    """Optional interface of a task that notices when a trained model is of little use, whatever its metrics say."""
+
+    def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
+        """Return what is wrong with the model ``vector``, of shape (D,), and what to try; nothing if all is well.
+
+        ``is_private``: whether the model was trained with differential privacy.
+        """
+
+
+@runtime_checkable
+class ExportableTask(Protocol):
+    """Optional interface of a task that can restore its model as an object of the model's library, and export it.
+
+    ``model`` describes the chain's model. All methods **raise** UsageError if this task's model has other tensors.
+    """
+
+    def restore_model(self, vector: Vector, model: ModelSpec) -> Any:
+        """Return the library's own object, such as a ``torch.nn.Module``, ready to predict."""
+
+    def encode_model(self, vector: Vector, model: ModelSpec) -> bytes:
+        """Return a safetensors file with all tensors, which the model's library can load."""
+
+    def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
+        """Write a folder that the model's library can load."""
+
+
+@runtime_checkable
+class MeasuringTask(Protocol):
+    """Optional interface of a task with its own metrics on the test set. They do not affect the chain."""
+
+    def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
+        """Return ``loss`` and the metrics by name, the most important metric first."""
+
+
+@runtime_checkable
+class Task(Protocol):
+    """A model, its data, its training and its evaluation, in any library. For torch, ``TorchTask`` implements this.
+
+    A task is any object with these members; it need not inherit from this class. A model is a float32 vector of shape
+    (D,). Every method is a pure function: equal arguments give bit-identical results. Methods may be called from
+    several threads at once, and never change their arguments.
+
+    Examples:
+        This task learns the mean of its labels, in plain numpy:
+
+        >>> import numpy as np
+        >>> from flobc import Evaluation, Examples, ModelInfo, TensorInfo, TrainResult, TrainSettings
+        >>> from flobc import run, split_three_ways
+        >>> class Mean:
+        ...     name = "mean"
+        ...     default_settings = TrainSettings(learning_rate=0.5)
+        ...
+        ...     def model_info(self):
+        ...         return ModelInfo((TensorInfo("mean", (1,), "float32", "train"),))
+        ...
+        ...     def initial_vector(self, seed):
+        ...         return np.zeros(1, dtype=np.float32)
+        ...
+        ...     def load(self, source):
+        ...         labels = np.random.default_rng(source.seed).normal(3.0, 0.1, 400)
+        ...         return split_three_ways(Examples(np.zeros((400, 1)), labels), validation=80, test=80)
+        ...
+        ...     def train(self, vector, examples, settings, seed):
+        ...         trained = vector + np.float32(settings.learning_rate * (examples.labels.mean() - vector[0]))
+        ...         return TrainResult(trained, len(examples), self.evaluate(vector, examples).loss)
+        ...
+        ...     def evaluate(self, vector, examples):
+        ...         return Evaluation(float(np.mean((examples.labels - vector[0]) ** 2)), np.nan, len(examples))
+        >>> round(float(run(task=Mean(), trainers=2, preset="fedavg").vector[0]), 1)
+        3.0
+    """
+
+    @property
+    def name(self) -> str:
+        """A short name, for people and for the genesis."""
+
+    @property
+    def default_settings(self) -> TrainSettings:
+        """Training settings that work well for this task."""
+
+    def model_info(self) -> ModelInfo:
+        """Return the tensors of the model."""
+
+    def initial_vector(self, seed: int) -> Vector:
+        """Return the untrained model.
+
+        Args:
+            seed: The source of all random numbers. All parties get the same one.
+
+        Returns:
+            A float32 vector of shape (D,).
+        """
+
+    def load(self, source: DataSource) -> Splits:
+        """Return the data set.
+
+        Args:
+            source: Where the data is.
+
+        Raises:
+            DataError: The data is missing or malformed.
+        """
+
+    def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
+        """Train a model on one trainer's examples.
+
+        Args:
+            vector: The model to start from, float32 of shape (D,).
+            examples: The trainer's shard.
+            settings: How long to train, and with which optimizer.
+            seed: The source of all random numbers. Only the trainer can compute it, so others cannot subtract noise
+                that the task adds. ``get_public_seed(seed)`` is the same in every run with the same seed.
+        """
+
+    def evaluate(self, vector: Vector, examples: Examples) -> Evaluation:
+        """Score a model.
+
+        Args:
+            vector: The model, float32 of shape (D,).
+            examples: A validator's shard, or the test set.
+        """
+
+
+def is_replaced(kind: type, single: str, many: str) -> bool:
+    """Return whether a subclass replaces the method ``single``, but inherits ``many``.
+
+    The inherited ``many`` does the same work in another way, and would ignore the replacement.
+    """
+    first = next((each for each in kind.__mro__ if single in vars(each) or many in vars(each)), kind)
+    return hasattr(kind, many) and many not in vars(first)
+
+
+def measure(task: Task, vector: Vector, examples: Examples) -> dict[str, float]:
+    """Return the loss of ``vector`` on the test set, and the task's metrics.
+
+    By default, the only metric is the accuracy. It is missing if the task reports NaN, because it then has none.
+    """
+    if isinstance(task, MeasuringTask) and not is_replaced(type(task), "evaluate", "measure"):
+        return dict(task.measure(vector, examples))
+    evaluation = task.evaluate(vector, examples)
+    return {"loss": evaluation.loss} | ({} if math.isnan(evaluation.accuracy) else {"accuracy": evaluation.accuracy})

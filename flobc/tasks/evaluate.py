@@ -1,0 +1,92 @@
+"""Measure an exported model on all examples of a party's own table or images."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+from torch import nn
+
+from flobc.data.file_comparison import compare_with_schema
+from flobc.data.image_folder import list_folder, list_image_warnings
+from flobc.data.loader import describe_left_out, number_classes, read_tables
+from flobc.data.site_results import measure_all
+from flobc.data.table_encoding import FORMAT, drop_unlabelled, read_encoding
+from flobc.data.task_uri import list_classes
+from flobc.errors import DataError
+from flobc.frameworks.pytorch.task import TorchTask
+from flobc.task_api.task import Examples, Splits
+from flobc.tasks.exported_model import ExportedModel
+from flobc.tasks.own_data import REGRESSION, choose_metrics
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class Results:
+    """The ``rows`` of :func:`~flobc.data.site_results.measure_all`, and ``notes`` that explain them."""
+
+    rows: list[dict[str, Any]]
+    notes: list[str]
+
+
+def evaluate_export(model: Path, data: Path, site_column: str = "") -> Results:
+    """Return the results of an exported model on a table, a folder of tables, or a folder with images by class.
+
+    Each table of a folder is a site, and so is each value of ``site_column``. The loss has no class weights.
+
+    **Raises** DataError if the model was not trained with ``--data``, or ``data`` is not what it was trained on.
+    """
+    exported = ExportedModel(model)
+    if exported.encoding["format"] == FORMAT:
+        scored, sites = _score_tables(exported, data, site_column)
+    else:
+        scored, sites = _score_pictures(exported, data, site_column)
+    classes = list_classes(exported.encoding)
+    metrics, notes = choose_metrics(exported.encoding, scored.labels)
+    loss = "cross_entropy" if classes else REGRESSION
+    task = TorchTask(model.name, _Passing, lambda _: Splits(scored, scored, scored), loss=loss, metrics=metrics)
+    return Results(measure_all(task, task.initial_vector(0), scored, sites), notes)
+
+
+class _Passing(nn.PReLU):
+    """Returns its input. A task with this model computes the usual metrics from outputs that are already known."""
+
+    def __init__(self) -> None:
+        super().__init__(init=1.0)
+
+
+def _score_tables(
+    exported: ExportedModel, data: Path, site_column: str
+) -> tuple[Examples, npt.NDArray[np.str_] | None]:
+    """Return the model's outputs with the labels, and the site of each row."""
+    encoding = read_encoding(exported.encoding, "The model")
+    table = read_tables(data)
+    has_sites = len(set(table.files)) > 1
+    for name in filter(None, (encoding.label.name, site_column)):
+        if name not in table.columns:
+            raise DataError(f"{table.name} has no column {name!r}; it has {', '.join(list(table.columns)[:20])}.")
+    table, _ = drop_unlabelled(table, encoding.label.name)
+    scored = Examples(exported.score_rows(encoding.encode(table)).numpy(), encoding.encode_labels(table))
+    for warning in describe_left_out(data) + compare_with_schema(table, encoding, "the training data"):
+        logger.warning("%s", warning)
+    if site_column:
+        return scored, np.array([cell or "(missing)" for cell in table.columns[site_column]])
+    return scored, np.array(table.files) if has_sites else None
+
+
+def _score_pictures(
+    exported: ExportedModel, data: Path, site_column: str
+) -> tuple[Examples, npt.NDArray[np.str_] | None]:
+    listed = list_folder(data, site_column) if data.is_dir() else []
+    if not listed or not exported.encoding.get("pictures"):
+        raise DataError(f"{data} has no folder of images for each class, or the model was not trained on image files.")
+    for warning in list_image_warnings(data, listed):
+        logger.warning("%s", warning)
+    labels = number_classes(data.name, np.array([each.label for each in listed]), exported.encoding["classes"])
+    scored = Examples(exported.score_pictures([Path(each.name) for each in listed]).numpy(), labels)
+    return scored, np.array([each.site for each in listed]) if site_column else None

@@ -1,0 +1,103 @@
+"""Variants of the task ``fashion-mnist`` for studies of parties whose data differ.
+
+=================  ===========================================================================================
+``small``          images of 14x14 pixels and a perceptron 196-64-10, so that a run takes seconds
+``rotated``        like ``small``, but three of the ten sites store their images rotated by 90 degrees
+``low-contrast``   like ``small``, but the images of three of the ten sites have half the contrast
+``niid-bench``     the model and the training of NIID-Bench, with all 60,000 training images
+=================  ===========================================================================================
+
+**Source**: feature skew and NIID-Bench: Li, Diao, Chen and He 2022, arXiv 2102.02079.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.data.mnist_files import read_idx_bytes, read_idx_pair, require_image_set
+from flobc.data.partitioning import split_stratified
+from flobc.errors import DataError
+from flobc.frameworks.pytorch.task import TorchTask
+from flobc.task_api.task import DataSource, Examples, Splits, TrainSettings
+from flobc.tasks.models import build_lenet, build_mlp
+
+Pixels = npt.NDArray[np.float32]
+Shift = Callable[[Pixels], Pixels]
+"""Changes standardised images. **Shapes**: (N, 14, 14)."""
+
+DATA_SET = "fashion-mnist"
+SITES = 10
+SHIFTED_SITES = (0, 4, 8)
+"""If four validators get whole sites, validator 0 gets these three, and the others get no shifted image."""
+
+_TRAIN = 20_000
+_VALIDATION = 2_000
+_MEAN = 0.286
+_DEVIATION = 0.32
+"""Approximate mean and standard deviation of the pixels of the halved training images, on a scale from 0 to 1."""
+_SHIFTS: dict[str, Shift] = {
+    "small": lambda pixels: pixels,
+    "rotated": lambda pixels: np.rot90(pixels, axes=(1, 2)),
+    "low-contrast": lambda pixels: pixels / np.float32(2),
+}
+_NIID_BENCH = "niid-bench"
+VARIANTS = (*_SHIFTS, _NIID_BENCH)
+
+
+def load_sites(shift: Shift, source: DataSource) -> Splits:
+    """Load halved images from ten sites of equal size. ``shift`` changes all images of ``SHIFTED_SITES``.
+
+    The first 20,000 training images are for trainers and the next 2,000 for validators. The test set is the official
+    one. **Shapes**: features (N, 1, 14, 14). **Raises** DataError if the data set is missing or too small.
+    """
+    directory = require_image_set(DATA_SET, source.directory)
+    images, labels = read_idx_bytes(directory, "train")
+    end = _TRAIN + _VALIDATION
+    if len(labels) < end:
+        raise DataError(f"{directory} has {len(labels)} training images, but {end} are needed; fetch it again.")
+    train, train_sites = _build_sites(images[:_TRAIN], labels[:_TRAIN], shift)
+    validation, validation_sites = _build_sites(images[_TRAIN:end], labels[_TRAIN:end], shift)
+    test, test_sites = _build_sites(*read_idx_bytes(directory, "t10k"), shift)
+    return Splits(
+        train, validation, test, groups=train_sites, validation_groups=validation_sites, test_groups=test_sites
+    )
+
+
+def _build_sites(
+    images: npt.NDArray[np.uint8], labels: npt.NDArray[np.uint8], shift: Shift
+) -> tuple[Examples, npt.NDArray[np.str_]]:
+    """Return halved and standardised images, and the site of each. **Shapes**: images (N, 28, 28), labels (N,)."""
+    rows = images[:, 0::2].astype(np.uint16) + images[:, 1::2]
+    pixels = (rows[:, :, 0::2] + rows[:, :, 1::2]).astype(np.float32) / np.float32(4 * 255)
+    pixels = (pixels - np.float32(_MEAN)) / np.float32(_DEVIATION)
+    sites = np.arange(len(labels)) % SITES
+    is_shifted = np.isin(sites, SHIFTED_SITES)
+    pixels[is_shifted] = shift(pixels[is_shifted])
+    names = np.array([f"site-{site}" for site in range(SITES)])
+    return Examples(pixels[:, None], labels.astype(np.int64)), names[sites]
+
+
+def load_niid_bench(source: DataSource) -> Splits:
+    """Load all training images for the trainers, as NIID-Bench does, with pixels divided by 255.
+
+    NIID-Bench has no validators. Ours get a fifth of the official test set, and the other four fifths measure the
+    accuracy. **Shapes**: features (N, 1, 28, 28). **Raises** DataError if the data set is missing.
+    """
+    directory = require_image_set(DATA_SET, source.directory)
+    held_out = read_idx_pair(directory, "t10k")
+    fifth = len(held_out) // 5
+    return Splits(read_idx_pair(directory, "train"), *split_stratified(held_out, (fifth, len(held_out) - fifth)))
+
+
+def build_benchmark_task(variant: str) -> TorchTask:
+    """Return the task ``fashion-mnist:VARIANT`` for one of ``VARIANTS``."""
+    name = f"{DATA_SET}:{variant}"
+    if variant == _NIID_BENCH:
+        settings = TrainSettings(learning_rate=0.01, momentum=0.9, weight_decay=1e-5, batch_size=64, epochs=10)
+        return TorchTask(name, build_lenet, load_niid_bench, settings, input_shape=(1, 28, 28))
+    settings = TrainSettings(learning_rate=0.05, batch_size=32, epochs=1)
+    return TorchTask(name, partial(build_mlp, 14 * 14, (64,), 10), partial(load_sites, _SHIFTS[variant]), settings)

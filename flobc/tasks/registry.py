@@ -1,0 +1,191 @@
+"""Find the task that ``--task`` names, either a shipped task with options or ``package.module:object``."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import inspect
+import re
+import sys
+from collections.abc import Callable, Iterator
+from dataclasses import fields
+from functools import partial
+from pathlib import Path
+from types import ModuleType
+
+from flobc.data.task_uri import PREFIX, parse_data_name
+from flobc.did_you_mean import suggest
+from flobc.errors import UsageError
+from flobc.task_api.task import Task, TrainSettings
+from flobc.tasks.synthetic import SyntheticOptions, build_synthetic_task
+
+_METHODS = ("model_info", "initial_vector", "load", "train", "evaluate")
+_FLOWER_NAME = re.compile(r"(?P<path>.*?)(?P<overrides>(\s+[\w.-]+=.*)?)", re.DOTALL)
+
+
+def _build_images(name: str, model: str) -> Task:
+    from flobc.tasks.image_classification import build_image_task  # noqa: PLC0415 - loads torch, which takes seconds
+
+    return build_image_task(name, model)
+
+
+def _build_synthetic(options: str) -> Task:
+    name = f"synthetic:{options}" if options else "synthetic"
+    return build_synthetic_task(_parse_synthetic(options), name)
+
+
+def split_flower_name(text: str) -> tuple[str, str]:
+    """Return the folder and the changes to the configuration in ``PATH key=value key=value``."""
+    match = _FLOWER_NAME.fullmatch(text)
+    return (match["path"].rstrip(), match["overrides"].strip()) if match else (text, "")
+
+
+def _build_flower(text: str) -> Task:
+    from flobc.frameworks.flower.task import build_flower_task  # noqa: PLC0415 - loads torch
+
+    return build_flower_task(*split_flower_name(text))
+
+
+def _build_own(options: str) -> Task:
+    from flobc.tasks.own_data import DataTask  # noqa: PLC0415 - as above
+
+    return DataTask(parse_data_name(options))
+
+
+_SHIPPED: dict[str, Callable[[str], Task]] = {
+    **{name: partial(_build_images, name) for name in ("digits", "mnist", "fashion-mnist")},
+    "synthetic": _build_synthetic,
+}
+_FLOWER = "flower"
+
+
+def shipped_names() -> tuple[str, ...]:
+    """Return the names of the tasks that come with FLoBC."""
+    return tuple(_SHIPPED)
+
+
+def get_task(text: str) -> Task:
+    """Return the task that a name means, as ``--task`` does.
+
+    Args:
+        text: ``digits``, ``mnist:mlp`` and ``synthetic:examples=500,classes=3`` are shipped tasks with options.
+            ``data:patients.csv?label=outcome`` learns from a person's own data. ``flower:PATH`` is the Flower app in a
+            folder. ``package.module:object`` is imported; the module may be in the working directory.
+            ``folder/mine.py`` is the file's only task, and ``folder/mine.py:object`` any.
+
+    Raises:
+        UsageError: There is no such task. The message suggests the most similar name.
+
+    Examples:
+        >>> from flobc import get_task
+        >>> get_task("digits:softmax").model_info().size
+        650
+    """
+    name, _, rest = text.partition(":")
+    if name in _SHIPPED:
+        return _SHIPPED[name](rest)
+    if name == _FLOWER:
+        return _build_flower(rest)
+    if name == PREFIX and rest:
+        return _build_own(rest)
+    if name.endswith(".py"):
+        return _import_file(Path(name), rest)
+    if ":" in text:
+        return _import_task(name, rest)
+    if text and Path(text).exists():
+        raise UsageError(f"{text!r} is no task but a path; to train on your own data, use --data {text}.")
+    raise UsageError(
+        f"There is no task {text!r}{suggest(name, shipped_names())} "
+        f"Choose one of {', '.join(_SHIPPED)}, or give your own file, such as mine.py or package.module:object, or a "
+        "Flower app, such as flower:PATH."
+    )
+
+
+def _parse_synthetic(options: str) -> SyntheticOptions:
+    known = tuple(field.name for field in fields(SyntheticOptions))
+    values = {}
+    for part in filter(None, options.split(",")):
+        key, _, value = part.partition("=")
+        if key not in known:
+            raise UsageError(f"The synthetic task has no option {key!r}{suggest(key, known)} Use {', '.join(known)}.")
+        try:
+            values[key] = int(value)
+        except ValueError:
+            raise UsageError(f"The synthetic option {key} must be a whole number, not {value!r}.") from None
+    return SyntheticOptions(**values)
+
+
+def _import_file(path: Path, attribute: str) -> Task:
+    """Return a task of a Python file. Its folder is searched for imports, as if Python ran the file."""
+    if not path.is_file():
+        raise UsageError(f"There is no file {path.absolute()}; check the path.")
+    folder = path.absolute().parent
+    if attribute:
+        return _import_task(path.stem, attribute, folder)
+    namespace = vars(_import_module(path.stem, folder))
+    names = [name for name, item in namespace.items() if not inspect.isclass(item) and isinstance(item, Task)]
+    if len({id(namespace[name]) for name in names}) == 1:
+        return _check_task(namespace[names[0]], f"{path}:{names[0]}")
+    which = f"several tasks; choose one, such as {path}:{names[0]}" if names else "no task; see docs/tasks.md"
+    raise UsageError(f"The file {path} defines {which}.")
+
+
+def _import_task(module_name: str, attribute: str, folder: Path | None = None) -> Task:
+    candidate: object = _import_module(module_name, folder or Path.cwd())
+    for part in attribute.split("."):
+        if not hasattr(candidate, part):
+            names = tuple(name for name in vars(candidate) if not name.startswith("_"))
+            raise UsageError(
+                f"The module {module_name!r} has no object {attribute!r}{suggest(part, names)} "
+                "Give package.module:object."
+            )
+        candidate = getattr(candidate, part)
+    return _check_task(candidate, f"{module_name}:{attribute}")
+
+
+def _import_module(module_name: str, folder: Path) -> ModuleType:
+    try:
+        with _looking_first(folder):
+            return importlib.import_module(module_name)
+    except Exception as error:  # the user's own module may raise anything
+        missing = error.name if isinstance(error, ModuleNotFoundError) else None
+        if missing is None:  # transformers raises a ModuleNotFoundError without a name
+            raise UsageError(f"Importing {module_name!r} failed with {type(error).__name__}: {error}") from error
+        if module_name == missing or module_name.startswith(f"{missing}."):
+            near = suggest(module_name, shipped_names())
+            raise UsageError(f"There is no module {module_name!r}{near} Run this in the module's directory.") from error
+        raise UsageError(f"The module {module_name!r} needs {missing!r}, which is not installed.") from error
+
+
+@contextlib.contextmanager
+def _looking_first(folder: Path) -> Iterator[None]:
+    """Context manager: let Python import a task's module from ``folder``, which is usually the working directory.
+
+    Installed programs do not search this directory. Inside the block, it is the first entry of ``sys.path``.
+    Afterwards, it is the last entry. So a file with the same name as a library can replace that library only inside the
+    block.
+    """
+    if str(folder) in sys.path:
+        yield
+        return
+    sys.path.insert(0, str(folder))
+    try:
+        yield
+    finally:
+        with contextlib.suppress(ValueError):  # the module may have removed it already
+            sys.path.remove(str(folder))
+        sys.path.append(str(folder))
+
+
+def _check_task(candidate: object, path: str) -> Task:
+    """Return ``candidate`` if it is a task. **Raises** UsageError that lists what is missing."""
+    if inspect.isclass(candidate):
+        raise UsageError(f"{path} is a class; give an object made from it, such as task = {candidate.__name__}(...).")
+    missing = [name for name in _METHODS if not callable(getattr(candidate, name, None))]
+    if not isinstance(getattr(candidate, "name", None), str):
+        missing.append("name")
+    if not isinstance(getattr(candidate, "default_settings", None), TrainSettings):
+        missing.append("default_settings")
+    if missing or not isinstance(candidate, Task):
+        raise UsageError(f"{path} is not a task: it lacks {', '.join(missing)}; see docs/tasks.md.")
+    return candidate

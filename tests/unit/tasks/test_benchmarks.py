@@ -1,0 +1,68 @@
+"""The variants of Fashion-MNIST for studies of parties whose data differ. They read Debian's package."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+import torch
+from torch import nn
+
+from flobc.config.run_settings import RunSettings
+from flobc.data.mnist_files import find_image_set
+from flobc.federation.data_shards import build_shards
+from flobc.task_api.task import DataSource, Splits
+from flobc.tasks import get_task
+from flobc.tasks.models import build_lenet
+
+needs_images = pytest.mark.skipif(find_image_set("fashion-mnist", None) is None, reason="needs dataset-fashion-mnist")
+
+
+@pytest.fixture(scope="module")
+def small() -> Splits:
+    return get_task("fashion-mnist:small").load(DataSource())
+
+
+def test_lenet_computes_the_published_network() -> None:
+    ours = build_lenet()
+    first, second, dense, *_ = (layer for layer in ours if isinstance(layer, nn.Conv2d | nn.Linear))
+    images = features = torch.rand(5, 1, 28, 28)
+    for layer in (first, second):
+        features = nn.functional.max_pool2d(nn.functional.conv2d(features, layer.weight, layer.bias).relu(), 2)
+    published = ours[list(ours).index(dense) :](features.permute(0, 2, 3, 1).flatten(1))
+    assert torch.allclose(ours(images), published, atol=1e-6)
+    assert get_task("fashion-mnist:niid-bench").model_info().size == 44_426
+
+
+@needs_images
+def test_small_images_are_standardised(small: Splits) -> None:
+    assert [len(part) for part in (small.train, small.validation, small.test)] == [20_000, 2_000, 10_000]
+    pixels = np.asarray(small.train.features)
+    assert (pixels.shape[1:], pixels.dtype) == ((1, 14, 14), np.float32)
+    assert (pixels.mean(), pixels.std()) == pytest.approx((0, 1), abs=0.05)
+    assert pixels.max() == pytest.approx(2.23, abs=0.01), "the value of a backdoor's white mark in robustness.yaml"
+
+
+@needs_images
+@pytest.mark.parametrize(
+    ("variant", "change"), [("rotated", lambda x: np.rot90(x, axes=(2, 3))), ("low-contrast", lambda x: x / 2)]
+)
+def test_three_trainers_and_one_skewed_validator_have_changed_images(small: Splits, variant: str, change) -> None:
+    settings = RunSettings(trainers=10, validators=4, partition="groups", validator_partition="groups")
+    plain = get_task("fashion-mnist:small")
+    plain.load = lambda _: small  # type: ignore[method-assign]
+    before, after = build_shards(settings, plain), build_shards(settings, get_task(f"fashion-mnist:{variant}"))
+    for role, changed in (("trainers", {0, 4, 8}), ("validators", {0})):
+        for index, (old, new) in enumerate(zip(getattr(before, role), getattr(after, role), strict=True)):
+            assert np.array_equal(new.features, change(old.features) if index in changed else old.features)
+    is_changed = (after.test.features != before.test.features).any(axis=(1, 2, 3))
+    assert set(after.test_groups[is_changed]) == {"site-0", "site-4", "site-8"}
+
+
+@needs_images
+def test_niid_bench_trains_on_all_images_and_tests_on_none_that_validators_have() -> None:
+    splits = get_task("fashion-mnist:niid-bench").load(DataSource())
+    assert len(splits.train) == 60_000
+    assert (splits.train.features.min(), splits.train.features.max()) == (0, 1)
+    assert np.bincount(splits.validation.labels).tolist() == [200] * 10
+    assert np.bincount(splits.test.labels).tolist() == [800] * 10
+    assert not {row.tobytes() for row in splits.validation.features} & {row.tobytes() for row in splits.test.features}
