@@ -20,9 +20,6 @@ from typing import NamedTuple, cast
 import numpy as np
 
 from flobc.errors import LocalProtocolError, PayloadFault
-from flobc.learning.model_digest import compute_model_digest
-from flobc.learning.model_spec import build_step_coding
-from flobc.learning.task import Vector
 from flobc.node.payload_encryption import PayloadReader
 from flobc.numerics.aggregation_rules import (
     RuleResult,
@@ -47,6 +44,9 @@ from flobc.protocol.messages import Fault, OptimizerState, RoundResult, Treatmen
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import PICO, RULES, AggregationParams, ChainParams, OptimizerParams
 from flobc.protocol.plugin_rules import build_rule_error, call_rule
+from flobc.task_api.model_digest import compute_model_digest
+from flobc.task_api.model_spec import build_step_coding
+from flobc.task_api.task import Vector
 
 ReadUpdate = Callable[[bytes, UpdateHeader], Sequence[bytes]]
 
