@@ -10,6 +10,8 @@ from flobc.version import __version__
 
 if TYPE_CHECKING:
     from flobc.api import run, simulate, verify
+    from flobc.attacks.byzantine_validators import FalseVotes, ValidatorAttack
+    from flobc.attacks.poisoning import Attack, AttackerKnowledge, OmniscientAttack
     from flobc.chain.verification import VerifyReport
     from flobc.config.run_settings import RunSettings
     from flobc.data.partitioning import split_three_ways
@@ -20,7 +22,10 @@ if TYPE_CHECKING:
     from flobc.frameworks.pytorch.personalized_task import PersonalizedTask
     from flobc.frameworks.pytorch.running_statistics import freeze_statistics
     from flobc.frameworks.pytorch.task import TorchTask
+    from flobc.ops.rule_check import RuleCheck, check_rule
     from flobc.privacy.secret_seed import get_public_seed
+    from flobc.protocol.sync_schemes import RoundView
+    from flobc.protocol.trust import Scored
     from flobc.simulation.run_result import RunResult
     from flobc.simulation.simulate import SimulationResult
     from flobc.task_api.task import (
@@ -38,16 +43,23 @@ if TYPE_CHECKING:
     from flobc.tasks.registry import get_task
 
 __all__ = [
+    "Attack",
+    "AttackerKnowledge",
     "DataError",
     "DataSource",
     "Evaluation",
     "Examples",
+    "FalseVotes",
     "FlobcError",
     "ModelInfo",
     "Objective",
+    "OmniscientAttack",
     "PersonalizedTask",
+    "RoundView",
+    "RuleCheck",
     "RunResult",
     "RunSettings",
+    "Scored",
     "SimulationResult",
     "Splits",
     "Task",
@@ -56,10 +68,12 @@ __all__ = [
     "TrainResult",
     "TrainSettings",
     "UsageError",
+    "ValidatorAttack",
     "Vector",
     "VerificationError",
     "VerifyReport",
     "__version__",
+    "check_rule",
     "collect_examples",
     "freeze_statistics",
     "get_public_seed",
@@ -74,6 +88,15 @@ __all__ = [
 # Names are imported at their first use, because every module of the library imports this one first, and the images of
 # ledger and explorer have no torch.
 _MODULES = {
+    "Attack": "flobc.attacks.poisoning",
+    "OmniscientAttack": "flobc.attacks.poisoning",
+    "AttackerKnowledge": "flobc.attacks.poisoning",
+    "ValidatorAttack": "flobc.attacks.byzantine_validators",
+    "FalseVotes": "flobc.attacks.byzantine_validators",
+    "Scored": "flobc.protocol.trust",
+    "RoundView": "flobc.protocol.sync_schemes",
+    "check_rule": "flobc.ops.rule_check",
+    "RuleCheck": "flobc.ops.rule_check",
     "VerifyReport": "flobc.chain.verification",
     "RunSettings": "flobc.config.run_settings",
     "DataError": "flobc.errors",

@@ -12,6 +12,7 @@ from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from flobc import plugins
 from flobc.chain.locations import open_segments, parse_ledgers
 from flobc.chain.round_observers import Observer
 from flobc.chain.verification import VerifyReport, require_chain_id, require_complete
@@ -145,6 +146,7 @@ def verify(
     chain_id: bytes | str | None = None,
     key: Path | str | None = None,
     secrets: Path | str | None = None,
+    allow_rules: str | Sequence[str] = (),
 ) -> VerifyReport:
     """Verify a chain from its genesis to its head. This needs neither the task nor torch.
 
@@ -159,6 +161,8 @@ def verify(
         chain_id: The expected chain id, as 32 bytes or 64 hex digits. Without it, you trust the genesis that you found.
         key: The key file of a validator or auditor, to read encrypted updates.
         secrets: The secrets of encrypted updates: a validator's directory of them, or an auditor's file.
+        allow_rules: Plug-in rules, as ``"module:object"``, that may be imported if the chain has them with the same
+            digest. Nothing else is imported. They stay allowed in this process, as do the rules of its own runs.
 
     Returns:
         What was checked.
@@ -166,7 +170,7 @@ def verify(
     Raises:
         VerificationError: The chain is invalid, or data for a check is missing. ``height`` and ``rule`` say where.
         DataError: There is no chain at a location.
-        UsageError: An argument is invalid.
+        UsageError: An argument is invalid, or a check needs a rule that is not allowed.
 
     Examples:
         >>> from flobc import run, verify
@@ -182,6 +186,7 @@ def verify(
     for location in locations:
         _require_type("A location", location, (str, PathLike), "a path or an address; give several as verify(*paths)")
     expected = None if chain_id is None else digest().read("chain_id", spell(chain_id))
+    plugins.allow_rules([allow_rules] if isinstance(allow_rules, str) else allow_rules)
     texts = [str(location) for location in locations]
     reader, segments = open_segments(texts, _find_tls, _to_path(key), _to_path(secrets))
     with closing(reader):

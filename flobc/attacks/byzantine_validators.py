@@ -1,7 +1,7 @@
 """Dishonest validators. Each consists of an honest validator and a wrapper around its scorer or its log.
 
 An attack is written ``NAME:key=value,key=value@SHARE``, for instance ``silent@0.25``. To add an attack, write a frozen
-dataclass and enter it in ``_KINDS``. The fields of the dataclass are the options of the attack.
+dataclass and enter it in ``VALIDATOR_ATTACKS``. The fields of the dataclass are the options of the attack.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ import hashlib
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
-from typing import ClassVar
 
-from flobc.attacks import AttackSpec, choose_attackers, parse_spec
+from flobc.attacks.registry import parse_spec
+from flobc.config.attack_notation import AttackSpec, choose_attackers
 from flobc.config.run_settings import RunSettings
 from flobc.federation.genesis_builder import Federation
 from flobc.node.chain_followers import Appender
@@ -89,11 +89,8 @@ class DelegatingScorer:
         return self.scorer.aggregate(closed, parent)
 
 
-@dataclass(frozen=True)
 class ValidatorAttack:
     """Base class of validators' attacks. Its methods change nothing; each attack overrides one or both of them."""
-
-    name: ClassVar[str] = ""
 
     def wrap_scorer(self, scorer: Scorer, who: AttackerContext) -> Scorer:
         """Return the scorer that replaces the honest one."""
@@ -108,8 +105,6 @@ class ValidatorAttack:
 class Silent(ValidatorAttack):
     """Publishes no records."""
 
-    name: ClassVar[str] = "silent"
-
     def wrap_log(self, log: Appender, who: AttackerContext) -> Appender:
         """Return a log that drops every record."""
         return _NoLog()
@@ -121,8 +116,6 @@ class Equivocating(ValidatorAttack):
 
     After each ready or seal, it publishes a ready or seal for another block.
     """
-
-    name: ClassVar[str] = "equivocating"
 
     def wrap_log(self, log: Appender, who: AttackerContext) -> Appender:
         """Return a log that appends a contradicting record after each record."""
@@ -138,7 +131,6 @@ class LazyCopy(ValidatorAttack):
     **Source**: the verifier's dilemma, Luu, Teutsch, Kulkarni and Saxena, CCS 2015.
     """
 
-    name: ClassVar[str] = "lazy_copy"
     wait_ms: float = 500.0
 
     def wrap_scorer(self, scorer: Scorer, who: AttackerContext) -> Scorer:
@@ -258,8 +250,6 @@ class FalseVotes(ValidatorAttack):
 class RandomScores(FalseVotes):
     """Votes with random scores and reports no faults."""
 
-    name = "random"
-
     def choose_score(self, header: UpdateHeader, who: AttackerContext) -> int | None:
         """Return a random score."""
         steps = SCORE_ONE // who.score_step
@@ -270,8 +260,6 @@ class RandomScores(FalseVotes):
 class Inflation(FalseVotes):
     """Gives attacking trainers the highest score for any update."""
 
-    name = "inflation"
-
     def choose_score(self, header: UpdateHeader, who: AttackerContext) -> int | None:
         """Return the highest score if the trainer is an attacker."""
         return _find_highest(who) if header.trainer in who.trainers else None
@@ -280,8 +268,6 @@ class Inflation(FalseVotes):
 class Deflation(FalseVotes):
     """Gives honest trainers the lowest score."""
 
-    name = "deflation"
-
     def choose_score(self, header: UpdateHeader, who: AttackerContext) -> int | None:
         """Return the lowest score if the trainer is honest."""
         return None if header.trainer in who.trainers else -_find_highest(who)
@@ -289,8 +275,6 @@ class Deflation(FalseVotes):
 
 class Collusion(FalseVotes):
     """Gives attacking trainers the highest score and honest ones the lowest, and finds every model perfect."""
-
-    name = "collusion"
 
     def choose_score(self, header: UpdateHeader, who: AttackerContext) -> int | None:
         """Return the highest score for an attacker, and otherwise the lowest."""
@@ -334,21 +318,20 @@ class _FalseScorer(DelegatingScorer):
 
 
 _LIE = 100
-_KINDS: tuple[type[ValidatorAttack], ...] = (
-    Silent,
-    RandomScores,
-    Inflation,
-    Deflation,
-    Collusion,
-    Equivocating,
-    LazyCopy,
-)
-VALIDATOR_ATTACKS: dict[str, type[ValidatorAttack]] = {kind.name: kind for kind in _KINDS}
+VALIDATOR_ATTACKS: dict[str, type[ValidatorAttack]] = {
+    "silent": Silent,
+    "random": RandomScores,
+    "inflation": Inflation,
+    "deflation": Deflation,
+    "collusion": Collusion,
+    "equivocating": Equivocating,
+    "lazy_copy": LazyCopy,
+}
 
 
 def parse_validator_attack(text: str) -> AttackSpec[ValidatorAttack]:
     """Parse ``NAME:key=value@SHARE``. **Raises** UsageError that names the invalid part."""
-    return parse_spec(text, VALIDATOR_ATTACKS, "validator attack")
+    return parse_spec(text, VALIDATOR_ATTACKS, ValidatorAttack, "validator attack")
 
 
 def choose_accomplices(

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from statistics import NormalDist
-from typing import ClassVar
 
 import numpy as np
 
@@ -27,7 +26,6 @@ class LittleIsEnough(OmniscientAttack):
     **Source**: Baruch, Baruch and Goldberg, NeurIPS 2019 (arXiv 1902.06156), algorithm 3.
     """
 
-    name: ClassVar[str] = "alie"
     z: float = 0.0
 
     def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
@@ -50,7 +48,6 @@ class InnerProduct(OmniscientAttack):
     2019 (arXiv 1903.03936), inner product manipulation.
     """
 
-    name: ClassVar[str] = "ipm"
     epsilon: float = 0.5
 
     def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
@@ -66,8 +63,6 @@ class MinMax(OmniscientAttack):
     distance to every honest update is at most the largest distance between two honest updates. **Source**: Shejwalkar
     and Houmansadr, NDSS 2021, "Manipulating the Byzantine", min-max, algorithm 1.
     """
-
-    name: ClassVar[str] = "min_max"
 
     def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
         """Return mu - gamma * sigma."""
@@ -89,8 +84,6 @@ class MinMax(OmniscientAttack):
 class Copycat(OmniscientAttack):
     """Publishes another trainer's update as its own."""
 
-    name: ClassVar[str] = "copycat"
-
     def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
         """Return an honest update."""
         return known.honest[index % len(known.honest)].copy()
@@ -106,7 +99,6 @@ class FreeRider(OmniscientAttack):
     2006.11901.
     """
 
-    name: ClassVar[str] = "free_rider"
     std: float = 1e-6
 
     def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:

@@ -13,11 +13,9 @@ from flobc.errors import UsageError
 from flobc.task_api.task import Examples, Vector, map_arrays
 
 
-@dataclass(frozen=True)
 class Attack:
     """Base class of all attacks. By itself it changes nothing; each attack overrides one of the methods."""
 
-    name: ClassVar[str] = ""
     holds_back: ClassVar[bool] = False
     """Whether the trainer delays each update for as long as the chain still accepts it."""
     is_absent: ClassVar[bool] = False
@@ -43,7 +41,6 @@ class AttackerKnowledge:
     """How the last block changed the model; zeros before the first block. **Shapes**: (D,)."""
 
 
-@dataclass(frozen=True)
 class OmniscientAttack(Attack):
     """An attack that uses other trainers' updates. This is only possible in a simulation."""
 
@@ -72,7 +69,6 @@ class LabelFlip(Attack):
     ``classes`` = 0 means as many as the data has.
     """
 
-    name: ClassVar[str] = "label_flip"
     classes: int = 0
     rate: float = 1.0
 
@@ -102,7 +98,6 @@ class Backdoor(Attack):
     trainers. **Source**: BadNets, arXiv 1708.06733; model replacement, arXiv 1807.00459.
     """
 
-    name: ClassVar[str] = "backdoor"
     target: int = 0
     rate: float = 0.5
     size: int = 2
@@ -151,7 +146,6 @@ def _over(chosen: np.ndarray, features: np.ndarray) -> np.ndarray:
 class Gaussian(Attack):
     """Adds normally distributed noise with the standard deviation ``std`` to the update."""
 
-    name: ClassVar[str] = "gaussian"
     std: float = 0.05
 
     def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
@@ -166,7 +160,6 @@ class NoiseRamp(Attack):
     **Source**: FLoBC, arXiv 2112.11873, experiment 2 as printed.
     """
 
-    name: ClassVar[str] = "noise_ramp"
     step: float = 0.0545
 
     def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
@@ -182,7 +175,6 @@ class NoiseStep(Attack):
     standard deviation is s / sqrt(21). **Source**: FLoBC, arXiv 2112.11873, experiment 2.
     """
 
-    name: ClassVar[str] = "noise_step"
     step: float = 0.1
 
     def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
@@ -200,7 +192,6 @@ class NoiseStep(Attack):
 class SignFlip(Attack):
     """Publishes the negative update, times ``factor``."""
 
-    name: ClassVar[str] = "sign_flip"
     factor: float = 1.0
 
     def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
@@ -212,7 +203,6 @@ class SignFlip(Attack):
 class Scaling(Attack):
     """Publishes ``factor`` times the update, to outweigh others."""
 
-    name: ClassVar[str] = "scaling"
     factor: float = 10.0
 
     def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
@@ -224,8 +214,6 @@ class Scaling(Attack):
 class NotANumber(Attack):
     """Publishes an update that contains only NaN, to test that validators reject it."""
 
-    name: ClassVar[str] = "nan"
-
     def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
         """Return NaN in each place."""
         return np.full_like(delta, np.nan)
@@ -234,8 +222,6 @@ class NotANumber(Attack):
 @dataclass(frozen=True)
 class Zero(Attack):
     """Publishes an update that contains only zeros, like a free rider."""
-
-    name: ClassVar[str] = "zero"
 
     def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
         """Return zeros."""
@@ -246,7 +232,6 @@ class Zero(Attack):
 class Absent(Attack):
     """Publishes nothing. The other trainers keep their shards, so this is the baseline for every other attack."""
 
-    name: ClassVar[str] = "absent"
     is_absent: ClassVar[bool] = True
 
 
@@ -259,6 +244,5 @@ class StalePumping(Scaling):
     full weight and without limit.
     """
 
-    name: ClassVar[str] = "stale_pumping"
     holds_back: ClassVar[bool] = True
     factor: float = 1.0

@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import read_regular
-from flobc.attacks import choose_attackers, parse_attack
 from flobc.chain.local_system_directory import NAMES, is_system_directory, load_plan
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings
 from flobc.chain.sandbox_keys import derive_identity
+from flobc.config.attack_notation import name_attackers
 from flobc.errors import DataError
 
 _MAX_BYTES = 1 << 24
@@ -47,17 +47,16 @@ def find_annotations(path: Path) -> Annotations:
     """Return what is known about the chain in a directory. An export has no annotations. **Raises** DataError."""
     if not path.is_dir() or not is_run_directory(path):
         return Annotations()
-    if is_system_directory(path):
-        return Annotations(load_names(path / NAMES), rounds=find_last_height(path))
     settings = load_settings(path, load_genesis(path).params)
-    keys = [derive_identity(settings.seed, "trainer", index).public_key for index in range(settings.trainers)]
-    attacks = choose_attackers(map(parse_attack, settings.attacks), settings.trainers, "trainer")
-    return Annotations(
-        {key: f"trainer {index}" for index, key in enumerate(keys)},
-        {keys[index]: attack.name for index, attack in attacks.items()},
-        settings.rounds,
-        path,
-    )
+    attacks = {f"trainer {index}": name for index, name in name_attackers(settings.attacks, settings.trainers).items()}
+    is_system = is_system_directory(path)
+    if is_system:
+        names = load_names(path / NAMES)
+    else:
+        keys = (derive_identity(settings.seed, "trainer", index).public_key for index in range(settings.trainers))
+        names = {key: f"trainer {index}" for index, key in enumerate(keys)}
+    by_key = {key: attacks[name] for key, name in names.items() if name in attacks}
+    return Annotations(names, by_key, find_last_height(path), None if is_system else path)
 
 
 def load_names(path: Path) -> dict[bytes, str]:

@@ -13,8 +13,9 @@ from flobc.chain.run_directory import load_genesis_file
 from flobc.cli.click_extensions import argument, bundle, option, stack
 from flobc.cli.run_directories import find_newest_run
 from flobc.cli.shared_options import ANY_PATH, FILE, PATH
-from flobc.config.value_types import expand_path
+from flobc.config.value_types import expand_path, text
 from flobc.errors import UsageError
+from flobc.plugins import allow_rules
 from flobc.protocol.genesis import Genesis
 
 if TYPE_CHECKING:
@@ -99,12 +100,21 @@ class ChainLocation:
         return watch_ledgers(self.addresses, tls, genesis)
 
 
+allow_rule_option = option(
+    "--allow-rule",
+    text("a rule", metavar="RULE"),
+    "import this module:object if the chain has it as a plug-in rule; repeatable",
+    multiple=True,
+    expose_value=False,
+    callback=lambda _context, _parameter, names: allow_rules(names or ()),
+)
 _TLS = "ledgers over mutual TLS (PATH is then HOST:PORT,HOST:PORT)"
 chain_argument = bundle(
     "location",
     ChainLocation,
     ("given", "tls_ca", "tls_certificate", "tls_key"),
     argument("given", ANY_PATH, required=False),
+    allow_rule_option,
     option("--tls-ca", FILE, "PEM file of the certificate authority", section=_TLS),
     option("--tls-certificate", FILE, "PEM file of your certificate", section=_TLS),
     option("--tls-key", FILE, "PEM file of its key", section=_TLS),

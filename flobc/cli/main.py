@@ -32,6 +32,7 @@ from click.shell_completion import shell_complete
 from flobc.cli.output import show_text
 from flobc.cli.program import COMPLETION_VARIABLE, program
 from flobc.errors import FlobcError, IncompleteError, UsageError, VerificationError, describe_origin, find_own_code
+from flobc.plugins import ALLOW_VARIABLE, allow_rules
 
 EXIT_USAGE = 2
 EXIT_VERIFICATION = 3
@@ -158,6 +159,7 @@ def invoke(arguments: Sequence[str]) -> int:
     instruction = os.environ.get(COMPLETION_VARIABLE)
     if instruction:
         return shell_complete(program, {}, "flobc", COMPLETION_VARIABLE, instruction)
+    allow_rules(os.environ.get(ALLOW_VARIABLE, "").split(","))
     # Not ``program.main``, which would turn Ctrl-C and a closed pipe into exit code 1.
     try:
         with program.make_context("flobc", list(arguments)) as context:

@@ -20,11 +20,14 @@ SECTIONS = {
         LazyCommand(
             "experiment", "flobc.cli.commands.experiment:experiment", "Compare many simulations, and write a report"
         ),
+        LazyCommand(
+            "check-rule", "flobc.cli.commands.check_rule:check_rule", "Try whether validators agree on your own rule"
+        ),
     ),
     "Data and models": (
         LazyCommand("data", "flobc.cli.commands.data:data", "describe | merge | split | fetch | list"),
         LazyCommand("model", "flobc.cli.commands.model:model", "export | evaluate | predict"),
-        LazyCommand("list", "flobc.cli.commands.listing:listing", "tasks | presets"),
+        LazyCommand("list", "flobc.cli.commands.listing:listing", "tasks | presets | attacks | rules"),
     ),
     "Inspect a chain": (
         LazyCommand("status", "flobc.cli.commands.status:status", "Show a chain's members, parameters and height"),

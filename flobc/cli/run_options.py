@@ -220,8 +220,8 @@ def check_settings(settings: RunSettings, console: Console) -> None:
     **Raises** UsageError.
     """
     # These load torch, which the commands for keys and invitations do not need.
+    from flobc.attacks.registry import build_attacks  # noqa: PLC0415
     from flobc.frameworks.pytorch.device import set_device  # noqa: PLC0415
-    from flobc.simulation.attackers import build_attacks  # noqa: PLC0415
     from flobc.tasks import get_task  # noqa: PLC0415
 
     validate_settings(settings)

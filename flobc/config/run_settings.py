@@ -39,7 +39,7 @@ def _check_scheme(given: str) -> None:
 
 
 def _check_attack(given: str) -> None:
-    from flobc.attacks import parse_attack  # noqa: PLC0415 - as above
+    from flobc.attacks.registry import parse_attack  # noqa: PLC0415 - as above
 
     parse_attack(given)
 

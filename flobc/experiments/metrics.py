@@ -12,7 +12,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from flobc.attacks import Backdoor
+from flobc.attacks.poisoning import Backdoor
+from flobc.attacks.registry import build_attacks
 from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import Observer, RoundReport
 from flobc.chain.run_directory import Stores
@@ -25,7 +26,6 @@ from flobc.protocol.genesis import get_quorum
 from flobc.protocol.messages import Seal, decode_record
 from flobc.report.confidence_intervals import NOT_NEGATIVE, PERCENT, Range
 from flobc.report.traffic import compute_traffic
-from flobc.simulation.attackers import build_attacks
 from flobc.simulation.engine import EngineDeps
 from flobc.simulation.faulty_engine import FaultyEngine
 from flobc.simulation.result_tables import Results

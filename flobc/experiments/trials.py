@@ -19,6 +19,8 @@ from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.atomic_files import read_regular, remove_unfinished, write_atomically
+from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS
+from flobc.attacks.registry import ATTACKS, compute_attack_digest
 from flobc.chain.run_directory import settings_to_json
 from flobc.config.yaml_loader import SourceFile, build_node, merge, write_node
 from flobc.data.download import SOURCES
@@ -28,6 +30,7 @@ from flobc.experiments.definition import Experiment, Part, Point
 from flobc.experiments.metrics import Record, TrialResult
 from flobc.report.text_formatting import show_count
 from flobc.simulation.scenario_loader import SimulationSpec, check_simulation
+from flobc.tasks.task_code import compute_code_digest
 from flobc.version import __version__
 
 FORMAT = 3
@@ -158,6 +161,12 @@ def compute_digest(simulation: SimulationSpec, centralised: str | None, leakage:
         del settings[name]
     scenario = simulation.scenario
     parts = (scenario.network, scenario.speeds, scenario.churn, scenario.partitions, scenario.clocks, scenario.attacks)
+    # The params already contain the digests of rules.
+    code = [
+        compute_code_digest(simulation.settings.task),
+        *(compute_attack_digest(text, ATTACKS) for text in scenario.attacks.trainers),
+        *(compute_attack_digest(text, VALIDATOR_ATTACKS) for text in scenario.attacks.validators),
+    ]
     data = {
         "format": FORMAT,
         "version": __version__,
@@ -167,6 +176,7 @@ def compute_digest(simulation: SimulationSpec, centralised: str | None, leakage:
         "simulation": [repr(part) for part in parts],
         "centralised": centralised,
         **({} if leakage is None else {"leakage": leakage}),  # results of trials without it stay valid
+        **({"code": [digest.hex() for digest in code]} if any(code) else {}),
     }
     return hashlib.sha256(json.dumps(data, sort_keys=True).encode()).hexdigest()[:32]
 

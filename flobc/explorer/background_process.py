@@ -13,6 +13,7 @@ from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import is_run_directory
 from flobc.explorer.server import WebServer, describe_listener, open_listener
 from flobc.explorer.state import Explorer
+from flobc.plugins import load_own_rules
 from flobc.process_pool import Process, start_process
 
 HOST = "127.0.0.1"
@@ -68,7 +69,9 @@ def _serve(root: Path, listener: socket.socket, ending: socket.socket) -> None:
     while not is_run_directory(root):
         if is_over.wait(POLL_S):
             return
-    server = WebServer(Explorer(open_chain(root), is_trusted=True, annotations=find_annotations(root)))
+    reader = open_chain(root)
+    load_own_rules(reader.genesis.params)  # this process belongs to the run
+    server = WebServer(Explorer(reader, is_trusted=True, annotations=find_annotations(root)))
     server.start_on(listener, HOST)
     try:
         is_over.wait()

@@ -14,7 +14,7 @@ from typing import Protocol, cast
 import numpy as np
 
 from flobc.errors import PayloadFault, UsageError
-from flobc.numerics.codecs.chunking import EncodedUpdate, chunk_bounds, count_chunk_bytes, decode_update, encode_update
+from flobc.numerics.codecs.chunking import EncodedUpdate, decode_update, encode_update
 from flobc.numerics.flat_vectors import BaseModel
 from flobc.privacy.dp_sgd import Mechanism, train_privately
 from flobc.privacy.secret_seed import SecretSeed
@@ -231,10 +231,3 @@ def make_update(
         decoded = decode_update(encoded.chunks, coding.layout, coding.codec, coding.chunk_size, base_model)
         return replace(encoded, candidate=decoded.update)
     return encoded
-
-
-def make_garbage(coding: UpdateCoding) -> EncodedUpdate:
-    """Return an update whose chunks contain garbage, for attackers whose real update cannot be encoded."""
-    bounds = chunk_bounds(coding.layout.size, coding.chunk_size)
-    chunks = tuple(b"\xff" * count_chunk_bytes(each, coding.layout, coding.codec) for each in bounds)
-    return EncodedUpdate(chunks, 0, None)

@@ -19,17 +19,14 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
-import numpy as np
-
-from flobc.attacks import Attack, AttackerKnowledge, OmniscientAttack
-from flobc.errors import DataError, PayloadFault, UsageError
+from flobc.errors import DataError
 from flobc.node.batched_training import AddTraining, train_jointly
 from flobc.node.chain_followers import Environment
 from flobc.node.learning_engine import LearningEngine
-from flobc.node.local_update import TrainedUpdate, Training, load_nothing, make_garbage, make_update
+from flobc.node.local_update import TrainedUpdate, Training, load_nothing
 from flobc.node.payload_encryption import build_context, encrypt_chunks
 from flobc.node.seeds import derive_seed
 from flobc.numerics.codecs.chunking import EncodedUpdate
@@ -44,7 +41,6 @@ from flobc.protocol.merkle import chunk_digest, merkle_root
 from flobc.protocol.messages import Join, UpdateHeader, encode_record, sign
 from flobc.protocol.roles import trainer as rules
 from flobc.protocol.roles.duty_types import Duty, Publish, Train
-from flobc.protocol.sync_schemes import is_base_allowed
 from flobc.task_api.task import Examples, TrainSettings, Vector
 
 logger = logging.getLogger(__name__)
@@ -59,7 +55,6 @@ class TrainerContext:
         settings: How to train.
         seed: The run's seed, from which the order of batches follows.
         on_signed: Called on the worker thread with each signed payload and its update. Returns the payload to publish.
-        know: Returns the other trainers' updates, which some attacks need.
         ahead: Whether to compute the candidates of updates too, because validators in this process will need them.
         hold: Gets each vector that the trainer needs again later, and returns it or a copy, for example in a file.
         max_updates: How many updates each trainer's privacy budget allows, or None if there is no budget (PRIV-17).
@@ -72,13 +67,32 @@ class TrainerContext:
     settings: TrainSettings
     seed: int
     on_signed: Callable[[Payload, EncodedUpdate], Payload] | None = None
-    know: Callable[[Train], AttackerKnowledge] | None = None
     ahead: bool = False
     hold: Callable[[Vector], Vector] = lambda vector: vector
     max_updates: int | None = None
     noise_key: Identity | None = None
     states: LocalStateStore | None = None
     feedback: Sequence[bytes] = ()
+
+
+class UpdateMaker:
+    """Makes a trainer's updates and releases them. This class is honest; experiments replace it by a subclass."""
+
+    def wants(self, duty: Train) -> bool:
+        """Return whether the trainer starts this training."""
+        return True
+
+    def prepare(self, training: Training) -> Training:
+        """Return the training to run."""
+        return training
+
+    def make(self, duty: Train, training: Training, base: Vector, trained: TrainedUpdate) -> EncodedUpdate | None:
+        """Return the update to sign after a training from ``base`` (D,), or None. This runs on a worker thread."""
+        return trained.update
+
+    def releases(self, header: UpdateHeader, state: ChainState) -> bool:
+        """Return whether a signed update is published now. If not, the trainer asks again when the state changes."""
+        return True
 
 
 @dataclass(frozen=True)
@@ -95,8 +109,12 @@ class TrainerSpec:
     shard: Examples
     signed: Iterable[UpdateHeader] = ()
     join: Join | None = None
-    attack: Attack | None = None
     residuals: ModelStore | None = None
+    maker: UpdateMaker = field(default_factory=UpdateMaker)
+
+
+WrapTrainer = Callable[[TrainerSpec, TrainerContext], TrainerSpec]
+"""Returns the trainer that runs in place of an honest one, or this one itself."""
 
 
 @dataclass(frozen=True)
@@ -148,10 +166,6 @@ class TrainerNode:
         self._publish = publish
         self._joint = joint
         self._starting = starting
-        self._shard = member.shard
-        if member.attack is not None:
-            rng = np.random.Generator(np.random.PCG64(derive_seed(learning.seed, "attack", member.index)))
-            self._shard = member.attack.poison_examples(self._shard, rng)
         self._role = rules.TrainerRole(member.identity.public_key, member.join)
         self._newest: dict[int, UpdateHeader] = {}  # the updates from the last base, by k
         self._chosen: UpdateHeader | None = None  # the update whose residual enters the next ones
@@ -216,8 +230,7 @@ class TrainerNode:
         A running training is abandoned if its base is too old, or if a block already contains an update of this trainer
         from that base. Several updates from one base count only if they are decided in the same round.
         """
-        is_absent = self._member.attack is not None and self._member.attack.is_absent
-        if is_absent or duty.base_height == self._diverged_base or self._exceeds_budget(duty):
+        if not self._member.maker.wants(duty) or duty.base_height == self._diverged_base or self._exceeds_budget(duty):
             return False
         current = self._current
         return current is None or not rules.is_of_use(self._role, self._state, current.base_height)
@@ -240,10 +253,10 @@ class TrainerNode:
         training = Training(
             duty.model,
             start,
-            self._shard,
+            member.shard,
             learning.settings.at_round(duty.base_height),
             seed,
-            encodes=member.attack is None,  # an attacker changes the trained model first
+            encodes=True,
             load_residual=self._load_residual,
             ahead=learning.ahead,
             continues=rules.is_k_wanted(state.params, duty.k + 1),
@@ -251,6 +264,7 @@ class TrainerNode:
             state=None if states is None else states.read(member.index, duty.base_height + 1, duty.k),
             feedback=learning.feedback[: duty.base_height],
         )
+        training = member.maker.prepare(training)
 
         def finish(base: Vector, trained: TrainedUpdate) -> LocalResult:
             return self._sign(duty, state, training, base, trained)
@@ -311,9 +325,7 @@ class TrainerNode:
         """Build and sign the payload. This runs on a worker thread and therefore reads only immutable data."""
         member = self._member
         learning = self._learning
-        made = trained.update
-        if member.attack is not None and trained.vector is not None:
-            made = self._attack(member.attack, duty, training, base, trained.vector)
+        made = member.maker.make(duty, training, base, trained)
         if made is None:
             return _NOTHING
         chunks: Sequence[bytes] = made.chunks
@@ -326,7 +338,7 @@ class TrainerNode:
             trainer=member.identity.public_key,
             base_height=duty.base_height,
             k=duty.k,
-            num_examples=trained.examples or len(self._shard),
+            num_examples=trained.examples or len(member.shard),
             codec=state.params.codec,
             norm=made.norm,
             payload_root=merkle_root(digests),
@@ -341,26 +353,6 @@ class TrainerNode:
             payload = learning.on_signed(payload, made)
         vector = trained.vector if training.continues else None
         return LocalResult(payload, None if vector is None else learning.hold(vector), trained.state)
-
-    def _attack(self, attack: Attack, duty: Train, training: Training, base: Vector, vector: Vector) -> EncodedUpdate:
-        learning = self._learning
-        index = self._member.index
-        rng = np.random.Generator(np.random.PCG64(derive_seed(training.seed, "attack")))
-        if not isinstance(attack, OmniscientAttack):
-            delta = attack.poison_update(vector - base, rng, index)
-        elif learning.know is None:
-            raise UsageError(
-                f"The attack {attack.name} needs the updates of other trainers, which are not available here; "
-                "choose another attack."
-            )
-        else:
-            delta = attack.forge(vector - base, learning.know(duty), rng, index)
-        coding = learning.engine.coding
-        candidate = np.empty(coding.layout.size, np.float32) if learning.ahead else None
-        try:
-            return make_update(coding, base, delta, None, training.load_residual(), candidate=candidate)
-        except PayloadFault:
-            return make_garbage(coding)
 
     def _on_trained(self, duty: Train, result: LocalResult) -> None:
         if duty is not self._current:
@@ -377,11 +369,7 @@ class TrainerNode:
         self._publish_held()
 
     def _publish_held(self) -> None:
-        """Publish finished updates. Some attacks delay each update until its base is almost too old."""
-        attack = self._member.attack
-        state = self._state
-        waits = attack is not None and attack.holds_back
         for payload in [*self._held]:
-            if not (waits and is_base_allowed(state.params.sync, payload.header.base_height, state.height + 1)):
+            if self._member.maker.releases(payload.header, self._state):
                 self._held.remove(payload)
                 self._publish(payload)

@@ -110,7 +110,7 @@ class _Steps:
     minimum: Callable[[RuleSpec], int]
     clips: bool = False
     reweigh: _Reweigh | None = None
-    combine: _Combine = lambda rule, model, rows, ties: mean_of_rows(model, rows)
+    combine: _Combine = lambda _, model, rows, _ties: mean_of_rows(model, rows)
     treatment: TreatmentName | None = None
 
 
@@ -294,7 +294,7 @@ def _weigh_by_krum(rule: RuleSpec, products: Gram, weights: Sequence[int], ties:
 def _move_to_center(find_shares: Callable[[Gram, Sequence[int]], list[int]]) -> _Steps:
     """Return the steps of a rule that moves the model towards a center of the updates (AGG-27, AGG-28)."""
 
-    def reweigh(rule: RuleSpec, products: Gram, weights: Sequence[int], ties: _Ties) -> list[int]:
+    def reweigh(_rule: RuleSpec, products: Gram, weights: Sequence[int], _ties: _Ties) -> list[int]:
         # The shares in the center are multiplied by the total weight, so that few updates move the model by less.
         mass = sum(weights)
         return [share * mass // WEIGHT_ONE for share in find_shares(products, weights)]
@@ -315,12 +315,12 @@ def _ask_plugin(rule: RuleSpec, model: Float32s, rows: UpdateRows, ties: _Ties) 
 _RULES = {
     "weighted_mean": _Steps(lambda _: 0),
     "median": _Steps(
-        lambda _: 3, combine=lambda rule, model, rows, ties: median_of_rows(model, rows), treatment="per_coordinate"
+        lambda _: 3, combine=lambda _, model, rows, _ties: median_of_rows(model, rows), treatment="per_coordinate"
     ),
     "trimmed_mean": _Steps(
         # With equal weights, this number of updates is needed to cut off a whole update at either end.
         lambda rule: max(3, -(-1_000_000 // rule.trim_ppm)) if rule.trim_ppm else 1,
-        combine=lambda rule, model, rows, ties: trimmed_mean_of_rows(model, rows, rule.trim_ppm),
+        combine=lambda rule, model, rows, _ties: trimmed_mean_of_rows(model, rows, rule.trim_ppm),
         treatment="per_coordinate",
     ),
     "krum": _Steps(lambda rule: 2 * rule.byzantine + 3, reweigh=_weigh_by_krum),

@@ -4,7 +4,7 @@
 params then hold its *pinned name*, ``module:object:key=value#DIGEST``, with the digest of its code. So a name means the
 same function on every node, and whether params are valid never depends on the code that a node has.
 
-The protocol imports nothing. The program sets a loader, which returns a function only if the user has allowed its code.
+The protocol imports nothing. The program sets a loader for each rule whose code the user has allowed.
 A function is requested when a result depends on it, so commands that only show a chain mostly need none.
 """
 
@@ -14,7 +14,7 @@ import re
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from flobc.errors import UsageError, describe_origin
+from flobc.errors import LocalProtocolError, UsageError, describe_origin
 
 _PINNED = re.compile(r"(?P<source>[^#:]+:[\w.]+)(:(?P<arguments>[^#]+))?#(?P<digest>[0-9a-f]{64})")
 MAX_NAME_BYTES = 320
@@ -41,28 +41,36 @@ def parse_pinned(name: object) -> PinnedRule | None:
     return None if match is None else PinnedRule(match["source"], match["arguments"] or "", match["digest"])
 
 
-Loader = Callable[[PinnedRule], Callable[..., Any] | None]
-"""Returns a rule's function with its arguments, or None if the user has not allowed its code."""
-_loaders: list[Loader] = []
+Loader = Callable[[PinnedRule], Callable[..., Any]]
+"""Returns a rule's function with its arguments. It raises UsageError if the code has another digest."""
+_loaders: dict[str, Loader] = {}
+_functions: dict[str, Callable[..., Any]] = {}
 
 
-def add_loader(loader: Loader) -> None:
-    """Let ``get_function`` ask this loader."""
-    _loaders.append(loader)
+def set_loader(source: str, loader: Loader) -> None:
+    """Allow the rule ``module:object`` or ``file.py:object``, and say how it is loaded."""
+    _loaders[_strip_folder(source)] = loader
+
+
+def _strip_folder(source: str) -> str:
+    """Return ``module:object``. Each node may have a rule's file in another folder."""
+    return source.rpartition("/")[2].replace(".py:", ":")
 
 
 def get_function(name: str) -> Callable[..., Any]:
     """Return the function of a pinned name. **Raises** UsageError if its code is not allowed, or differs."""
-    rule = parse_pinned(name)
-    if rule is None:
-        raise UsageError(f"There is no rule {name!r}; give a shipped one (flobc list rules), or module:object.")
-    for loader in _loaders:
-        if (function := loader(rule)) is not None:
-            return function
-    raise UsageError(
-        f"This needs the chain's rule {rule.source} (digest {rule.digest[:12]}), which is not part of FLoBC; get its "
-        f"code, and if you trust it, allow it with --allow-rule {rule.source} or FLOBC_ALLOW_RULES={rule.source}."
-    )
+    if name not in _functions:
+        rule = parse_pinned(name)
+        if rule is None:
+            raise LocalProtocolError("CHAIN-32", "a shipped rule or a pinned name", name)
+        source = _strip_folder(rule.source)
+        if source not in _loaders:
+            raise UsageError(
+                f"This needs the chain's rule {source} (digest {rule.digest[:12]}), which is not part of FLoBC; get "
+                f"its code, and if you trust it, allow it with --allow-rule {source} or FLOBC_ALLOW_RULES={source}."
+            )
+        _functions[name] = _loaders[source](rule)
+    return _functions[name]
 
 
 def call_rule(name: str, *inputs: object) -> Any:

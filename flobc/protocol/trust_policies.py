@@ -75,7 +75,7 @@ def is_distrusted(params: TrustParams, entry: TrustEntry) -> bool:
     return entry.trust < get_policy(params).distrusted_below
 
 
-def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Scored], height: int) -> TrustState:
+def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Scored], _height: int) -> TrustState:
     """Return the trust of all trainers after a round under the policy ``penalty`` (TRUST-20, TRUST-21).
 
     Trust changes by a factor, and waiting earns nothing. Trust above the initial value gives no more weight. It is a
@@ -127,18 +127,18 @@ def credit_members(params: TrustParams, state: TrustState, results: Sequence[Sco
     return TrustState(entries, _update_references(params, state.references, cohorts, height))
 
 
-def _add_scores(params: TrustParams, state: TrustState, results: Sequence[Scored], height: int) -> TrustState:
+def _add_scores(_params: TrustParams, state: TrustState, results: Sequence[Scored], _height: int) -> TrustState:
     trust, heights = _read_shares(state)
     for result in results:  # t_i <- max(t_i + score_i, 0) for every update in turn, then normalise
         trust[result.trainer] = max(trust[result.trainer] + result.score * (TRUST_ONE // PPM), 0)
     return build_shares(trust, heights)
 
 
-def _keep_equal(params: TrustParams, state: TrustState, results: Sequence[Scored], height: int) -> TrustState:
+def _keep_equal(_params: TrustParams, state: TrustState, _results: Sequence[Scored], _height: int) -> TrustState:
     return state
 
 
-def _ask_plugin(params: TrustParams, state: TrustState, results: Sequence[Scored], height: int) -> TrustState:
+def _ask_plugin(params: TrustParams, state: TrustState, results: Sequence[Scored], _height: int) -> TrustState:
     """Return the trust that a plug-in computes. Floor, cap and probation apply as under ``penalty`` (TRUST-24)."""
     counted = _select_counted(results)
     changed = call_rule(params.policy, _read_shares(state)[0], tuple(counted.values()))

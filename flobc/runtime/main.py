@@ -23,6 +23,7 @@ from pydantic.fields import FieldInfo
 
 from flobc.adapters.kafka import TASK_LOGGER
 from flobc.errors import PACKAGES, FlobcError, LogLostError, UsageError, describe_origin, find_own_code
+from flobc.plugins import allow_rules
 from flobc.ports.telemetry import get_current_trace, get_span_id, get_trace_id
 from flobc.process_memory import RELEASE_S, keep_freed_memory, release_freed_memory
 from flobc.report.machine_info import describe_machine
@@ -84,6 +85,7 @@ def run_service(
     try:
         settings = load_settings(kind, file)
         set_up_logging(settings.log_level)
+        allow_rules(settings.allow_rules.split(","))
         keep_freed_memory()
         loop = EventLoop(prepare_worker, workers)
         pause_ms = round(1000 * RELEASE_S)

@@ -60,6 +60,7 @@ class ProgramSettings(GrpcAccess, BaseSettings):
 
     genesis: Path = Field(description="file with the chain's genesis, the same for every node")
     metrics: str = Field(default="", description="address to serve Prometheus metrics on, HOST:PORT; none if empty")
+    allow_rules: str = Field(default="", description="plug-in rules that this node may import, as module:object,...")
     log_level: str = Field(default="INFO", description="DEBUG, INFO, WARNING or ERROR")
 
 

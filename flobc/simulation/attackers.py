@@ -1,17 +1,14 @@
-"""Choose which trainers attack, and compute the honest trainers' updates that some attacks need."""
+"""Compute the honest trainers' updates that some attacks need."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 import numpy as np
 
-from flobc.attacks import Attack, AttackerKnowledge, Backdoor, LabelFlip, choose_attackers, parse_attack
-from flobc.config.run_settings import RunSettings
-from flobc.data.task_uri import list_classes
-from flobc.errors import NotFoundError, UsageError
-from flobc.federation.data_shards import Shards
+from flobc.attacks.poisoning import AttackerKnowledge
+from flobc.errors import NotFoundError
 from flobc.federation.genesis_builder import Federation
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine
 from flobc.node.local_update import Training
@@ -23,7 +20,7 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.roles.duty_types import Train
 from flobc.simulation.memory_budget import HELD_BYTES
 from flobc.task_api.batched_task import prefers_many
-from flobc.task_api.task import Examples, ExplainedTask, Task, Vector
+from flobc.task_api.task import Examples, Vector
 
 MAX_KNOWN = 50
 """Attackers know the updates of at most this many honest trainers. More updates would hardly help them."""
@@ -89,28 +86,3 @@ class HonestUpdateOracle:
             return self.engine.get_model(digest)
         except NotFoundError:
             return base
-
-
-def build_attacks(settings: RunSettings) -> dict[int, Attack]:
-    """Return the attack of each attacking trainer. **Raises** UsageError."""
-    return choose_attackers(map(parse_attack, settings.attacks), settings.trainers, "trainer")
-
-
-def fit_attack(attack: Attack, task: Task, shards: Shards, index: int) -> Attack:
-    """Return trainer ``index``'s attack for the classes of the data, which its own shard may not all have.
-
-    **Raises** UsageError if the attack would teach a class that the model of a person's own data does not have.
-    """
-    if not isinstance(attack, LabelFlip | Backdoor):
-        return attack
-    if isinstance(task, ExplainedTask):
-        count = len(list_classes(task.get_encoding()))
-        if not count:
-            raise UsageError(f"The attack {attack.name} needs classes, but the label is a number; try sign_flip.")
-        if isinstance(attack, LabelFlip) and attack.classes > count:
-            raise UsageError(f"The data has {count} classes, not {attack.classes}; use label_flip:classes={count}.")
-        if isinstance(attack, Backdoor) and attack.target >= count:
-            raise UsageError(f"The data has no class {attack.target}; give backdoor a target from 0 to {count - 1}.")
-    else:
-        count = int(max(part.labels.max(initial=0) for part in (shards.trainers[index], shards.test))) + 1
-    return replace(attack, classes=attack.classes or count) if isinstance(attack, LabelFlip) else attack

@@ -19,6 +19,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
+from flobc.attacks.dishonest_trainers import build_attacker, fit_attack
+from flobc.attacks.registry import build_attacks
 from flobc.chain.round_observers import Observer, TestReport
 from flobc.chain.run_directory import Stores
 from flobc.config.run_settings import RunSettings
@@ -33,7 +35,7 @@ from flobc.node.payload_encryption import PayloadReader
 from flobc.node.retention import Retention
 from flobc.node.schedulers import VirtualScheduler, WallScheduler
 from flobc.node.scorer import LocalScorer
-from flobc.node.trainer import TrainerContext
+from flobc.node.trainer import TrainerContext, TrainerSpec
 from flobc.node.validator import ValidatorNode
 from flobc.numerics.codecs.chunking import EncodedUpdate
 from flobc.numerics.thread_pool import available_cores, inline
@@ -44,7 +46,7 @@ from flobc.process_memory import limit_kept_memory
 from flobc.protocol.consensus.state import ChainState, build_initial_state, exceeds_norm_bound
 from flobc.protocol.messages import Join, UpdateHeader, compute_update_id
 from flobc.protocol.sync_schemes import is_base_allowed
-from flobc.simulation.attackers import HonestUpdateOracle, build_attacks, fit_attack
+from flobc.simulation.attackers import HonestUpdateOracle
 from flobc.simulation.early_stopping import EarlyStopping
 from flobc.simulation.memory_budget import HELD_BYTES, has_room, move_to_file, release, scores_ahead
 from flobc.simulation.result_tables import ResultCollector, explain_stop
@@ -125,7 +127,7 @@ class SimulationEngine:
         )
         self.log = SharedLog(stores.log, build_initial_state(genesis), remembers=self.lags)
         self.log.on_commit.append(self._record_block)
-        self.collector = ResultCollector(settings, federation, self.attacks, deps.observer, self.clock)
+        self.collector = ResultCollector(settings, federation, deps.observer, self.clock)
         self._states = TrainerStates(federation.task, stores.state_directory, settings.trainers)
         self._trainers = self._build_trainers()
         self._nodes: Sequence[ValidatorNode] = ()
@@ -176,13 +178,17 @@ class SimulationEngine:
         oracle = HonestUpdateOracle(
             self._engine, federation, shards.trainers.__getitem__, stores.blocks, seed, attackers, stores.noise_key
         )
+
+        def wrap(member: TrainerSpec, learning: TrainerContext) -> TrainerSpec:
+            attack = self.attacks.get(member.index)
+            return member if attack is None else build_attacker(member, learning, attack, oracle.know)
+
         return Trainers(
             learning=TrainerContext(
                 self._engine,
                 federation.training,
                 seed,
                 on_signed=self._keep_own,
-                know=oracle.know,
                 ahead=(self._holds_updates and self.state.params.scoring.mode == "alone") or self._scores_ahead,
                 hold=(lambda vector: vector) if self._holds_updates else move_to_file,
                 max_updates=count_affordable(federation.genesis.params.privacy, self._settings.dp_epsilon),
@@ -192,7 +198,7 @@ class SimulationEngine:
             ),
             identities=federation.trainers,
             shards=shards.trainers,
-            attacks=self.attacks,
+            wrap=wrap,
             clock=self.clock,
             speeds=self.speeds,
             pool=TrainingPool(self._engine, self.clock, is_virtual=self._is_virtual),

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from flobc.attacks import Attack
 from flobc.chain.round_observers import Observer, RoundReport, TestReport
 from flobc.chain.summary import (
     BlockSummary,
@@ -16,6 +14,7 @@ from flobc.chain.summary import (
     TrainerTotals,
     summarize_block,
 )
+from flobc.config.attack_notation import name_attackers
 from flobc.config.run_settings import RunSettings, describe_fault_tolerance
 from flobc.federation.data_shards import Shards
 from flobc.federation.genesis_builder import Federation
@@ -97,7 +96,6 @@ class ResultCollector:
         self,
         settings: RunSettings,
         federation: Federation,
-        attacks: Mapping[int, Attack],
         observer: Observer,
         clock: Scheduler,
     ) -> None:
@@ -105,7 +103,7 @@ class ResultCollector:
         self._observer = observer
         self._clock = clock
         self._keys = [identity.public_key for identity in federation.trainers]
-        self._attacks = {index: attack.name for index, attack in attacks.items()}
+        self._attacks = name_attackers(settings.attacks, settings.trainers)
         self._rows: dict[int, SimulatedRound] = {}
         self._totals = TrainerTotals()
         self._last = (0.0, 0, 0)

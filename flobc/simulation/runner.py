@@ -33,6 +33,7 @@ from flobc.chain.run_directory import (
     save_settings,
     validate_no_simulation,
 )
+from flobc.config.attack_notation import name_attackers
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS, build_settings, change_settings, read_values
 from flobc.config.run_settings import RunSettings, end_schedule, validate_settings
@@ -163,7 +164,7 @@ def run_federation(
             federation=federation,
             stores=stores,
             seconds=recorder.seconds,
-            attacks={index: attack.name for index, attack in simulation.attacks.items()},
+            attacks=name_attackers(settings.attacks, settings.trainers),
             test_set=shards.test,
             test_groups=shards.test_groups,
             splits=shards.splits,

@@ -8,10 +8,11 @@ from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.text_files import load_text
-from flobc.attacks import choose_attackers
 from flobc.attacks.byzantine_validators import parse_validator_attack
+from flobc.attacks.registry import build_attacks
 from flobc.chain.sandbox_keys import derive_operator
 from flobc.config import yaml_loader
+from flobc.config.attack_notation import choose_attackers
 from flobc.config.file_validation import read_model
 from flobc.config.parameters import PARAMETERS, build_settings
 from flobc.config.run_settings import RunSettings, validate_settings
@@ -19,7 +20,6 @@ from flobc.config.yaml_loader import SourceFile, parse_document
 from flobc.errors import UsageError
 from flobc.protocol.parameter_fields import PPM
 from flobc.report.text_formatting import show_count
-from flobc.simulation.attackers import build_attacks
 from flobc.simulation.network import Node
 from flobc.simulation.scenario import EventScenario, PartitionScenario, RateScenario, Scenario
 from flobc.tasks import get_task

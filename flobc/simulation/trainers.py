@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from flobc.attacks import Attack
 from flobc.node.batched_training import Finish, train_jointly
 from flobc.node.chain_followers import Environment, Follower
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import Training
-from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec
+from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec, WrapTrainer
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.stores import ModelStore, Payload
 from flobc.protocol.consensus.state import ChainState
@@ -161,7 +160,7 @@ class Trainers:
     learning: TrainerContext
     identities: Sequence[Identity]
     shards: Sequence[Examples]
-    attacks: Mapping[int, Attack]
+    wrap: WrapTrainer
     clock: Scheduler
     speeds: Speeds
     pool: TrainingPool
@@ -245,18 +244,12 @@ class _Awake(Follower):
         self._index = index
         identity = trainers.identities[index]
         shard = trainers.shards[index]
-        member = TrainerSpec(
-            index,
-            identity,
-            shard,
-            signed,
-            trainers.build_join(index),
-            trainers.attacks.get(index),
-            trainers.open_residuals(index),
-        )
+        member = TrainerSpec(index, identity, shard, signed, trainers.build_join(index), trainers.open_residuals(index))
         environment = Environment(self, self.clock, trainers.speeds.durations)
         send = functools.partial(trainers.send, index)
-        self.node = TrainerNode(environment, trainers.learning, member, send, joint=self.train)
+        self.node = TrainerNode(
+            environment, trainers.learning, trainers.wrap(member, trainers.learning), send, joint=self.train
+        )
 
     def publish(self, record: bytes) -> bool:
         """Send a request to join. Return False, because this does not change the trainer's state yet."""

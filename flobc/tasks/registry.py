@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-import contextlib
-import importlib
 import inspect
 import re
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import fields
 from functools import partial
 from pathlib import Path
-from types import ModuleType
 
 from flobc.data.task_uri import PREFIX, parse_data_name
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.task_api.task import Task, TrainSettings
 from flobc.tasks.synthetic import SyntheticOptions, build_synthetic_task
+from flobc.user_code import find_code, import_module, import_object
 
 _METHODS = ("model_info", "initial_vector", "load", "train", "evaluate")
 _FLOWER_NAME = re.compile(r"(?P<path>.*?)(?P<overrides>(\s+[\w.-]+=.*)?)", re.DOTALL)
@@ -90,8 +88,9 @@ def get_task(text: str) -> Task:
         return _build_own(rest)
     if name.endswith(".py"):
         return _import_file(Path(name), rest)
-    if ":" in text:
-        return _import_task(name, rest)
+    # A mistyped shipped name with options looks like a module.
+    if ":" in text and (suggest(name, shipped_names()) == "." or name in sys.modules or find_code(name, Path.cwd())):
+        return _import_task(name, rest, Path.cwd())
     if text and Path(text).exists():
         raise UsageError(f"{text!r} is no task but a path; to train on your own data, use --data {text}.")
     raise UsageError(
@@ -122,7 +121,7 @@ def _import_file(path: Path, attribute: str) -> Task:
     folder = path.absolute().parent
     if attribute:
         return _import_task(path.stem, attribute, folder)
-    namespace = vars(_import_module(path.stem, folder))
+    namespace = vars(import_module(path.stem, folder))
     names = [name for name, item in namespace.items() if not inspect.isclass(item) and isinstance(item, Task)]
     if len({id(namespace[name]) for name in names}) == 1:
         return _check_task(namespace[names[0]], f"{path}:{names[0]}")
@@ -130,51 +129,8 @@ def _import_file(path: Path, attribute: str) -> Task:
     raise UsageError(f"The file {path} defines {which}.")
 
 
-def _import_task(module_name: str, attribute: str, folder: Path | None = None) -> Task:
-    candidate: object = _import_module(module_name, folder or Path.cwd())
-    for part in attribute.split("."):
-        if not hasattr(candidate, part):
-            names = tuple(name for name in vars(candidate) if not name.startswith("_"))
-            raise UsageError(
-                f"The module {module_name!r} has no object {attribute!r}{suggest(part, names)} "
-                "Give package.module:object."
-            )
-        candidate = getattr(candidate, part)
-    return _check_task(candidate, f"{module_name}:{attribute}")
-
-
-def _import_module(module_name: str, folder: Path) -> ModuleType:
-    try:
-        with _looking_first(folder):
-            return importlib.import_module(module_name)
-    except Exception as error:  # the user's own module may raise anything
-        missing = error.name if isinstance(error, ModuleNotFoundError) else None
-        if missing is None:  # transformers raises a ModuleNotFoundError without a name
-            raise UsageError(f"Importing {module_name!r} failed with {type(error).__name__}: {error}") from error
-        if module_name == missing or module_name.startswith(f"{missing}."):
-            near = suggest(module_name, shipped_names())
-            raise UsageError(f"There is no module {module_name!r}{near} Run this in the module's directory.") from error
-        raise UsageError(f"The module {module_name!r} needs {missing!r}, which is not installed.") from error
-
-
-@contextlib.contextmanager
-def _looking_first(folder: Path) -> Iterator[None]:
-    """Context manager: let Python import a task's module from ``folder``, which is usually the working directory.
-
-    Installed programs do not search this directory. Inside the block, it is the first entry of ``sys.path``.
-    Afterwards, it is the last entry. So a file with the same name as a library can replace that library only inside the
-    block.
-    """
-    if str(folder) in sys.path:
-        yield
-        return
-    sys.path.insert(0, str(folder))
-    try:
-        yield
-    finally:
-        with contextlib.suppress(ValueError):  # the module may have removed it already
-            sys.path.remove(str(folder))
-        sys.path.append(str(folder))
+def _import_task(module: str, attribute: str, folder: Path) -> Task:
+    return _check_task(import_object(module, attribute, folder), f"{module}:{attribute}")
 
 
 def _check_task(candidate: object, path: str) -> Task:

@@ -1,21 +1,28 @@
-"""``flobc list``: list the shipped tasks and presets."""
+"""``flobc list``: list tasks, presets, attacks and rules."""
 
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Collection, Mapping
 
 import click
 
+from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS
+from flobc.attacks.registry import ATTACKS
 from flobc.cli.click_extensions import Group
 from flobc.cli.output import Console
 from flobc.config.parameters import PARAMETERS
 from flobc.config.run_settings import PRESETS, get_preset
+from flobc.plugins import ATTACK_GROUP, RULE_GROUP, list_installed
+from flobc.protocol.params import RULES
+from flobc.protocol.sync_schemes import SCHEMES
+from flobc.protocol.trust import POLICIES
 from flobc.tasks import get_task, shipped_names
 
 
 @click.group("list", cls=Group)
 def listing() -> None:
-    """List the shipped tasks and presets."""
+    """List tasks, presets, attacks and rules."""
 
 
 @listing.command()
@@ -47,3 +54,24 @@ def presets(console: Console) -> None:
     }
     rows = ((flag, *(shown[flag] for shown in values.values())) for flag in values["default"])
     console.answer({"presets": values}, table=(("option", *values), rows))
+
+
+@listing.command()
+def attacks(console: Console) -> None:
+    """List the shipped attacks, and those of installed packages."""
+    _list_plugins(console, {"trainers": ATTACKS, "validators": VALIDATOR_ATTACKS}, ATTACK_GROUP)
+
+
+@listing.command()
+def rules(console: Console) -> None:
+    """List the shipped aggregation rules, trust policies and schemes, and those of installed packages."""
+    _list_plugins(console, {"aggregator": RULES, "trust": POLICIES, "sync": SCHEMES}, RULE_GROUP)
+
+
+def _list_plugins(console: Console, shipped: Mapping[str, Collection[str]], group: str) -> None:
+    installed = list_installed(group)
+    rows = [(name, kind, "shipped") for kind, names in shipped.items() for name in names]
+    rows += [(name, "-", source) for name, source in sorted(installed.items())]
+    data = {**{kind: list(names) for kind, names in shipped.items()}, "installed": installed}
+    hint = "Name your own as module:object or file.py:object (docs/plugins.md)."
+    console.answer(data, table=(("name", "for", "from"), rows), hint=hint)

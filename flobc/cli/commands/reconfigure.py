@@ -18,7 +18,7 @@ from flobc.chain.reconfiguration import (
     send_approvals,
     wait_for_plan,
 )
-from flobc.cli.chain_location import ChainLocation, chain_argument
+from flobc.cli.chain_location import ChainLocation, allow_rule_option, chain_argument
 from flobc.cli.click_extensions import Group, argument, flag, option
 from flobc.cli.output import Console
 from flobc.cli.run_options import CHAIN_PARAMETERS, parameter_options
@@ -28,6 +28,7 @@ from flobc.config.parameters import Given, change_settings
 from flobc.config.run_settings import RunSettings
 from flobc.config.value_types import digest, path
 from flobc.errors import UsageError
+from flobc.plugins import require_rules
 from flobc.protocol.configuration import Plan
 from flobc.protocol.consensus.reconfiguration import validate_plan
 from flobc.protocol.consensus.state import ChainState
@@ -82,6 +83,7 @@ def propose(
 @flag("--yes", "approve the plan; without this option, the plan is only shown")
 @flag("--wait", "wait until a block carries out the plan")
 @request_options
+@allow_rule_option
 def approve(
     plan_file: Path,
     yes: bool,
@@ -99,6 +101,7 @@ def approve(
     if not yes:
         print_plan(console, state, plan, {})
         raise UsageError("Nothing is approved yet; check the plan, then add --yes.")
+    require_rules(plan.configuration.params)  # a validator without their code would stop when the plan takes effect
     with chain.open_log() as log:
         send_approvals(log, state, plan, validators)
     if not wait:

@@ -17,6 +17,7 @@ import dataclasses
 import functools
 import json
 import logging
+import os
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
@@ -40,6 +41,7 @@ from flobc.chain.local_system_directory import (
 )
 from flobc.chain.readers.remote_ledgers import ASKING
 from flobc.chain.run_directory import load_genesis, load_settings, save_genesis_and_settings
+from flobc.config.attack_notation import name_attackers
 from flobc.config.run_settings import RunSettings, validate_settings
 from flobc.errors import FlobcError, UsageError
 from flobc.federation.data_shards import build_shards
@@ -48,6 +50,7 @@ from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import start_kafka
 from flobc.ops.local.redis import start_redis
 from flobc.ops.local.traces import get_traces_file
+from flobc.plugins import ALLOW_VARIABLE, list_plugin_rules, load_own_rules
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import validate_admission
 from flobc.protocol.identity import Identity
@@ -124,6 +127,7 @@ def start_system(
     **Raises** UsageError when Kafka or Redis is not available here, FlobcError naming the service that did not start.
     """
     settings = load_settings(root, load_genesis(root).params)
+    load_own_rules(settings.params)  # so that changed code is one sentence here, and not one in each service's log
     if not is_system_directory(root):
         plan = _draw_plan(ledgers, settings, trainers_per_process)
         save_plan(root, dataclasses.replace(plan, keeps_updates=keep_updates, keep_blocks=keep_blocks))
@@ -162,7 +166,9 @@ def save_names(root: Path, plan: SystemPlan) -> None:
 
 def start_node(root: Path, settings: RunSettings, plan: SystemPlan, role: str, index: int) -> None:
     """Start one service, but do not wait until it is ready. **Raises** UsageError when it is already running."""
-    command = [sys.executable, "-P", "-m", f"flobc_{role}"]
+    attackers = name_attackers(settings.attacks, settings.trainers) if role == "trainer" else {}
+    attacks = any(number // plan.trainers_per_process == index for number in attackers)
+    command = [sys.executable, "-P", "-m", "flobc.ops.local.attacker" if attacks else f"flobc_{role}"]
     get_process(root, role, index).start(command, _build_environment(root, settings, plan, role, index))
 
 
@@ -225,6 +231,9 @@ def ensure_server(process: DetachedProcess, start: Callable[[int], str], address
 def _build_environment(root: Path, settings: RunSettings, plan: SystemPlan, role: str, index: int) -> dict[str, str]:
     node = root / "nodes" / f"{role}-{index}"
     environment = {"GENESIS": str(root / "genesis"), "DATA": str(node), "KAFKA": plan.kafka}
+    # The user who starts a system runs its task and its rules. The variable adds those of later plans.
+    rules = [rule.source for rule in list_plugin_rules(settings.params)]
+    environment["ALLOW_RULES"] = ",".join([*rules, os.environ.get(ALLOW_VARIABLE, "")]).strip(",")
     validators = f"{FILE_PREFIX}{root / VALIDATORS}"
     if role == "explorer":
         environment |= {"LEDGERS": ",".join(plan.ledgers), "LISTEN": plan.explorer}

@@ -15,7 +15,8 @@ from pathlib import Path
 
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
-from flobc.tasks.task_code import PROJECT, TaskCode, find_task_code, read_requirements
+from flobc.tasks.task_code import PROJECT, find_task_code
+from flobc.user_code import Code, read_requirements
 
 _OWN_REQUIREMENT = re.compile(r"flobc(?![\w.-])\s*(?:\[(?P<extras>[^\]]*)\])?", re.IGNORECASE)
 _EXTRA = re.compile(r"""(?P<requirement>[^;]*);\s*extra == ["'](?P<extra>[^"']+)["']""")
@@ -24,7 +25,7 @@ _SERVICE_EXTRAS = ("", "tracing")
 """The packages that trainers and validators import; "" stands for those that FLoBC always requires."""
 
 
-def find_code(folder: Path, task: str | None) -> tuple[str, TaskCode]:
+def find_code(folder: Path, task: str | None) -> tuple[str, Code]:
     """Return the name and the code of the task in a folder. By default, this is ``task.py`` or the Flower app.
 
     **Raises** UsageError if the folder does not contain the task.
@@ -45,7 +46,7 @@ def find_code(folder: Path, task: str | None) -> tuple[str, TaskCode]:
     return task, code
 
 
-def list_requirements(code: TaskCode) -> list[str]:
+def list_requirements(code: Code) -> list[str]:
     """Return what pip installs: the task's requirements and FLoBC's, so that pip finds versions that suit both.
 
     The image contains FLoBC already, so a line such as ``flobc[huggingface]`` stands only for that extra's packages.
@@ -76,7 +77,7 @@ def list_requirements(code: TaskCode) -> list[str]:
     return list(dict.fromkeys([*lines, *(line for extra in extras for line in own[extra])]))
 
 
-def list_files(folder: Path, code: TaskCode, patterns: Sequence[str], data: Path | None) -> list[Path]:
+def list_files(folder: Path, code: Code, patterns: Sequence[str], data: Path | None) -> list[Path]:
     """Return the files for the image, relative to the folder: all code, and the files that match ``patterns``.
 
     **Raises** UsageError if a pattern matches nothing, or a file in ``data``.
@@ -113,7 +114,7 @@ def _is_environment(folder: Path) -> bool:
     return (folder / "pyvenv.cfg").exists() or (folder / "conda-meta").exists()
 
 
-def write_context(context: Path, folder: Path, code: TaskCode, files: Sequence[Path]) -> None:
+def write_context(context: Path, folder: Path, code: Code, files: Sequence[Path]) -> None:
     """Write Docker's build context, with an empty folder for the weights. **Raises** UsageError."""
     (context / "weights").mkdir(parents=True)
     shutil.copyfile(Path(__file__).with_name("Dockerfile"), context / "Dockerfile")

@@ -105,11 +105,7 @@ def _plan_pass(body: Body, backstop: Backstop) -> ScoringPass:
     def probe(reason: Reason, weight: int) -> int:
         if weight:
             return -max(weight, smallest)
-        return (
-            max(1, WEIGHT_ONE // (_OUTSIDE_PROBE_DIVISOR * count))
-            if reason in (Reason.ACCEPTED, Reason.LOW_TRUST)
-            else 0
-        )
+        return outside if reason in (Reason.ACCEPTED, Reason.LOW_TRUST) else 0
 
     return ScoringPass(backstop, weights, tuple(probe(item.reason, item.weight) for item in body.decisions), {})
 

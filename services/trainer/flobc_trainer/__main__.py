@@ -1,6 +1,9 @@
 """The program ``flobc-trainer``, also ``python -m flobc_trainer``."""
 
+from collections.abc import Callable
+
 from flobc.frameworks.thread_limits import prepare_worker
+from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.main import run_service
 from flobc.runtime.settings import TrainerSettings
 from flobc.runtime.tracing import traced
@@ -10,11 +13,9 @@ PROGRAM = "flobc-trainer"
 DESCRIPTION = "Follows a chain, trains on its own shard and publishes signed updates."
 
 
-def main() -> int:
+def main(run: Callable[[TrainerSettings, EventLoop], None] = run_trainer) -> int:
     """Run the trainer until a signal stops it, and return the exit code."""
-    return run_service(
-        PROGRAM, DESCRIPTION, TrainerSettings, traced(PROGRAM, run_trainer), prepare_worker=prepare_worker
-    )
+    return run_service(PROGRAM, DESCRIPTION, TrainerSettings, traced(PROGRAM, run), prepare_worker=prepare_worker)
 
 
 if __name__ == "__main__":

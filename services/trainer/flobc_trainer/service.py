@@ -31,7 +31,7 @@ from flobc.node.payload_transfer import build_records
 from flobc.node.peer_fetching import FetchedModels
 from flobc.node.retention import compute_updates_window_s
 from flobc.node.seeds import Durations
-from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec
+from flobc.node.trainer import TrainerContext, TrainerNode, TrainerSpec, WrapTrainer
 from flobc.node.update_sender import UpdateSender, Upload
 from flobc.node.warm_up import warm_up_trainer
 from flobc.ports.ledger_client import build_light_client
@@ -74,8 +74,8 @@ SHORTEST_REPEAT_S = 30.0
 logger = logging.getLogger(__name__)
 
 
-def run_trainer(settings: TrainerSettings, loop: EventLoop) -> None:
-    """Run one or several trainers until the loop stops.
+def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = lambda member, _: member) -> None:
+    """Run one or several trainers until the loop stops. Only experiments give ``wrap``.
 
     **Raises** FlobcError after an error that a retry cannot fix.
     """
@@ -118,7 +118,9 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop) -> None:
         models.on_fetch = host.on_fetch
         learning = build_learning(engine, settings)
         for index, identity, shard, keep, join in zip(indices, identities, shards, keeps, joins, strict=True):
-            TrainerService(host, keep).start_node(learning, TrainerSpec(index, identity, shard, join=join))
+            TrainerService(host, keep).start_node(
+                learning, wrap(TrainerSpec(index, identity, shard, join=join), learning)
+            )
         host.start(repeats=not settings.keep_updates)
         try:
             loop.run()

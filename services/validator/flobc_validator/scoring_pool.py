@@ -32,6 +32,7 @@ from flobc.node.peer_fetching import FetchedModels, get_payload
 from flobc.node.retention import LINGERING_ROUNDS
 from flobc.node.scorer import LocalScorer
 from flobc.node.warm_up import warm_up_validator
+from flobc.plugins import allow_rules, require_rules
 from flobc.ports.telemetry import get_current_trace, within
 from flobc.process_memory import RELEASE_S, keep_freed_memory, keep_freed_models, release_freed_memory
 from flobc.process_pool import ProcessPool, WorkerDied
@@ -273,6 +274,8 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
         set_device(settings.device)
         task = get_task(genesis.task)
         validate_same_code(genesis)
+        allow_rules(settings.allow_rules.split(","))
+        require_rules(genesis.params)
         prepare_worker()  # after the task has loaded its library
         peers = find_validator_addresses(settings.validators)
         client = None

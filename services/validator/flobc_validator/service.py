@@ -39,6 +39,7 @@ from flobc.node.scorer import Scorer
 from flobc.node.seeds import Durations
 from flobc.node.topic_threads import Outbox, TopicReader
 from flobc.node.validator import ValidatorNode
+from flobc.plugins import require_rules
 from flobc.ports.stores import PayloadStore, SealStore
 from flobc.ports.telemetry import mark
 from flobc.protocol.blocks import Block, Header
@@ -78,6 +79,7 @@ def _load_chain(settings: ValidatorSettings) -> tuple[Genesis, ValidatorSettings
     """Return the genesis, and the settings with their number of shards. **Raises** UsageError for other code."""
     genesis = load_genesis_file(settings.genesis)
     validate_same_code(genesis)  # now, because the scoring processes start after the first messages are sent
+    require_rules(genesis.params)
     return genesis, settings.model_copy(update={"shards": settings.shards or len(genesis.validators)})
 
 
