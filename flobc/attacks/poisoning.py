@@ -14,7 +14,23 @@ from flobc.task_api.task import Examples, Vector, map_arrays
 
 
 class Attack:
-    """Base class of all attacks. By itself it changes nothing; each attack overrides one of the methods."""
+    """Base class of attacks by trainers. By itself it changes nothing; an attack overrides one of the methods.
+
+    The arguments of a subclass are its options, as in ``--attack mine:Shrink:factor=0.1@0.3``. One object serves all
+    its attackers, on several threads, so draw random numbers only from ``rng``.
+
+    Examples:
+        >>> import numpy as np
+        >>> from flobc import Attack
+        >>> class Shrink(Attack):
+        ...     def __init__(self, factor=0.5):
+        ...         self.factor = factor
+        ...
+        ...     def poison_update(self, delta, rng, index):
+        ...         return self.factor * delta
+        >>> Shrink().poison_update(np.ones(2), np.random.default_rng(), 0).tolist()
+        [0.5, 0.5]
+    """
 
     holds_back: ClassVar[bool] = False
     """Whether the trainer delays each update for as long as the chain still accepts it."""
@@ -26,7 +42,7 @@ class Attack:
         return examples
 
     def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
-        """Return the update to publish instead of ``delta``; ``index`` is the trainer's number from 0."""
+        """Return the update to publish instead of ``delta``, both (D,). ``index`` is the trainer's number from 0."""
         return delta
 
 

@@ -32,7 +32,7 @@ from flobc.protocol.trust import POLICIES, Scored, TrustParams
 from flobc.protocol.trust_policies import admit_genesis, credit
 
 _SHAPES = ((4, 1_001), (11, 4_099), (40, 150_001))
-"""Updates and coordinates. The last is large enough for libraries to use threads, and none fills whole SIMD registers."""
+"""Updates and coordinates. Libraries use threads for the last. No size fills whole SIMD registers."""
 _ROUNDS = 20
 _ROUNDING = 1e-4
 """A difference below this share of the largest number is rounding. A sum of 40 float32 numbers errs by about 1e-6."""

@@ -5,7 +5,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flobc.attacks import ATTACKS, Attack, AttackSpec, LabelFlip, NoiseStep, parse_attack
+from flobc.attacks.poisoning import Attack, LabelFlip, NoiseStep
+from flobc.attacks.registry import ATTACKS, parse_attack
+from flobc.config.attack_notation import AttackSpec
 from flobc.errors import UsageError
 from flobc.task_api.task import Examples
 

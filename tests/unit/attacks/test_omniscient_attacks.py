@@ -3,7 +3,8 @@
 import numpy as np
 import pytest
 
-from flobc.attacks import AttackerKnowledge, Backdoor, OmniscientAttack, parse_attack
+from flobc.attacks.poisoning import AttackerKnowledge, Backdoor, OmniscientAttack
+from flobc.attacks.registry import parse_attack
 from flobc.task_api.task import Examples
 
 SIZE = 500
