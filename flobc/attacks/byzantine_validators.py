@@ -230,7 +230,6 @@ class _CopyLog:
         return None
 
 
-@dataclass(frozen=True)
 class FalseVotes(ValidatorAttack):
     """Base class of attacks that score honestly and then falsify the votes."""
 

@@ -48,13 +48,17 @@ class Attack:
 
 @dataclass(frozen=True)
 class AttackerKnowledge:
-    """The data that an attacker with full knowledge uses to forge an update."""
+    """The data that an attacker with full knowledge uses to forge an update.
+
+    Attributes:
+        honest: Updates of honest trainers that started from the same model, (D,) each. There is at least one.
+        attackers: The number of attacking trainers.
+        last_step: How the last block changed the model, (D,); zeros before the first block.
+    """
 
     honest: Sequence[Vector]
-    """Updates of honest trainers that started from the same model. There is at least one. **Shapes**: (D,) each."""
     attackers: int
     last_step: Vector
-    """How the last block changed the model; zeros before the first block. **Shapes**: (D,)."""
 
 
 class OmniscientAttack(Attack):

@@ -128,12 +128,17 @@ def compute_worth(times_ms: Sequence[int], round_ms: int, max_staleness: int) ->
 class RoundView:
     """All that a synchronisation scheme knows of the open round. Trainers are in ascending order of keys.
 
-    - ``decided_at_step``: the number of decided updates when ``step`` began. If it is high enough, the deadline closes
-      the round.
-    - ``finished_at_step``: the number of finished trainers when ``step`` began. It determines how long ``ssp`` extends
-      the round.
-    - ``arrivals_ms``: how long the first update of each trainer in the last block took to arrive; only for
-      ``adaptive`` and plug-ins.
+    Attributes:
+        active: The public keys of the trainers that the round can wait for.
+        decided_trainers: The trainers with a decided update in this round.
+        decided_updates: The number of decided updates.
+        step: How many timers of this round have expired.
+        decided_at_step: The number of decided updates when ``step`` began. If it is high enough, the deadline closes
+            the round.
+        finished_at_step: The number of finished trainers when ``step`` began. It determines how long ``ssp`` extends
+            the round.
+        arrivals_ms: How long the first update of each trainer in the last block took to arrive; only for ``adaptive``
+            and plug-ins.
     """
 
     active: tuple[bytes, ...]

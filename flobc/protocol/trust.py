@@ -115,13 +115,16 @@ class TrustState:
 class Scored:
     """One decided update: the input of the trust policy when a round closes.
 
-    - ``score``: the relative improvement in 1e-6 units, within +-1,000,000.
-    - ``discount``: the staleness discount in 2^-16.
-    - ``fault``: whether validators agreed on an objective fault in the payload.
-    - ``accepted``: whether the score passed the tolerance.
-    - ``used``: whether the update entered the model.
-    - ``evidence``: how far the update speaks for or against its trainer, in 1e-6; only for the policy ``penalty``.
-    - ``is_severe``: whether the evidence can make its trainer distrusted; only for the policy ``penalty``.
+    Attributes:
+        trainer: The public key of its trainer.
+        base_height: The height of the model from which it was trained.
+        score: The relative improvement in 1e-6 units, within +-1,000,000.
+        discount: The staleness discount in 2^-16.
+        fault: Whether validators agreed on an objective fault in the payload.
+        accepted: Whether the update was not rejected.
+        used: Whether the update got a weight.
+        evidence: How far the update speaks for or against its trainer, in 1e-6 (JOINT-8).
+        is_severe: Whether the evidence can make its trainer distrusted under the policy ``penalty``.
     """
 
     trainer: bytes

@@ -16,8 +16,18 @@ from flobc.errors import UsageError
 ROOT = Path(__file__).resolve().parents[2]
 NAMES = [name for name in flobc.__all__ if name != "__version__"]
 MAIN = ("run", "simulate", "verify", "Task", "TorchTask", "Examples", "Splits", "TrainSettings")
-WITHOUT_ARGUMENTS = ("Vector", "Task", "RunSettings", "FlobcError", "UsageError", "DataError", "VerificationError")
-"""A type, an interface, errors, and the settings whose fields docs/parameters.md lists."""
+BASES = ("Attack", "OmniscientAttack", "ValidatorAttack", "FalseVotes")
+WITHOUT_ARGUMENTS = (
+    *BASES,
+    "Vector",
+    "Task",
+    "RunSettings",
+    "FlobcError",
+    "UsageError",
+    "DataError",
+    "VerificationError",
+)
+"""Base classes, a type, an interface, errors, and the settings whose fields docs/parameters.md lists."""
 
 
 @pytest.mark.parametrize("name", NAMES)
