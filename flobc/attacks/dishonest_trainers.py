@@ -93,7 +93,7 @@ def _naming(attack: Attack) -> Iterator[None]:
         raise UsageError(f"The attack {type(attack).__name__} failed with {describe_origin(error)}; fix it.") from error
 
 
-def fit_attack(attack: Attack, task: Task, shards: Shards, index: int) -> Attack:
+def fit_attack(attack: Attack, task: Task, get_shards: Callable[[], Shards], index: int) -> Attack:
     """Return trainer ``index``'s attack for the classes of the data, which its own shard may not all have.
 
     **Raises** UsageError if the attack would teach a class that the model of a person's own data does not have.
@@ -109,5 +109,6 @@ def fit_attack(attack: Attack, task: Task, shards: Shards, index: int) -> Attack
         if isinstance(attack, Backdoor) and attack.target >= count:
             raise UsageError(f"The data has no class {attack.target}; give backdoor a target from 0 to {count - 1}.")
     else:
+        shards = get_shards()
         count = int(max(part.labels.max(initial=0) for part in (shards.trainers[index], shards.test))) + 1
     return replace(attack, classes=attack.classes or count) if isinstance(attack, LabelFlip) else attack

@@ -14,7 +14,7 @@ import os
 import random
 import subprocess
 import sys
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -28,7 +28,7 @@ from flobc.protocol.encoding import encode
 from flobc.protocol.params import RULES
 from flobc.protocol.plugin_rules import parse_pinned
 from flobc.protocol.sync_schemes import SCHEMES, RoundView, SyncParams, get_target
-from flobc.protocol.trust import POLICIES, Scored, TrustParams
+from flobc.protocol.trust import POLICIES, Scored, TrustParams, TrustState
 from flobc.protocol.trust_policies import admit_genesis, credit
 
 _SHAPES = ((4, 1_001), (11, 4_099), (40, 150_001))
@@ -155,37 +155,36 @@ def _try_aggregator(name: str) -> list[bytes]:
     return [b"" if result is None else result.astype("<f4").tobytes() for result in results]
 
 
-def _draw_trainers() -> tuple[tuple[bytes, ...], Callable[[int], int]]:
-    """Return some keys, and a function that draws numbers below a limit. Python keeps only ``random()`` stable."""
-    rng = random.Random(0)
-    return tuple(bytes([index]) * 32 for index in range(12)), lambda limit: int(rng.random() * limit)
+def _draw_rounds() -> Iterator[tuple[tuple[bytes, ...], list[int]]]:
+    """Yield the keys of some trainers, and a number below 200,000 for each. New keys show the order of sets."""
+    rng = random.Random(0)  # Python keeps the numbers of ``random()`` the same in all versions
+    for number in range(_ROUNDS):
+        keys = tuple(bytes([number // 5, index]) * 16 for index in range(12))
+        yield keys, [int(rng.random() * 200_000) for _ in keys]
 
 
 def _try_policy(name: str) -> list[bytes]:
-    keys, draw = _draw_trainers()
     params = TrustParams(policy=name)
-    state = admit_genesis(params, keys)
+    state = TrustState()
     states = []
-    for height in range(1, _ROUNDS + 1):
-        scores = {key: draw(200_000) - 50_000 for key in keys if draw(8)}
+    for height, (keys, numbers) in enumerate(_draw_rounds(), 1):
+        scores = {key: number - 50_000 for key, number in zip(keys, numbers, strict=True) if number % 8}
         results = [
             Scored(key, height - 1, score, 1 << 16, score < -45_000, score >= 0, score >= 0, 10 * score)
             for key, score in scores.items()
         ]
-        state = credit(params, state, results, height)
+        state = credit(params, state if keys[0] in state.entries else admit_genesis(params, keys), results, height)
         states.append(encode(state))
     return states
 
 
 def _try_scheme(name: str) -> list[bytes]:
-    keys, draw = _draw_trainers()
-    targets = []
-    for _ in range(_ROUNDS):
-        arrivals_ms = tuple(draw(10_000) for _ in keys[: draw(len(keys) + 1)])
-        for count in range(len(keys) + 1):
-            view = RoundView(keys, keys[:count], count, arrivals_ms=arrivals_ms)
-            targets.append(f"{get_target(SyncParams(scheme=name), view)},".encode())
-    return targets
+    views = (
+        RoundView(keys, keys[:count], count, arrivals_ms=tuple(numbers[count:]))
+        for keys, numbers in _draw_rounds()
+        for count in range(len(keys) + 1)
+    )
+    return [f"{get_target(SyncParams(scheme=name), view)},".encode() for view in views]
 
 
 class _Kind(NamedTuple):

@@ -108,7 +108,7 @@ class SimulationEngine:
         self.clock: Scheduler = VirtualScheduler(executor, waiting) if self._is_virtual else WallScheduler(executor)
         self.speeds = Speeds(scenario.speeds, settings.trainers, settings.seed)
         self.attacks = {
-            index: fit_attack(attack, deps.federation.task, deps.shards, index)
+            index: fit_attack(attack, deps.federation.task, lambda: deps.shards, index)
             for index, attack in build_attacks(settings).items()
         }
         if stores.models.get(genesis.initial_model) is None:

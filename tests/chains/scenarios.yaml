@@ -47,3 +47,7 @@ joint_large_site:
   run: {trainers: 7, validators: 1, rounds: 2, sync: bsp, scoring: joint, claims_share: 100%, norm_factor: 100%, codec: int8}
   training: {batch_size: 2, learning_rate: 0.002}
   data: {partition: "quantity:0.1"}
+joint_lesser_harm:
+  run: {trainers: 9, validators: 1, rounds: 1, sync: bsp, scoring: joint, norm_factor: 0%, server_optimizer: none, codec: int8}
+  training: {epochs: 4}
+  attacks: {trainers: ["sign_flip:factor=12@11%", "sign_flip:factor=4@11%"]}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 import re
 import shlex
 from contextlib import closing
@@ -32,7 +33,10 @@ def test_the_commands_of_the_tutorial_give_what_it_says(folder: Path) -> None:
     run, _, verified, _ = (execute(command, folder) for command in list_commands("plugins"))
     assert read_metric(run, "accuracy") > 0.85
     assert "10 recomputed" in verified.output
-    pass
+    rows = csv.DictReader((folder / "results" / "report.csv").read_text().splitlines())
+    accuracy = {row["point"]: float(row["final_accuracy"]) for row in rows}
+    assert accuracy["my drift/mean"] < 40
+    assert min(accuracy["my drift/my rule"], accuracy["my drift/median"]) > 80
     assert "my rule" in "".join(path.read_text() for path in (folder / "results").rglob("*.svg"))
 
 

@@ -26,7 +26,7 @@ def run_attacker(settings: TrainerSettings, loop: EventLoop) -> None:
         if member.index not in attacks:
             return member
         task = learning.engine.task
-        attack = fit_attack(attacks[member.index], task, build_shards(system, task), member.index)
+        attack = fit_attack(attacks[member.index], task, lambda: build_shards(system, task), member.index)
         return build_attacker(member, learning, attack)
 
     run_trainer(settings, loop, wrap)

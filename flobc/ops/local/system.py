@@ -28,6 +28,9 @@ from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.grpc import LedgerClient, is_serving
+from flobc.attacks.dishonest_trainers import fit_attack
+from flobc.attacks.poisoning import OmniscientAttack
+from flobc.attacks.registry import build_attacks
 from flobc.chain.local_system_directory import (
     CHECKPOINT,
     NAMES,
@@ -85,9 +88,17 @@ def create_system(root: Path, settings: RunSettings, ledgers: int) -> None:
             "flobc genesis new --operator KEY."
         )
     validate_admission(settings.params, settings.trainers)
+    attacks = build_attacks(settings)
+    if any(isinstance(attack, OmniscientAttack) for attack in attacks.values()):
+        raise UsageError(
+            "This attack needs the updates of honest trainers, which a separate trainer cannot read; use it with "
+            "flobc run or flobc simulate."
+        )
     task = get_task(settings.task)
     if isinstance(task, PartitionedTask | ExplainedTask):  # find mistakes in own data before anything is written
         build_shards(settings, task)
+    for index, attack in attacks.items():
+        fit_attack(attack, task, lambda: build_shards(settings, task), index)
     if (warning := describe_missing_feedback(task)) is not None:
         logger.warning("%s", warning)
     trainers = tuple(ensure_key(root, "trainer", index) for index in range(settings.trainers))

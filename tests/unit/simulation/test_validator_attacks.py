@@ -196,7 +196,7 @@ def test_an_attack_is_read_with_its_share() -> None:
     assert parse_validator_attack("random").count_attackers(7) == 7
     assert parse_validator_attack("lazy_copy:wait_ms=20@0.5").attack == LazyCopy(20)
     for name, kind in VALIDATOR_ATTACKS.items():
-        assert parse_validator_attack(name).attack == kind()
+        assert type(parse_validator_attack(name).attack) is kind
 
 
 @pytest.mark.parametrize("text", ["", "@0.5", "silent@", "silent@x", "silent@0", "silent@nan", "random:x=1"])
