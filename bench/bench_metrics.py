@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from flobc.adapters.prometheus import Metrics
-from flobc.config.run_settings import RunSettings
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.frameworks.thread_limits import prepare_worker
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import start_kafka
@@ -94,7 +94,7 @@ def measure_costs() -> dict[str, float]:
     return costs
 
 
-def start_services(root: Path, settings: RunSettings, kafka: str, redis: str) -> list[EventLoop]:
+def start_services(root: Path, settings: ResolvedSettings, kafka: str, redis: str) -> list[EventLoop]:
     """Start every service on its own thread. Return the services' loops; the first is the ledger's."""
     ledger = f"{HOST}:{find_free_port(HOST)}"
     validators = [f"{HOST}:{find_free_port(HOST)}" for _ in range(settings.validators)]
@@ -161,7 +161,7 @@ def measure_services(options: argparse.Namespace, calls: Calls, count: Callable[
     with tempfile.TemporaryDirectory() as directory:
         root = Path(directory) / "chain"
         root.mkdir()
-        settings = RunSettings(task=options.task, trainers=options.trainers, validators=options.validators)
+        settings = ResolvedSettings(task=options.task, trainers=options.trainers, validators=options.validators)
         create_system(root, settings, 1)
         kafka = start_kafka(root / "kafka")
         redis = start_redis(root / "redis")

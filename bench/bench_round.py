@@ -20,7 +20,7 @@ from bench.figures import Report, format_stages, name_stages
 from bench.stopwatch import Stopwatch, TimedFunctions
 from flobc import api
 from flobc.chain.round_observers import Observer, RoundReport
-from flobc.config.run_settings import RunSettings, get_preset
+from flobc.config.resolved_settings import ResolvedSettings, get_preset
 from flobc.node import chain_followers, learning_engine, local_update, schedulers, trainer, validator
 from flobc.numerics import weighted_mean
 from flobc.numerics.codecs.chunking import EncodedSource
@@ -65,7 +65,7 @@ class Rounds(Observer):
             self._on_warm()
 
 
-def build_settings(options: argparse.Namespace, preset: str) -> RunSettings:
+def build_settings(options: argparse.Namespace, preset: str) -> ResolvedSettings:
     return dataclasses.replace(
         get_preset(preset),
         task=f"synthetic:parameters={options.parameters}",

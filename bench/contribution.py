@@ -20,7 +20,7 @@ from scipy.stats import spearmanr
 
 from flobc import run
 from flobc.chain.model_replay import ModelReplay
-from flobc.config.run_settings import RunSettings
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.federation.data_shards import build_shards
 from flobc.node.aggregation import UpdateEngine
 from flobc.node.payload_encryption import PayloadReader
@@ -30,14 +30,14 @@ from flobc.protocol.trust import WEIGHT_ONE
 from flobc.report.machine_info import describe_machine
 from flobc.simulation.run_result import RunResult
 from flobc.simulation.runner import choose_settings
-from flobc.task_api.batched_task import judge_many
+from flobc.task_api.calls import judge_many
 from flobc.task_api.task import Examples, Vector
 
 PARTITIONS = ("dirichlet:0.5", "quantity:0.3", "label:2")
 GAMES = ("mean", "partial")
 
 
-def build_settings(options: argparse.Namespace, **parameters: object) -> RunSettings:
+def build_settings(options: argparse.Namespace, **parameters: object) -> ResolvedSettings:
     """Return the default settings for the benchmark's task, changed by ``parameters``."""
     common = {"validators": 4, "rounds": options.rounds, "workers": 1}
     if options.data_dir is not None:
@@ -75,7 +75,7 @@ def list_rounds(result: RunResult) -> Iterator[tuple[Block, Vector, list[Vector]
         parent = np.array(replay.vectors[block.header.model])
 
 
-def measure_exact(result: RunResult, settings: RunSettings) -> dict[str, Counter[bytes]]:
+def measure_exact(result: RunResult, settings: ResolvedSettings) -> dict[str, Counter[bytes]]:
     """Return each trainer's exact Shapley values, summed over all rounds, for each game."""
     task = result.federation.task
     shards = list(build_shards(settings, task).validators)
@@ -96,7 +96,7 @@ def measure_exact(result: RunResult, settings: RunSettings) -> dict[str, Counter
     return totals
 
 
-def measure_correlations(settings: RunSettings) -> dict[str, float]:
+def measure_correlations(settings: ResolvedSettings) -> dict[str, float]:
     """Return Spearman's correlation of the statement with the exact values of each game, and the size of its errors."""
     result = run(settings)
     exact = measure_exact(result, settings)

@@ -12,7 +12,7 @@ notes:
     "fedavg" is plain federated averaging with float32. "sign" has the default server optimiser. Validators do not
     score updates here, which saves a quarter of the time.
 simulation:
-  run: {task: "examples.pretrained_resnet:task", trainers: 4, validators: 1, rounds: 20}
+  run: {task: "examples.pretrained_resnet:task", trainers: 4, validators: 1, rounds: 20, encryption: false}
 parts:
   - name: codecs
     title: Accuracy against bytes

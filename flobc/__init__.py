@@ -23,6 +23,25 @@ if TYPE_CHECKING:
     from flobc.privacy.secret_seed import get_public_seed
     from flobc.simulation.run_result import RunResult
     from flobc.simulation.simulate import SimulationResult
+    from flobc.task_api.capabilities import (
+        AdvisingTask,
+        BatchedTask,
+        DataDependentTask,
+        ExplainedTask,
+        ExportableTask,
+        FeedbackTask,
+        GradientTask,
+        JudgingTask,
+        LoopDeclaringTask,
+        MeasuringTask,
+        NotingTask,
+        PartitionedTask,
+        RoundTestingTask,
+        SerialTask,
+        StatefulTask,
+        SuggestingTask,
+        Suggestions,
+    )
     from flobc.task_api.task import (
         DataSource,
         Evaluation,
@@ -38,18 +57,35 @@ if TYPE_CHECKING:
     from flobc.tasks.registry import get_task
 
 __all__ = [
+    "AdvisingTask",
+    "BatchedTask",
+    "DataDependentTask",
     "DataError",
     "DataSource",
     "Evaluation",
     "Examples",
+    "ExplainedTask",
+    "ExportableTask",
+    "FeedbackTask",
     "FlobcError",
+    "GradientTask",
+    "JudgingTask",
+    "LoopDeclaringTask",
+    "MeasuringTask",
     "ModelInfo",
+    "NotingTask",
     "Objective",
+    "PartitionedTask",
     "PersonalizedTask",
+    "RoundTestingTask",
     "RunResult",
     "RunSettings",
+    "SerialTask",
     "SimulationResult",
     "Splits",
+    "StatefulTask",
+    "SuggestingTask",
+    "Suggestions",
     "Task",
     "TensorInfo",
     "TorchTask",
@@ -105,13 +141,15 @@ _MODULES = {
     "simulate": "flobc.api",
     "verify": "flobc.api",
 }
+_CAPABILITIES = "flobc.task_api.capabilities"
+"""The module of all other names."""
 
 if not TYPE_CHECKING:  # or type checkers would accept any name
 
     def __getattr__(name: str) -> object:
-        if name not in _MODULES:
+        if name not in __all__:
             raise AttributeError(f"module 'flobc' has no attribute {name!r}")
-        return resolve_name(f"{_MODULES[name]}:{name}")
+        return resolve_name(f"{_MODULES.get(name, _CAPABILITIES)}:{name}")
 
     def __dir__() -> list[str]:
         return __all__

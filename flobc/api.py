@@ -16,13 +16,13 @@ from flobc.chain.locations import open_segments, parse_ledgers
 from flobc.chain.round_observers import Observer
 from flobc.chain.verification import VerifyReport, require_chain_id, require_complete
 from flobc.chain.verify_segments import verify_segments
-from flobc.config.directories import get_data_directory
 from flobc.config.parameters import read_values, spell
 from flobc.config.run_settings import RunSettings
 from flobc.config.value_types import digest, expand_path
 from flobc.errors import UsageError
+from flobc.federation.settings import resolve
 from flobc.simulation.run_result import Callback, RunResult
-from flobc.simulation.runner import choose_settings, run_federation
+from flobc.simulation.runner import run_federation
 from flobc.simulation.scenario_loader import load_simulation, read_simulation
 from flobc.simulation.simulate import SimulationResult, run_simulation
 from flobc.task_api.task import Task
@@ -47,9 +47,10 @@ def run(
     The function prints nothing, and the same arguments give the same chain.
 
     Args:
-        settings: Complete settings that a program has computed, in place of a ``preset``.
+        settings: Parameters as an object. ``task`` and ``parameters`` replace its values.
         task: A name as for ``get_task``, or an object with the members of ``Task``. Default: the preset's task.
-        directory: Where the run is stored. A run that was stopped there is resumed. Default: only in memory.
+        directory: Where the run is stored. A run that is there is resumed with its own settings. Default: only in
+            memory.
         callbacks: Functions that get the new row of ``result.history`` after each round. If one returns True, the run
             ends.
         observer: An object that is also told what happens within a round.
@@ -61,7 +62,7 @@ def run(
         The history, the decision on each update, and the trained model.
 
     Raises:
-        UsageError: A name or value is invalid, or ``directory`` holds another run.
+        UsageError: A name or value is invalid, would have no effect, or contradicts the run in ``directory``.
         DataError: Data is missing or malformed.
 
     Examples:
@@ -79,10 +80,13 @@ def run(
     _require_type("observer", observer, Observer, "an Observer")
     if not callable(callbacks) and not (isinstance(callbacks, Sequence) and all(map(callable, callbacks))):
         raise UsageError(f"callbacks must be a function or a list of functions, not {callbacks!r}.")
-    is_named = task is None or isinstance(task, str)
-    settings, task = choose_settings(settings, task, parameters)
+    given = {**(settings.given if settings else {}), **read_values(parameters, ("directory", "callbacks"))}
+    if isinstance(task, str):
+        given["task"] = task
+        task = None
+    root = _to_path(directory)
     return run_federation(
-        settings, task, is_named=is_named, directory=directory, callbacks=callbacks, observer=observer
+        *resolve(given, task, root), is_named=task is None, directory=root, callbacks=callbacks, observer=observer
     )
 
 
@@ -133,9 +137,9 @@ def simulate(
     if isinstance(scenario, Mapping):
         # JSON is YAML, so a dictionary gets the same checks and messages as a file.
         text = json.dumps(dict(scenario), indent=1, default=spell)
-        simulation = read_simulation("scenario", text, given, get_data_directory())
+        simulation = read_simulation("scenario", text, given, task=task)
     else:
-        simulation = load_simulation(expand_path(str(scenario)), given, get_data_directory())
+        simulation = load_simulation(expand_path(str(scenario)), given, task=task)
     return run_simulation(simulation, task=task, directory=_to_path(directory), out=_to_path(out), workers=workers)
 
 

@@ -10,6 +10,7 @@
     │   └── StoreFullError      a store is full: delete old models, then retry
     ├── NotFoundError           this node does not have the requested data: ask another node
     ├── UsageError              the user asked for something impossible: print the message, exit with status 2
+    │   ├── ParameterError      the value of one parameter cannot be applied
     │   └── DataError           a file or data set is missing, unreadable or malformed
     └── VerificationError       a chain is invalid: print height and rule, exit with status 3
         └── IncompleteError     data for a check is missing: say which, exit with status 3
@@ -111,6 +112,18 @@ class NotFoundError(FlobcError):
 
 class UsageError(FlobcError):
     """The user asked for something impossible. The message says why, and what to do."""
+
+
+class ParameterError(UsageError):
+    """The value of one ``parameter`` cannot be applied. A reader of files adds the line of its key."""
+
+    def __init__(self, parameter: str, sentence: str) -> None:
+        super().__init__(sentence)
+        self.parameter = parameter
+
+    def __reduce__(self) -> tuple[type[FlobcError], tuple[object, ...]]:
+        """Support pickling, so that the error can be passed between processes."""
+        return type(self), (self.parameter, str(self))
 
 
 class DataError(UsageError):

@@ -9,7 +9,7 @@ import re
 from pathlib import Path
 from typing import Any, get_args
 
-from flobc.config.parameters import PARAMETERS
+from flobc.config.parameters import PARAMETERS, list_options
 from flobc.runtime.credentials import KafkaAccess
 from flobc.runtime.settings import ExplorerSettings, LedgerSettings, ProgramSettings, TrainerSettings, ValidatorSettings
 from flobc.tasks.image_classification import list_models
@@ -57,8 +57,7 @@ def build_definitions(templates: Path) -> dict[str, Schema]:
 
 def list_flags() -> list[str]:
     """Return the options of ``flobc genesis new`` that ``chain.options`` may contain."""
-    names = {name for name, parameter in PARAMETERS.items() if not parameter.run_only}
-    names.add("rounds")  # a new chain takes it as the number of rounds for which a privacy budget must last
+    names = {parameter.name for parameter in list_options("system")}
     return sorted(flag for name in names - SET_BY_THE_CHART for flag in PARAMETERS[name].flags)
 
 

@@ -10,9 +10,11 @@ import re
 import sys
 from collections.abc import Iterable, Mapping
 
-from flobc.config.parameters import PARAMETERS, Parameter
-from flobc.config.run_settings import PRESETS, RunSettings, get_preset
+from flobc.config.parameters import PARAMETERS, Given, Parameter
+from flobc.federation.presets import PRESETS
+from flobc.federation.settings import list_preset_values
 from flobc.protocol.consensus.state_machine import TRANSITIONS, Phase
+from flobc.protocol.parameter_fields import Condition
 from tools import sizing
 from tools.generated import ROOT, write_or_check
 
@@ -21,19 +23,51 @@ HEAD = """# Parameters
 
 `make docs` generates this page from the declarations in the code; do not edit it.
 
-`flobc run`, `up` and `genesis new` accept these options, and `reconfigure propose` those of the chain. Scenario files
-and load plans do too: write `--majority-ratio 60%` as `majority_ratio: 60%`. In a scenario, write options of the
+`flobc run`, `up` and `genesis new` accept these options, and `reconfigure propose` those of the chain. Python, scenario
+files and load plans do too: write `--majority-ratio 60%` as `majority_ratio: 60%`. In a scenario, write options of the
 federation and of the chain in the section `run`, and options of local training in the section `training`. In a load
-plan, write options in the section `system`; the plan itself sets the numbers of trainers and validators, and each
-service has its own device and workers. Times and shares have a unit: `200ms`, `10s`, `5min`, `2h`, `30%`. On the
-command line, a number without a unit means seconds, or a part of 1 such as `0.3`. In a file, `--no-encryption` is
-`encryption: false`.
+plan, write options in the section `system`; the plan itself sets the numbers of trainers and validators. Times and
+shares have a unit: `200ms`, `10s`, `5min`, `2h`, `30%`. On the command line, a number without a unit means seconds, or
+a part of 1 such as `0.3`. In a file, `--no-encryption` is `encryption: false`. A rule takes its own arguments after a
+colon: `--aggregator multi_krum:byzantine=20%,m=3`.
+
+The same values give the same settings in all these ways. Each step of this list replaces the values of those before it:
+
+1. the defaults, and the task's own training settings;
+2. the preset;
+3. the [task's suggestions](tasks.md#what-else-a-task-can-do);
+4. your values.
+
+Last come the values that follow from these, such as the noise for `--dp-epsilon`; they never replace one of yours.
+`flobc run --show-settings` and `RunResult.settings` list each value with its source.
+
+A value that nothing would read is refused by name, such as `--majority-ratio` with `--sync bsp`. A run that is resumed
+keeps its settings: only `--rounds`, `--patience`, `--monitor`, `--data-dir`, `--device`, `--track`, `--workers` and the
+budget of a private chain can change.
 
 Validators can [change most parameters](reconfiguration.md) while the chain runs.
 """
 
 
-def build_page(parameters: Iterable[Parameter], presets: Mapping[str, RunSettings]) -> str:
+_BAR = "\\|"
+
+
+def describe(item: Parameter) -> str:
+    """Return what a parameter is, and when it is read."""
+    limits = [f"read {' and '.join(map(describe_condition, item.declared.read_if))}"] if item.declared.read_if else []
+    limits += [f"not for a {purpose}" for purpose in item.declared.refused]
+    limits += ["no option of `flobc run`"] if item.declared.is_rare else []
+    return item.declared.description + (f" *({'; '.join(limits)})*" if limits else "")
+
+
+def describe_condition(condition: Condition) -> str:
+    """Return a condition in words."""
+    verb = "is not" if condition.is_negated else "is"
+    other = "" if condition.otherwise is None else f" (or {describe_condition(condition.otherwise)})"
+    return f"if `{condition.parameter}` {verb} {' or '.join(condition.values)}{other}"
+
+
+def build_page(parameters: Iterable[Parameter], presets: Mapping[str, Given]) -> str:
     """Return docs/parameters.md: a table for each group of parameters, with a column for each preset."""
     lines = [HEAD]
     groups: dict[str, list[Parameter]] = {}
@@ -43,10 +77,14 @@ def build_page(parameters: Iterable[Parameter], presets: Mapping[str, RunSetting
         lines.append(f"## {group[0].upper()}{group[1:]}\n")
         lines.append(f"| option | what it is | {' | '.join(presets)} |\n|---|---|{'---|' * len(presets)}")
         for item in items:
-            values = " | ".join(item.show(item.get(settings)) for settings in presets.values())
-            metavar = item.kind.metavar.replace("|", "\\|")
-            usage = "`, `".join(item.flags) if item.is_switch else f"{item.flag} {metavar}"
-            lines.append(f"| `{usage}` | {item.description} | {values} |")
+            values = " | ".join(item.show(preset[item.name]) for preset in presets.values())
+            usage = (
+                "`, `".join(item.flags)
+                if item.is_switch
+                else f"{item.flag}{'=' if item.owner else ' '}{item.kind.metavar}"
+            )
+            cells = (f"`{usage}`", describe(item))
+            lines.append(f"| {' | '.join(cell.replace('|', _BAR) for cell in cells)} | {values} |")
         lines.append("")
     return "\n".join(lines)
 
@@ -73,7 +111,7 @@ def draw_phases() -> str:
 def main(arguments: list[str]) -> int:
     """Write the pages. With ``--check``, compare them and return 1 if one differs."""
     fresh = {
-        PAGE: build_page(PARAMETERS.values(), {name: get_preset(name) for name in PRESETS}),
+        PAGE: build_page(PARAMETERS.values(), {name: list_preset_values(name) for name in PRESETS}),
         SIZES: sizing.build_page(),
         ROUNDS: _DIAGRAM.sub(draw_phases(), ROUNDS.read_text(), count=1),
     }

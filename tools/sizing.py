@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from flobc.adapters.kafka.admin import SEGMENT_BYTES
 from flobc.chain.model_history import choose_interval
-from flobc.config.run_settings import COMPRESS_FROM, get_preset, settle_codec
+from flobc.federation.settings import COMPRESS_FROM, choose_codec
 from flobc.node.retention import LINGERING_ROUNDS, compute_updates_window_s
 from flobc.numerics.codecs.registry import Codec, get_codec
 from flobc.numerics.server_optimizers import MOMENTS
@@ -23,7 +23,7 @@ from flobc.protocol.sync_schemes import SyncParams
 from flobc_ledger.pruning import STEPS
 from flobc_validator.service import FEWEST_STEPS
 
-PARAMS = get_preset("default").params
+PARAMS = ChainParams()
 KIB = 1 << 10
 MIB = 1 << 20
 GIB = 1 << 30
@@ -65,7 +65,7 @@ class Deployment:
     @property
     def params(self) -> ChainParams:
         """The default params for the model, if it is trained with SGD."""
-        return settle_codec(PARAMS, self.parameters, is_sgd=True)
+        return choose_codec(PARAMS, self.parameters, is_sgd=True)
 
     @property
     def codec(self) -> Codec:

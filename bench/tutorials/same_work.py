@@ -9,7 +9,7 @@ import numpy as np
 import torch
 
 from flobc.chain.run_directory import load_genesis, load_settings
-from flobc.config.run_settings import build_train_settings
+from flobc.config.resolved_settings import build_train_settings
 from flobc.data.csv_tables import join_tables
 from flobc.data.image_folder import list_folder
 from flobc.data.loader import divide, list_files

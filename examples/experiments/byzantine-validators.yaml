@@ -12,7 +12,7 @@ notes:
   - One of the six trainers attacks, so that the votes matter. It sends the opposite of its update, three times as large.
   - Time is virtual. A chain counts as stopped if it has not made its ten blocks after ten minutes.
 simulation:
-  run: {task: "digits:mlp", trainers: 6, validators: 7, rounds: 10, round_timeout: 10s, time_limit: 10min}
+  run: {task: "digits:mlp", trainers: 6, validators: 7, rounds: 10, round_timeout: 10s, time_limit: 10min, encryption: false}
   data: {partition: "dirichlet:0.5"}
   attacks: {trainers: ["sign_flip:factor=3@0.17"]}
 parts:

@@ -19,7 +19,7 @@ notes:
     In the part "grid", only the aggregation rule differs from the default rules.
   - Accuracies are means of the last five rounds. The test set has 270 digits, so one digit is 0.37 points.
 simulation:
-  run: {task: "digits:mlp", trainers: 10, validators: 4, rounds: 20, sync: bsp}
+  run: {task: "digits:mlp", trainers: 10, validators: 4, rounds: 20, sync: bsp, encryption: false}
   data: {partition: "dirichlet:0.5"}
 parts:
   - name: default
@@ -81,9 +81,9 @@ parts:
         points:
           - {name: weighted_mean, simulation: {run: {aggregator: weighted_mean}}}
           - {name: median, simulation: {run: {aggregator: median}}}
-          - {name: trimmed_mean, simulation: {run: {aggregator: trimmed_mean, trim_share: 30%}}}
-          - {name: krum, simulation: {run: {aggregator: krum, byzantine_share: 30%}}}
-          - {name: multi_krum, simulation: {run: {aggregator: multi_krum, byzantine_share: 30%}}}
+          - {name: trimmed_mean, simulation: {run: {aggregator: "trimmed_mean:share=30%"}}}
+          - {name: krum, simulation: {run: {aggregator: "krum:byzantine=30%"}}}
+          - {name: multi_krum, simulation: {run: {aggregator: "multi_krum:byzantine=30%"}}}
           - {name: geometric_median, simulation: {run: {aggregator: geometric_median}}}
           - {name: centered_clipping, simulation: {run: {aggregator: centered_clipping}}}
           - {name: norm_clip, simulation: {run: {aggregator: norm_clip}}}

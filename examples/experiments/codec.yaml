@@ -12,7 +12,7 @@ notes:
   - >
     "honest-alone" is dense federated averaging without the three attackers. The attacks are those of the experiment robustness.
 simulation:
-  run: {task: "fashion-mnist:small", trainers: 10, validators: 4, rounds: 40}
+  run: {task: "fashion-mnist:small", trainers: 10, validators: 4, rounds: 40, encryption: false}
 parts:
   - name: codecs
     title: Accuracy against bytes

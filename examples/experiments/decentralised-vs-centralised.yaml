@@ -16,7 +16,7 @@ notes:
     The report in docs/experiments used 10,000 digits of MNIST, of which 8,000 are for training. The published runs had
     60,000. So compare the differences between accuracies, not the accuracies themselves.
 simulation:
-  run: {preset: default, sync: bsp, trainers: 7, validators: 3, rounds: 30}
+  run: {preset: default, sync: bsp, trainers: 7, validators: 3, rounds: 30, encryption: false}
   data: {partition: iid}
 quick:
   training: {epochs: 1}

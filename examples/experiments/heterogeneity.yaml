@@ -18,7 +18,7 @@ notes:
     images, or all test images weighted by the site's class frequencies.
   - FedAvg does not use the validators' scores, so both parts share its trials.
 simulation:
-  run: {task: "fashion-mnist:small", trainers: 10, validators: 4, rounds: 40}
+  run: {task: "fashion-mnist:small", trainers: 10, validators: 4, rounds: 40, encryption: false}
 parts:
   - name: alike
     title: Validators are alike

@@ -5,7 +5,7 @@ question: >
   really read? Every finding is also compared with data from which nobody learnt. This shows what guessing achieves.
 seeds: 10
 simulation:
-  run: {preset: default, trainers: 6, validators: 7, rounds: 3}
+  run: {preset: default, trainers: 6, validators: 7, rounds: 3, encryption: false}
 quick:
   run: {rounds: 1}
 parts:

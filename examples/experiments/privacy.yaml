@@ -12,7 +12,7 @@ notes:
     example from every reader of an update, so it does not shrink if there are more trainers.
   - Without a budget, trainers use the task's own settings. All runs have 30 rounds and delta 0.00001.
 simulation:
-  run: {preset: default, validators: 4, rounds: 30}
+  run: {preset: default, validators: 4, rounds: 30, encryption: false}
 parts:
   - name: digits
     title: Softmax regression on 1,257 digits

@@ -21,7 +21,7 @@ notes:
     the last model assigns to the target class. A backdoor hardly lowers the accuracy, so the accuracy says nothing about it.
     In the row "unused", the attacker marks no training image. This shows how often the mark succeeds by chance.
 simulation:
-  run: {task: "fashion-mnist:small", trainers: 10, validators: 4, rounds: 40}
+  run: {task: "fashion-mnist:small", trainers: 10, validators: 4, rounds: 40, encryption: false}
 parts:
   - name: trainers
     title: Three attackers, honest validators

@@ -11,7 +11,7 @@ notes:
     the validators' machines share this work.
   - The model is small on purpose (650 parameters), so that the protocol is measured and not the learning.
 simulation:
-  run: {task: "synthetic:examples=20000,features=64,classes=10", rounds: 2, sync: bsp}
+  run: {task: "synthetic:examples=20000,features=64,classes=10", rounds: 2, sync: bsp, encryption: false}
   data: {partition: iid}
   speeds: {training: {lognormal: {median: 2s, sigma: 0.3}}}
 quick:

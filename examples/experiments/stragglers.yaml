@@ -8,7 +8,7 @@ notes:
   - Times are virtual. Training takes 1 s on average and varies by up to a fifth.
   - A run that does not reach the target in 60 rounds has no time. The table then says how many seeds have one.
 simulation:
-  run: {task: "digits:mlp", trainers: 10, validators: 4, rounds: 60, round_timeout: 60s}
+  run: {task: "digits:mlp", trainers: 10, validators: 4, rounds: 60, round_timeout: 60s, encryption: false}
   data: {partition: "dirichlet:0.5"}
   speeds: {training: 1s, variation: 20%}
 parts:

@@ -1,5 +1,6 @@
 # Three of ten trainers send the opposite of their update, three times as large. One of four validators votes at random.
 run:
+  encryption: false
   task: digits:mlp
   trainers: 10
   validators: 4

@@ -1,5 +1,6 @@
 # Trainers crash and return at random. Two trainers join later, and one leaves. A validator is down for a while.
 run:
+  encryption: false
   task: digits:mlp
   trainers: 12
   validators: 4

@@ -1,6 +1,7 @@
 # Three of ten trainers know the honest updates and hide their attack among them. One of seven validators gives these
 # attackers the highest scores, and another one signs two seals.
 run:
+  encryption: false
   task: digits:mlp
   trainers: 10
   validators: 7

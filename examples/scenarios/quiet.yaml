@@ -1,5 +1,6 @@
 # Ten trainers and four validators without faults. Start with this scenario, and compare the others with it.
 run:
+  encryption: false
   task: digits:mlp
   trainers: 10
   validators: 4

@@ -1,5 +1,6 @@
 # Home connections lose, duplicate and reorder messages. For a while, some nodes cannot reach the servers.
 run:
+  encryption: false
   task: digits:mlp
   trainers: 12
   validators: 7

@@ -1,5 +1,6 @@
 # Ten thousand trainers, of which the chain draws 2 % for each round.
 run:
+  encryption: false
   task: synthetic:examples=100000,features=32,classes=10
   trainers: 10000
   validators: 4

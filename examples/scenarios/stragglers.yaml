@@ -1,6 +1,7 @@
 # A fifth of the trainers are ten times slower. The scheme bap closes rounds without them, and accepts their updates in
 # later rounds.
 run:
+  encryption: false
   task: digits:mlp
   trainers: 20
   validators: 4

@@ -1,5 +1,6 @@
 # Six attackers join a chain of ten trainers, at most two per block. They send the opposite of their updates.
 run:
+  encryption: false
   task: digits:mlp
   trainers: 16
   validators: 4

@@ -1,5 +1,6 @@
 # A thousand trainers of different speeds, for twenty rounds. This takes minutes on two cores.
 run:
+  encryption: false  # it would take most of the time
   task: synthetic:examples=20000,features=64,classes=10
   trainers: 1000
   validators: 4

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from typing import ClassVar
 
 from flobc.attacks import AttackSpec, choose_attackers, parse_spec
-from flobc.config.run_settings import RunSettings
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.federation.genesis_builder import Federation
 from flobc.node.chain_followers import Appender
 from flobc.node.scorer import Scorer
@@ -353,7 +353,7 @@ def parse_validator_attack(text: str) -> AttackSpec[ValidatorAttack]:
 
 def choose_accomplices(
     attacks: tuple[str, ...],
-    settings: RunSettings,
+    settings: ResolvedSettings,
     federation: Federation,
     trainers: Collection[int],
     clock: Scheduler,

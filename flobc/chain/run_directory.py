@@ -33,7 +33,7 @@ from flobc.adapters.filesystem.record_log import FileLog
 from flobc.adapters.filesystem.stores import FileBlocks, FileModels, FilePayloads, FileSeals, list_block_heights
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryLog, MemoryModels, MemoryPayloads, MemorySeals
 from flobc.chain.round_observers import TestReport
-from flobc.config.run_settings import RunSettings
+from flobc.config.resolved_settings import ResolvedSettings, encode_train_settings
 from flobc.errors import DataError, RemoteProtocolError, UsageError
 from flobc.ports.stores import BlockStore, ModelStore, PayloadStore, RecordLog, SealStore
 from flobc.protocol.consensus.state import build_initial_state
@@ -41,6 +41,7 @@ from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, validate_genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams
+from flobc.task_api.train_settings import TrainSettings
 
 MARKER = "settings.json"
 TESTS = "rounds.jsonl"
@@ -124,21 +125,22 @@ def validate_room(root: Path) -> None:
         raise UsageError(f"The directory {root} is not empty and holds no run; choose another --dir.")
 
 
-def create_run_directory(root: Path, settings: RunSettings, genesis: Genesis) -> None:
+def create_run_directory(root: Path, settings: ResolvedSettings, genesis: Genesis) -> None:
     """Write settings and genesis of a new run. **Raises** UsageError if the directory contains anything else."""
     validate_room(root)
     save_genesis_and_settings(root, settings, genesis)
 
 
-def save_genesis_and_settings(root: Path, settings: RunSettings, genesis: Genesis) -> None:
+def save_genesis_and_settings(root: Path, settings: ResolvedSettings, genesis: Genesis) -> None:
     """Write the genesis, then the settings. A directory without settings does not count as a run."""
     write_atomically(root / "genesis", [encode(genesis)])
     save_settings(root, settings)
 
 
-def save_settings(root: Path, settings: RunSettings) -> None:
+def save_settings(root: Path, settings: ResolvedSettings) -> None:
     """Write the run's settings. A resumed run reads them again."""
-    write_atomically(root / MARKER, [json.dumps(settings_to_json(settings), indent=2, sort_keys=True).encode()])
+    data = {**settings_to_json(settings), "sources": dict(settings.sources)}
+    write_atomically(root / MARKER, [json.dumps(data, indent=2, sort_keys=True).encode()])
 
 
 def open_noise_key(root: Path) -> Identity:
@@ -213,38 +215,35 @@ def load_genesis_file(path: Path) -> Genesis:
         ) from error
 
 
-def settings_to_json(settings: RunSettings) -> dict[str, Any]:
+def settings_to_json(settings: ResolvedSettings) -> dict[str, Any]:
     """Return the settings as JSON data, without the chain's parameters. Those are stored in the genesis."""
     data = {item.name: getattr(settings, item.name) for item in dataclasses.fields(settings)}
-    del data["params"]
+    del data["params"], data["sources"]
+    data["training"] = json.loads(encode_train_settings(settings.training))
     data |= {name: list(value) for name, value in data.items() if isinstance(value, tuple)}
     data["data_directory"] = None if settings.data_directory is None else str(settings.data_directory)
     return data
 
 
-def load_settings(root: Path, params: ChainParams) -> RunSettings:
+def load_settings(root: Path, params: ChainParams) -> ResolvedSettings:
     """Return a run's settings. **Raises** DataError if the file is damaged."""
     path = root / MARKER
     try:
-        data = json.loads(read_regular(path, _MAX_TEXT_BYTES) or b"")
-        _require_kinds(data)
-        directory = data.pop("data_directory")
-        return RunSettings(**data, params=params, data_directory=None if directory is None else Path(directory))
-    except (OSError, ValueError, TypeError, KeyError, RecursionError) as error:
+        return settings_from_json(json.loads(read_regular(path, _MAX_TEXT_BYTES) or b""), params)
+    except (OSError, ValueError, TypeError, KeyError, RecursionError, UsageError) as error:
         raise DataError(f"The settings file {path} is damaged ({error}); restore it from a copy.") from error
 
 
-def _require_kinds(data: Any) -> None:
-    """Check that every setting has the type of its default. **Raises** TypeError."""
+def settings_from_json(data: Any, params: ChainParams) -> ResolvedSettings:
+    """Return the settings that ``settings_to_json`` gave. **Raises** TypeError, KeyError, UsageError."""
     if not isinstance(data, dict):
         raise TypeError(f"expected an object, found {type(data).__name__}")
-    defaults = settings_to_json(RunSettings())
-    for name, value in data.items():
-        kinds = (str, type(None)) if name == "data_directory" else (type(defaults.get(name)),)
-        if type(value) not in kinds:
-            raise TypeError(f"{name}: expected {kinds[0].__name__}, found {type(value).__name__}")
-        if isinstance(value, list) and not all(isinstance(item, str) for item in value):
-            raise TypeError(f"{name}: expected strings")
+    values: dict[str, Any] = {name: tuple(value) if isinstance(value, list) else value for name, value in data.items()}
+    if not all(isinstance(item, str) for value in values.values() if isinstance(value, tuple) for item in value):
+        raise TypeError("expected lists of strings")
+    directory = values.pop("data_directory", None)
+    values |= {"training": TrainSettings(**data["training"]), "sources": {**data.get("sources", {})}}
+    return ResolvedSettings(**values, params=params, data_directory=None if directory is None else Path(directory))
 
 
 @dataclass(frozen=True)

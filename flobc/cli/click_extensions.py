@@ -118,7 +118,7 @@ class Command(click.Command):
     Args:
         example: A command line without the word ``flobc``, shown at the end of the help.
         common: The options that ``--help`` shows. If there are any, ``--help-all`` shows the others.
-        refused: Options of similar commands that this one does not take, each with the reason.
+        refused: Options of similar commands that this one does not take, each with the reason and a remedy.
     """
 
     allow_extra_args = True  # so that ``parse_args`` can name the first one in its own words
@@ -202,7 +202,7 @@ def explain(error: click.UsageError, ctx: click.Context) -> str:
     if isinstance(error, click.NoSuchOption):
         name = error.option_name
         if isinstance(ctx.command, Command) and name in ctx.command.refused:
-            return f"{program} takes no {name}, because {ctx.command.refused[name]}; leave it out, or use flobc run."
+            return f"{program} takes no {name}, because {ctx.command.refused[name]}."
         near = suggest(name, [known for known in options if known.startswith("--")])
         return f"There is no option {name!r}{near} See: {program} --help"
     problem = error.format_message().rstrip(".")

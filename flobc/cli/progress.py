@@ -30,7 +30,7 @@ from rich.text import Text
 from flobc.chain.round_observers import Observer, RoundReport, TestReport, list_curves
 from flobc.chain.summary import BACKSTOPS, TrainerSummary
 from flobc.cli.output import BLOCK_TITLES, Console, describe_row, is_plain, show_share, show_text
-from flobc.config.run_settings import RunSettings
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.experiments.callbacks import TrialObserver
 from flobc.protocol.blocks import Backstop
 from flobc.protocol.consensus.state import ChainState
@@ -106,7 +106,7 @@ def describe_trainer(index: int, trainer: TrainerSummary, attack: str | None) ->
     return str(index), short_id(trainer.key), *shares, trainer.last_outcome, attack or "-"
 
 
-def describe_opening(settings: RunSettings, kept: str, moved: Path | None, what: str = "") -> str:
+def describe_opening(settings: ResolvedSettings, kept: str, moved: Path | None, what: str = "") -> str:
     """Return the first line of a run: its settings and its directory; ``moved`` is the new path of an older run."""
     aside = f" (the previous run is now in {moved})" if moved else ""
     counts = ("trainer", settings.trainers), ("validator", settings.validators), ("round", settings.rounds)
@@ -148,7 +148,12 @@ class TrialProgress(TrialObserver):
 
 
 def answer_end(
-    console: Console, settings: RunSettings, state: ChainState, seconds: float, values: dict[str, Any], **shown: object
+    console: Console,
+    settings: ResolvedSettings,
+    state: ChainState,
+    seconds: float,
+    values: dict[str, Any],
+    **shown: object,
 ) -> None:
     """Print the summary of a verified run or simulation.
 

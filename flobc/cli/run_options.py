@@ -14,11 +14,9 @@ from pathlib import Path
 from typing import Any
 
 from flobc.cli.click_extensions import Decorator, bundle, flag, option
-from flobc.cli.output import Console
 from flobc.cli.shared_options import NAME, PATH
-from flobc.config.directories import get_data_directory
-from flobc.config.parameters import PARAMETERS, Given, Parameter
-from flobc.config.run_settings import RunSettings, build_train_settings, validate_settings
+from flobc.config.parameters import OPTIONS, PARAMETERS, Given, Parameter, list_options
+from flobc.config.resolved_settings import Purpose
 from flobc.config.value_types import accept_plain, choice, expand_path, path, text
 from flobc.data.loader import TABLES, DataOptions, count_groups
 from flobc.data.task_uri import IMAGE_MODELS, TUNINGS, VALIDATION_EXAMPLES, TaskUri, is_pretrained
@@ -29,8 +27,10 @@ from flobc.tasks.export_files import read_exported_encoding
 
 _MAX_TRAINERS = 50
 """With more groups, each trainer gets several, unless ``--trainers`` says otherwise."""
-SERVICE_PARAMETERS = tuple(item for item in PARAMETERS.values() if not item.run_only)
-CHAIN_PARAMETERS = tuple(item for item in PARAMETERS.values() if item.is_of_chain)
+RUN_PARAMETERS = tuple(item for item in list_options("run") if not item.declared.is_rare)
+SERVICE_PARAMETERS = tuple(item for item in list_options("system") if item.name != "rounds")
+"""Each command for systems has its own ``--rounds``."""
+CHAIN_PARAMETERS = tuple(item for item in SERVICE_PARAMETERS if item.is_of_chain)
 
 
 def parameter_options(parameters: Iterable[Parameter]) -> Decorator:
@@ -46,14 +46,21 @@ def parameter_options(parameters: Iterable[Parameter]) -> Decorator:
 
 def _declare(item: Parameter) -> Decorator:
     if item.is_switch:
-        return flag("/".join(item.flags), item.description, item.name, default=None, section=item.group)
+        return flag("/".join(item.flags), item.help, item.name, default=None, section=item.group)
     value_type = accept_plain(item.kind)
-    return option(item.flag, value_type, item.description, item.name, multiple=item.repeatable, section=item.group)
+    return option(item.flag, value_type, item.help, item.name, multiple=item.repeatable, section=item.group)
 
 
-def refuse_run_only() -> dict[str, str]:
-    """Return the options of ``flobc run`` that commands for services do not take, each with the reason."""
-    return {item.flag: item.run_only for item in PARAMETERS.values() if item.run_only and item.name != "rounds"}
+def list_refused(purpose: Purpose) -> dict[str, str]:
+    """Return why a command for this purpose lacks an option of the others, and what to do instead, by option."""
+    instead = "use flobc up" if purpose == "run" else "use flobc run"
+    refused = {}
+    for item in OPTIONS.values():
+        if purpose in item.declared.refused:
+            refused[item.flag] = f"{item.declared.refused[purpose]}; leave it out, or {instead}"
+        elif purpose == "run" and item.declared.is_rare:
+            refused[item.flag] = f"few runs need it; set {item.name} in a scenario, or in Python"
+    return refused
 
 
 @dataclass(frozen=True)
@@ -207,29 +214,3 @@ def name_model(model: str, directory: Path) -> str:
         return model
     folder = expand_path(model)
     return f"./{folder.name}" if folder.parent == directory else str(folder)
-
-
-def complete(settings: RunSettings) -> RunSettings:
-    """Return the settings. If they name no data directory, add the user's default data directory."""
-    return dataclasses.replace(settings, data_directory=settings.data_directory or get_data_directory())
-
-
-def check_settings(settings: RunSettings, console: Console) -> None:
-    """Check all settings that can be checked without the data set, and warn if updates would reveal most of the data.
-
-    **Raises** UsageError.
-    """
-    # These load torch, which the commands for keys and invitations do not need.
-    from flobc.frameworks.pytorch.device import set_device  # noqa: PLC0415
-    from flobc.simulation.attackers import build_attacks  # noqa: PLC0415
-    from flobc.tasks import get_task  # noqa: PLC0415
-
-    validate_settings(settings)
-    build_attacks(settings)
-    set_device(settings.device)
-    training = build_train_settings(get_task(settings.task).default_settings, settings.training)
-    if training.steps == 1 and not settings.params.privacy.noise:
-        console.warn(
-            "After a single step, updates reveal most examples from which they were learnt, and public models reveal "
-            "some of them. For private data, use more steps, or --dp-epsilon (docs/leakage.md)."
-        )

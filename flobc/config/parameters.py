@@ -1,7 +1,8 @@
-"""List all parameters that users can set, and apply the values that users give.
+"""List all parameters that users can set, and read the values that users give.
 
 Each parameter is declared in a dataclass field, and ``PARAMETERS`` collects these fields. Command-line options, the
 keys of scenarios and load plans, and docs/parameters.md are all generated from ``PARAMETERS``.
+:mod:`flobc.federation.settings` turns given values into settings.
 """
 
 from __future__ import annotations
@@ -10,18 +11,21 @@ import dataclasses
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from decimal import Decimal
+from functools import partial
+from operator import attrgetter
 from typing import Any
 
 from flobc.config import value_types
-from flobc.config.run_settings import DEFAULT_OPTIMIZERS, DEFAULT_SCORING, RunSettings, get_preset
+from flobc.config.resolved_settings import Purpose, ResolvedSettings
 from flobc.config.value_types import ValueType, accept_plain
-from flobc.data.task_uri import PREFIX, is_pretrained, parse_data_name
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
-from flobc.federation.privacy_defaults import add_table_defaults, choose_private_task, settle_privacy
-from flobc.protocol.parameter_fields import Declaration, get_type
-from flobc.protocol.params import AUTO, OPTIMIZERS, ChainParams
+from flobc.protocol.parameter_fields import Condition, Declaration, get_type
+from flobc.protocol.params import ChainParams
 from flobc.task_api.train_settings import TrainSettings
+
+Given = Mapping[str, Any]
+"""The values that the user gave, by parameter name; parameters without a given value are absent."""
 
 TRAINING = "local training"
 FEDERATION = "federation"
@@ -29,46 +33,46 @@ _SHARE = "_ppm"
 _DURATION = "_ms"
 _NORM_BITS = 24
 _PLACES = {"micro": 6, "pico": 12}
-_OPTIMIZER_OPTIONS = {
-    **dict.fromkeys(("server_learning_rate", "server_momentum"), OPTIMIZERS[1:]),
-    **dict.fromkeys(("server_beta2", "server_tau", "server_formula"), ("adam", "yogi")),
-}
-"""The server optimisers that use each hyperparameter."""
-_DEPENDENT_OPTIONS: dict[str, dict[str, tuple[str, ...]]] = {
-    "scoring": {
-        **dict.fromkeys(("score_metric", "score_step", "loss_floor", "score_scale", "norm_cap"), ("alone",)),
-        **dict.fromkeys(("lone_validator", "max_regression"), ("joint",)),
-        "accept_tolerance": ("joint", "alone"),
-    },
-    "trust": dict.fromkeys(("trust_rate", "trust_decay", "credit_cap", "reference_window"), ("flobc_plus",)),
-    "codec": {"density": ("sparse",)},
-    "weight_by": {"claims_share": ("examples",)},
-}
-"""For some parameters, the options that have an effect only with certain values of them."""
 
 
 @dataclass(frozen=True)
 class Parameter:
-    """One parameter. ``path`` is the path of its field in ``RunSettings``, such as ``params.sync.scheme``.
+    """One parameter. ``path`` is the path of its field in ``ResolvedSettings``, such as ``params.sync.scheme``.
 
     ``node``: whether the parameter concerns only the node and not the chain. A run can be resumed with another value of
-    such a parameter. ``run_only``: the reason why commands that start services refuse the parameter. ``repeatable``:
-    whether users can give the option several times.
+    such a parameter.
     """
 
     name: str
     path: str
     kind: ValueType
-    description: str
+    declared: Declaration
+    default: Any
     group: str
     node: bool = False
-    run_only: str = ""
-    repeatable: bool = False
+
+    @property
+    def owner(self) -> str:
+        """The parameter that chooses the rule of which this one is an argument; empty if it is no argument."""
+        return self.name.rpartition(".")[0]
 
     @property
     def flag(self) -> str:
-        """The command-line option."""
-        return "--" + self.name.replace("_", "-")
+        """The command-line option. That of an argument includes the rules that take it."""
+        option, _, argument = self.name.partition(".")
+        flag = "--" + option.replace("_", "-")
+        return f"{flag} {'|'.join(self.declared.read_if[0].values)}:{argument}" if argument else flag
+
+    @property
+    def help(self) -> str:
+        """The description, with the arguments of the rules that this parameter chooses from."""
+        arguments = [item.flag.partition(" ")[2] + "=X" for item in PARAMETERS.values() if item.owner == self.name]
+        return self.declared.description + (f"; with arguments: {', '.join(arguments)}" if arguments else "")
+
+    @property
+    def repeatable(self) -> bool:
+        """Whether users can give the option several times."""
+        return isinstance(self.default, tuple)
 
     @property
     def is_switch(self) -> bool:
@@ -85,12 +89,25 @@ class Parameter:
         """Whether this is a consensus parameter: all nodes agree on it, and only a reconfiguration can change it."""
         return self.path.startswith("params.")
 
-    def get(self, settings: RunSettings) -> Any:
-        """Return the parameter's value in ``settings``. None means that the task's own default applies."""
-        value: Any = settings
-        for part in self.path.split("."):
-            value = value.get(part) if isinstance(value, dict) else getattr(value, part)
-        return value
+    def get(self, settings: ResolvedSettings) -> Any:
+        """Return the parameter's value in ``settings``."""
+        return attrgetter(self.path)(settings)
+
+    def list_arguments(self, rule: object) -> dict[str, Parameter]:
+        """Return the arguments that this parameter's value ``rule`` takes, by their short names."""
+        arguments = (item for item in PARAMETERS.values() if item.owner == self.name)
+        return {item.name.partition(".")[2]: item for item in arguments if rule in item.declared.read_if[0].values}
+
+    def explain_unread(self, values: Given) -> str | None:
+        """Return why nothing reads this parameter, or None if it is read. ``values`` are those of all parameters."""
+        unmet = next((each for each in self.declared.read_if if not _holds(each, values)), None)
+        if unmet is None:
+            return None
+        other = PARAMETERS[unmet.parameter]
+        fitting = [each for each in other.kind.choices if (each in unmet.values) != unmet.is_negated]
+        remedy = f"choose {other.flag} {' or '.join(fitting)}" if fitting else f"set {other.flag}"
+        failure = unmet.failure or f"with {other.flag} {other.show(values[other.name])}; leave it out, or {remedy}"
+        return f"{self.flag} has no effect {failure}."
 
     def read(self, value: Any) -> Any:
         """Return a value that a Python program gave, checked like the same text on the command line.
@@ -108,6 +125,12 @@ class Parameter:
         if self.repeatable:
             return " ".join(map(self.kind.show, value)) or "none"
         return "the task's own" if value is None and self.group == TRAINING else self.kind.show(value)
+
+
+def _holds(condition: Condition, values: Given) -> bool:
+    shown = PARAMETERS[condition.parameter].show(values[condition.parameter])
+    holds = (shown in condition.values) != condition.is_negated
+    return holds or (condition.otherwise is not None and _holds(condition.otherwise, values))
 
 
 def spell(value: Any) -> str:
@@ -166,18 +189,54 @@ def list_parameters(holder: type[Any], path: str, group: str) -> Iterator[Parame
                 notes["declared"].name or item.name.removesuffix(_SHARE).removesuffix(_DURATION),
                 path + item.name,
                 build_kind(item),
-                notes["declared"].description,
+                notes["declared"],
+                item.default,
                 notes.get("group", group),
                 notes.get("node", False),
-                notes.get("run_only", ""),
-                isinstance(item.default, tuple),
             )
 
 
-PARAMETERS: Mapping[str, Parameter] = {item.name: item for item in list_parameters(RunSettings, "", "")}
-"""All parameters, by the name that users write."""
-Given = Mapping[str, Any]
-"""The values that the user gave, by parameter name; parameters without a given value are absent."""
+def _accept_arguments(item: Parameter) -> Parameter:
+    """Return a parameter that chooses a rule, with a kind that also takes ``RULE:key=value,key=value``."""
+    return dataclasses.replace(item, kind=dataclasses.replace(item.kind, parse=partial(_parse_rule, item)))
+
+
+def _parse_rule(item: Parameter, given: str) -> str:
+    name, colon, arguments = given.partition(":")
+    rule = f"{item.kind.parse(name)}{colon}{arguments}"
+    _split_rule(item, rule)
+    return rule
+
+
+def _split_rule(item: Parameter, given: str) -> dict[str, Any]:
+    """Return a rule and its arguments as values of parameters. **Raises** UsageError for an invalid argument."""
+    rule, _, text = given.partition(":")
+    known = item.list_arguments(rule)
+    values = {item.name: rule}
+    for part in filter(None, text.split(",")):
+        key, _, value = part.partition("=")
+        if key not in known:
+            choices = f"Use {', '.join(known)}." if known else "It takes none."
+            raise UsageError(f"{item.flag} {rule} has no argument {key!r}{suggest(key, known)} {choices}")
+        if known[key].name in values:
+            raise UsageError(f"{item.flag} {given} has the argument {key} twice; give it once.")
+        values[known[key].name] = accept_plain(known[key].kind).read(f"{key} of {item.flag} {rule}", value)
+    return values
+
+
+_DECLARED = tuple(list_parameters(ResolvedSettings, "", ""))
+_RULES = {item.owner for item in _DECLARED if item.owner}
+PARAMETERS: Mapping[str, Parameter] = {
+    item.name: _accept_arguments(item) if item.name in _RULES else item for item in _DECLARED
+}
+"""All parameters by name, including the arguments of rules."""
+OPTIONS: Mapping[str, Parameter] = {name: item for name, item in PARAMETERS.items() if not item.owner}
+"""The parameters that users set by name."""
+
+
+def list_options(purpose: Purpose) -> list[Parameter]:
+    """Return the parameters that users can set for a purpose."""
+    return [item for item in OPTIONS.values() if purpose not in item.declared.refused]
 
 
 def read_values(values: Mapping[str, Any], others: Iterable[str] = ()) -> Given:
@@ -188,125 +247,36 @@ def read_values(values: Mapping[str, Any], others: Iterable[str] = ()) -> Given:
     **Raises** UsageError for an unknown name or an invalid value.
     """
     for name in values:
-        if name not in PARAMETERS:
-            near = suggest(name, [*PARAMETERS, *others])
-            raise UsageError(f"There is no parameter {name!r}{near} `flobc run --help-all` lists all parameters.")
-    return {name: PARAMETERS[name].read(value) for name, value in values.items() if value is not None}
+        if name not in OPTIONS:
+            near = suggest(name, [*OPTIONS, *others])
+            raise UsageError(f"There is no parameter {name!r}{near} docs/parameters.md lists all parameters.")
+    return {name: OPTIONS[name].read(value) for name, value in values.items() if value is not None}
 
 
-def build_settings(given: Given, task: object = None) -> RunSettings:
-    """Return the settings of the preset in ``given``, with all other given values applied. **Raises** UsageError.
+def expand_arguments(given: Given) -> dict[str, Any]:
+    """Return the given values with each argument of a rule as a value of its own.
 
-    ``task`` is the task, if the caller has it as an object. A Flower app brings defaults of its own.
+    >>> expand_arguments({"aggregator": "trimmed_mean:share=0.1"})
+    {'aggregator': 'trimmed_mean', 'aggregator.share': 100000}
     """
-    if task is None and given.get("task", "").startswith("flower:"):
-        from flobc.tasks import get_task  # noqa: PLC0415 - loads the app and its libraries
-
-        task = get_task(given["task"])
-    settings = get_preset(given.get("preset", getattr(task, "default_preset", "default")))
-    if settings.preset in ("default", "flower"):
-        settings = change_settings(settings, _choose_optimizer(given, task))
-        if "participation" not in given and hasattr(task, "find_participation_ppm"):
-            trainers = given.get("trainers", settings.trainers)
-            settings = change_settings(settings, {"participation": task.find_participation_ppm(trainers)})
-    return settle_privacy(change_settings(settings, add_table_defaults(given, getattr(task, "name", ""))))
-
-
-def _choose_optimizer(given: Given, task: object) -> Given:
-    """Return the server optimiser that replaces the default one, or nothing.
-
-    With differential privacy there is none, because the learning rate and its schedule were chosen without one. A
-    Flower app brings its own. ``--model`` with a pretrained model has none, because fine-tuning comes close to its
-    result in a few rounds. Momentum then overshoots.
-    """
-    if given.get("dp_epsilon") or given.get("dp_noise_multiplier"):
-        return {"server_optimizer": "none"}
-    kind, _, rest = str(given.get("task") or getattr(task, "name", "")).partition(":")
-    if kind == PREFIX and is_pretrained(parse_data_name(rest).model) and given.keys().isdisjoint(_OPTIMIZER_OPTIONS):
-        return {"server_optimizer": "none"}
-    wanted = getattr(task, "server_optimizer", {})
-    if given.get("server_optimizer") not in (None, wanted.get("server_optimizer")):
-        return {}
-    try:
-        return read_values({name: wanted[name] for name in wanted if name == "server_optimizer" or name not in given})
-    except UsageError as error:
-        raise UsageError(f"The task's strategy does not fit the chain's server optimiser: {error}") from error
-
-
-def _start_optimizer(settings: RunSettings, given: Given) -> RunSettings:
-    """Return the settings. If ``given`` names another server optimiser, it starts with its own defaults.
-
-    **Raises** UsageError if the optimiser does not use a given hyperparameter.
-    """
-    current = settings.params.optimizer.name
-    name = given.get("server_optimizer", current)
-    for option, users in _OPTIMIZER_OPTIONS.items():
-        if option in given and name not in users:
-            raise UsageError(
-                f"{PARAMETERS[option].flag} has no effect with the server optimiser {name}; leave it out, or choose "
-                f"--server-optimizer {', '.join(users[:-1])} or {users[-1]}."
-            )
-    if name == current:
-        return settings
-    params = dataclasses.replace(settings.params, optimizer=DEFAULT_OPTIMIZERS[name])
-    return dataclasses.replace(settings, params=params)
-
-
-def _start_scoring(settings: RunSettings, given: Given) -> Given:
-    """Return ``given``. If it names another way of scoring, add the defaults of this way.
-
-    **Raises** UsageError if a given option has no effect with the chosen scoring, trust policy, weights or codec.
-    """
-    asked = set(given)
-    if given.get("scoring") not in (None, settings.params.scoring.mode):
-        given = {**DEFAULT_SCORING[given["scoring"]], **given}
-    for name, options in _DEPENDENT_OPTIONS.items():
-        chosen = given.get(name, PARAMETERS[name].get(settings))
-        flag = PARAMETERS[name].flag
-        for option, users in options.items():
-            parameter = PARAMETERS[option]
-            # A file that lists all parameters repeats their values. That changes nothing, so it is no mistake.
-            if chosen not in users and given.get(option) not in (None, parameter.get(settings)) and option in asked:
-                raise UsageError(
-                    f"{parameter.flag} has no effect with {flag} {chosen}; leave it out, or choose {flag} "
-                    f"{' or '.join(users)}."
-                )
-    return given
-
-
-def change_settings(settings: RunSettings, given: Given) -> RunSettings:
-    """Return the settings with the values in ``given``. **Raises** UsageError if one of them would have no effect.
-
-    All other values stay the same, except for those that belong to a server optimiser or a way of scoring that is
-    replaced.
-    """
-    settings = _start_optimizer(settings, given)
-    given = _start_scoring(settings, given)
-    lengths = {"epochs", "steps"}
-    if lengths & set(given):  # they exclude each other, so a new value for one removes the other
-        training = {name: value for name, value in settings.training.items() if name not in lengths}
-        settings = dataclasses.replace(settings, training=training)
+    values: dict[str, Any] = {}
     for name, value in given.items():
-        settings = _replace(settings, PARAMETERS[name].path.split("."), value)
-    return settings
+        values |= _split_rule(PARAMETERS[name], value) if name in _RULES else {name: value}
+    return values
 
 
-def _replace(holder: Any, path: list[str], value: Any) -> Any:
-    first, *rest = path
-    if isinstance(holder, dict):
-        return {**holder, first: value}
-    inner = _replace(getattr(holder, first), rest, value) if rest else value
-    return dataclasses.replace(holder, **{first: inner})
+def write_values(settings: ResolvedSettings, values: Given) -> ResolvedSettings:
+    """Return a copy of the settings with the values of all parameters. **Raises** UsageError."""
+    written: ResolvedSettings = _write(settings, "", {item.path: values[name] for name, item in PARAMETERS.items()})
+    return written
 
 
-def find_conflict(stored: RunSettings, given: Given) -> tuple[str, str, str] | None:
-    """Return the first option whose given value differs from the stored run: (flag, stored value, given value)."""
-    for name, value in given.items():
-        parameter = PARAMETERS[name]
-        stored_value = parameter.get(stored)
-        is_settled = (name, value) == ("codec", AUTO)
-        if name == "task" and stored.params.privacy.noise:
-            is_settled = stored_value == choose_private_task(value)
-        if not parameter.node and stored_value != value and not is_settled:
-            return parameter.flag, parameter.show(stored_value), parameter.show(value)
-    return None
+def _write(holder: Any, path: str, by_path: Given) -> Any:
+    changes = {}
+    for item in dataclasses.fields(holder):
+        inner = getattr(holder, item.name)
+        if dataclasses.is_dataclass(inner):
+            changes[item.name] = _write(inner, f"{path}{item.name}.", by_path)
+        elif path + item.name in by_path:
+            changes[item.name] = by_path[path + item.name]
+    return dataclasses.replace(holder, **changes)

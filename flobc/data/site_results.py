@@ -11,8 +11,9 @@ import numpy.typing as npt
 
 from flobc.data.partitioning import list_members
 from flobc.errors import UsageError
-from flobc.task_api.local_state import StatefulTask
-from flobc.task_api.task import Examples, Splits, Task, TrainSettings, Vector, measure
+from flobc.task_api.calls import measure
+from flobc.task_api.capabilities import StatefulTask, has_capability
+from flobc.task_api.task import Examples, Splits, Task, TrainSettings, Vector
 
 ALONE_FACTOR = 3
 """A site alone trains so many times per round. The default server optimiser makes a chain's steps 2.8 times as long."""
@@ -71,7 +72,7 @@ def _train_alone(
     lowest = math.inf
     state = b""
     for seed, settings in enumerate(each for each in rounds for _ in range(ALONE_FACTOR)):
-        if isinstance(task, StatefulTask):
+        if has_capability(task, StatefulTask):
             result, state = task.train_with_state(vector, train, settings, seed, state)
         else:
             result = task.train(vector, train, settings, seed)

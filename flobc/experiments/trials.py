@@ -163,7 +163,7 @@ def compute_digest(simulation: SimulationSpec, centralised: str | None, leakage:
         "version": __version__,
         "settings": settings,
         "params": dataclasses.asdict(simulation.settings.params),
-        "run": [scenario.run.admission, scenario.run.time_limit],
+        "run": [scenario.run.invited, scenario.run.time_limit],
         "simulation": [repr(part) for part in parts],
         "centralised": centralised,
         **({} if leakage is None else {"leakage": leakage}),  # results of trials without it stay valid

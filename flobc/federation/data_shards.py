@@ -10,12 +10,13 @@ from pathlib import Path
 import numpy as np
 import numpy.typing as npt
 
-from flobc.config.run_settings import RunSettings
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.data.partitioning import BY_LABELS, assign_indices, parse_scheme
 from flobc.data.party_files import find_nonfinite_value
 from flobc.errors import UsageError
 from flobc.node.seeds import derive_seed
-from flobc.task_api.task import DataSource, Examples, NotingTask, PartitionedTask, Splits, Task, Vector
+from flobc.task_api.capabilities import NotingTask, PartitionedTask, has_capability
+from flobc.task_api.task import DataSource, Examples, Splits, Task, Vector
 
 _SHOWN_GROUPS = 20
 
@@ -69,7 +70,7 @@ class Shards:
 
     def describe(self, task: Task) -> list[str]:
         """Return sentences about the data: how the task read it, and which trainer has which groups of it."""
-        notes = list(task.notes) if isinstance(task, NotingTask) else []
+        notes = list(task.notes) if has_capability(task, NotingTask) else []
         groups = _describe_groups("trainer", self.trainers) + _describe_groups("validator", self.validators)
         if groups:
             is_alike = isinstance(self.validators, LazyShards) and self.validators.scheme.name in ("iid", "shared")
@@ -136,7 +137,7 @@ def load_training_shards(task: Task, assignment: ShardAssignment, count: int) ->
 
     In a run in one process, these trainers get the same shards. After the last shard, the first one is used again.
     """
-    if isinstance(task, PartitionedTask):
+    if has_capability(task, PartitionedTask):
         train = _load_partitions(task, assignment).train
         return [_get_partition(train, index) for index in range(assignment.index, assignment.index + count)]
     dealt = _load_dealt_training(task, assignment)
@@ -148,7 +149,7 @@ def find_nonfinite_training_value(task: Task, assignment: ShardAssignment, ahead
 
     The trainer's shard is the one ``ahead`` positions after ``assignment``. The data is loaded again for this check.
     """
-    if isinstance(task, PartitionedTask):
+    if has_capability(task, PartitionedTask):
         return None  # only the task can read its data
     gap = _load_dealt_training(task, assignment).find_nonfinite_value((assignment.index + ahead) % assignment.shards)
     return None if gap is None else f"the training data's {gap}"
@@ -168,7 +169,7 @@ def load_validation_shard(task: Task, assignment: ShardAssignment, trainers: int
 
     ``trainers`` is the number of trainers in the genesis.
     """
-    if isinstance(task, PartitionedTask):
+    if has_capability(task, PartitionedTask):
         partitions = dataclasses.replace(assignment, shards=max(trainers, 1))
         return _get_partition(_load_partitions(task, partitions).validation, assignment.index)
     splits = _load_splits(task, assignment.data_directory, assignment.seed)
@@ -177,12 +178,12 @@ def load_validation_shard(task: Task, assignment: ShardAssignment, trainers: int
     ]
 
 
-def build_shards(settings: RunSettings, task: Task) -> Shards:
+def build_shards(settings: ResolvedSettings, task: Task) -> Shards:
     """Load the data set and divide its training and validation data by their partition schemes.
 
     **Raises** DataError if the data is missing or too small for this number of nodes.
     """
-    if isinstance(task, PartitionedTask):
+    if has_capability(task, PartitionedTask):
         assignment = ShardAssignment(
             0,
             settings.trainers,

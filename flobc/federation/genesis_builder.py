@@ -10,25 +10,25 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from flobc.chain.sandbox_keys import derive_identity
-from flobc.config.run_settings import RunSettings, build_train_settings, encode_train_settings, settle_codec
+from flobc.config.resolved_settings import ResolvedSettings, encode_train_settings
 from flobc.data.task_uri import ENCODING
 from flobc.errors import UsageError
 from flobc.federation.data_shards import find_source
+from flobc.federation.presets import WARNINGS
+from flobc.federation.settings import CHUNK_SIZE, fit_to_model
 from flobc.node.seeds import derive_seed
 from flobc.numerics.flat_vectors import check_model
 from flobc.privacy.dp_sgd import require_gradients
 from flobc.protocol.consensus.sampling import count_sample
 from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, ModelSpec, TensorSpec, validate_codec
 from flobc.protocol.identity import Identity
-from flobc.protocol.params import AUTO, ChainParams
+from flobc.protocol.params import ChainParams
+from flobc.task_api.capabilities import DataDependentTask, has_capability
 from flobc.task_api.model_digest import compute_model_digest
 from flobc.task_api.model_spec import build_layout, build_model_spec
-from flobc.task_api.task import DataDependentTask, Task, TrainSettings, Vector
+from flobc.task_api.task import Task, TrainSettings, Vector
 from flobc.tasks.task_code import compute_code_digest
 
-CHUNK_SIZE = 2**17
-SPARSE_CHUNK_SIZE = 2**19
-"""Default numbers per chunk. Each chunk costs every validator the same time, however few bytes the codec leaves."""
 FEWEST_HIDING = 3
 """Of fewer updates, each trainer can compute the others from the public models."""
 
@@ -40,14 +40,19 @@ class Federation:
     """The data from which a run in one process creates its nodes."""
 
     task: Task
-    training: TrainSettings
+    settings: ResolvedSettings
     genesis: Genesis
     initial_model: Vector
     trainers: tuple[Identity, ...]
     validators: tuple[Identity, ...]
 
+    @property
+    def training(self) -> TrainSettings:
+        """How the trainers train."""
+        return self.settings.training
 
-def derive_identities(settings: RunSettings) -> tuple[tuple[Identity, ...], tuple[Identity, ...]]:
+
+def derive_identities(settings: ResolvedSettings) -> tuple[tuple[Identity, ...], tuple[Identity, ...]]:
     """Return the trainers' and the validators' keys of a sandbox, derived from its seed."""
     trainers = tuple(derive_identity(settings.seed, "trainer", index) for index in range(settings.trainers))
     validators = tuple(derive_identity(settings.seed, "validator", index) for index in range(settings.validators))
@@ -55,7 +60,7 @@ def derive_identities(settings: RunSettings) -> tuple[tuple[Identity, ...], tupl
 
 
 def build_federation(
-    settings: RunSettings, task: Task, keys: tuple[tuple[Identity, ...], tuple[Identity, ...]] | None = None
+    settings: ResolvedSettings, task: Task, keys: tuple[tuple[Identity, ...], tuple[Identity, ...]] | None = None
 ) -> Federation:
     """Return the data from which a run in one process creates its nodes.
 
@@ -67,49 +72,36 @@ def build_federation(
     genesis, initial = build_genesis(
         settings, task, [key.public_key for key in trainers], [key.public_key for key in validators]
     )
-    training = build_train_settings(task.default_settings, settings.training)
-    return Federation(task, training, genesis, initial, trainers, validators)
-
-
-def choose_params(settings: RunSettings, task: Task, spec: ModelSpec) -> ChainParams:
-    """Return the params of a new chain: those of ``settings``, with the codec that suits the task if that is ``auto``.
-
-    A task may use any optimizer, unless it has the attribute ``has_own_loop`` and that is false.
-    """
-    optimizer = build_train_settings(task.default_settings, settings.training).optimizer
-    is_sgd = optimizer == "sgd" and not getattr(task, "has_own_loop", True)
-    return settle_codec(settings.params, spec.count("train"), is_sgd=is_sgd)
-
-
-def choose_chunk_size(params: ChainParams, spec: ModelSpec) -> int:
-    """Return the default number of coordinates in a chunk."""
-    # Running statistics are not compressed, so many of them would make a large chunk too long for a record.
-    has_few_statistics = spec.size - spec.count("train") <= CHUNK_SIZE
-    return SPARSE_CHUNK_SIZE if params.codec == "sparse" and has_few_statistics else CHUNK_SIZE
+    if settings.training.steps == 1 and not settings.params.privacy.noise:
+        logger.warning(
+            "After a single step, updates reveal most examples from which they were learnt, and public models reveal "
+            "some of them. For private data, use more steps, or --dp-epsilon (docs/leakage.md)."
+        )
+    return Federation(task, fit_to_model(settings, task, genesis.model), genesis, initial, trainers, validators)
 
 
 def build_genesis(
-    settings: RunSettings, task: Task, trainers: Iterable[bytes], validators: Iterable[bytes]
+    settings: ResolvedSettings, task: Task, trainers: Iterable[bytes], validators: Iterable[bytes]
 ) -> tuple[Genesis, Vector]:
     """Return the genesis for these public keys, and the first model.
 
-    **Shapes**: (D,). **Raises** UsageError if the training settings are invalid.
+    **Shapes**: (D,). **Raises** UsageError if the settings do not fit the model.
     """
-    training = build_train_settings(task.default_settings, settings.training)
-    if isinstance(task, DataDependentTask):
+    if has_capability(task, DataDependentTask):
         task.describe_with(find_source(settings.data_directory, settings.seed))
     if settings.params.privacy.noise:
         require_gradients(task)
     spec = build_model_spec(task.model_info(), CHUNK_SIZE)
-    params = choose_params(settings, task, spec)
+    settings = fit_to_model(settings, task, spec)
+    params = settings.params
     validate_codec(params)  # now, so that nothing is written for a chain that cannot run
-    spec = dataclasses.replace(spec, chunk_size=settings.chunk_size or choose_chunk_size(params, spec))
+    spec = dataclasses.replace(spec, chunk_size=settings.chunk_size)
     initial = compute_first_model(task, spec, settings.seed)
     genesis = Genesis(
         version=PROTOCOL_VERSION,
         name=task.name,
         task=settings.task,
-        training=encode_train_settings(training),
+        training=encode_train_settings(settings.training),
         salt=hashlib.sha256(f"flobc/1/run/{settings.seed}".encode()).digest(),
         model=spec,
         initial_model=compute_model_digest(initial, spec.chunk_size),
@@ -119,25 +111,9 @@ def build_genesis(
         code=compute_code_digest(settings.task),
     )
     _warn_of_small_samples(params, len(genesis.trainers))
-    _warn_of_preset(settings, task, params.codec)
+    if settings.preset in WARNINGS:
+        logger.warning("%s", WARNINGS[settings.preset])
     return genesis, initial
-
-
-def _warn_of_preset(settings: RunSettings, task: Task, codec: str) -> None:
-    """Warn of what a Flower app loses without being asked: defences with its own preset, or exactness with another."""
-    if getattr(task, "default_preset", None) != "flower":
-        return
-    if settings.preset == "flower":
-        logger.warning(
-            "To compute Flower's model, the preset flower has no trust, no backstop, and no limit on an update's norm "
-            "or on the examples that a trainer claims. If trainers may be dishonest, use --preset default."
-        )
-    elif settings.params.codec == AUTO and codec != "int16":
-        logger.warning(
-            "The app's model is large, so the chain compresses its updates with the codec %s, which Flower does not; "
-            "for results closer to Flower's, use --codec int16.",
-            codec,
-        )
 
 
 def _warn_of_small_samples(params: ChainParams, trainers: int) -> None:
@@ -164,11 +140,11 @@ def state_budget(genesis: Genesis, epsilon: float) -> Genesis:
     return dataclasses.replace(genesis, training=json.dumps(training, sort_keys=True, separators=(",", ":")))
 
 
-def read_training(genesis: Genesis, task: Task) -> tuple[TrainSettings, float]:
+def read_training(genesis: Genesis) -> tuple[TrainSettings, float]:
     """Return how the trainers of a chain train, and their privacy budget, which is 0 if the genesis states none."""
     training = json.loads(genesis.training)
     budget = float(training.pop(_BUDGET, 0.0))
-    return build_train_settings(task.default_settings, training), budget
+    return TrainSettings(**training), budget
 
 
 def compute_first_model(task: Task, spec: ModelSpec, seed: int) -> Vector:

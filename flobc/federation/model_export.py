@@ -28,7 +28,8 @@ from flobc.protocol.blocks import Block, Header, compute_header_digest
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis, get_chain_id, get_quorum, place_tensors
-from flobc.task_api.task import ExplainedTask, ExportableTask, Splits, Task, Vector
+from flobc.task_api.capabilities import ExplainedTask, ExportableTask, has_capability
+from flobc.task_api.task import Splits, Task, Vector
 
 HOW_TO_CHECK = (
     "1. The vector file holds the model as little-endian float32 numbers; 'tensors' lists the coordinates of each "
@@ -118,7 +119,7 @@ def export_folder(
     block, model = _load_model(reader, height, rebuild=True)
     manifest = _build_manifest(reader, block, model, task)
     with new_directory(out) as partial:
-        if isinstance(task, ExportableTask):
+        if has_capability(task, ExportableTask):
             task.save_folder(model, reader.genesis.model, partial)
         else:
             write_atomically(partial / "model.safetensors", [_encode_tensors(reader.genesis, model, None)])
@@ -191,7 +192,7 @@ def _encode_tensors(
     genesis: Genesis, model: Vector, task: Task | None, encoding: Mapping[str, Any] | None = None
 ) -> bytes:
     """Return the contents of the safetensors file."""
-    if isinstance(task, ExportableTask):
+    if has_capability(task, ExportableTask):
         return task.encode_model(model, genesis.model)
     from safetensors.numpy import save  # noqa: PLC0415 - the ledger's image has no safetensors
 
@@ -211,7 +212,7 @@ def _build_manifest(
     height = 0 if block is None else block.height
     known = reader.light_client.reconfigurations  # all before the block, because the client has checked it
     validators = genesis.validators if block is None else block.header.validators
-    encoding = task.get_encoding() if isinstance(task, ExplainedTask) else encoding
+    encoding = task.get_encoding() if has_capability(task, ExplainedTask) else encoding
     return {
         "format": "flobc-model",
         "version": 1,
@@ -248,7 +249,7 @@ def _build_manifest(
             if each.kind == "frozen"
         ],
         "how_to_check": list(HOW_TO_CHECK),
-        "holds_frozen_tensors": isinstance(task, ExportableTask) or (task is None and encoding is not None),
+        "holds_frozen_tensors": has_capability(task, ExportableTask) or (task is None and encoding is not None),
         **({} if encoding is None else {"encoding": dict(encoding)}),
     }
 

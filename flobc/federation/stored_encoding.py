@@ -15,7 +15,8 @@ from flobc.chain.run_directory import is_run_directory
 from flobc.data.task_uri import format_encoding
 from flobc.errors import DataError
 from flobc.protocol.genesis import ModelSpec
-from flobc.task_api.task import ExplainedTask, Splits, Task, compute_tensor_digest
+from flobc.task_api.capabilities import ExplainedTask, has_capability
+from flobc.task_api.task import Splits, Task, compute_tensor_digest
 
 logger = logging.getLogger(__name__)
 
@@ -25,7 +26,7 @@ _MAX_BYTES = 1 << 26
 
 def restore_encoding(root: Path | None, task: Task) -> None:
     """Let ``task`` use the encoding with which the run in ``root`` began, if there is one. **Raises** DataError."""
-    if root is not None and isinstance(task, ExplainedTask) and (stored := _load(root)):
+    if root is not None and has_capability(task, ExplainedTask) and (stored := _load(root)):
         task.keep_encoding(stored["encoding"])
 
 
@@ -45,7 +46,7 @@ def find_encoding_for_export(root: Path | None, model: ModelSpec) -> dict[str, A
 
 def record_data(root: Path, task: Task, splits: Splits | None) -> None:
     """Store the encoding of a new run. Warn if a resumed run has other data than at its start."""
-    if splits is None or not isinstance(task, ExplainedTask):
+    if splits is None or not has_capability(task, ExplainedTask):
         return
     if _load(root) is None:
         stored = {"encoding": dict(task.get_encoding()), "digests": _compute_digests(splits)}

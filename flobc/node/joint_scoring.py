@@ -23,7 +23,7 @@ from flobc.protocol.joint_scoring import encode_loss, list_probed
 from flobc.protocol.messages import Losses, Mark
 from flobc.protocol.roles.duty_types import Assess
 from flobc.protocol.trust import WEIGHT_ONE
-from flobc.task_api.batched_task import judge_many
+from flobc.task_api.calls import judge_many
 from flobc.task_api.task import Evaluation, Examples, Vector
 
 BATCH_BYTES = 1 << 25

@@ -39,7 +39,7 @@ from flobc.protocol.genesis import SCORE_ONE, Genesis
 from flobc.protocol.individual_scoring import LOSS_LIMIT
 from flobc.protocol.messages import Fault, Mark, RoundResult, UpdateHeader
 from flobc.protocol.params import ChainParams
-from flobc.task_api.batched_task import judge_many
+from flobc.task_api.calls import judge_many
 from flobc.task_api.task import Evaluation, Examples, Task, Vector
 
 V = TypeVar("V")

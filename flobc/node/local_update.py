@@ -9,7 +9,7 @@ import math
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Protocol, cast
+from typing import Any, Protocol, cast
 
 import numpy as np
 
@@ -23,9 +23,8 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.individual_scoring import find_probe_shift
 from flobc.protocol.merkle import chunk_digest
 from flobc.protocol.parameter_fields import PPM as MICRO
-from flobc.task_api.batched_task import train_many
-from flobc.task_api.evaluation_feedback import FeedbackTask
-from flobc.task_api.local_state import StatefulTask
+from flobc.task_api.calls import train_many
+from flobc.task_api.capabilities import PartitionedTask, StatefulTask, has_capability
 from flobc.task_api.model_spec import build_step_coding
 from flobc.task_api.task import Examples, Task, TrainResult, TrainSettings, Vector
 
@@ -142,7 +141,7 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
         )
     if len(results) != len(trainings):
         raise UsageError(f"{task.name} trained {len(results)} models instead of {len(trainings)}; fix its train_many.")
-    counts = [max(1, result.examples) if hasattr(task, "load_partitions") else None for result in results]
+    counts = [max(1, result.examples) if has_capability(task, PartitionedTask) else None for result in results]
     vectors = [result.vector for result in results]
     del results  # they would count as references to their vectors
     return [
@@ -160,9 +159,8 @@ def _train_privately(task: Task, mechanism: Mechanism, base: Vector, training: T
 def _train_with_state(task: Task, base: Vector, training: Training) -> tuple[TrainResult, bytes]:
     seed = training.build_task_seed()
     arguments = (training.get_start(base), training.shard, training.settings, seed, training.state or b"")
-    if training.feedback:
-        return cast(FeedbackTask, task).train_with_state(*arguments, feedback=training.feedback)
-    return cast(StatefulTask, task).train_with_state(*arguments)
+    feedback: Any = {"feedback": training.feedback} if training.feedback else {}  # only a FeedbackTask has any
+    return cast(StatefulTask, task).train_with_state(*arguments, **feedback)
 
 
 def _take_next(vectors: list[Vector]) -> tuple[Vector, bool]:

@@ -16,7 +16,7 @@ from flobc.protocol.individual_scoring import compute_score
 from flobc.protocol.messages import BaseReport, Fault, Losses, RoundResult, Vote
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
-from flobc.task_api.batched_task import judge_many
+from flobc.task_api.calls import judge_many
 from flobc.task_api.task import Evaluation, Examples, Vector
 
 MAX_AHEAD = 4096

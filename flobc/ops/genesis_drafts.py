@@ -22,9 +22,10 @@ from flobc.chain.run_directory import (
     save_genesis_and_settings,
     validate_room,
 )
-from flobc.config.run_settings import RunSettings, validate_settings
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.errors import DataError, RemoteProtocolError, UsageError
 from flobc.federation.genesis_builder import build_genesis, state_budget
+from flobc.federation.settings import fit_to_model, set_members
 from flobc.protocol.genesis import (
     Genesis,
     get_chain_id,
@@ -35,6 +36,7 @@ from flobc.protocol.genesis import (
 from flobc.protocol.identity import short_id, validate_public_key
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ChainParams
+from flobc.task_api.task import Task
 from flobc.tasks import get_task
 from flobc.tasks.task_code import validate_same_code
 
@@ -49,7 +51,7 @@ class Draft:
     draft must compute the same digest. The same holds for ``code``, the digest of the task's code.
     """
 
-    settings: RunSettings
+    settings: ResolvedSettings
     initial_model: bytes
     validators: tuple[bytes, ...] = ()
     trainers: tuple[bytes, ...] = ()
@@ -61,11 +63,10 @@ class Draft:
         return self.settings.params.admission.operator
 
 
-def build_draft(settings: RunSettings) -> Draft:
+def build_draft(settings: ResolvedSettings, task: Task) -> Draft:
     """Return a draft without members. **Raises** UsageError for invalid settings or params."""
-    validate_settings(settings)
-    genesis, _ = build_genesis(settings, get_task(settings.task), (), ())
-    settled = dataclasses.replace(settings, params=genesis.params)  # so that all parties see the codec
+    genesis, _ = build_genesis(settings, task, (), ())
+    settled = fit_to_model(settings, task, genesis.model)  # so that all parties see the codec
     return Draft(settled, genesis.initial_model, code=genesis.code)
 
 
@@ -93,9 +94,7 @@ def add_member(draft: Draft, role: Role, key: bytes) -> Draft:
 def _set_operator(draft: Draft, key: bytes) -> Draft:
     if draft.operator is not None:
         raise UsageError(f"The draft already has the operator {short_id(draft.operator)}; a chain has only one.")
-    admission = dataclasses.replace(draft.settings.params.admission, operator=key)
-    params = dataclasses.replace(draft.settings.params, admission=admission)
-    return dataclasses.replace(draft, settings=dataclasses.replace(draft.settings, params=params))
+    return dataclasses.replace(draft, settings=set_members(draft.settings, operator=key))
 
 
 def seal_draft(draft: Draft, root: Path) -> Genesis:
@@ -123,7 +122,7 @@ def seal_draft(draft: Draft, root: Path) -> Genesis:
         raise UsageError(
             "The draft has no trainer, and without one a chain never gets its first block; add at least one."
         )
-    settings = dataclasses.replace(draft.settings, trainers=len(genesis.trainers), validators=len(genesis.validators))
+    settings = set_members(draft.settings, trainers=len(genesis.trainers), validators=len(genesis.validators))
     (root / "initial").mkdir(parents=True, exist_ok=True)
     FileModels(root / "initial").put(genesis.initial_model, initial)
     save_genesis_and_settings(root, settings, genesis)
@@ -193,7 +192,6 @@ def _read_draft(data: dict[str, Any]) -> Draft:
         raise ValueError("some fields are missing or unknown")
     for key in (*draft.validators, *draft.trainers):
         validate_public_key(key)
-    validate_settings(draft.settings)
     return draft
 
 

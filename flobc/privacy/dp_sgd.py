@@ -17,16 +17,14 @@ sum is a whole number. So the accountant's formula for normal noise is exact
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator
 from dataclasses import dataclass
 from math import sqrt
-from typing import Protocol, runtime_checkable
 
 import numpy as np
-import numpy.typing as npt
 
 from flobc.errors import UsageError
 from flobc.numerics.numba_support import Float32s, Int64s, kernel
+from flobc.task_api.capabilities import GradientTask, has_capability
 from flobc.task_api.task import Examples, Task, Vector
 
 STEPS = 1 << 20
@@ -52,20 +50,6 @@ class Mechanism:
         return _EXAMPLES_PER_NOISE * self.noise * sqrt(sqrt(size)) / sqrt(self.trainers)
 
 
-@runtime_checkable
-class GradientTask(Protocol):
-    """Optional interface of a task that can train with differential privacy."""
-
-    def require_gradients(self) -> None:
-        """Check that the gradient of each example can be computed by itself. **Raises** UsageError."""
-
-    def iterate_gradients(self, vector: Vector, examples: Examples) -> Iterator[npt.NDArray[np.float32]]:
-        """Yield the gradient of each example's loss, in parts of one or more examples.
-
-        A gradient must depend on no other example, and gradients of equal examples must be equal. **Shapes**: (N, D).
-        """
-
-
 def require_gradients(task: Task) -> None:
     """Check with a few examples that ``task`` can train with differential privacy. **Raises** UsageError if not."""
     mixing = next((tensor.name for tensor in task.model_info().tensors if tensor.kind in ("buffer", "variance")), None)
@@ -79,10 +63,10 @@ def require_gradients(task: Task) -> None:
 
 def get_gradient_task(task: Task) -> GradientTask:
     """Return ``task`` with its methods for differential privacy. **Raises** UsageError if it has none."""
-    if not isinstance(task, GradientTask):
+    if not has_capability(task, GradientTask):
         raise UsageError(
             f"{task.name} cannot train with differential privacy, because it does not compute the gradients of single "
-            "examples. Give it the methods of flobc.privacy.dp_sgd.GradientTask."
+            "examples. Give it the methods of flobc.GradientTask."
         )
     return task
 

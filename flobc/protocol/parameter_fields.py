@@ -15,11 +15,41 @@ CODECS: tuple[CodecName, ...] = get_args(CodecName)
 
 
 @dataclass(frozen=True)
+class Condition:
+    """A condition under which a parameter is read: ``parameter`` has one of ``values``, as users write them.
+
+    If it ``is_negated``, the parameter must have none of them. It also holds if the condition ``otherwise`` does.
+    ``failure`` replaces the words that tell a user what is wrong and what to do.
+    """
+
+    parameter: str
+    values: tuple[str, ...]
+    is_negated: bool = False
+    otherwise: Condition | None = None
+    failure: str = ""
+
+
+def when(parameter: str, *values: str) -> Condition:
+    """Return the condition that ``parameter`` has one of ``values``."""
+    return Condition(parameter, values)
+
+
+def unless(parameter: str, *values: str, otherwise: Condition | None = None, failure: str = "") -> Condition:
+    """Return the condition that ``parameter`` has none of ``values``."""
+    return Condition(parameter, values, True, otherwise, failure)
+
+
+WITH_NOISE = unless("dp_noise_multiplier", "0", failure="without differential privacy; add --dp-epsilon")
+WITHOUT_NOISE = Condition("dp_noise_multiplier", ("0",), failure="with differential privacy; leave it out")
+
+
+@dataclass(frozen=True)
 class Declaration:
     """The meaning and the range of one parameter. The default value is the default of the dataclass field.
 
     - ``description``: a short explanation, shown to users.
-    - ``name``: the name shown to users. If it is empty, they see the field's name without the unit.
+    - ``name``: the name shown to users. If it is empty, they see the field's name without the unit. The name
+      ``aggregator.share`` makes it an argument of a rule, as in ``--aggregator trimmed_mean:share=0.2``.
     - ``minimum``, ``maximum``: the smallest and the largest allowed value. If ``above`` is set, ``minimum`` itself is
       not allowed.
     - ``unit``: how the stored value relates to what users write. The protocol stores whole numbers, because it has no
@@ -32,6 +62,10 @@ class Declaration:
       - ``switch``: true or false, stored as the first or the second of ``choices``.
 
     - ``is_option``: whether users can set the parameter.
+    - ``is_rare``: whether ``flobc run`` has no option for it. Files, Python and the commands for systems still set it.
+    - ``read_if``: the conditions that must all hold for the value to have an effect. Otherwise it is refused. The first
+      condition of an argument names the rules that take it.
+    - ``refused``: the purposes (``run``, ``simulation``, ``system``) that do not read it, each with the reason.
     """
 
     description: str
@@ -42,6 +76,9 @@ class Declaration:
     choices: tuple[str, ...] = ()
     unit: Literal["", "share", "heights", "micro", "pico", "norm", "halvings", "switch"] = ""
     is_option: bool = True
+    is_rare: bool = False
+    read_if: tuple[Condition, ...] = ()
+    refused: Mapping[str, str] = field(default_factory=dict)
 
     def describe(self, of: type) -> str:
         """Return a text that says which values are allowed. ``of`` is the parameter's type."""

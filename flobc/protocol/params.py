@@ -2,7 +2,8 @@
 
 ``sync_schemes.py`` declares the params for rounds, and ``trust.py`` declares the params for trust.
 
-To add a param, declare its field in one of these three modules and read it in the rule that needs it.
+To add a param, declare its field in one of these three modules and read it in the rule that needs it. The
+declared defaults are those of the preset ``default``.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from flobc.protocol.encoding import U8, U16, U32, U64, Key
-from flobc.protocol.parameter_fields import CODECS, PPM, CodecName, declare
+from flobc.protocol.parameter_fields import CODECS, PPM, WITH_NOISE, CodecName, declare, unless, when
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.protocol.trust import TrustParams, WeightParams
 
@@ -41,22 +42,21 @@ MAX_VOTES_PER_BATCH = 512
 A batch of this size, with a header for every vote, takes about half of the largest log record (WIRE-11).
 """
 _MAX_U32 = 2**32 - 1
+_NO_JOINS = {"run": "no trainer joins a run"}
 
 
 @dataclass(frozen=True)
 class ScoringParams:
     """How validators score updates, and which scores are accepted.
 
-    - ``joint``: by what the round's model gains or loses through them (spec/JOINT.md). Only this mode uses
-      ``lone_validator`` and ``max_regression_ppm``.
-    - ``alone``: each by itself against a fixed tolerance, as in the FLoBC paper (ROUND-6, ROUND-10). Only this mode
-      uses ``metric``, ``score_step``, ``loss_floor`` and ``probe_shift``. Validators multiply an update by
-      2^-``probe_shift`` before they score it. With differential privacy, ``accept_tolerance`` has no effect (PRIV-18).
+    - ``joint``: by what the round's model gains or loses through them (spec/JOINT.md).
+    - ``alone``: each by itself against a fixed tolerance, as in the FLoBC paper (ROUND-6, ROUND-10). Validators
+      multiply an update by 2^-``probe_shift`` before they score it.
     - ``none``: validators only check that payloads are well formed.
     """
 
     mode: Literal["joint", "alone", "none"] = declare(
-        "alone",
+        "joint",
         "how updates are judged; joint: by what the round's model gains through them; alone: each by itself, as in the "
         "paper; none: not at all",
         name="scoring",
@@ -67,33 +67,55 @@ class ScoringParams:
         "if only one validator finds an update useful; protects: it is kept unless it does great harm, which serves "
         "minorities but lets a lying validator slow the chain; outvoted: the other validators decide",
         choices=("protects", "outvoted"),
+        read_if=(when("scoring", "joint"),),
     )
     max_regression_ppm: U32 = declare(
         200_000,
         "how far a model's loss may lie above the best so far, as a share of the first loss, before the block takes a "
         "shorter step or none; also the share by which the server optimiser may raise the loss; 0%: no limit",
         maximum=_MAX_U32,
+        read_if=(when("scoring", "joint"),),
     )
     metric: Literal["loss", "accuracy"] = declare(
-        "loss", "metric by which validators score updates", name="score_metric", choices=("loss", "accuracy")
+        "loss",
+        "metric by which validators score updates",
+        name="scoring.metric",
+        choices=("loss", "accuracy"),
+        read_if=(when("scoring", "alone"),),
     )
-    score_step: U32 = declare(1_000, "step to which scores are rounded", minimum=1, maximum=PPM, unit="share")
+    score_step: U32 = declare(
+        1_000,
+        "step to which scores are rounded",
+        minimum=1,
+        maximum=PPM,
+        unit="share",
+        name="scoring.step",
+        read_if=(when("scoring", "alone"),),
+    )
     accept_tolerance: U32 = declare(
-        20_000,
+        0,
         "harm that an update may do without consequences, as a share of the loss; joint scoring adds the round's own "
         "sampling error to it; 100%: no update is rejected for its score",
         maximum=PPM,
         unit="share",
+        read_if=(unless("scoring", "none"), unless("scoring", "alone", otherwise=when("dp_noise_multiplier", "0"))),
     )
     loss_floor: U32 = declare(
-        1_000, "smallest loss by which a score is divided", minimum=1, maximum=_MAX_U32, unit="micro"
+        1_000,
+        "smallest loss by which a score is divided",
+        minimum=1,
+        maximum=_MAX_U32,
+        unit="micro",
+        name="scoring.loss_floor",
+        read_if=(when("scoring", "alone"), when("scoring.metric", "loss")),
     )
     probe_shift: U8 = declare(
         2,
         "factor by which an update is multiplied before it is scored: 1, 0.5, 0.25 and so on",
-        name="score_scale",
+        name="scoring.scale",
         maximum=30,
         unit="halvings",
+        read_if=(when("scoring", "alone"),),
     )
 
 
@@ -103,27 +125,41 @@ class AggregationParams:
 
     The largest norm of an update is ``norm_factor_ppm`` (in 1e-6) times a median. If updates are scored alone, it is
     the median of the update's base block, and a longer update is rejected (ROUND-7). Otherwise it is the median of the
-    update's own round, and a longer update is shortened (JOINT-2). Only scoring alone uses ``norm_cap``.
+    update's own round, and a longer update is shortened (JOINT-2).
     """
 
     rule: str = declare("weighted_mean", "rule that computes the next model", name="aggregator", choices=RULES)
     byzantine_ppm: U32 = declare(
-        300_000, "share of the updates that krum and multi_krum assume to be bad", name="byzantine_share", maximum=PPM
+        300_000,
+        "share of the updates that krum and multi_krum assume to be bad",
+        name="aggregator.byzantine",
+        maximum=PPM,
+        read_if=(when("aggregator", "krum", "multi_krum"),),
     )
     trim_ppm: U32 = declare(
         200_000,
         "share of the weight that trimmed_mean drops at the low end and again at the high end",
-        name="trim_share",
+        name="aggregator.share",
         maximum=PPM // 2 - 1,
+        read_if=(when("aggregator", "trimmed_mean"),),
     )
     krum_m: U32 = declare(
-        0, "number of updates that multi_krum averages; 0: all except the assumed bad ones", maximum=_MAX_U32
+        0,
+        "number of updates that multi_krum averages; 0: all except the assumed bad ones",
+        maximum=_MAX_U32,
+        name="aggregator.m",
+        read_if=(when("aggregator", "multi_krum"),),
     )
     norm_factor_ppm: U32 = declare(
         4 * PPM, "largest norm of an update, relative to the median norm; 0%: no limit", maximum=_MAX_U32
     )
     norm_cap: U64 = declare(
-        0, "largest norm of an update in the first round; 0: no limit", maximum=2**64 - 1, unit="norm"
+        0,
+        "largest norm of an update in the first round; 0: no limit",
+        maximum=2**64 - 1,
+        unit="norm",
+        name="scoring.norm_cap",
+        read_if=(when("scoring", "alone"),),
     )
 
 
@@ -131,50 +167,56 @@ class AggregationParams:
 class OptimizerParams:
     """The server optimiser, which computes the next model from the round's aggregate (AGG-40..AGG-44).
 
-    All numbers are in units of 1e-12. Only ``adam`` and ``yogi`` use ``beta2``, ``tau`` and ``formula``.
+    All numbers are in units of 1e-12.
     """
 
     name: str = declare(
-        "none",
+        "nesterov",
         "server optimiser: momentum is FedAvgM, nesterov is DiLoCo's, adam is FedAdam, yogi is FedYogi",
         name="server_optimizer",
         choices=OPTIMIZERS,
     )
+    # With the rate 1 / (1 + momentum), nesterov adds an update with exactly the share that the block states.
     learning_rate: U64 = declare(
-        PICO,
+        555_556 * PICO // PPM,
         "learning rate of the server optimiser; 0.01 by default with adam and yogi",
         name="server_learning_rate",
         minimum=1,
         maximum=1_000 * PICO,
         unit="pico",
+        read_if=(unless("server_optimizer", "none"),),
     )
     momentum: U64 = declare(
-        9 * PICO // 10,
+        8 * PICO // 10,
         "momentum of the server optimiser; beta 1 of adam and yogi",
         name="server_momentum",
         maximum=PICO - 1,
         unit="pico",
+        read_if=(unless("server_optimizer", "none"),),
     )
     beta2: U64 = declare(
         99 * PICO // 100,
         "decay of the second moment of adam and yogi",
-        name="server_beta2",
+        name="server_optimizer.beta2",
         maximum=PICO - 1,
         unit="pico",
+        read_if=(when("server_optimizer", "adam", "yogi"),),
     )
     tau: U64 = declare(
         PICO // 1_000,
         "what adam and yogi add to the root of the second moment before they divide by it",
-        name="server_tau",
+        name="server_optimizer.tau",
         minimum=1,
         maximum=1_000 * PICO,
         unit="pico",
+        read_if=(when("server_optimizer", "adam", "yogi"),),
     )
     formula: str = declare(
         "reddi",
         "variant of adam and yogi: reddi as in the paper, flower as in Flower, kingma with PyTorch's bias correction",
-        name="server_formula",
+        name="server_optimizer.formula",
         choices=("reddi", "flower", "kingma"),
+        read_if=(when("server_optimizer", "adam", "yogi"),),
     )
 
 
@@ -192,10 +234,25 @@ class AdmissionParams:
         "who may train besides the genesis members",
         name="admission",
         choices=("allowlist", "invite", "open"),
+        refused=_NO_JOINS,
     )
     operator: Key | None = None
-    max_trainers: U32 = declare(10_000, "largest number of trainers", minimum=1, maximum=MAX_TRAINERS)
-    max_joins_per_block: U32 = declare(100, "largest number of joins per block", name="max_joins", maximum=_MAX_U32)
+    max_trainers: U32 = declare(
+        10_000,
+        "largest number of trainers",
+        minimum=1,
+        maximum=MAX_TRAINERS,
+        read_if=(unless("admission", "allowlist"),),
+        refused=_NO_JOINS,
+    )
+    max_joins_per_block: U32 = declare(
+        100,
+        "largest number of joins per block",
+        name="max_joins",
+        maximum=_MAX_U32,
+        read_if=(unless("admission", "allowlist"),),
+        refused=_NO_JOINS,
+    )
 
 
 @dataclass(frozen=True)
@@ -216,6 +273,7 @@ class PrivacyParams:
         minimum=1,
         maximum=10**15,
         unit="micro",
+        read_if=(WITH_NOISE,),
     )
     delta: U64 = declare(
         10_000_000,
@@ -224,6 +282,7 @@ class PrivacyParams:
         minimum=1,
         maximum=10**11,
         unit="pico",
+        read_if=(WITH_NOISE,),
     )
 
 
@@ -243,7 +302,7 @@ class ChainParams:
     optimizer: OptimizerParams = _group(OptimizerParams, "server optimiser")
     admission: AdmissionParams = _group(AdmissionParams, "admission")
     codec: CodecName = declare(
-        "int16",
+        AUTO,
         "how updates and steps are encoded; sign: one bit per coordinate; sparse: only the largest coordinates; auto: "
         "for large models sparse with SGD and sign with other optimizers, and otherwise int16",
         choices=(AUTO, *CODECS),
@@ -251,14 +310,15 @@ class ChainParams:
     density_shift: U8 = declare(
         4,
         "share of the coordinates that the codec sparse sends: 0.5, 0.25 and so on",
-        name="density",
+        name="codec.density",
         minimum=1,
         maximum=8,
         unit="halvings",
+        read_if=(when("codec", "sparse"),),
     )
     privacy: PrivacyParams = _group(PrivacyParams, "differential privacy")
     payloads: Literal["encrypted", "open"] = declare(
-        "open",
+        "encrypted",
         "encrypt updates, so that only validators can read them",
         name="encryption",
         choices=("encrypted", "open"),

@@ -26,7 +26,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from flobc.protocol.parameter_fields import PPM, declare
+from flobc.protocol.parameter_fields import PPM, WITHOUT_NOISE, declare, unless, when
 
 SCHEMES = ("bsp", "ssp", "bap", "adaptive")
 
@@ -38,14 +38,9 @@ _MAX_COUNT = 1_000_000
 
 @dataclass(frozen=True)
 class SyncParams:
-    """When a round closes, and which updates may still enter it.
+    """When a round closes, and which updates may still enter it. ``bsp`` allows one update per base, none late."""
 
-    ``bsp`` allows each trainer one update per base, and no late updates. It therefore ignores
-    ``max_updates_per_round``, and also ``max_staleness`` unless ``late_at_full_weight`` is set. Only ``bap`` and
-    ``adaptive`` use ``majority_ratio_ppm``.
-    """
-
-    scheme: str = declare("bap", "when a round closes", name="sync", choices=SCHEMES)
+    scheme: str = declare("bsp", "when a round closes", name="sync", choices=SCHEMES)
     round_timeout_ms: int = declare(
         60_000, "longest time that a round waits for updates", minimum=1, maximum=7 * 24 * 3_600_000
     )
@@ -54,6 +49,7 @@ class SyncParams:
         "share of the active trainers for which a bap round waits; an adaptive round waits for this share or more",
         minimum=1,
         maximum=PPM,
+        read_if=(when("sync", "bap", "adaptive"),),
     )
     participation_ppm: int = declare(
         PPM, "share of the trainers that is drawn for each round; the others rest", minimum=1, maximum=PPM
@@ -63,9 +59,14 @@ class SyncParams:
         "how many blocks an update's base may lie behind the newest block",
         maximum=UNBOUNDED_STALENESS,
         unit="heights",
+        read_if=(unless("sync", "bsp", otherwise=when("late_at_full_weight", "true")),),
     )
     max_updates_per_round: int = declare(
-        3, "updates that one trainer may publish from one certified model", minimum=1, maximum=_MAX_COUNT
+        3,
+        "updates that one trainer may publish from one certified model",
+        minimum=1,
+        maximum=_MAX_COUNT,
+        read_if=(unless("sync", "bsp"), WITHOUT_NOISE),
     )
     min_updates: int = declare(1, "smallest number of decided updates in a block", minimum=1, maximum=_MAX_COUNT)
     liveness_rounds: int = declare(
@@ -74,9 +75,14 @@ class SyncParams:
         minimum=1,
         maximum=_MAX_COUNT,
     )
-    late_at_full_weight: bool = declare(False, "give late updates their full weight, as the published prototype does")
+    late_at_full_weight: bool = declare(
+        False, "give late updates their full weight, as the published prototype does", is_rare=True
+    )
     barrier_only_at_timeout: bool = declare(
-        False, "close bsp and ssp rounds only at their deadline, as the published prototype does"
+        False,
+        "close bsp and ssp rounds only at their deadline, as the published prototype does",
+        is_rare=True,
+        read_if=(when("sync", "bsp", "ssp"),),
     )
 
 

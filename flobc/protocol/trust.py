@@ -16,7 +16,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
-from flobc.protocol.parameter_fields import PPM, compute_lower_median, declare
+from flobc.protocol.parameter_fields import PPM, compute_lower_median, declare, unless, when
 
 POLICIES = ("none", "flobc", "flobc_plus", "penalty")
 
@@ -26,24 +26,31 @@ INITIAL_TRUST = 1_000_000
 TRUST_ONE = 10**9
 """The sum of all trainers' shares under the policies ``none`` and ``flobc``."""
 
+_OWN_TRUST = (unless("trust", "none", "flobc"),)
+"""These two policies divide a whole, so they have no limits and no probation."""
+
 
 @dataclass(frozen=True)
 class TrustParams:
     """How trust changes; spec/TRUST.md explains the defaults.
 
-    The policies ``none`` and ``flobc`` ignore all fields except ``policy``. Only ``flobc_plus`` uses ``rate_ppm``,
-    ``decay_ppm``, ``credit_cap`` and ``reference_window``.
-
     **Units**: trust in 1e-6 of the initial trust, scores in 1e-6, ``_ppm`` in 1e-6 of a whole.
     """
 
-    policy: str = declare("flobc_plus", "how trainers gain and lose trust", name="trust", choices=POLICIES)
-    rate_ppm: int = declare(2 * PPM, "trust gained per unit of credit", name="trust_rate", maximum=100 * PPM)
+    policy: str = declare("penalty", "how trainers gain and lose trust", name="trust", choices=POLICIES)
+    rate_ppm: int = declare(
+        2 * PPM,
+        "trust gained per unit of credit",
+        name="trust.rate",
+        maximum=100 * PPM,
+        read_if=(when("trust", "flobc_plus"),),
+    )
     decay_ppm: int = declare(
         100_000,
         "how far trust returns to its initial value per round, as a share of the difference",
-        name="trust_decay",
+        name="trust.decay",
         maximum=PPM,
+        read_if=(when("trust", "flobc_plus"),),
     )
     # Above 0, so that no trainer is excluded permanently.
     floor: int = declare(
@@ -53,23 +60,57 @@ class TrustParams:
         minimum=1,
         maximum=INITIAL_TRUST,
         unit="share",
+        is_rare=True,
+        read_if=_OWN_TRUST,
     )
     cap: int = declare(
-        2 * PPM, "highest trust", name="trust_cap", minimum=INITIAL_TRUST, maximum=1000 * INITIAL_TRUST, unit="share"
+        2 * PPM,
+        "highest trust",
+        name="trust_cap",
+        minimum=INITIAL_TRUST,
+        maximum=1000 * INITIAL_TRUST,
+        unit="share",
+        is_rare=True,
+        read_if=_OWN_TRUST,
     )
     # Limited, so that one lucky or unlucky shard does not decide a trainer's trust.
-    credit_cap: int = declare(100_000, "largest credit, positive or negative, per round", maximum=2 * PPM, unit="share")
+    credit_cap: int = declare(
+        100_000,
+        "largest credit, positive or negative, per round",
+        maximum=2 * PPM,
+        unit="share",
+        name="trust.credit_cap",
+        read_if=(when("trust", "flobc_plus"),),
+    )
     fault_penalty_ppm: int = declare(
-        PPM, "share of its trust above the floor that a trainer loses for a fault", maximum=PPM
+        PPM,
+        "share of its trust above the floor that a trainer loses for a fault",
+        maximum=PPM,
+        is_rare=True,
+        read_if=_OWN_TRUST,
     )
     probation_rounds: int = declare(
-        5, "a trainer's probation ends after this many used updates in a row", maximum=1_000_000
+        5,
+        "a trainer's probation ends after this many used updates in a row",
+        maximum=1_000_000,
+        is_rare=True,
+        read_if=_OWN_TRUST,
     )
     probation_share_ppm: int = declare(
-        200_000, "largest total weight of all trainers on probation", minimum=1, maximum=PPM - 1
+        200_000,
+        "largest total weight of all trainers on probation",
+        minimum=1,
+        maximum=PPM - 1,
+        is_rare=True,
+        read_if=_OWN_TRUST,
     )
     reference_window: int = declare(
-        8, "for how many heights the median score of a base is kept", minimum=1, maximum=1024
+        8,
+        "for how many heights the median score of a base is kept",
+        minimum=1,
+        maximum=1024,
+        name="trust.window",
+        read_if=(when("trust", "flobc_plus"),),
     )
 
 
@@ -174,7 +215,7 @@ class WeightParams:
     """
 
     weight_by: Literal["equal", "examples"] = declare(
-        "equal",
+        "examples",
         "whether an update's weight follows the number of examples that its trainer claims",
         choices=("equal", "examples"),
     )
@@ -184,15 +225,21 @@ class WeightParams:
         "100%: all claims count in full",
         minimum=PPM // 2,
         maximum=PPM,
+        read_if=(when("weight_by", "examples"),),
     )
     # This limits how far a single submitter can move the model.
     min_total_weight_ppm: int = declare(
         500_000,
         "lower limit of the sum by which weights are divided, as a share of the sum over all active trainers",
         maximum=PPM,
+        is_rare=True,
     )
     max_weight_ppm: int = declare(
-        500_000, "largest weight of one update; this limit is never below an equal share", minimum=1, maximum=PPM
+        PPM,
+        "largest weight of one update; this limit is never below an equal share",
+        minimum=1,
+        maximum=PPM,
+        is_rare=True,
     )
 
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 import numpy as np
 
 from flobc.attacks import Attack, AttackerKnowledge, Backdoor, LabelFlip, choose_attackers, parse_attack
-from flobc.config.run_settings import RunSettings
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.data.task_uri import list_classes
 from flobc.errors import NotFoundError, UsageError
 from flobc.federation.data_shards import Shards
@@ -22,8 +22,9 @@ from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import Identity
 from flobc.protocol.roles.duty_types import Train
 from flobc.simulation.memory_budget import HELD_BYTES
-from flobc.task_api.batched_task import prefers_many
-from flobc.task_api.task import Examples, ExplainedTask, Task, Vector
+from flobc.task_api.calls import prefers_many
+from flobc.task_api.capabilities import ExplainedTask, has_capability
+from flobc.task_api.task import Examples, Task, Vector
 
 MAX_KNOWN = 50
 """Attackers know the updates of at most this many honest trainers. More updates would hardly help them."""
@@ -91,7 +92,7 @@ class HonestUpdateOracle:
             return base
 
 
-def build_attacks(settings: RunSettings) -> dict[int, Attack]:
+def build_attacks(settings: ResolvedSettings) -> dict[int, Attack]:
     """Return the attack of each attacking trainer. **Raises** UsageError."""
     return choose_attackers(map(parse_attack, settings.attacks), settings.trainers, "trainer")
 
@@ -103,7 +104,7 @@ def fit_attack(attack: Attack, task: Task, shards: Shards, index: int) -> Attack
     """
     if not isinstance(attack, LabelFlip | Backdoor):
         return attack
-    if isinstance(task, ExplainedTask):
+    if has_capability(task, ExplainedTask):
         count = len(list_classes(task.get_encoding()))
         if not count:
             raise UsageError(f"The attack {attack.name} needs classes, but the label is a number; try sign_flip.")

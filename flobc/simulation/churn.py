@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable
 
-from flobc.config.run_settings import RunSettings
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.ports.scheduler import Scheduler
 from flobc.simulation.distributions import Exponential, draw
 from flobc.simulation.network import Node, Span
@@ -15,7 +15,7 @@ from flobc.simulation.scenario_loader import list_nodes
 
 def plan_churn(
     scenario: Scenario,
-    settings: RunSettings,
+    settings: ResolvedSettings,
     clock: Scheduler,
     start: Callable[[Node], None],
     end: Callable[[Node], None],
@@ -53,7 +53,7 @@ def plan_churn(
             plan_crash(index, rate, node, 0)
 
 
-def list_cuts(scenario: Scenario, settings: RunSettings) -> dict[Node, tuple[Span, ...]]:
+def list_cuts(scenario: Scenario, settings: ResolvedSettings) -> dict[Node, tuple[Span, ...]]:
     """Return, for each node, the time spans in which it cannot reach the servers. The earliest span comes first."""
     cuts: dict[Node, list[Span]] = {}
     for index, partition in enumerate(scenario.partitions):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from flobc.config.run_settings import Monitor
+from flobc.config.resolved_settings import Monitor
 
 
 @dataclass

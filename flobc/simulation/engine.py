@@ -21,7 +21,7 @@ from weakref import WeakValueDictionary
 
 from flobc.chain.round_observers import Observer, TestReport
 from flobc.chain.run_directory import Stores
-from flobc.config.run_settings import RunSettings
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.errors import DataError, FlobcError
 from flobc.federation.data_shards import Shards
 from flobc.federation.genesis_builder import Federation
@@ -52,7 +52,8 @@ from flobc.simulation.scenario import Scenario
 from flobc.simulation.stragglers import Speeds
 from flobc.simulation.trainer_states import TrainerStates
 from flobc.simulation.trainers import Trainers, TrainingPool
-from flobc.task_api.task import RoundAwareTask, Task, measure
+from flobc.task_api.calls import measure
+from flobc.task_api.task import Task
 
 _KEPT_IF_LARGE_BYTES = 1 << 26
 NETWORK_MS = 5
@@ -85,7 +86,7 @@ class SimulationEngine:
     lags = False
     """Whether validators see new log records with a delay."""
 
-    def __init__(self, settings: RunSettings, deps: EngineDeps, scenario: Scenario | None = None) -> None:
+    def __init__(self, settings: ResolvedSettings, deps: EngineDeps, scenario: Scenario | None = None) -> None:
         scenario = scenario or Scenario()
         federation = deps.federation
         stores = deps.stores
@@ -384,8 +385,6 @@ class SimulationEngine:
         height = self.state.height
         task = self._engine.task
         test = self._deps.shards.test
-        if isinstance(self._deps.federation.task, RoundAwareTask):
-            test = self._deps.federation.task.mark_round(test, height)
         vector = self._engine.get_model(self.state.head.header.model)
 
         def keep(metrics: dict[str, float]) -> None:

@@ -82,10 +82,10 @@ class FaultyEngine(SimulationEngine):
         self._heights: dict[int, int] = {}  # of the model that each trainer has
 
     def _build_join(self, index: int) -> Join | None:
-        run = self._scenario.run
-        if run.admission == "allowlist" or index not in self._late:
+        admission = self._settings.params.admission.mode
+        if admission == "allowlist" or index not in self._late:
             return None
-        invited = None if run.admission != "invite" else run.invited or len(self._late)
+        invited = None if admission != "invite" else self._scenario.run.invited or len(self._late)
         return build_join(self.state.chain, self._deps.federation.trainers[index], self._settings.seed, invited)
 
     def _start_nodes(self) -> None:

@@ -16,7 +16,7 @@ from flobc.chain.summary import (
     TrainerTotals,
     summarize_block,
 )
-from flobc.config.run_settings import RunSettings, describe_fault_tolerance
+from flobc.config.resolved_settings import ResolvedSettings, describe_fault_tolerance
 from flobc.federation.data_shards import Shards
 from flobc.federation.genesis_builder import Federation
 from flobc.ports.scheduler import Scheduler
@@ -95,7 +95,7 @@ class ResultCollector:
 
     def __init__(
         self,
-        settings: RunSettings,
+        settings: ResolvedSettings,
         federation: Federation,
         attacks: Mapping[int, Attack],
         observer: Observer,

@@ -29,13 +29,15 @@ from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.data.site_results import measure_alone, measure_sites
 from flobc.errors import NotFoundError, UsageError
 from flobc.federation.genesis_builder import Federation
+from flobc.federation.settings import describe_settings
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.report.text_formatting import show_count
-from flobc.task_api.task import AdvisingTask, Examples, ExportableTask, Splits, Vector
+from flobc.task_api.capabilities import AdvisingTask, ExportableTask, has_capability
+from flobc.task_api.task import Examples, Splits, Vector
 
 Row = dict[str, Any]
 """One row of a table. ``pandas.DataFrame`` accepts a list of rows."""
@@ -85,6 +87,11 @@ class RunResult:
         shown = "".join(f", test {name} {value:.4f}" for name, value in (last.metrics or last.values).items())
         rounds = show_count(self.state.height, "round")
         return f"<RunResult of {self.federation.task.name}: {rounds}{shown}, head {self.state.head_digest.hex()[:12]}>"
+
+    @property
+    def settings(self) -> list[dict[str, str]]:
+        """One row per parameter that the run has read: its name ``parameter``, its ``value`` and its ``source``."""
+        return describe_settings(self.federation.settings)
 
     @property
     def test_accuracy(self) -> float | None:
@@ -214,7 +221,7 @@ class RunResult:
     def advice(self) -> list[str]:
         """What the task finds wrong with the last model, such as that it always answers the same, and what to try."""
         task = self.federation.task
-        if not isinstance(task, AdvisingTask):
+        if not has_capability(task, AdvisingTask):
             return []
         return list(task.list_advice(self.vector, self.test_set, is_private=bool(self.state.params.privacy.noise)))
 
@@ -239,7 +246,7 @@ class RunResult:
         **Raises** UsageError if the task has no such object.
         """
         task = self.federation.task
-        if not isinstance(task, ExportableTask):
+        if not has_capability(task, ExportableTask):
             raise UsageError(
                 f"The task {task.name} describes its model only as a vector of numbers; use result.vector instead."
             )

@@ -5,11 +5,10 @@ from __future__ import annotations
 import dataclasses
 import logging
 import secrets
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 
@@ -33,24 +32,23 @@ from flobc.chain.run_directory import (
     save_settings,
     validate_no_simulation,
 )
-from flobc.config.directories import get_data_directory
-from flobc.config.parameters import PARAMETERS, build_settings, change_settings, read_values
-from flobc.config.run_settings import RunSettings, end_schedule, validate_settings
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.errors import UsageError
 from flobc.federation.data_shards import build_shards
 from flobc.federation.genesis_builder import Federation, build_federation, validate_same_model
-from flobc.federation.privacy_defaults import validate_budget
+from flobc.federation.settings import describe_settings, end_at
 from flobc.federation.stored_encoding import record_data, restore_encoding
 from flobc.frameworks.pytorch.device import set_device
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import SEED_BYTES, Identity
 from flobc.report.machine_info import describe_machine
+from flobc.simulation.attackers import build_attacks
 from flobc.simulation.engine import EngineDeps, SimulationEngine
 from flobc.simulation.memory_budget import count_workers, has_room, move_to_disk, move_to_file
 from flobc.simulation.run_result import Callback, RunResult, build_history_row
 from flobc.simulation.task_workers import TaskInProcesses
-from flobc.task_api.batched_task import SerialTask
+from flobc.task_api.capabilities import SerialTask, has_capability
 from flobc.task_api.task import Task
 from flobc.tasks import get_task
 from flobc.tasks.task_code import validate_same_code
@@ -112,20 +110,19 @@ def is_true(answer: object) -> bool:
 
 
 def run_federation(
-    settings: RunSettings,
+    settings: ResolvedSettings,
     task: Task,
     *,
     is_named: bool,
-    directory: Path | str | None,
-    callbacks: Callback | Sequence[Callback],
-    observer: Observer | None,
+    directory: Path | str | None = None,
+    callbacks: Callback | Sequence[Callback] = (),
+    observer: Observer | None = None,
 ) -> RunResult:
     """Do the work of :func:`flobc.api.run`.
 
     ``is_named``: whether the settings name the task, so workers can load it.
     """
-    validate_settings(settings)
-    validate_budget(settings)
+    build_attacks(settings)  # finds mistakes before the data is loaded
     set_device(settings.device)
     root = None if directory is None else Path(directory)
     restore_encoding(root, task)
@@ -138,10 +135,10 @@ def run_federation(
     workers = settings.workers or count_workers(federation.genesis)
     trackers = [open_tracker(name, root) for name in settings.track]
     recorder = Recorder(observer, [callbacks] if callable(callbacks) else callbacks, trackers)
-    is_serial = isinstance(task, SerialTask) and task.is_serial
+    is_serial = has_capability(task, SerialTask) and task.is_serial
     with (
         open_stores(root, settings, federation) as stores,
-        tracking(trackers, settings, federation) as results,
+        tracking(trackers, federation) as results,
         open_processes(settings, task, workers if is_serial else 1, is_named=is_named) as computing,
     ):
         if root is not None:
@@ -152,7 +149,7 @@ def run_federation(
         finally:
             simulation.close()
         if root is not None and simulation.state.height < settings.rounds:  # it ended early, and is finished
-            save_settings(root, dataclasses.replace(settings, rounds=simulation.state.height))
+            save_settings(root, end_at(settings, simulation.state.height))
         results["head"] = simulation.state.head_digest.hex()
         blocks = map(stores.blocks.get, range(1, simulation.state.height + 1))
         return RunResult(
@@ -171,7 +168,7 @@ def run_federation(
 
 
 @contextmanager
-def open_processes(settings: RunSettings, task: Task, workers: int, *, is_named: bool) -> Iterator[Task | None]:
+def open_processes(settings: ResolvedSettings, task: Task, workers: int, *, is_named: bool) -> Iterator[Task | None]:
     """Yield a task that computes in ``workers`` processes, or None if this process computes alone.
 
     If the task ``is_named`` by the settings, workers load it themselves. Otherwise they get a copy of the object.
@@ -197,7 +194,7 @@ def open_processes(settings: RunSettings, task: Task, workers: int, *, is_named:
             computing.close()
 
 
-def _build_worker_task(settings: RunSettings, task: Task | None) -> Task:
+def _build_worker_task(settings: ResolvedSettings, task: Task | None) -> Task:
     """In a worker process, return ``task``, or else the task that the settings name."""
     set_device(settings.device)
     if task is None:
@@ -207,10 +204,10 @@ def _build_worker_task(settings: RunSettings, task: Task | None) -> Task:
 
 
 @contextmanager
-def tracking(trackers: Sequence[Tracker], settings: RunSettings, federation: Federation) -> Iterator[dict[str, str]]:
+def tracking(trackers: Sequence[Tracker], federation: Federation) -> Iterator[dict[str, str]]:
     """Context manager: tell the trackers about the run, and at its end about the results that the caller enters."""
     chain = {"chain": get_chain_id(federation.genesis).hex()}
-    facts = {name: item.show(item.get(settings)) for name, item in PARAMETERS.items()}
+    facts = {row["parameter"]: row["value"] for row in describe_settings(federation.settings)}
     for tracker in trackers:
         tracker.start(federation.task.name, facts | dataclasses.asdict(federation.training) | chain)
     try:
@@ -218,26 +215,6 @@ def tracking(trackers: Sequence[Tracker], settings: RunSettings, federation: Fed
     finally:
         for tracker in trackers:
             tracker.end(chain)
-
-
-def choose_settings(
-    settings: RunSettings | None, task: Task | str | None, parameters: Mapping[str, Any]
-) -> tuple[RunSettings, Task]:
-    """Return the settings and the task that the arguments of :func:`flobc.api.run` describe. **Raises** UsageError."""
-    given = dict(read_values(parameters, ("task", "directory", "callbacks")))
-    if isinstance(task, str):
-        given["task"] = task
-    if settings is None:
-        settings = end_schedule(build_settings(given, None if isinstance(task, str) else task))
-        if task is not None and not isinstance(task, str):
-            settings = dataclasses.replace(settings, task=task.name)
-    elif "preset" in given:
-        raise UsageError("Give either settings or a preset, because each sets every parameter.")
-    else:
-        settings = change_settings(settings, given)
-    if settings.data_directory is None:
-        settings = dataclasses.replace(settings, data_directory=get_data_directory())
-    return settings, get_task(settings.task) if task is None or isinstance(task, str) else task
 
 
 def validate_same_run(root: Path, federation: Federation) -> None:
@@ -256,7 +233,7 @@ def validate_same_run(root: Path, federation: Federation) -> None:
 
 @contextmanager
 def open_stores(
-    root: Path | None, settings: RunSettings, federation: Federation, scenario: str | None = None
+    root: Path | None, settings: ResolvedSettings, federation: Federation, scenario: str | None = None
 ) -> Iterator[Stores]:
     """Open the stores of a run in the directory ``root``, or in memory if ``root`` is None.
 

@@ -13,7 +13,7 @@ from pydantic import Field
 
 from flobc.attacks.byzantine_validators import parse_validator_attack
 from flobc.config.file_validation import FileModel, build_model, parsed
-from flobc.config.parameters import FEDERATION, PARAMETERS, TRAINING, Given
+from flobc.config.parameters import FEDERATION, OPTIONS, PARAMETERS, TRAINING, Given
 from flobc.config.value_types import ValueType, choice, duration, number, rate, share, text, whole
 from flobc.simulation.distributions import Constant, Distribution, Nodes, NodeSelection, distribution_of
 
@@ -21,7 +21,7 @@ ACTIONS = ("join", "leave", "crash", "return", "remove")
 
 
 def _list_parameters(*groups: str) -> dict[str, ValueType]:
-    return {item.name: item.kind for item in PARAMETERS.values() if item.group.startswith(groups)}
+    return {item.name: item.kind for item in OPTIONS.values() if item.group.startswith(groups)}
 
 
 _RunParameters = build_model("RunParameters", _list_parameters("preset", FEDERATION, "chain"))
@@ -31,18 +31,10 @@ _TrainingParameters = build_model("TrainingParameters", _list_parameters(TRAININ
 class RunScenario(_RunParameters):  # type: ignore[misc,valid-type]  # mypy cannot follow a generated base class
     """The section ``run``: the parameters of ``flobc run`` for task, members and chain, and the following keys."""
 
-    admission: Annotated[str, parsed(PARAMETERS["admission"].kind)] = "allowlist"
-    """With ``allowlist``, the genesis also contains the trainers that join later by an event."""
     invited: Annotated[int | None, parsed(whole(1, 1_000_000))] = None
     """Number of trainers that may join with the operator's invitation. There is only one invitation."""
     time_limit: Annotated[int, parsed(duration(1))] = 24 * 3_600_000
     """Virtual time after which the simulation ends with an error."""
-
-    @property
-    def given(self) -> Given:
-        """The values of the parameters of ``flobc run`` that were given, by name."""
-        own = ("invited", "time_limit")
-        return {name: value for name, value in self.list_given().items() if name not in own}
 
 
 class TrainingScenario(_TrainingParameters):  # type: ignore[misc,valid-type]
@@ -182,3 +174,11 @@ class Scenario(FileModel):
     partitions: tuple[PartitionScenario, ...] = ()
     clocks: ClocksScenario = ClocksScenario()
     attacks: AttacksScenario = AttacksScenario()
+
+    @property
+    def given(self) -> Given:
+        """The values of the parameters of ``flobc run`` that the scenario gives, by name."""
+        data = {"data_dir" if name == "directory" else name: value for name, value in self.data.list_given().items()}
+        attacks = {"attack": self.attacks.trainers} if self.attacks.trainers else {}
+        values = {**self.run.list_given(), **self.training.list_given(), **data, **attacks}
+        return {name: value for name, value in values.items() if name in OPTIONS}

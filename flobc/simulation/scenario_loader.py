@@ -10,34 +10,25 @@ from typing import Any
 from flobc.adapters.filesystem.text_files import load_text
 from flobc.attacks import choose_attackers
 from flobc.attacks.byzantine_validators import parse_validator_attack
-from flobc.chain.sandbox_keys import derive_operator
 from flobc.config import yaml_loader
 from flobc.config.file_validation import read_model
-from flobc.config.parameters import PARAMETERS, build_settings
-from flobc.config.run_settings import RunSettings, validate_settings
+from flobc.config.parameters import PARAMETERS, TRAINING, Given
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.config.yaml_loader import SourceFile, parse_document
-from flobc.errors import UsageError
+from flobc.errors import ParameterError, UsageError
+from flobc.federation.settings import resolve
 from flobc.protocol.parameter_fields import PPM
 from flobc.report.text_formatting import show_count
 from flobc.simulation.attackers import build_attacks
 from flobc.simulation.network import Node
 from flobc.simulation.scenario import EventScenario, PartitionScenario, RateScenario, Scenario
-from flobc.tasks import get_task
+from flobc.task_api.task import Task
 
-_READ_BY = (
-    ("majority_ratio", "sync", ("bap", "adaptive")),
-    ("max_staleness", "sync", ("ssp", "bap", "adaptive")),
-    ("max_updates_per_round", "sync", ("ssp", "bap", "adaptive")),
-    ("max_trainers", "admission", ("open", "invite")),
-    ("max_joins", "admission", ("open", "invite")),
-    ("invited", "admission", ("invite",)),
-    ("byzantine_share", "aggregator", ("krum", "multi_krum")),
-    ("trim_share", "aggregator", ("trimmed_mean",)),
-)
-"""Keys of ``run`` that have an effect only for some values of another key."""
+_KEYS = {"partition": "data.partition", "validator_partition": "data.validator_partition"}
+"""The keys of the parameters that are neither in the section ``run`` nor in ``training``."""
 
 
-def check_scenario(scenario: Scenario, settings: RunSettings, source: SourceFile) -> None:
+def check_scenario(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
     """Check that the values of different keys fit together. **Raises** UsageError that names line and key."""
     _check_run(scenario, settings, source)
     _check_attacks(scenario, settings, source)
@@ -48,23 +39,10 @@ def check_scenario(scenario: Scenario, settings: RunSettings, source: SourceFile
     _check_events(scenario, settings, source)
 
 
-def _check_run(scenario: Scenario, settings: RunSettings, source: SourceFile) -> None:
-    given = {**scenario.run.given, "invited": scenario.run.invited}
-    training = scenario.training.list_given()
-    try:
-        get_task(settings.task)
-    except UsageError as error:
-        raise source.build_error("run.task", f"cannot be {settings.task!r}: {error}") from error
-    for name, by, values in _READ_BY:
-        actual = PARAMETERS[by].get(settings)
-        sentence = f"has no effect while run.{by} is {actual}; leave it out, or use {' or '.join(values)}."
-        source.require(given.get(name) is None or actual in values, f"run.{name}", sentence)
-    is_one = not {"epochs", "steps"} <= set(training)
-    source.require(is_one, "training.steps", "contradicts training.epochs; give only one of them.")
-    optimizer = training.get("optimizer", "sgd")
-    sentence = f"has no effect on {optimizer}; leave it out, or use sgd."
-    source.require("momentum" not in training or optimizer == "sgd", "training.momentum", sentence)
-    admission = scenario.run.admission
+def _check_run(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
+    admission = settings.params.admission.mode
+    sentence = f"has no effect while run.admission is {admission}; leave it out, or use invite."
+    source.require(scenario.run.invited is None or admission == "invite", "run.invited", sentence)
     if admission != "allowlist":
         joiners = list_joiners(scenario, settings)
         sentence = f"is {admission}, but churn.events has no event of the kind join; add one."
@@ -74,7 +52,7 @@ def _check_run(scenario: Scenario, settings: RunSettings, source: SourceFile) ->
         source.require(members <= settings.params.admission.max_trainers, "run.max_trainers", sentence)
 
 
-def _check_attacks(scenario: Scenario, settings: RunSettings, source: SourceFile) -> None:
+def _check_attacks(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
     key = "attacks.trainers"
     try:
         build_attacks(settings)
@@ -84,7 +62,7 @@ def _check_attacks(scenario: Scenario, settings: RunSettings, source: SourceFile
         raise source.build_error(key, f"cannot be: {error}") from error
 
 
-def _check_nodes(scenario: Scenario, settings: RunSettings, source: SourceFile) -> None:
+def _check_nodes(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
     """Check that the nodes named in events, rates and partitions exist."""
     counts = {"trainers": settings.trainers, "validators": settings.validators}
     churn = scenario.churn
@@ -105,7 +83,7 @@ def _check_nodes(scenario: Scenario, settings: RunSettings, source: SourceFile) 
         source.require(is_later, f"partitions.{index}.to", "must be later than the partition's from.")
 
 
-def _check_events(scenario: Scenario, settings: RunSettings, source: SourceFile) -> None:
+def _check_events(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
     """Check that each node's events are possible in this order. For example, only a stopped node can return."""
     runs: dict[Node, tuple[bool, int]] = {}
     events = sorted(enumerate(scenario.churn.events), key=lambda item: (item[1].at, item[0]))
@@ -132,7 +110,7 @@ def _check_events(scenario: Scenario, settings: RunSettings, source: SourceFile)
             runs[node] = (begins, event.at)
 
 
-def list_joiners(scenario: Scenario, settings: RunSettings, role: str = "trainer") -> frozenset[int]:
+def list_joiners(scenario: Scenario, settings: ResolvedSettings, role: str = "trainer") -> frozenset[int]:
     """Return the numbers of the nodes of a role that join by an event. They do not run at the beginning."""
     joining = [(index, event) for index, event in enumerate(scenario.churn.events) if event.what == "join"]
     nodes = (node for index, event in joining for node in list_nodes(event, settings, "event", index))
@@ -140,7 +118,7 @@ def list_joiners(scenario: Scenario, settings: RunSettings, role: str = "trainer
 
 
 def list_nodes(
-    part: EventScenario | RateScenario | PartitionScenario, settings: RunSettings, kind: str, index: int
+    part: EventScenario | RateScenario | PartitionScenario, settings: ResolvedSettings, kind: str, index: int
 ) -> list[Node]:
     """Return the nodes that an event, rate or partition affects.
 
@@ -157,73 +135,52 @@ class SimulationSpec:
     """A checked scenario with the run settings derived from it. ``text`` is the scenario's YAML, if it was loaded."""
 
     scenario: Scenario
-    settings: RunSettings
+    settings: ResolvedSettings
     text: str = ""
 
 
 def load_simulation(
-    path: Path, changes: dict[str, Any] | None = None, data_directory: Path | None = None
+    path: Path, changes: Given | None = None, data_directory: Path | None = None, task: Task | None = None
 ) -> SimulationSpec:
     """Return the simulation that a file describes.
 
     ``changes`` override parameters in its section ``run``. ``data_directory`` is used if the scenario names no
-    directory for data sets.
+    directory for data sets. ``task`` replaces the task that the scenario names.
 
     **Raises** DataError if the file cannot be read, UsageError that names file, line and key.
     """
-    return read_simulation(path.name, load_text(path, "scenario", "docs/simulation.md"), changes, data_directory)
+    return read_simulation(path.name, load_text(path, "scenario", "docs/simulation.md"), changes, data_directory, task)
 
 
 def read_simulation(
-    name: str, text: str, changes: dict[str, Any] | None = None, data_directory: Path | None = None
+    name: str, text: str, changes: Given | None = None, data_directory: Path | None = None, task: Task | None = None
 ) -> SimulationSpec:
     """Like ``load_simulation``, but parse ``text``.
 
     **Raises** UsageError that names the file ``name``, line and key.
     """
     source, root = parse_document(name, text)
-    return dataclasses.replace(check_simulation(source, root, changes, data_directory), text=text)
+    return dataclasses.replace(check_simulation(source, root, changes, data_directory, task), text=text)
 
 
 def check_simulation(
     source: SourceFile,
     root: yaml_loader.Node,
-    changes: dict[str, Any] | None = None,
+    changes: Given | None = None,
     data_directory: Path | None = None,
+    task: Task | None = None,
 ) -> SimulationSpec:
     """Like ``read_simulation``, but start from the root node of a parsed file.
 
     **Raises** UsageError that names file, line and key.
     """
     scenario = read_model(Scenario, source, root)
-    run = scenario.run.model_copy(update=changes)
-    data = scenario.data.model_copy(update={"directory": scenario.data.directory or data_directory})
-    scenario = scenario.model_copy(update={"run": run, "data": data})
-    settings = build_simulation_settings(scenario)
+    given = {**({"data_dir": data_directory} if data_directory else {}), **scenario.given, **(changes or {})}
+    try:
+        settings, _ = resolve(given, task, purpose="simulation")
+    except ParameterError as error:
+        name = error.parameter.partition(".")[0]
+        key = _KEYS.get(name) or f"{'training' if PARAMETERS[name].group == TRAINING else 'run'}.{name}"
+        raise source.build_error(key, f"cannot be applied: {error}") from error
     check_scenario(scenario, settings, source)
     return SimulationSpec(scenario, settings)
-
-
-def build_simulation_settings(scenario: Scenario) -> RunSettings:
-    """Return a scenario's run settings: the values of its preset, changed by the scenario's own values.
-
-    By default, updates are not encrypted, because that would take most of the time with a thousand trainers.
-
-    **Raises** UsageError.
-    """
-    settings = build_settings({"encryption": "open", **scenario.run.given, **scenario.training.list_given()})
-    settings = dataclasses.replace(
-        settings,
-        partition=scenario.data.partition or settings.partition,
-        validator_partition=scenario.data.validator_partition or settings.validator_partition,
-        data_directory=scenario.data.directory,
-        attacks=scenario.attacks.trainers,
-    )
-    admission = settings.params.admission
-    if "max_trainers" not in scenario.run.given:
-        admission = dataclasses.replace(admission, max_trainers=max(settings.trainers, admission.max_trainers))
-    if admission.mode == "invite":
-        admission = dataclasses.replace(admission, operator=derive_operator(settings.seed).public_key)
-    settings = dataclasses.replace(settings, params=dataclasses.replace(settings.params, admission=admission))
-    validate_settings(settings)
-    return settings

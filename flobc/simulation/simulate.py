@@ -11,9 +11,9 @@ from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import Observer
 from flobc.chain.run_directory import settings_to_json
 from flobc.chain.verification import VerifyReport, verify_chain
-from flobc.config.run_settings import build_train_settings
 from flobc.federation.data_shards import Shards, build_shards
 from flobc.federation.genesis_builder import Federation, build_genesis, derive_identities
+from flobc.federation.settings import fit_to_model
 from flobc.frameworks.pytorch.device import get_device, set_device
 from flobc.numerics.thread_pool import available_cores
 from flobc.protocol.consensus.state import ChainState
@@ -23,7 +23,7 @@ from flobc.simulation.faulty_engine import FaultyEngine
 from flobc.simulation.result_tables import Results, save_results
 from flobc.simulation.runner import open_processes, open_stores
 from flobc.simulation.scenario_loader import SimulationSpec, list_joiners
-from flobc.task_api.batched_task import prefers_many
+from flobc.task_api.calls import prefers_many
 from flobc.task_api.task import Task
 from flobc.tasks import get_task
 
@@ -115,15 +115,12 @@ def build_federation(simulation: SimulationSpec, task: Task) -> Federation:
     """Return the keys, the genesis and the first model. The genesis lacks the nodes that must be admitted later."""
     settings = simulation.settings
     trainers, validators = derive_identities(settings)
-    late = (
-        list_joiners(simulation.scenario, settings) if simulation.scenario.run.admission != "allowlist" else frozenset()
-    )
+    late = list_joiners(simulation.scenario, settings) if settings.params.admission.mode != "allowlist" else frozenset()
     members = [key.public_key for index, key in enumerate(trainers) if index not in late]
     added = list_joiners(simulation.scenario, settings, "validator")
     first = [key.public_key for index, key in enumerate(validators) if index not in added]
     genesis, initial = build_genesis(settings, task, members, first)
-    training = build_train_settings(task.default_settings, settings.training)
-    return Federation(task, training, genesis, initial, trainers, validators)
+    return Federation(task, fit_to_model(settings, task, genesis.model), genesis, initial, trainers, validators)
 
 
 def build_results(simulation: SimulationSpec, simulated: FaultyEngine, shards: Shards) -> Results:

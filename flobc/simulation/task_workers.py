@@ -23,8 +23,8 @@ from flobc.frameworks.thread_limits import prepare_worker, renew_default_generat
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, load_nothing, train_updates
 from flobc.process_memory import keep_freed_memory
 from flobc.process_pool import ProcessPool
-from flobc.task_api.batched_task import evaluate_many, judge_many, prefers_many, train_many
-from flobc.task_api.task import Evaluation, Examples, Task, TrainResult, TrainSettings, Vector, measure
+from flobc.task_api.calls import evaluate_many, judge_many, measure, prefers_many, train_many
+from flobc.task_api.task import Evaluation, Examples, Task, TrainResult, TrainSettings, Vector
 
 _NICENESS = 10
 """Workers run at a lower priority than the main process, because all workers sometimes wait for the main process.

@@ -1,4 +1,4 @@
-"""The states that the trainers of one process keep for themselves (:mod:`flobc.task_api.local_state`)."""
+"""The states that the trainers of one process keep for themselves."""
 
 from __future__ import annotations
 
@@ -8,8 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from flobc.adapters.filesystem.local_states import FileLocalStates
-from flobc.task_api.evaluation_feedback import FeedbackTask
-from flobc.task_api.local_state import StatefulTask, StateMeasuringTask
+from flobc.task_api.capabilities import FeedbackTask, RoundTestingTask, StatefulTask, has_capability
 from flobc.task_api.task import Examples, Task, Vector
 
 
@@ -25,23 +24,23 @@ class TrainerStates:
         self._temporary = None
         self.files = None
         self.feedback: list[bytes] = []
-        if isinstance(task, StatefulTask):
+        if has_capability(task, StatefulTask):
             if directory is None:
                 self._temporary = tempfile.TemporaryDirectory(prefix="flobc-states-")
                 directory = Path(self._temporary.name)
             self.files = FileLocalStates(directory, flush=self._temporary is None)
 
     def choose_test(self, height: int) -> Callable[[Vector, Examples], dict[str, float]] | None:
-        """Return a test that uses the states after the round ``height``, or None if the ordinary test applies."""
-        if self.files is None or not isinstance(self._task, StateMeasuringTask):
+        """Return the task's own test of the round ``height``, or None if the ordinary test applies."""
+        if not has_capability(self._task, RoundTestingTask):
             return None
-        states = self._read(self.files, height)
-        return partial(self._task.measure_with_states, states=states) if any(states) else None
+        states = [] if self.files is None else self._read(self.files, height)
+        return partial(self._task.measure_round, height=height, states=states)
 
     def store_feedback(self, height: int, load_model: Callable[[], Vector]) -> None:
         """Extend ``feedback`` to the model of ``height``. Evaluate this model, unless its results are stored."""
         task = self._task
-        if self.files is None or not isinstance(task, FeedbackTask) or not task.get_feedback_receiver():
+        if self.files is None or not has_capability(task, FeedbackTask) or not task.get_feedback_receiver():
             return
         for each in range(len(self.feedback) + 1, height + 1):
             results = self.files.read_feedback(each)

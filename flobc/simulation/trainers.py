@@ -20,7 +20,7 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Join, UpdateHeader
 from flobc.simulation.clock_skew import NodeClock
 from flobc.simulation.stragglers import Speeds
-from flobc.task_api.batched_task import prefers_many
+from flobc.task_api.calls import prefers_many
 from flobc.task_api.task import Examples, TrainSettings
 
 R = TypeVar("R")

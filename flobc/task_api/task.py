@@ -7,7 +7,6 @@ The interface uses flat float32 vectors, so a task can be written with any libra
 from __future__ import annotations
 
 import hashlib
-import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -20,7 +19,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flobc.errors import DataError, UsageError
-from flobc.protocol.genesis import ModelSpec, TensorKind, place_tensors
+from flobc.protocol.genesis import TensorKind, place_tensors
 from flobc.task_api.lazy_array import LazyArray
 from flobc.task_api.train_settings import TrainSettings as TrainSettings  # noqa: PLC0414 - a part of what a task is
 
@@ -321,90 +320,6 @@ class DataSource:
 
 
 @runtime_checkable
-class DataDependentTask(Protocol):
-    """Optional interface of a task whose model can only be described with examples."""
-
-    def describe_with(self, source: DataSource) -> None:
-        """Set the data source. This is called before ``model_info``, which may need some examples."""
-
-
-@runtime_checkable
-class PartitionedTask(Protocol):
-    """Optional interface of a task whose data is already divided, so FLoBC must not divide it."""
-
-    def load_partitions(self, source: DataSource, partitions: int) -> Splits:
-        """Return one example per partition in ``train`` and ``validation``; ``test`` may have any examples.
-
-        Trainer i gets example i of ``train``. The validators get the examples of ``validation`` in turn. An update's
-        weight follows the number of examples in its ``TrainResult``.
-        """
-
-
-@runtime_checkable
-class RoundAwareTask(Protocol):
-    """Optional interface of a task whose test needs the number of the round."""
-
-    def mark_round(self, test: Examples, height: int) -> Examples:
-        """Return the test set with which the model of this height is measured."""
-
-
-@runtime_checkable
-class NotingTask(Protocol):
-    """Optional interface of a task that tells people how it understood their data or program."""
-
-    @property
-    def notes(self) -> Sequence[str]:
-        """Sentences to show before the training. The data was loaded before."""
-
-
-@runtime_checkable
-class ExplainedTask(NotingTask, Protocol):
-    """Optional interface of a task that decides itself how to read its data, and says so."""
-
-    def get_encoding(self) -> Mapping[str, Any]:
-        """How the inputs and outputs of the model are encoded, as JSON data. An exported model includes it."""
-
-    def keep_encoding(self, encoding: Mapping[str, Any]) -> None:
-        """Use an earlier result of ``get_encoding``, instead of deriving one from the data. Call this first."""
-
-
-@runtime_checkable
-class AdvisingTask(Protocol):
-    """Optional interface of a task that notices when a trained model is of little use, whatever its metrics say."""
-
-    def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
-        """Return what is wrong with the model ``vector``, of shape (D,), and what to try; nothing if all is well.
-
-        ``is_private``: whether the model was trained with differential privacy.
-        """
-
-
-@runtime_checkable
-class ExportableTask(Protocol):
-    """Optional interface of a task that can restore its model as an object of the model's library, and export it.
-
-    ``model`` describes the chain's model. All methods **raise** UsageError if this task's model has other tensors.
-    """
-
-    def restore_model(self, vector: Vector, model: ModelSpec) -> Any:
-        """Return the library's own object, such as a ``torch.nn.Module``, ready to predict."""
-
-    def encode_model(self, vector: Vector, model: ModelSpec) -> bytes:
-        """Return a safetensors file with all tensors, which the model's library can load."""
-
-    def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
-        """Write a folder that the model's library can load."""
-
-
-@runtime_checkable
-class MeasuringTask(Protocol):
-    """Optional interface of a task with its own metrics on the test set. They do not affect the chain."""
-
-    def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
-        """Return ``loss`` and the metrics by name, the most important metric first."""
-
-
-@runtime_checkable
 class Task(Protocol):
     """A model, its data, its training and its evaluation, in any library. For torch, ``TorchTask`` implements this.
 
@@ -491,23 +406,3 @@ class Task(Protocol):
             vector: The model, float32 of shape (D,).
             examples: A validator's shard, or the test set.
         """
-
-
-def is_replaced(kind: type, single: str, many: str) -> bool:
-    """Return whether a subclass replaces the method ``single``, but inherits ``many``.
-
-    The inherited ``many`` does the same work in another way, and would ignore the replacement.
-    """
-    first = next((each for each in kind.__mro__ if single in vars(each) or many in vars(each)), kind)
-    return hasattr(kind, many) and many not in vars(first)
-
-
-def measure(task: Task, vector: Vector, examples: Examples) -> dict[str, float]:
-    """Return the loss of ``vector`` on the test set, and the task's metrics.
-
-    By default, the only metric is the accuracy. It is missing if the task reports NaN, because it then has none.
-    """
-    if isinstance(task, MeasuringTask) and not is_replaced(type(task), "evaluate", "measure"):
-        return dict(task.measure(vector, examples))
-    evaluation = task.evaluate(vector, examples)
-    return {"loss": evaluation.loss} | ({} if math.isnan(evaluation.accuracy) else {"accuracy": evaluation.accuracy})

@@ -7,7 +7,14 @@ from math import cos, pi
 from typing import Literal, get_args
 
 from flobc.errors import UsageError
-from flobc.protocol.parameter_fields import convert_parameters, declare, validate_parameters
+from flobc.protocol.parameter_fields import (
+    WITHOUT_NOISE,
+    convert_parameters,
+    declare,
+    unless,
+    validate_parameters,
+    when,
+)
 
 OptimizerName = Literal["sgd", "adam", "adamw"]
 Autocast = Literal["none", "bfloat16"]
@@ -46,17 +53,21 @@ class TrainSettings:
 
     optimizer: OptimizerName = declare("sgd", "local optimizer", choices=get_args(OptimizerName))
     learning_rate: float = declare(0.1, "local learning rate", above=True)
-    momentum: float = declare(0.0, "momentum of sgd")
-    batch_size: int = declare(32, "examples per step", minimum=1)
-    epochs: int | None = declare(1, "passes over the shard per update", minimum=1)
+    momentum: float = declare(0.0, "momentum of sgd", read_if=(WITHOUT_NOISE, when("optimizer", "sgd")))
+    batch_size: int = declare(32, "examples per step", minimum=1, read_if=(WITHOUT_NOISE,))
+    epochs: int | None = declare(1, "passes over the shard per update", minimum=1, read_if=(WITHOUT_NOISE,))
     steps: int | None = declare(None, "batches per update, instead of epochs", minimum=1)
-    proximal_mu: float = declare(0.0, "strength of the pull towards the received model")
-    weight_decay: float = declare(0.0, "decay of the weights per step")
-    clip_norm: float = declare(0.0, "largest norm of a gradient; 0: no limit")
-    autocast: Autocast = declare("none", "data type in which torch computes where possible", choices=get_args(Autocast))
+    proximal_mu: float = declare(0.0, "strength of the pull towards the received model", read_if=(WITHOUT_NOISE,))
+    weight_decay: float = declare(0.0, "decay of the weights per step", read_if=(WITHOUT_NOISE,))
+    clip_norm: float = declare(0.0, "largest norm of a gradient; 0: no limit", read_if=(WITHOUT_NOISE,))
+    autocast: Autocast = declare(
+        "none", "data type in which torch computes where possible", choices=get_args(Autocast), read_if=(WITHOUT_NOISE,)
+    )
     warmup_rounds: int = declare(0, "rounds of warm-up, in which the learning rate rises")
     schedule: Schedule = declare("constant", "how the learning rate falls after warm-up", choices=get_args(Schedule))
-    schedule_rounds: int = declare(0, "round at which the schedule ends (flobc run: its last round)")
+    schedule_rounds: int = declare(
+        0, "round at which the schedule ends; by default the last round", read_if=(unless("schedule", "constant"),)
+    )
     round: int = field(default=0, compare=False, repr=False)
     """Number of the round that trains, from 1, or 0 for no particular round. Users cannot set it."""
 

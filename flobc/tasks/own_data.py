@@ -52,6 +52,7 @@ from flobc.frameworks.pytorch.model_factory import find_other_frozen, read_vecto
 from flobc.frameworks.pytorch.objectives import OBJECTIVES, Objective, find_scores
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.protocol.genesis import ModelSpec
+from flobc.task_api.capabilities import Suggestions
 from flobc.task_api.task import DataSource, Evaluation, Examples, Splits, TrainSettings, Vector
 from flobc.tasks.export_files import load_exported_tensors, read_exported_encoding
 from flobc.tasks.models import build_image_cnn, build_mlp, build_resnet18, build_softmax
@@ -110,6 +111,10 @@ class DataTask(TorchTask):
     def notes(self) -> Sequence[str]:
         """Sentences about the data that was loaded, for people."""
         return self._notes
+
+    def suggest_settings(self, trainers: int) -> Suggestions:
+        """Return no server optimiser for a pretrained model: it converges in a few rounds, and momentum overshoots."""
+        return Suggestions({"server_optimizer": "none"} if is_pretrained(self._options.model) else {})
 
     def get_encoding(self) -> Mapping[str, Any]:
         """Return how the data is encoded, and the name of the model.

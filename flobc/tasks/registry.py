@@ -16,6 +16,7 @@ from types import ModuleType
 from flobc.data.task_uri import PREFIX, parse_data_name
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
+from flobc.task_api.capabilities import validate_capabilities
 from flobc.task_api.task import Task, TrainSettings
 from flobc.tasks.synthetic import SyntheticOptions, build_synthetic_task
 
@@ -188,4 +189,5 @@ def _check_task(candidate: object, path: str) -> Task:
         missing.append("default_settings")
     if missing or not isinstance(candidate, Task):
         raise UsageError(f"{path} is not a task: it lacks {', '.join(missing)}; see docs/tasks.md.")
+    validate_capabilities(candidate)
     return candidate

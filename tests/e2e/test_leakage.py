@@ -11,11 +11,12 @@ import pytest
 
 from flobc import run
 from flobc.cli.main import main
-from flobc.config.run_settings import RunSettings, get_preset
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.experiments.privacy_attacks.evaluation import LeakageEvaluation
 from flobc.experiments.privacy_attacks.threat_models import POSITIONS, ObservedChain
 from flobc.federation.data_shards import build_shards
 from flobc.tasks import get_task
+from tests.support.settings import resolve_keywords
 
 ONE_STEP = {"steps": 1, "batch_size": 8, "optimizer": "sgd", "learning_rate": 0.1}
 """Each update gives away most of its examples."""
@@ -46,9 +47,9 @@ paper:
 
 def measure(folder: Path, payloads: str, attacks: tuple[str, ...], **changes: Any) -> dict[str, dict[str, float]]:
     """How much more than by guessing each party finds, in points, by attack and position."""
-    preset = get_preset("default")
+    preset = resolve_keywords()
     params = dataclasses.replace(preset.params, payloads=payloads)
-    settings: RunSettings = dataclasses.replace(preset, task="digits:mlp", rounds=1, params=params, **changes)
+    settings: ResolvedSettings = dataclasses.replace(preset, task="digits:mlp", rounds=1, params=params, **changes)
     result = run(settings, directory=folder / payloads)
     chain = ObservedChain(folder / payloads, result.federation, folder)
     evaluation = LeakageEvaluation(chain, build_shards(settings, get_task(settings.task)), settings.seed)

@@ -15,10 +15,11 @@ from flobc.ports.stores import Payload
 from flobc.protocol.blocks import FACTOR_ONE, Reason
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Fault
-from flobc.protocol.trust import INITIAL_TRUST, TrustParams
+from flobc.protocol.trust import INITIAL_TRUST
 from tests.support.dialogue import identity
 from tests.support.embedded import Simulation, build_settings
 from tests.support.forgers import ForgedRun, Forger, forge_chunks, forge_header, resign
+from tests.support.settings import SIMPLE
 
 FORGER = 3
 HONEST = (0, 1, 2)
@@ -85,7 +86,7 @@ def test_invalid_payload_is_a_fault_of_its_trainer_alone(codec: str, forger: For
     for block in simulation.blocks:
         votes = dict(zip([item.trainer for item in block.body.decisions], block.body.votes, strict=True))
         assert {vote.fault for vote in votes[simulation.trainer_key(FORGER)].votes} == {fault}
-    assert get_trust(simulation, FORGER) == TrustParams().floor
+    assert get_trust(simulation, FORGER) == SIMPLE.trust.floor
     require_honest_unharmed(simulation)
 
 
@@ -294,5 +295,5 @@ def test_two_headers_for_one_identity_are_evidence() -> None:
     simulation = forge(equivocate)
     evidence = [len(block.body.evidence) for block in simulation.blocks]
     assert sum(evidence) >= 1
-    assert get_trust(simulation, FORGER) == TrustParams().floor
+    assert get_trust(simulation, FORGER) == SIMPLE.trust.floor
     require_honest_unharmed(simulation)

@@ -15,7 +15,7 @@ from flobc.adapters.filesystem.stores import FilePayloads, get_payload_name
 from flobc.chain.readers import open_chain
 from flobc.chain.round_observers import Observer
 from flobc.chain.verification import verify_chain
-from flobc.config.run_settings import RunSettings
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.federation.data_shards import build_shards
 from flobc.federation.genesis_builder import build_federation
 from flobc.protocol.blocks import Block, compute_header_digest
@@ -31,7 +31,7 @@ ROUNDS = 2
 SCHEMES = ("bsp", "ssp", "bap")
 
 
-def build_tried(scheme: str) -> RunSettings:
+def build_tried(scheme: str) -> ResolvedSettings:
     """With trust: a round closes with a quorum's votes on each update, and the weights follow from which they were."""
     return build_settings(scheme, params={"codec": "int16"}, rounds=ROUNDS)
 
@@ -121,7 +121,7 @@ def test_a_run_killed_again_and_again_gets_there(scheme: str, codec: str, writes
     require_undisturbed(simulation)
 
 
-def start_and_kill(root: Path, settings: RunSettings, writes: int) -> None:
+def start_and_kill(root: Path, settings: ResolvedSettings, writes: int) -> None:
     """A run in a directory, killed: only the operating system closes its files."""
     federation, shards = build_federation(settings, task), build_shards(settings, task)
     with open_stores(root, settings, federation) as stores:

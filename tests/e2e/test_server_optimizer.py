@@ -15,7 +15,6 @@ from flobc.chain.export import export_chain
 from flobc.chain.model_replay import ModelReplay
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
-from flobc.config.parameters import build_settings, read_values
 from flobc.errors import UsageError, VerificationError
 from flobc.experiments.privacy_attacks.known_model_changes import read_last_round
 from flobc.federation.model_export import export_model
@@ -30,6 +29,7 @@ from flobc.protocol.messages import OptimizerState, Treatment
 from flobc.protocol.params import PICO
 from flobc.task_api.task import Evaluation, Examples, ModelInfo, Splits, TensorInfo, TrainResult, TrainSettings
 from tests.support import small_chain
+from tests.support.settings import resolve_keywords
 
 pytestmark = pytest.mark.e2e
 
@@ -205,7 +205,7 @@ def test_invalid_result_of_a_lying_quorum(lie, full: bool, rule: str, tmp_path: 
 
 
 def choose(**values):
-    return build_settings(read_values(values)).params.optimizer
+    return resolve_keywords(**values).params.optimizer
 
 
 def test_each_optimiser_has_its_own_defaults():

@@ -16,10 +16,9 @@ from flobc.chain.archive import archive_chain, list_parts
 from flobc.chain.export import export_chain
 from flobc.chain.model_replay import ModelReplay
 from flobc.chain.readers import open_chain
-from flobc.config.parameters import build_settings, read_values
-from flobc.config.run_settings import COMPRESS_FROM, build_default, settle_codec
 from flobc.errors import UsageError, VerificationError
 from flobc.federation.genesis_builder import build_federation, choose_params
+from flobc.federation.settings import COMPRESS_FROM, choose_codec
 from flobc.node.aggregation import find_result_defect
 from flobc.node.local_update import find_mechanism
 from flobc.protocol.blocks import Closing
@@ -29,6 +28,7 @@ from flobc.protocol.roles.trainer import choose_residual
 from flobc.task_api.model_spec import build_model_spec
 from flobc.tasks import get_task
 from tests.support.dialogue import Chain, build_params, digest
+from tests.support.settings import resolve_keywords
 
 pytestmark = pytest.mark.e2e
 
@@ -146,26 +146,26 @@ def test_a_step_changes_only_its_share_of_the_model() -> None:
     ],
 )
 def test_the_default_codec_follows_the_model(given: dict, trained: int, codec: str) -> None:
-    assert settle_codec(build_settings(read_values(given)).params, trained, is_sgd=True).codec == codec
+    assert choose_codec(resolve_keywords(**given).params, trained, is_sgd=True).codec == codec
 
 
 def test_a_task_without_torch_is_not_taken_to_use_sgd() -> None:
     spec = ModelSpec((TensorSpec("w", (COMPRESS_FROM,), "float32", "train"),), COMPRESS_FROM, 1 << 17)
-    assert choose_params(build_default(), get_task(TASK), spec).codec == "sign"
+    assert choose_params(resolve_keywords(), get_task(TASK), spec).codec == "sign"
 
 
 @pytest.mark.parametrize(("options", "is_warned"), [({}, True), ({"min_updates": 3}, False), ({"trainers": 30}, False)])
 def test_a_sample_that_is_too_small_to_hide_an_update_is_warned_of(
     caplog: pytest.LogCaptureFixture, options: dict, is_warned: bool
 ) -> None:
-    settings = build_settings(read_values({"task": TASK, "trainers": 10, "participation": "10%", **options}))
+    settings = resolve_keywords(**{"task": TASK, "trainers": 10, "participation": "10%", **options})
     build_federation(settings, get_task(TASK))
     assert ("draws only 1 of the 10 trainers" in caplog.text, bool(caplog.text)) == (is_warned, is_warned)
 
 
 def test_private_steps_are_sized_for_the_trainers_of_a_round() -> None:
     """PRIV-12."""
-    settings = build_settings(read_values({"trainers": 20, "participation": "25%", "dp_epsilon": 8}))
+    settings = resolve_keywords(**{"trainers": 20, "participation": "25%", "dp_epsilon": 8})
     assert find_mechanism(build_federation(settings, get_task(settings.task)).genesis).trainers == 5
 
 
@@ -174,7 +174,7 @@ def test_private_steps_are_sized_for_the_trainers_of_a_round() -> None:
 )
 def test_only_sgd_makes_a_chain_sparse_by_default(optimizer: str, loop, codec: str) -> None:
     task = TorchTask("wide", lambda: nn.Linear(1_000, 500), None, TrainSettings(optimizer=optimizer), train_model=loop)
-    assert choose_params(build_default(), task, build_model_spec(task.model_info(), 1 << 17)).codec == codec
+    assert choose_params(resolve_keywords(), task, build_model_spec(task.model_info(), 1 << 17)).codec == codec
 
 
 @pytest.mark.parametrize(

@@ -15,13 +15,14 @@ from kafka.admin import KafkaAdminClient  # type: ignore[import-untyped]
 from flobc.adapters.kafka.clients import KafkaSettings, open_client
 from flobc.chain.model_history import SHORTEST_INTERVAL
 from flobc.chain.run_directory import load_genesis
-from flobc.config.run_settings import RunSettings, get_preset
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.errors import FlobcError
 from flobc.ops.doctor import check_kafka, check_redis
 from flobc.ops.local.system import create_system
 from flobc.ports.topics import get_topic_names
 from tests.support.disks import SmallDisk
 from tests.support.scraping import parse_samples
+from tests.support.settings import resolve_keywords
 from tests.support.system import LEDGERS, ROUND_TIMEOUT_S, TASK, TRAINERS, VALIDATORS, WholeSystem, running
 from tools.sizing import ENTRY_BYTES, Deployment, compute_block_bytes, compute_log_bytes, compute_state_bytes
 
@@ -61,8 +62,8 @@ class Volumes:
         assert before.items() <= self.system.list_processes().items()
 
 
-def build_settings() -> RunSettings:
-    settings = get_preset("default")
+def build_settings() -> ResolvedSettings:
+    settings = resolve_keywords()
     params = replace(settings.params, sync=replace(settings.params.sync, round_timeout_ms=1000 * ROUND_TIMEOUT_S))
     return replace(settings, task=TASK, trainers=TRAINERS, validators=VALIDATORS, params=params)
 

@@ -16,7 +16,6 @@ import pytest
 from flobc.adapters.grpc import LedgerClient, TlsSettings
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import EXIT_STOPPED, EXIT_USAGE, EXIT_VERIFICATION, main
-from flobc.config.run_settings import RunSettings
 from flobc.errors import TransientError
 from flobc.frameworks.thread_limits import prepare_worker
 from flobc.ops.local.free_ports import find_free_port
@@ -33,6 +32,7 @@ from tests.support.dialogue import build_joint_params
 from tests.support.secure_kafka import SecureKafka, start_secure_kafka
 from tests.support.secure_redis import SecureRedis, start_secure_redis
 from tests.support.services import TASK, wait_until
+from tests.support.settings import make_settings
 
 pytestmark = pytest.mark.slow
 
@@ -138,7 +138,7 @@ def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecureSystem]:
 def create_chain(system: SecureSystem) -> None:
     params = build_joint_params("bsp", round_timeout_ms=4_000)
     create_system(
-        system.root, RunSettings(task=TASK, trainers=1, validators=VALIDATORS, params=params, chunk_size=4, seed=3), 1
+        system.root, make_settings(task=TASK, trainers=1, validators=VALIDATORS, params=params, chunk_size=4, seed=3), 1
     )
     system.kafka.allow(get_chain_id(load_genesis(system.root)).hex()[:16], USERS)
 

@@ -18,7 +18,6 @@ import pytest
 
 import flobc.simulation.simulate as simulation
 from flobc import run
-from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, FlobcError
 from flobc.node.scorer import LocalScorer
 from flobc.simulation.scenario_loader import read_simulation
@@ -27,6 +26,7 @@ from flobc.simulation.task_workers import TaskInProcesses
 from flobc.task_api.task import DataSource, Examples
 from flobc.tasks import get_task
 from tests.support.ports import wait_until
+from tests.support.settings import make_settings
 
 pytestmark = pytest.mark.slow
 
@@ -158,7 +158,7 @@ def test_a_run_is_the_same_with_and_without_processes(monkeypatch: pytest.Monkey
     monkeypatch.setattr(type(task), "is_serial", True, raising=False)
     heads = []
     for workers in (1, 2):
-        settings = RunSettings(task="examples.numpy_task:task", trainers=4, validators=2, rounds=2, workers=workers)
+        settings = make_settings(task="examples.numpy_task:task", trainers=4, validators=2, rounds=2, workers=workers)
         heads.append(run(settings, task=task).state.head_digest)
         assert bool(ahead) == (workers > 1)
     assert heads[0] == heads[1]

@@ -1,3 +1,5 @@
+from dataclasses import replace
+
 import numpy as np
 import pytest
 from hypothesis import given
@@ -9,8 +11,8 @@ from flobc.numerics.codecs.chunking import count_chunk_bytes, decode_update, enc
 from flobc.numerics.codecs.registry import CODEC_NAMES, get_codec
 from flobc.numerics.flat_vectors import BaseModel, Layout, build_candidate
 from flobc.protocol.consensus.voting import MAX_CHUNK_EXTRA_BYTES, count_trained_bytes
-from flobc.protocol.params import ChainParams
 from tests.support import aggregation_reference as reference
+from tests.support.settings import SIMPLE
 
 BLOCK_CODECS = {"int16": (15, 256), "int8": (7, 64)}
 LAYOUT = Layout(600, 640, 700)
@@ -108,7 +110,7 @@ def test_block_codecs_round_half_to_even(codec, delta):
 @given(st.integers(1, 10_000) | st.integers(1, 2**32), st.integers(1, 8))
 def test_no_codec_takes_more_than_a_header_may_claim(codec, count, shift):
     """ROUND-2: whatever the chunk size."""
-    limit = count_trained_bytes(ChainParams(codec=codec, density_shift=shift), count) + MAX_CHUNK_EXTRA_BYTES
+    limit = count_trained_bytes(replace(SIMPLE, codec=codec, density_shift=shift), count) + MAX_CHUNK_EXTRA_BYTES
     assert get_codec(codec, shift).count_bytes(count) <= limit
 
 

@@ -5,6 +5,7 @@ from hypothesis import strategies as st
 
 from flobc.protocol.trust import INITIAL_TRUST, TRUST_ONE, Scored, TrustParams, compute_shares
 from flobc.protocol.trust_policies import admit, admit_genesis, credit, effective_trust
+from tests.support.settings import SIMPLE
 from tests.support.trust_simulation import KINDS, key_of, play
 
 TRAINERS = tuple(bytes([i]) * 32 for i in range(8))
@@ -163,7 +164,7 @@ def test_largest_remainder(parts, whole):
 @given(st.integers(0, 2**32))
 def test_the_default_constants_do_what_the_spec_says(seed):
     """The reasoning of spec/TRUST.md, whatever the luck: see the kinds in the support module."""
-    trust = {kind.name: play(TrustParams(), seed)[-1].entries[key_of(kind)].trust for kind in KINDS}
+    trust = {kind.name: play(SIMPLE.trust, seed)[-1].entries[key_of(kind)].trust for kind in KINDS}
     assert max(trust["a little noise"], trust["much noise"]) < INITIAL_TRUST // 4
     assert trust["late, every 3rd round"] > INITIAL_TRUST * 9 // 10
     assert trust["silent from round 10"] > INITIAL_TRUST * 9 // 10

@@ -48,9 +48,10 @@ from flobc.protocol.messages import (
     encode_record,
     sign,
 )
-from flobc.protocol.params import AdmissionParams, ChainParams, ScoringParams
+from flobc.protocol.params import AdmissionParams, ChainParams
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.protocol.trust import WEIGHT_ONE
+from tests.support.settings import SIMPLE
 
 MODEL = ModelSpec((TensorSpec("w", (4,), "float32", "train"),), size=4, chunk_size=4)
 
@@ -77,7 +78,7 @@ def build_params(scheme: str = "bap", *, scoring: Any = "alone", **changes: Any)
 
     ``scoring`` is the mode of scoring, and ``mode`` that of admission.
     """
-    params = ChainParams(sync=SyncParams(scheme=scheme), scoring=ScoringParams(mode=scoring))
+    params = replace(SIMPLE, sync=SyncParams(scheme=scheme), scoring=replace(SIMPLE.scoring, mode=scoring))
     for name, value in changes.items():
         groups = ("sync", "trust", "weights", "admission", "scoring", "aggregation")
         group = next((item for item in groups if hasattr(getattr(params, item), name)), None)

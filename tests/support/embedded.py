@@ -10,7 +10,7 @@ from flobc.chain.readers.in_process import StoresReader
 from flobc.chain.round_observers import Observer, RoundReport
 from flobc.chain.run_directory import Stores, build_memory_stores
 from flobc.chain.verification import VerifyReport, verify_chain
-from flobc.config.run_settings import RunSettings
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.federation.data_shards import build_shards
 from flobc.federation.genesis_builder import Federation, build_federation
 from flobc.protocol.blocks import Block, Decision
@@ -18,14 +18,15 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.simulation.engine import EngineDeps, SimulationEngine
 from flobc.task_api.task import Task
 from tests.support.dialogue import build_joint_params
+from tests.support.settings import make_settings
 
 CHUNK_SIZE = 4
 """Cuts the numpy task's nine coordinates into three chunks."""
 
 
-def build_settings(scheme: str = "bsp", *, params: dict[str, Any] | None = None, **changes: Any) -> RunSettings:
+def build_settings(scheme: str = "bsp", *, params: dict[str, Any] | None = None, **changes: Any) -> ResolvedSettings:
     """Settings of a tiny run: four trainers, four validators, two workers."""
-    settings = RunSettings(
+    settings = make_settings(
         task="numpy-softmax",
         trainers=4,
         rounds=3,
@@ -49,7 +50,7 @@ class RoundRecorder(Observer):
 class Simulation:
     """One chain's federation, shards and stores: runs come and go on it."""
 
-    def __init__(self, settings: RunSettings, task: Task = numpy_task, stores: Stores | None = None) -> None:
+    def __init__(self, settings: ResolvedSettings, task: Task = numpy_task, stores: Stores | None = None) -> None:
         self.settings = settings
         self.federation: Federation = build_federation(settings, task)
         self.shards = build_shards(settings, task)

@@ -18,7 +18,7 @@ from flobc.adapters.filesystem.stores import FileSeals
 from flobc.adapters.grpc import LedgerClient
 from flobc.chain.local_system_directory import SystemPlan
 from flobc.chain.run_directory import load_genesis, load_settings
-from flobc.config.run_settings import RunSettings, get_preset
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.errors import RemoteProtocolError
 from flobc.ops.local import system as local_system
 from flobc.ops.local.free_ports import find_free_port
@@ -30,6 +30,7 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Seal, UpdateChunk, UpdateHeader, compute_update_id, decode_record, verify_message
 from tests.support.gated_task import GATES, closed_gate, list_waiting, task
 from tests.support.proxy import Proxy
+from tests.support.settings import resolve_keywords
 from tests.support.system import LEDGERS, ROUND_TIMEOUT_S, TRAINERS, VALIDATORS, WholeSystem, running
 from tests.support.topics import keep_trying
 
@@ -156,8 +157,8 @@ def faulty_system(root: Path, **changes: Any) -> Iterator[FaultySystem]:
         yield system
 
 
-def _build_settings() -> RunSettings:
-    settings = get_preset("default")
+def _build_settings() -> ResolvedSettings:
+    settings = resolve_keywords()
     sync = replace(settings.params.sync, round_timeout_ms=1000 * ROUND_TIMEOUT_S)
     params = replace(settings.params, sync=sync, codec="float32")
     return replace(
@@ -180,7 +181,7 @@ def _detour(
     proxies: Mapping[str, Proxy],
     build: Callable[..., dict[str, str]],
     root: Path,
-    settings: RunSettings,
+    settings: ResolvedSettings,
     plan: SystemPlan,
     role: str,
     index: int,

@@ -6,7 +6,7 @@ import dataclasses
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from flobc.config.run_settings import RunSettings
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.node.validator import ValidatorNode
 from flobc.ports.stores import Payload
 from flobc.protocol.identity import Identity
@@ -26,7 +26,7 @@ class ForgedRun(SimulationEngine):
 
     def __init__(
         self,
-        settings: RunSettings,
+        settings: ResolvedSettings,
         deps: EngineDeps,
         forgers: dict[int, Forger] | None = None,
         silent: frozenset[int] = frozenset(),

@@ -6,7 +6,7 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from flobc.config.run_settings import RunSettings
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.federation.data_shards import build_shards
 from flobc.frameworks.pytorch.batches import Batch, load_batch
 from flobc.frameworks.pytorch.model_factory import find_dtype
@@ -16,7 +16,7 @@ from flobc.node.seeds import derive_seed
 from flobc.task_api.task import Evaluation, Task, TrainSettings
 
 
-def average_plainly(task: Task, settings: RunSettings) -> Evaluation:
+def average_plainly(task: Task, settings: ResolvedSettings) -> Evaluation:
     """Return how the averaged model does on the test set, from the first model and the shards that a run has."""
     if not isinstance(task, TorchTask):
         return _average_vectors(task, settings)
@@ -48,7 +48,7 @@ def _copy(task: TorchTask, model: nn.Module) -> nn.Module:
     return copied
 
 
-def _average_vectors(task: Task, settings: RunSettings) -> Evaluation:
+def _average_vectors(task: Task, settings: ResolvedSettings) -> Evaluation:
     shards, vector = build_shards(settings, task), task.initial_vector(derive_seed(settings.seed, "model"))
     for number in range(settings.rounds):
         actual = [task.train(vector, shard, task.default_settings, number).vector for shard in shards.trainers]

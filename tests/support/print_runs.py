@@ -9,9 +9,9 @@ import json
 import sys
 
 from flobc import run
-from flobc.config.run_settings import RunSettings
 from flobc.protocol.blocks import compute_header_digest
 from tests.support.dialogue import build_joint_params
+from tests.support.settings import make_settings
 
 ROUNDS = 3
 SCHEMES = ("bsp", "ssp", "bap")
@@ -20,7 +20,7 @@ SCHEMES = ("bsp", "ssp", "bap")
 def describe_run(scheme: str, task: str, workers: int, seed: int) -> list[dict[str, str]]:
     """The digests of each block, heights ascending."""
     result = run(
-        RunSettings(
+        make_settings(
             task=task,
             trainers=4,
             rounds=ROUNDS,

@@ -29,7 +29,7 @@ from flobc.adapters.memory_stores import (
 )
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.model_history import ModelHistory
-from flobc.config.run_settings import RunSettings, build_train_settings
+from flobc.config.resolved_settings import ResolvedSettings, build_train_settings
 from flobc.federation.data_shards import build_shards
 from flobc.federation.genesis_builder import build_federation
 from flobc.frameworks.thread_limits import prepare_worker
@@ -117,7 +117,7 @@ class Service:
 class ServiceSimulation:
     """Validators, trainers and a ledger that know each other by topics and peers alone."""
 
-    def __init__(self, settings: RunSettings, directory: Path) -> None:
+    def __init__(self, settings: ResolvedSettings, directory: Path) -> None:
         self.settings, self.directory = settings, directory
         self.task = get_task(settings.task)
         self.federation = build_federation(settings, self.task)

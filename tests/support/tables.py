@@ -10,12 +10,13 @@ from pathlib import Path
 
 from flobc.protocol.trust import TrustParams
 from tests.support import sync_stories, trust_simulation
+from tests.support.settings import SIMPLE
 
 SPEC = Path(__file__).parents[2] / "spec"
 
 TABLES = {
     "TRUST.md": {
-        "flobc_plus": lambda: trust_simulation.render_table(TrustParams()),
+        "flobc_plus": lambda: trust_simulation.render_table(SIMPLE.trust),
         "flobc": lambda: trust_simulation.render_table(TrustParams(policy="flobc")),
     },
     "SYNC.md": {"stories": sync_stories.render_stories},

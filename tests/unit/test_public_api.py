@@ -12,12 +12,14 @@ import pytest
 
 import flobc
 from flobc.errors import UsageError
+from flobc.task_api.capabilities import CAPABILITIES
 
 ROOT = Path(__file__).resolve().parents[2]
 NAMES = [name for name in flobc.__all__ if name != "__version__"]
 MAIN = ("run", "simulate", "verify", "Task", "TorchTask", "Examples", "Splits", "TrainSettings")
 WITHOUT_ARGUMENTS = ("Vector", "Task", "RunSettings", "FlobcError", "UsageError", "DataError", "VerificationError")
 """A type, an interface, errors, and the settings whose fields docs/parameters.md lists."""
+INTERFACES = [kind.__name__ for kind in CAPABILITIES]
 
 
 @pytest.mark.parametrize("name", NAMES)
@@ -31,7 +33,7 @@ def test_the_examples_work(name: str, tmp_path: Path, monkeypatch: pytest.Monkey
     assert result.attempted or name not in MAIN
 
 
-@pytest.mark.parametrize("name", [name for name in NAMES if name not in WITHOUT_ARGUMENTS])
+@pytest.mark.parametrize("name", [name for name in NAMES if name not in (*WITHOUT_ARGUMENTS, *INTERFACES)])
 def test_every_argument_is_described(name: str) -> None:
     public = getattr(flobc, name)
     section = re.search(r"(?ms)^(?:Args|Attributes):\n(.*?)(?:^$|\Z)", inspect.getdoc(public) or "")

@@ -26,7 +26,7 @@ from safetensors.torch import load_file
 from flobc import run
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
-from flobc.config.run_settings import RunSettings, get_preset
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.federation.data_shards import build_shards
 from flobc.federation.model_export import export_model
 from flobc.frameworks.pytorch.batches import load_batch
@@ -35,6 +35,7 @@ from flobc.frameworks.pytorch.objectives import OBJECTIVES
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.task_api.task import Evaluation, Task
 from tests.support.plain_averaging import average_plainly, evaluate_plainly, feed_few
+from tests.support.settings import resolve_keywords
 from tests.zoo.architectures import ZOO, Architecture
 
 # 97.5 % points of Student's t for 1 to 9 degrees of freedom
@@ -61,9 +62,9 @@ class Comparison:
         return _STUDENT[len(apart) - 2] * statistics.stdev(apart) / math.sqrt(len(apart))
 
 
-def build_settings(architecture: Architecture, seed: int = 0, workers: int = 2) -> RunSettings:
+def build_settings(architecture: Architecture, seed: int = 0, workers: int = 2) -> ResolvedSettings:
     """Return the small run that every model gets."""
-    settings = dataclasses.replace(get_preset("default"), trainers=3, validators=4, seed=seed, workers=workers)
+    settings = dataclasses.replace(resolve_keywords(), trainers=3, validators=4, seed=seed, workers=workers)
     return dataclasses.replace(settings, rounds=architecture.rounds, task_noise="seeded")
 
 
@@ -106,7 +107,7 @@ def _draws(architecture: Architecture) -> bool:
     return "draw" in architecture.what
 
 
-def _evaluate_file(task: TorchTask, settings: RunSettings, file: Path) -> Evaluation:
+def _evaluate_file(task: TorchTask, settings: ResolvedSettings, file: Path) -> Evaluation:
     model = task.build_model()
     test = load_batch(build_shards(settings, task).test, torch.device("cpu"), task.input_shape, find_dtype(model))
     objective = OBJECTIVES[task.loss] if isinstance(task.loss, str) else task.loss

@@ -15,18 +15,16 @@ from flobc.cli.run_options import (
     SERVICE_PARAMETERS,
     OwnData,
     add_own_data,
-    check_settings,
-    complete,
+    list_refused,
     own_data_options,
     parameter_options,
-    refuse_run_only,
 )
 from flobc.cli.shared_options import DIR, FILE, KEY
-from flobc.config.parameters import PARAMETERS, Given, build_settings
-from flobc.config.run_settings import RunSettings
+from flobc.config.parameters import PARAMETERS, Given
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.config.value_types import digest, expand_path
 from flobc.errors import UsageError
-from flobc.federation.privacy_defaults import require_rounds
+from flobc.federation.settings import resolve, set_members
 from flobc.ops.genesis_drafts import (
     Draft,
     Role,
@@ -42,6 +40,7 @@ from flobc.ops.local.system import create_system
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import short_id
 from flobc.report.text_formatting import show_count
+from flobc.task_api.task import Task
 
 _MAX_KEY_BYTES = 4_096
 COMMON_OPTIONS = (
@@ -66,7 +65,7 @@ def genesis() -> None:
 
 @genesis.command(
     common=COMMON_OPTIONS,
-    refused=refuse_run_only(),
+    refused=list_refused("system"),
     example="genesis new --draft chain.json --task digits --admission invite",
 )
 @option("--dir", DIR, "write genesis, first model and every node's key here", "root")
@@ -95,33 +94,29 @@ def new(
     given = add_own_data(given, own, counts_trainers=draft is None)  # the trainers of a draft are its keys
     if rounds is not None:
         given = {**given, "rounds": rounds}
-    if "rounds" in given and "dp_epsilon" not in given:
+    if "rounds" in given and given.keys().isdisjoint(("dp_epsilon", "schedule")):
         raise UsageError(
-            "flobc genesis new takes --rounds only with --dp-epsilon, because flobc up sets when services stop "
-            "training; leave it out."
+            "flobc genesis new takes --rounds only with --dp-epsilon or --schedule, because flobc up sets when "
+            "services stop training; leave it out."
         )
-    require_rounds(given)
-    settings = complete(build_settings(given))
+    settings, task = resolve(given, purpose="system")
     if operator is not None:
-        key = read_public_key("--operator", operator)
-        admission = dataclasses.replace(settings.params.admission, operator=key)
-        settings = dataclasses.replace(settings, params=dataclasses.replace(settings.params, admission=admission))
+        settings = set_members(settings, operator=read_public_key("--operator", operator))
     if root is not None:
-        _write_chain(settings, root, console)
+        _write_chain(settings, task, root, console)
     if draft is not None:
-        _write_draft(settings, given, draft, console)
+        _write_draft(settings, task, given, draft, console)
 
 
-def _write_chain(settings: RunSettings, root: Path, console: Console) -> None:
+def _write_chain(settings: ResolvedSettings, task: Task, root: Path, console: Console) -> None:
     """Write keys, genesis, first model and settings of a new chain; existing keys are kept."""
     if is_run_directory(root):
         raise UsageError(
             f"The directory {root} already holds a chain, which is never overwritten; choose another --dir."
         )
-    check_settings(settings, console)
     if root.exists() and not (root / "nodes").exists():
         validate_room(root)
-    create_system(root, settings, 0)
+    create_system(root, settings, task, 0)
     chain = get_chain_id(load_genesis(root)).hex()
     counts = {"trainers": settings.trainers, "validators": settings.validators}
     hint = (
@@ -131,7 +126,7 @@ def _write_chain(settings: RunSettings, root: Path, console: Console) -> None:
     console.answer({"directory": str(root), "chain": chain, **counts}, chain, hint=hint)
 
 
-def _write_draft(settings: RunSettings, given: Given, path: Path, console: Console) -> None:
+def _write_draft(settings: ResolvedSettings, task: Task, given: Given, path: Path, console: Console) -> None:
     counted = sorted({"trainers", "validators"} & set(given))
     if counted:
         raise UsageError(
@@ -140,7 +135,7 @@ def _write_draft(settings: RunSettings, given: Given, path: Path, console: Conso
         )
     if path.exists():
         raise UsageError(f"{path} already exists, and a draft is never overwritten; choose another name.")
-    save_draft(path, build_draft(settings))
+    save_draft(path, build_draft(settings, task))
     hint = (
         f"Send {path} to the first party. Each party adds its keys and sends the file to the next party: "
         f"flobc genesis add {path} --validator KEY --trainer KEY"

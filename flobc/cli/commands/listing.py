@@ -9,7 +9,8 @@ import click
 from flobc.cli.click_extensions import Group
 from flobc.cli.output import Console
 from flobc.config.parameters import PARAMETERS
-from flobc.config.run_settings import PRESETS, get_preset
+from flobc.federation.presets import PRESETS
+from flobc.federation.settings import list_preset_values
 from flobc.tasks import get_task, shipped_names
 
 
@@ -40,10 +41,13 @@ def tasks(console: Console) -> None:
 @listing.command()
 def presets(console: Console) -> None:
     """Show the value of each parameter in each preset."""
-    settings = {name: get_preset(name) for name in PRESETS}
     values = {
-        name: {item.flag: item.show(item.get(preset)) for item in PARAMETERS.values() if item.name != "preset"}
-        for name, preset in settings.items()
+        name: {
+            PARAMETERS[key].flag: PARAMETERS[key].show(value)
+            for key, value in list_preset_values(name).items()
+            if key != "preset"
+        }
+        for name in PRESETS
     }
     rows = ((flag, *(shown[flag] for shown in values.values())) for flag in values["default"])
     console.answer({"presets": values}, table=(("option", *values), rows))

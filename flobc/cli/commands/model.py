@@ -32,15 +32,14 @@ from flobc.federation.model_export import export_folder, export_model, read_mode
 from flobc.federation.stored_encoding import find_encoding_for_export, has_changed, restore_encoding
 from flobc.ops.polling import wait_until
 from flobc.protocol.genesis import Genesis
-from flobc.task_api.task import (
+from flobc.task_api.capabilities import (
     DataDependentTask,
-    DataSource,
     ExplainedTask,
     ExportableTask,
     PartitionedTask,
-    Splits,
-    Task,
+    has_capability,
 )
+from flobc.task_api.task import DataSource, Splits, Task
 from flobc.tasks import get_task
 
 
@@ -144,7 +143,7 @@ def load_task_and_data(
     try:
         task = get_task(genesis.task)
         restore_encoding(root, task)
-        if isinstance(task, DataDependentTask):
+        if has_capability(task, DataDependentTask):
             task.describe_with(source or DataSource(get_data_directory()))
         if task.name == genesis.name:
             # First the data, because the task would otherwise load it once more to describe its model.
@@ -163,7 +162,7 @@ def load_task_and_data(
 
 def _load_unchanged(root: Path, task: Task, source: DataSource) -> Splits | str:
     """Return a run's data, or why it cannot be used for results. The reason is published, so it names no files."""
-    if isinstance(task, PartitionedTask):
+    if has_capability(task, PartitionedTask):
         return "the task divides its data itself"
     try:
         splits = task.load(source)
@@ -180,7 +179,7 @@ def _describe_model(task: Task) -> None:
         task.model_info()
     except DataError:
         # Such a task takes the kinds of its tensors from the genesis, so it needs no party's data.
-        if isinstance(task, ExplainedTask) or not isinstance(task, ExportableTask):
+        if has_capability(task, ExplainedTask) or not has_capability(task, ExportableTask):
             raise
 
 
@@ -222,7 +221,7 @@ def evaluate(
     source = DataSource(data_dir or source.directory, source.seed)
     task = get_task(reader.genesis.task)
     restore_encoding(given, task)
-    if isinstance(task, DataDependentTask):
+    if has_capability(task, DataDependentTask):
         task.describe_with(source)
     if data is None:
         splits = _load_splits(reader.genesis, task, source)
@@ -232,7 +231,7 @@ def evaluate(
                 "This is not the data with which the run began, so the model may have trained on its test set."
             )
         return
-    if not isinstance(task, ExplainedTask):
+    if not has_capability(task, ExplainedTask):
         raise UsageError(f"The task {task.name} reads its data with its own code; use --data-dir instead of --data.")
     with tempfile.TemporaryDirectory() as folder:
         if task.get_encoding().get("tune"):  # a file would not find a pretrained model that is beside the data
@@ -244,7 +243,7 @@ def evaluate(
 
 
 def _load_splits(genesis: Genesis, task: Task, source: DataSource) -> Splits:
-    if isinstance(task, PartitionedTask):
+    if has_capability(task, PartitionedTask):
         return task.load_partitions(source, max(1, len(genesis.trainers)))
     return task.load(source)
 

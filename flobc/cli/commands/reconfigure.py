@@ -24,10 +24,10 @@ from flobc.cli.output import Console
 from flobc.cli.run_options import CHAIN_PARAMETERS, parameter_options
 from flobc.cli.running_chain import RunningChain, load_members, member_options, request_options
 from flobc.cli.shared_options import PATH
-from flobc.config.parameters import Given, change_settings
-from flobc.config.run_settings import RunSettings
+from flobc.config.parameters import Given
 from flobc.config.value_types import digest, path
 from flobc.errors import UsageError
+from flobc.federation.settings import change_params
 from flobc.protocol.configuration import Plan
 from flobc.protocol.consensus.reconfiguration import validate_plan
 from flobc.protocol.consensus.state import ChainState
@@ -67,7 +67,7 @@ def propose(
     """
     with closing(location.open()) as reader:
         state = read_newest_state(reader)
-    params = change_settings(RunSettings(params=state.params), given).params
+    params = change_params(state.params, given)
     plan = build_plan(state, Changes(add_validator, remove_validator, add_trainer, remove_trainer), params)
     save_plan_file(out, plan)
     hint = (

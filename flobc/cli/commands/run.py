@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import shutil
 import sys
 import time
@@ -12,7 +11,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from flobc import api
 from flobc.chain.privacy_budget import compute_spending, describe_spending
 from flobc.chain.problem_notices import list_sentences
 from flobc.chain.readers import open_chain
@@ -22,7 +20,6 @@ from flobc.chain.run_directory import (
     load_genesis,
     load_height,
     load_settings,
-    validate_no_simulation,
     validate_room,
     validate_unused,
 )
@@ -49,18 +46,29 @@ from flobc.cli.progress import (
     list_values,
 )
 from flobc.cli.run_directories import check_run_directory, claim_run, list_runs, move_aside
-from flobc.cli.run_options import OwnData, add_own_data, check_settings, complete, own_data_options, parameter_options
+from flobc.cli.run_options import (
+    RUN_PARAMETERS,
+    OwnData,
+    add_own_data,
+    list_refused,
+    own_data_options,
+    parameter_options,
+)
 from flobc.cli.shared_options import DIR, PORT
-from flobc.config.parameters import PARAMETERS, Given, build_settings, change_settings, find_conflict
-from flobc.config.run_settings import RunSettings, end_schedule
+from flobc.config.parameters import Given
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.config.value_types import text
 from flobc.errors import DataError, UsageError
-from flobc.federation.genesis_builder import choose_params
+from flobc.federation.genesis_builder import build_federation
+from flobc.federation.settings import describe_settings, fit_to_model, resolve
+from flobc.federation.stored_encoding import restore_encoding
 from flobc.process_memory import keep_freed_memory
 from flobc.protocol.blocks import Reason, compute_header_digest
 from flobc.report.text_formatting import show_count
+from flobc.simulation.attackers import build_attacks
 from flobc.simulation.run_result import Row, RunResult
-from flobc.tasks import get_task
+from flobc.simulation.runner import run_federation
+from flobc.task_api.task import Task
 
 if TYPE_CHECKING:
     from flobc.explorer.background_process import BackgroundExplorer
@@ -97,14 +105,19 @@ class RunPlan:
     another run, which must be renamed first.
     """
 
-    settings: RunSettings
+    settings: ResolvedSettings
+    task: Task
     root: Path | None
     aside: bool = False
 
 
-@command(common=COMMON_OPTIONS, example="run fashion-mnist --trainers 10 --partition dirichlet:0.5 --web")
+@command(
+    common=COMMON_OPTIONS,
+    refused=list_refused("run"),
+    example="run fashion-mnist --trainers 10 --partition dirichlet:0.5 --web",
+)
 @argument("what", text("a task or data", metavar="TASK|DATA"), required=False)
-@parameter_options(PARAMETERS.values())
+@parameter_options(RUN_PARAMETERS)
 @own_data_options
 @option(
     "--dir",
@@ -114,6 +127,7 @@ class RunPlan:
     section=_DIRECTORY,
 )
 @flag("--new", "start a new run; a run in --dir is renamed to DIR.old-N", section=_DIRECTORY)
+@flag("--show-settings", "print each value and where it comes from, and do not train", section=_SITES)
 @flag("--compare-alone", "afterwards let each site train alone, and show its results too", section=_SITES)
 @flag("--web", "show the run as web pages until it ends, or at a terminal until Ctrl-C", section=_WEB)
 @option("--web-port", PORT, f"port of the pages; 0 for any free port (default: {DEFAULT_PORT})", section=_WEB)
@@ -124,6 +138,7 @@ def run(
     own: OwnData,
     directory: Path | None,
     new: bool,
+    show_settings: bool,
     compare_alone: bool,
     web: bool,
     web_port: int | None,
@@ -135,8 +150,11 @@ def run(
     TASK is the same as --task TASK, and DATA the same as --data DATA.
     """
     started_s = time.monotonic()
-    plan = build_plan(add_own_data(given, own, what), directory, anew=new, console=console)
-    check_settings(plan.settings, console)
+    given = add_own_data(given, own, what)
+    if show_settings:
+        print_settings(given, None if new else directory, console)
+        return
+    plan = build_plan(given, directory, anew=new, console=console)
     with open_run_pages(web, web_port, no_web_wait, console) as pages, prepare_directory(plan) as (root, moved):
         if pages is not None:
             pages.start(root)
@@ -145,7 +163,7 @@ def run(
         keep_freed_memory()
         try:
             with shown:
-                result = api.run(plan.settings, directory=root, observer=progress)
+                result = run_federation(plan.settings, plan.task, is_named=True, directory=root, observer=progress)
         except KeyboardInterrupt:
             console.say(describe_stop(plan.settings, root))
             raise
@@ -158,6 +176,15 @@ def run(
         print_end(plan.settings, result, alone, time.monotonic() - started_s, console)
         for sentence in list_warnings(result):
             console.warn(sentence)
+
+
+def print_settings(given: Given, root: Path | None, console: Console) -> None:
+    """Print the values with which a run would begin or continue. This builds the model, because the codec needs it."""
+    settings, task = resolve(given, directory=root)
+    build_attacks(settings)
+    restore_encoding(root, task)
+    rows = describe_settings(build_federation(settings, task).settings)
+    console.answer({"settings": rows}, table=(tuple(rows[0]), [tuple(row.values()) for row in rows]))
 
 
 def train_alone(result: RunResult, console: Console) -> list[Row]:
@@ -176,22 +203,21 @@ def list_warnings(result: RunResult) -> list[str]:
     reasons = {item.reason for block in result.blocks for item in block.body.decisions if item.is_scored}
     if not reasons or Reason.ACCEPTED in reasons:
         return [*list_sentences(result.list_notices(), result.names), *result.advice]
-    options = "--score-metric accuracy"
-    if result.state.params.scoring.mode != "alone":
-        options = f"--scoring alone {options}"
     return [
         "No update was accepted, because the validators found that the updates make the model worse. Try a lower "
         "--learning-rate. If the loss cannot be compared between rounds, as with a queue of earlier examples, "
-        f"use {options}."
+        "use --scoring alone:metric=accuracy."
     ]
 
 
-def describe_patience(settings: RunSettings) -> str:
+def describe_patience(settings: ResolvedSettings) -> str:
     """Return the reason why a run ends before its last round."""
     return f"the validators' {settings.monitor} has not improved for {show_count(settings.patience, 'round')}"
 
 
-def print_end(settings: RunSettings, result: RunResult, alone: Sequence[Row], seconds: float, console: Console) -> None:
+def print_end(
+    settings: ResolvedSettings, result: RunResult, alone: Sequence[Row], seconds: float, console: Console
+) -> None:
     """Print the summary: a JSON object, or fields and tables of trainers and sites after the last block."""
     keys = [identity.public_key for identity in result.federation.trainers]
     admitted = TrainerTotals(result.blocks).summarize_admitted(result.state, keys)
@@ -237,7 +263,7 @@ def print_sites(sites: Sequence[Row], alone: Sequence[Row]) -> None:
         print(f"... and {len(sites) - len(shown)} sites with a lower loss; --json shows all")
 
 
-def describe_privacy(settings: RunSettings, summary: Mapping[str, object]) -> str:
+def describe_privacy(settings: ResolvedSettings, summary: Mapping[str, object]) -> str:
     """Return who can read the updates, and whether noise hides single examples in them."""
     readers = "updates are public"
     if settings.params.payloads == "encrypted":
@@ -249,32 +275,22 @@ def describe_privacy(settings: RunSettings, summary: Mapping[str, object]) -> st
 
 def build_plan(given: Given, root: Path | None, *, anew: bool, console: Console) -> RunPlan:
     """Return the plan for a new run, or for an existing run that is resumed. **Raises** UsageError, DataError."""
-    fresh = complete(end_schedule(build_settings(given)))
     if root is None:
-        return RunPlan(fresh, None if anew else find_unfinished(fresh, console))
+        settings, task = resolve(given)
+        return RunPlan(settings, task, None if anew else find_unfinished(settings, task, console))
     check_run_directory(root)
     validate_unused(root)
-    if not is_run_directory(root):
+    exists = is_run_directory(root)
+    settings, task = resolve(given, directory=None if anew else root)
+    if not exists:
         validate_room(root)
-        return RunPlan(fresh, root)
-    return RunPlan(fresh, root, aside=True) if anew else RunPlan(resume(root, given, console), root)
+    elif not anew:
+        check_resumable(root, settings, console)
+    return RunPlan(settings, task, root, aside=exists and anew)
 
 
-def resume(root: Path, given: Given, console: Console) -> RunSettings:
-    """Return the settings of a stored run, changed by ``given``.
-
-    **Raises** UsageError if ``given`` conflicts with the run.
-    """
-    validate_no_simulation(root)
-    stored = load_settings(root, load_genesis(root).params)
-    conflict = find_conflict(stored, given)
-    if conflict:
-        name, stored_value, asked = conflict
-        raise UsageError(
-            f"The run in {root} has {name} {stored_value}, but you asked for {name} {asked}; leave {name} out to "
-            "resume it, choose another --dir, or start a new run with --new."
-        )
-    settings = dataclasses.replace(change_settings(stored, given), task=stored.task)  # it may name a default model
+def check_resumable(root: Path, settings: ResolvedSettings, console: Console) -> None:
+    """Check that a stored run can continue, and say from where. **Raises** UsageError, VerificationError."""
     height = load_height(root)
     if height > settings.rounds:
         raise UsageError(
@@ -290,10 +306,9 @@ def resume(root: Path, given: Given, console: Console) -> RunSettings:
         )
     else:
         console.say(f"Resuming at height {height} of {settings.rounds}.")
-    return settings
 
 
-def find_unfinished(fresh: RunSettings, console: Console) -> Path | None:
+def find_unfinished(fresh: ResolvedSettings, task: Task, console: Console) -> Path | None:
     """Return the newest run in the default directory, if it is unfinished and has the settings ``fresh``."""
     runs = list_runs(fresh.task)
     if not runs:
@@ -303,8 +318,8 @@ def find_unfinished(fresh: RunSettings, console: Console) -> Path | None:
         return None
     try:
         genesis = load_genesis(root)
-        params = choose_params(fresh, get_task(fresh.task), genesis.model)
-        is_other = load_settings(root, genesis.params) != dataclasses.replace(fresh, params=params)
+        stored = load_settings(root, genesis.params)
+        is_other = fit_to_model(stored, task, genesis.model) != fit_to_model(fresh, task, genesis.model)
     except DataError as error:
         console.warn(f"{error} A new run begins.")
         return None
@@ -342,7 +357,7 @@ def undo_directory(root: Path, moved: Path | None, *, existed: bool) -> None:
         moved.rename(root)
 
 
-def describe_stop(settings: RunSettings, root: Path) -> str:
+def describe_stop(settings: ResolvedSettings, root: Path) -> str:
     """Return a message that says where a run stopped and how to resume it."""
     if not is_run_directory(root):
         return "Stopped before the run began; no files are kept."

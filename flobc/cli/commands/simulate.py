@@ -11,7 +11,6 @@ from flobc.cli.output import Console, print_table, show_share
 from flobc.cli.progress import answer_end, build_progress, describe_opening
 from flobc.cli.run_directories import check_folder, check_run_directory, move_aside
 from flobc.cli.shared_options import DIR, WORKERS
-from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import path
 from flobc.errors import UsageError
@@ -49,7 +48,7 @@ def simulate(
     """
     started_s = time.monotonic()
     given = {name: value for name, value in (("seed", seed), ("rounds", rounds)) if value is not None}
-    simulation = load_simulation(scenario, given, get_data_directory())
+    simulation = load_simulation(scenario, given)
     if root is not None:
         check_directory(root, anew=new)
     if out is not None:

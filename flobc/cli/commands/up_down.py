@@ -6,7 +6,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from flobc.chain.local_system_directory import is_system_directory, list_processes, load_plan
-from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings, validate_room
+from flobc.chain.run_directory import is_run_directory, load_genesis, validate_room
 from flobc.cli.click_extensions import command, flag, option
 from flobc.cli.commands.explorer import is_web_installed
 from flobc.cli.output import Console
@@ -14,17 +14,15 @@ from flobc.cli.run_options import (
     SERVICE_PARAMETERS,
     OwnData,
     add_own_data,
-    check_settings,
-    complete,
+    list_refused,
     own_data_options,
     parameter_options,
-    refuse_run_only,
 )
 from flobc.cli.shared_options import system_option
-from flobc.config.parameters import Given, build_settings, find_conflict
+from flobc.config.parameters import Given
 from flobc.config.value_types import whole
 from flobc.errors import UsageError
-from flobc.federation.privacy_defaults import require_rounds
+from flobc.federation.settings import resolve
 from flobc.ops.local.system import create_system, start_system, stop_system
 from flobc.report.text_formatting import show_count
 from flobc.report.traffic import compute_traffic
@@ -46,7 +44,7 @@ COMMON_OPTIONS = (
 _SERVICES = "services"
 
 
-@command(common=COMMON_OPTIONS, refused=refuse_run_only(), example="up --dir chain --trainers 6 --validators 4")
+@command(common=COMMON_OPTIONS, refused=list_refused("system"), example="up --dir chain --trainers 6 --validators 4")
 @system_option(required=True, section=_SERVICES)
 @option(
     "--rounds",
@@ -84,7 +82,7 @@ def up(
     if is_run_directory(root):
         require_same(root, given, ledgers, together)
     else:
-        create(root, given, ledgers or 1, console)
+        create(root, given, ledgers or 1)
     try:
         plan = start_system(
             root,
@@ -117,27 +115,19 @@ def up(
     console.answer(data, "\n".join(lines))
 
 
-def create(root: Path, given: Given, ledgers: int, console: Console) -> None:
+def create(root: Path, given: Given, ledgers: int) -> None:
     """Write the genesis, keys and settings of a new system. **Raises** UsageError, DataError."""
-    require_rounds(given)
-    settings = complete(build_settings(given))
-    check_settings(settings, console)
+    settings, task = resolve(given, purpose="system")
     if root.exists() and not (root / "nodes").exists():
         validate_room(root)
-    create_system(root, settings, ledgers)
+    create_system(root, settings, task, ledgers)
 
 
 def require_same(root: Path, given: Given, ledgers: int | None, together: int | None) -> None:
     """Check that a stored system has the requested settings. **Raises** UsageError."""
     if not (root / "nodes").is_dir():
         raise UsageError(f"The directory {root} holds a run of flobc run, not a system; choose another --dir.")
-    conflict = find_conflict(load_settings(root, load_genesis(root).params), given)
-    if conflict:
-        name, stored, asked = conflict
-        raise UsageError(
-            f"The system in {root} has {name} {stored}, but you asked for {name} {asked}; leave {name} out, "
-            "or choose another --dir."
-        )
+    resolve(given, directory=root, purpose="system")
     if not is_system_directory(root):
         return
     plan = load_plan(root)

@@ -16,8 +16,10 @@ from torch.nn import functional
 from flobc.errors import UsageError
 from flobc.frameworks.pytorch.batches import Batch, load_batch
 from flobc.frameworks.pytorch.objectives import find_scores
+from flobc.frameworks.pytorch.task import TorchTask
 from flobc.protocol.genesis import ModelSpec
-from flobc.task_api.task import Examples, ExportableTask, Task, TrainSettings, Vector
+from flobc.task_api.capabilities import ExportableTask, has_capability
+from flobc.task_api.task import Examples, Task, TrainSettings, Vector
 
 Table = npt.NDArray[np.float32]
 
@@ -63,14 +65,15 @@ class BackgroundKnowledge:
 
     def build_module(self, vector: Vector) -> nn.Module:
         """Return the model as a module. **Raises** UsageError if the task is not written in torch."""
-        module = self.task.restore_model(vector, self.model) if isinstance(self.task, ExportableTask) else None
+        module = self.task.restore_model(vector, self.model) if has_capability(self.task, ExportableTask) else None
         if not isinstance(module, nn.Module):
             raise UsageError(f"Leakage can only be measured with a model in torch, but {self.task.name} has none.")
         return module
 
     def load(self, examples: Examples) -> Batch:
         """Return examples as tensors, in the shape that the model takes."""
-        return load_batch(examples, torch.device("cpu"), getattr(self.task, "input_shape", None))
+        shape = self.task.input_shape if isinstance(self.task, TorchTask) else None
+        return load_batch(examples, torch.device("cpu"), shape)
 
     def predict(self, vector: Vector, examples: Examples) -> Tensor:
         """Return the logarithm of each class's probability. **Shapes**: (N, C)."""

@@ -119,20 +119,16 @@ def _find_optimizer(strategy: Any, library: ModuleType, method: str) -> dict[str
     """
     aggregate = getattr(type(strategy), method)
     if aggregate is getattr(library.FedAvgM, method):
+        rule = "momentum"
         numbers = {"server_learning_rate": strategy.server_learning_rate, "server_momentum": strategy.server_momentum}
-        chosen = {"server_optimizer": "momentum"}
     elif aggregate in (getattr(library.FedAdam, method), getattr(library.FedYogi, method)):
-        numbers = {
-            "server_learning_rate": strategy.eta,
-            "server_momentum": strategy.beta_1,
-            "server_beta2": strategy.beta_2,
-            "server_tau": strategy.tau,
-        }
         name = "adam" if aggregate is getattr(library.FedAdam, method) else "yogi"
-        chosen = {"server_optimizer": name, "server_formula": "flower"}
+        beta2, tau = (round(float(value), _PLACES) for value in (strategy.beta_2, strategy.tau))
+        rule = f"{name}:formula=flower,beta2={beta2},tau={tau}"
+        numbers = {"server_learning_rate": strategy.eta, "server_momentum": strategy.beta_1}
     else:
         return {}
-    return {**chosen, **{name: round(float(value), _PLACES) for name, value in numbers.items()}}
+    return {"server_optimizer": rule, **{name: round(float(value), _PLACES) for name, value in numbers.items()}}
 
 
 class ServerPlan:

@@ -11,6 +11,7 @@ import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, redirect_stdout
+from dataclasses import fields
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -23,6 +24,7 @@ from flobc.frameworks.flower.metric_names import MetricNames, Metrics, count_exa
 from flobc.frameworks.pytorch.determinism import own_randomness
 from flobc.protocol.genesis import TensorKind
 from flobc.protocol.parameter_fields import PPM
+from flobc.task_api.capabilities import Suggestions
 from flobc.task_api.task import (
     DataSource,
     Evaluation,
@@ -44,7 +46,6 @@ logger = logging.getLogger(__name__)
 
 _METRICS = re.compile(r"""(?<!\S)(loss|accuracy)-metric=["']?([^\s"']+)["']?(?!\S)""")
 _PARTITIONS = re.compile(r"(?<!\S)num-partitions=(\d+)(?!\S)")
-_ROUND = "round"
 _AT_CLIENT = 0
 _AT_SERVER = 1
 """Labels of the examples: whether the ClientApp evaluates the partition, or the ServerApp if it can."""
@@ -86,7 +87,6 @@ class FlowerTask:
 
     default_settings = TrainSettings()
     has_own_loop = True
-    default_preset = "flower"
     is_serial = True
 
     def __init__(self, app: FlowerApp, partitions: int = 0, names: MetricNames | None = None) -> None:
@@ -121,15 +121,13 @@ class FlowerTask:
             )
         return info
 
-    @property
-    def server_optimizer(self) -> Mapping[str, str | float]:
-        """The parameters of the server optimiser that this app gets by default: its strategy's, or none."""
-        return self._plan.optimizer or {"server_optimizer": "none"}
-
-    def find_participation_ppm(self, trainers: int) -> int:
-        """Return the share of so many trainers that the app's strategy selects in its first round, in millionths."""
+    def suggest_settings(self, trainers: int) -> Suggestions:
+        """Return the preset that computes Flower's model, with the optimiser and the sample of the app's strategy."""
         plan = self._get_plan(self._fixed or trainers)
-        return min(PPM, plan.count_selected() * PPM // max(1, plan.clients))
+        selected_ppm = min(PPM, plan.count_selected() * PPM // max(1, plan.clients))
+        values = {"preset": "flower", "server_optimizer": "none", **plan.optimizer, "participation": selected_ppm / PPM}
+        reason = 'a Flower app has training settings of its own, as in --task "flower:PATH local-epochs=2"'
+        return Suggestions(values, dict.fromkeys((item.name for item in fields(TrainSettings)), reason))
 
     @property
     def notes(self) -> Sequence[str]:
@@ -195,11 +193,6 @@ class FlowerTask:
         self._nodes = _list_nodes(clients)
         return Splits(clients, clients, Examples(node, np.full(partitions, _AT_SERVER)))
 
-    def mark_round(self, test: Examples, height: int) -> Examples:
-        """Return the test set with the number of the round, which the central evaluation gets."""
-        assert isinstance(test.features, Mapping)
-        return Examples({**test.features, _ROUND: np.full(len(test), height)}, test.labels)
-
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
         """Let the ClientApp train on its partition, with an empty ``context.state``."""
         return self.train_with_state(vector, examples, settings, seed, b"")[0]
@@ -246,11 +239,6 @@ class FlowerTask:
 
         **Raises** UsageError if the app returns another model.
         """
-        if settings != self.default_settings:
-            raise UsageError(
-                f"{self.name} is a Flower app, which has training settings of its own; change them in the task, for "
-                'example --task "flower:PATH local-epochs=2".'
-            )
         (node,) = _list_nodes(examples)
         with _calling(seed):
             plan = self._follow(node["num-partitions"], feedback or [b""] * (settings.round - 1))
@@ -272,17 +260,18 @@ class FlowerTask:
         """Return ``loss``, ``accuracy`` if the app has one, and all its other metrics. See :meth:`evaluate`."""
         return self._evaluate(vector, examples)[0]
 
-    def measure_with_states(self, vector: Vector, examples: Examples, states: Sequence[bytes]) -> dict[str, float]:
-        """Return the same as :meth:`measure`. Each client evaluates with the ``context.state`` of its trainer."""
-        return self._evaluate(vector, examples, states)[0]
+    def measure_round(
+        self, vector: Vector, examples: Examples, height: int, states: Sequence[bytes]
+    ) -> dict[str, float]:
+        """Return the same as :meth:`measure`. The server gets the round, and each client its trainer's state."""
+        return self._evaluate(vector, examples, height, states)[0]
 
     def _evaluate(
-        self, vector: Vector, examples: Examples, states: Sequence[bytes] = ()
+        self, vector: Vector, examples: Examples, number: int = 1, states: Sequence[bytes] = ()
     ) -> tuple[dict[str, float], int]:
         """Return the mean of each metric over all evaluations, weighted by their examples, and the examples' number."""
         arrays = self._unpack(vector)
         nodes = _list_nodes(examples)
-        number = max(node.pop(_ROUND, 1) for node in nodes)
         with _calling(0):
             if examples.labels[0] == _AT_CLIENT:
                 parts = self._evaluate_at_clients(arrays, nodes) or self._evaluate_at_server(arrays, 1, needs_loss=True)

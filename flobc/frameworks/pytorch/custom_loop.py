@@ -15,7 +15,7 @@ TrainModel = Callable[[nn.Module, Batches, TrainSettings], object]
 
 
 class CustomLoopMixin:
-    """The property of :class:`~flobc.task_api.batched_task.SerialTask`, for a task with its own training loop."""
+    """The property of :class:`~flobc.task_api.capabilities.SerialTask`, for a task with its own training loop."""
 
     train_model: TrainModel | None
 

@@ -50,7 +50,7 @@ def restore_module(factory: ModelFactory, spec: ModelSpec, vector: Vector) -> nn
 
 
 class ExportMixin:
-    """The methods of :class:`~flobc.task_api.task.ExportableTask`, for a task whose ``_factory`` builds its model."""
+    """The methods of ``ExportableTask``, for a task whose ``_factory`` builds its model."""
 
     _factory: ModelFactory
 

@@ -27,7 +27,8 @@ from flobc.frameworks.pytorch.flat_parameters import FlatModule
 from flobc.frameworks.pytorch.model_factory import view_as_floats
 from flobc.frameworks.pytorch.model_probe import ModelTraits
 from flobc.frameworks.pytorch.objectives import Objective
-from flobc.task_api.task import Examples, ModelInfo, Vector, describe_features, is_replaced
+from flobc.task_api.calls import is_replaced
+from flobc.task_api.task import Examples, ModelInfo, Vector, describe_features
 
 _NUMBERS_PER_PART = 1 << 24
 """How many numbers the gradients and activations of one part have at most, unless a single example has more."""
@@ -39,7 +40,7 @@ _HALF_TOLERANCE = 0.1
 
 
 class PerSampleGradientMixin:
-    """The methods of :class:`~flobc.privacy.dp_sgd.GradientTask`, for a task whose model is a torch module.
+    """The methods of :class:`~flobc.task_api.capabilities.GradientTask`, for a task whose model is a torch module.
 
     The module is in evaluation mode. So dropout is off, because it would only add more noise.
     """

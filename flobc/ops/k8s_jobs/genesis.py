@@ -27,8 +27,8 @@ from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import decode
 from flobc.protocol.genesis import Genesis, validate_genesis
 from flobc.protocol.identity import Identity
+from flobc.task_api.capabilities import DataDependentTask, has_capability
 from flobc.task_api.model_digest import compute_model_digest
-from flobc.task_api.task import DataDependentTask
 from flobc.tasks import get_task
 from flobc.tasks.task_code import validate_same_code
 
@@ -109,7 +109,7 @@ def build_first_model(arguments: Sequence[str]) -> None:
         return
     task = get_task(genesis.task)
     validate_same_code(genesis)
-    if isinstance(task, DataDependentTask):
+    if has_capability(task, DataDependentTask):
         task.describe_with(find_source(get_data_directory(), int(arguments[2])))
     first = compute_first_model(task, genesis.model, int(arguments[2]))
     problem = f"With the seed {arguments[2]}, this machine computes another first model than the chain's"

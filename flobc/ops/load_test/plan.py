@@ -11,7 +11,7 @@ from pydantic import model_validator
 
 from flobc.adapters.filesystem.text_files import load_text
 from flobc.config.file_validation import FileModel, build_model, parsed, read_model
-from flobc.config.parameters import PARAMETERS, Given
+from flobc.config.parameters import Given, list_options
 from flobc.config.value_types import ValueType, number, text, whole
 from flobc.config.yaml_loader import SourceFile, parse_document
 from flobc.errors import UsageError
@@ -24,9 +24,9 @@ _LEDGERS = "ledgers"
 _SYSTEM: dict[str, ValueType] = {
     _LEDGERS: whole(1, 100),
     **{
-        name: item.kind
-        for name, item in PARAMETERS.items()
-        if not item.run_only and name not in ("trainers", "validators")  # the steps set these
+        item.name: item.kind
+        for item in list_options("system")
+        if item.name not in ("trainers", "validators", "rounds")  # the steps set these
     },
 }
 

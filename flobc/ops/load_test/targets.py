@@ -7,7 +7,6 @@ connects to a site, and restores its numbers of nodes afterwards.
 
 from __future__ import annotations
 
-import dataclasses
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
@@ -16,8 +15,9 @@ from pathlib import Path
 
 from flobc.adapters.kubernetes import Cluster, HelmRelease, KubernetesScaler, PodForward, PodMeter
 from flobc.chain.local_system_directory import is_system_directory, load_plan
-from flobc.config.run_settings import RunSettings
+from flobc.config.parameters import Given
 from flobc.errors import FlobcError
+from flobc.federation.settings import resolve
 from flobc.ops.load_test.local_scaler import LocalScaler, ProcessMeter
 from flobc.ops.load_test.plan import LoadPlan, LoadStep
 from flobc.ops.local.system import Say, create_system, start_system, stop_servers, stop_system
@@ -69,9 +69,9 @@ class OwnSystems:
 
     name = "systems of its own on this machine"  # also identifies stored measurements, so do not change it
 
-    def __init__(self, folder: Path, settings: RunSettings, ledgers: int, say: Say, *, keep: bool) -> None:
+    def __init__(self, folder: Path, given: Given, ledgers: int, say: Say, *, keep: bool) -> None:
         self._folder = folder
-        self._settings = settings
+        self._given = given
         self._ledgers = ledgers
         self._say = say
         self._keep = keep
@@ -89,8 +89,8 @@ class OwnSystems:
         """Start a system with the step's numbers of nodes, and stop it afterwards."""
         self._started += 1
         root = self._folder / f"system-{self._started}"
-        members = dataclasses.replace(self._settings, trainers=step.trainers, validators=step.validators)
-        create_system(root, members, self._ledgers)
+        given = {**self._given, "trainers": step.trainers, "validators": step.validators}
+        create_system(root, *resolve(given, purpose="system"), self._ledgers)
         keep = self._keep
         try:
             start_system(root, self._ledgers, self._say)

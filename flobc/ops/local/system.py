@@ -40,7 +40,7 @@ from flobc.chain.local_system_directory import (
 )
 from flobc.chain.readers.remote_ledgers import ASKING
 from flobc.chain.run_directory import load_genesis, load_settings, save_genesis_and_settings
-from flobc.config.run_settings import RunSettings, validate_settings
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.errors import FlobcError, UsageError
 from flobc.federation.data_shards import build_shards
 from flobc.federation.genesis_builder import build_federation, state_budget
@@ -53,9 +53,9 @@ from flobc.protocol.genesis import validate_admission
 from flobc.protocol.identity import Identity
 from flobc.report.text_formatting import show_count
 from flobc.runtime.settings import FILE_PREFIX, KEY_INDEX
-from flobc.task_api.evaluation_feedback import describe_missing_feedback
-from flobc.task_api.task import ExplainedTask, PartitionedTask
-from flobc.tasks import get_task
+from flobc.task_api.calls import describe_missing_feedback
+from flobc.task_api.capabilities import ExplainedTask, PartitionedTask, has_capability
+from flobc.task_api.task import Task
 
 logger = logging.getLogger(__name__)
 
@@ -72,9 +72,8 @@ Trainers outside the genesis join with it.
 Say = Callable[[str], None]
 
 
-def create_system(root: Path, settings: RunSettings, ledgers: int) -> None:
+def create_system(root: Path, settings: ResolvedSettings, task: Task, ledgers: int) -> None:
     """Write keys, genesis and first model of a new chain. **Raises** UsageError for unusable settings."""
-    validate_settings(settings)
     admission = settings.params.admission
     if admission.mode == "invite" and admission.operator is None:
         raise UsageError(
@@ -82,9 +81,8 @@ def create_system(root: Path, settings: RunSettings, ledgers: int) -> None:
             "flobc genesis new --operator KEY."
         )
     validate_admission(settings.params, settings.trainers)
-    task = get_task(settings.task)
-    if isinstance(task, PartitionedTask | ExplainedTask):  # find mistakes in own data before anything is written
-        build_shards(settings, task)
+    if has_capability(task, PartitionedTask) or has_capability(task, ExplainedTask):
+        build_shards(settings, task)  # finds mistakes in own data before anything is written
     if (warning := describe_missing_feedback(task)) is not None:
         logger.warning("%s", warning)
     trainers = tuple(ensure_key(root, "trainer", index) for index in range(settings.trainers))
@@ -160,7 +158,7 @@ def save_names(root: Path, plan: SystemPlan) -> None:
     write_atomically(root / NAMES, [json.dumps(names, indent=2).encode()])
 
 
-def start_node(root: Path, settings: RunSettings, plan: SystemPlan, role: str, index: int) -> None:
+def start_node(root: Path, settings: ResolvedSettings, plan: SystemPlan, role: str, index: int) -> None:
     """Start one service, but do not wait until it is ready. **Raises** UsageError when it is already running."""
     command = [sys.executable, "-P", "-m", f"flobc_{role}"]
     get_process(root, role, index).start(command, _build_environment(root, settings, plan, role, index))
@@ -199,7 +197,7 @@ def stop_processes(processes: Sequence[DetachedProcess]) -> list[str]:
     return [process.name for process in processes if not process.stop(STOP_S)]
 
 
-def _draw_plan(ledgers: int, settings: RunSettings, together: int) -> SystemPlan:
+def _draw_plan(ledgers: int, settings: ResolvedSettings, together: int) -> SystemPlan:
     addresses: dict[str, None] = {}
     while len(addresses) < 2 + ledgers + settings.validators:
         addresses[f"{HOST}:{find_free_port(HOST)}"] = None
@@ -222,7 +220,9 @@ def ensure_server(process: DetachedProcess, start: Callable[[int], str], address
     return address
 
 
-def _build_environment(root: Path, settings: RunSettings, plan: SystemPlan, role: str, index: int) -> dict[str, str]:
+def _build_environment(
+    root: Path, settings: ResolvedSettings, plan: SystemPlan, role: str, index: int
+) -> dict[str, str]:
     node = root / "nodes" / f"{role}-{index}"
     environment = {"GENESIS": str(root / "genesis"), "DATA": str(node), "KAFKA": plan.kafka}
     validators = f"{FILE_PREFIX}{root / VALIDATORS}"

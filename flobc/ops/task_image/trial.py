@@ -20,13 +20,12 @@ from contextlib import redirect_stdout, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from flobc.config.parameters import build_settings
 from flobc.errors import FlobcError, describe_origin
 from flobc.federation.data_shards import ShardAssignment, load_training_shards, load_validation_shard
 from flobc.federation.genesis_builder import build_genesis
+from flobc.federation.settings import resolve
 from flobc.protocol.parameter_fields import CodecName
 from flobc.protocol.params import AUTO
-from flobc.tasks import get_task
 
 _SERVICES = ("flobc_trainer.service", "flobc_validator.service")
 
@@ -59,8 +58,7 @@ def measure_task(name: str, data: Path | None) -> Measurement:
     for service in _SERVICES:  # fails if the task's packages broke a service
         importlib.import_module(service)
     services_bytes = _read_peak_bytes()
-    task = get_task(name)
-    settings = dataclasses.replace(build_settings({"task": name}), data_directory=data)
+    settings, task = resolve({"task": name, "data_dir": data}, purpose="system")
     genesis, first = build_genesis(settings, task, (), ())
     genesis_bytes = _read_peak_bytes()
     everything = ShardAssignment(0, 1, "iid", settings.seed, data)

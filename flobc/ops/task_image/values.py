@@ -11,9 +11,10 @@ from dataclasses import replace
 from typing import Any
 
 from flobc.chain.model_history import choose_interval
-from flobc.config.run_settings import build_default, settle_codec
+from flobc.federation.settings import choose_codec
 from flobc.numerics.codecs.registry import get_codec
 from flobc.ops.task_image.trial import Measurement
+from flobc.protocol.params import ChainParams
 
 MIB = 1 << 20
 GIB = 1 << 30
@@ -34,8 +35,9 @@ def build_values(task: str, image: str, measured: Measurement, trainers: int) ->
     No volume is smaller than its default.
     """
     model_bytes = 4 * measured.parameters
-    asked = replace(build_default().params, codec=measured.codec)
-    params = settle_codec(asked, measured.parameters, is_sgd=False)  # the larger updates
+    params = choose_codec(
+        replace(ChainParams(), codec=measured.codec), measured.parameters, is_sgd=False
+    )  # the larger updates
     update_bytes = get_codec(params.codec, params.density_shift).count_bytes(measured.parameters)
     steps_bytes = 2 * choose_interval(model_bytes // max(update_bytes, 1)) * update_bytes
     tmp = _show(max(2 * measured.tmp_bytes, GIB))

@@ -20,9 +20,8 @@ from flobc.privacy.dp_sgd import require_gradients
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import TrainerSettings
-from flobc.task_api.batched_task import prefers_many
-from flobc.task_api.evaluation_feedback import describe_missing_feedback
-from flobc.task_api.local_state import StatefulTask
+from flobc.task_api.calls import describe_missing_feedback, prefers_many
+from flobc.task_api.capabilities import StatefulTask, has_capability
 from flobc.task_api.task import Examples, Task
 from flobc.tasks import get_task
 from flobc.tasks.task_code import validate_same_code
@@ -71,7 +70,7 @@ def build_learning(engine: LearningEngine, settings: TrainerSettings) -> Trainer
     **Raises** UsageError if there is a budget, but the chain has no noise to keep it.
     """
     privacy = engine.genesis.params.privacy
-    training, stated = read_training(engine.genesis, engine.task)
+    training, stated = read_training(engine.genesis)
     budget = settings.dp_epsilon or stated
     if 0 < budget < inf and not privacy.noise:
         raise UsageError(
@@ -84,7 +83,7 @@ def build_learning(engine: LearningEngine, settings: TrainerSettings) -> Trainer
         training,
         settings.seed,
         max_updates=count_affordable(privacy, budget),
-        states=FileLocalStates(states) if isinstance(engine.task, StatefulTask) else None,
+        states=FileLocalStates(states) if has_capability(engine.task, StatefulTask) else None,
     )
 
 

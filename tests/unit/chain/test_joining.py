@@ -27,7 +27,6 @@ from flobc.chain.invitations import (
 )
 from flobc.chain.member_requests import send_requests
 from flobc.cli.main import main
-from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, TransientError, UsageError, VerificationError
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import apply_record
@@ -38,6 +37,7 @@ from flobc.protocol.messages import Join, encode_record, verify_message
 from tests.support.dialogue import OPERATOR, Chain, build_genesis, build_params, identity
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.services import TASK, ServiceSimulation, SilentUpdates, wait_until
+from tests.support.settings import make_settings
 
 NEWCOMER = identity("newcomer")
 INVITE = build_genesis(params=build_params(mode="invite"))
@@ -251,7 +251,7 @@ def simulation(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Servi
     params = build_params("bsp", round_timeout_ms=1_000, mode=request.param)
     params = replace(params, admission=replace(params.admission, operator=OPERATOR.public_key))
     made = ServiceSimulation(
-        RunSettings(task=TASK, trainers=2, validators=4, params=params, chunk_size=4, seed=3), tmp_path
+        make_settings(task=TASK, trainers=2, validators=4, params=params, chunk_size=4, seed=3), tmp_path
     )
     yield made
     made.stop()

@@ -7,14 +7,14 @@ import pytest
 
 from flobc.cli.main import main
 from flobc.config.parameters import PARAMETERS
-from flobc.config.run_settings import build_default
 from flobc.ops.k8s_jobs.__main__ import JOBS
 from tests.support.chart import get_environment, get_pod, refuse, render
+from tests.support.settings import resolve_keywords
 from tools.chart_programs import SET_BY_THE_CHART, list_flags
 
 
 def test_every_option_may_be_given_with_its_default() -> None:
-    settings, options = build_default(), []
+    settings, options = resolve_keywords(), []
     for item in PARAMETERS.values():
         value = item.get(settings)
         if item.flag in list_flags() and item.name != "rounds" and value is not None:

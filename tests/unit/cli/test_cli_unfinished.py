@@ -10,11 +10,11 @@ from flobc.chain.run_directory import save_genesis_and_settings
 from flobc.cli.commands.run import find_unfinished
 from flobc.cli.output import Console
 from flobc.cli.run_directories import claim_run
-from flobc.config.run_settings import RunSettings
 from flobc.federation.genesis_builder import build_federation
 from flobc.tasks import get_task
+from tests.support.settings import make_settings
 
-SETTINGS = RunSettings(task="synthetic:parameters=10", trainers=1, validators=1, rounds=2)
+SETTINGS = make_settings(task="synthetic:parameters=10", trainers=1, validators=1, rounds=2)
 
 
 def test_a_run_that_this_release_cannot_read_is_no_health_issue(

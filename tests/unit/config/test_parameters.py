@@ -16,9 +16,10 @@ from flobc.config.parameters import (
     list_parameters,
     read_values,
 )
-from flobc.config.run_settings import PRESETS, RunSettings, end_schedule, get_preset, validate_settings
+from flobc.config.resolved_settings import ResolvedSettings, end_schedule, get_preset, validate_settings
 from flobc.config.yaml_loader import parse_document
 from flobc.errors import UsageError
+from flobc.federation.presets import PRESETS
 from flobc.protocol.parameter_fields import declare, validate_parameters
 from flobc.simulation.scenario import Scenario
 from flobc.task_api.train_settings import TrainSettings
@@ -95,7 +96,7 @@ def test_another_way_of_scoring_brings_its_own_defaults_unless_they_are_given() 
     alone = build_settings(read("--scoring", "alone")).params
     assert (alone.scoring.mode, alone.trust.policy, alone.scoring.accept_tolerance) == ("alone", "flobc_plus", 20_000)
     assert build_settings(read("--scoring", "alone", "--trust", "none")).params.trust.policy == "none"
-    assert change_settings(RunSettings(params=alone), {"scoring": "joint"}).params == get_preset("default").params
+    assert change_settings(ResolvedSettings(params=alone), {"scoring": "joint"}).params == get_preset("default").params
     assert build_settings(read("--scoring", "joint")) == get_preset("default")
     assert find_conflict(get_preset("default"), read("--scoring", "alone")) == ("--scoring", "joint", "alone")
 
@@ -192,7 +193,7 @@ def test_invalid_specs(line: tuple[str, str]) -> None:
 
 
 def test_settings_may_be_computed_with_numpy_and_lists() -> None:
-    settings = RunSettings(trainers=np.int64(5), attacks=["nan@0.2"])  # type: ignore[arg-type]
+    settings = ResolvedSettings(trainers=np.int64(5), attacks=["nan@0.2"])  # type: ignore[arg-type]
     validate_settings(settings)
     assert (type(settings.trainers), settings.attacks) == (int, ("nan@0.2",))
     rate = TrainSettings(learning_rate=np.geomspace(0.01, 0.1, 3)[1]).learning_rate

@@ -8,12 +8,12 @@ from typing import Any
 import numpy as np
 import pytest
 
-from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, UsageError
 from flobc.federation.data_shards import build_shards, load_validation_shard
 from flobc.runtime.settings import ValidatorSettings
 from flobc.simulation.scenario_loader import read_simulation
 from flobc.task_api.task import DataSource, Evaluation, Examples, Splits, Vector
+from tests.support.settings import make_settings
 
 ROWS = np.arange(240)
 LABELS, SITES = ROWS % 4, ROWS // 60
@@ -36,7 +36,7 @@ class Sites:
 
 
 def deal(splits: Splits = SPLITS, **settings: Any) -> Any:
-    return build_shards(RunSettings(**{"trainers": 4, "validators": 4, **settings}), Sites(splits))
+    return build_shards(make_settings(**{"trainers": 4, "validators": 4, **settings}), Sites(splits))
 
 
 def test_validators_are_alike_by_default_and_can_hold_labels_or_whole_sites() -> None:

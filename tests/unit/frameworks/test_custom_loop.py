@@ -17,8 +17,8 @@ from flobc.errors import UsageError
 from flobc.frameworks.pytorch.determinism import single_threaded
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.privacy.dp_sgd import require_gradients
-from flobc.task_api.batched_task import evaluate_many, judge_many, prefers_many, train_many
-from flobc.task_api.task import Evaluation, Examples, TrainResult, TrainSettings, measure
+from flobc.task_api.calls import evaluate_many, judge_many, measure, prefers_many, train_many
+from flobc.task_api.task import Evaluation, Examples, TrainResult, TrainSettings
 
 SETTINGS = TrainSettings(learning_rate=0.01, batch_size=16, epochs=2)
 

@@ -14,6 +14,7 @@ import pytest
 
 pytest.importorskip("flwr", reason="flwr is not installed; install it with: pip install 'flobc[flower]'")
 
+
 from flwr.app import ArrayRecord, ConfigRecord, MetricRecord, RecordDict
 from flwr.common import Code, FitRes, Status, ndarrays_to_parameters, parameters_to_ndarrays
 from flwr.server import strategy as classic_strategies
@@ -21,8 +22,6 @@ from flwr.serverapp.strategy import FedAvg
 
 from flobc import run
 from flobc.cli.main import main
-from flobc.config.parameters import build_settings, read_values
-from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, UsageError
 from flobc.federation.data_shards import ShardAssignment, build_shards, load_training_shards, load_validation_shard
 from flobc.federation.genesis_builder import build_federation
@@ -32,9 +31,11 @@ from flobc.numerics.flat_vectors import Layout
 from flobc.numerics.server_optimizers import Moments, apply_optimizer
 from flobc.ops.local.system import create_system
 from flobc.runtime.settings import TrainerSettings
-from flobc.task_api.task import DataSource, Task, measure
+from flobc.task_api.calls import measure
+from flobc.task_api.task import DataSource, Task
 from flobc.tasks import get_task
 from flobc_trainer.task_setup import load_task
+from tests.support.settings import make_settings, resolve_keywords
 
 APPS = Path(__file__).resolve().parents[2] / "support" / "flower_apps"
 MESSAGES, CLASSIC, CENTRAL, NOISY = (f"flower:{APPS / name}" for name in ("messages", "classic", "central", "noisy"))
@@ -115,7 +116,7 @@ def test_a_training_does_not_depend_on_what_the_strategy_draws(monkeypatch: pyte
 
 
 def test_services_get_the_partitions_of_a_run_in_one_process(messages: Task) -> None:
-    shards = build_shards(RunSettings(trainers=3, validators=4), messages)
+    shards = build_shards(make_settings(trainers=3, validators=4), messages)
     assert [int(shard.features["partition-id"][0]) for shard in shards.trainers] == [0, 1, 2]
     assert [int(shard.features["partition-id"][0]) for shard in shards.validators] == [0, 1, 2, 0]
     for index, shard in enumerate(shards.validators):
@@ -126,7 +127,7 @@ def test_services_get_the_partitions_of_a_run_in_one_process(messages: Task) -> 
 def test_the_number_of_partitions_can_be_fixed() -> None:
     """The chart's validators do not know how many trainers there will be."""
     task = get_task(f"{MESSAGES} num-partitions=2 local-epochs=3")
-    shards = build_shards(RunSettings(trainers=3, validators=1), task)
+    shards = build_shards(make_settings(trainers=3, validators=1), task)
     assert [int(shard.features["partition-id"][0]) for shard in shards.trainers] == [0, 1, 0]
     shard = load_validation_shard(task, ShardAssignment(1, 4, "iid", 0, None), trainers=0)
     assert {name: value.tolist() for name, value in shard.features.items()} == {
@@ -137,17 +138,17 @@ def test_the_number_of_partitions_can_be_fixed() -> None:
 
 def test_the_servers_own_evaluation_measures_the_test_accuracy(messages: Task, classic: Task) -> None:
     model = messages.initial_vector(0)
-    shards = build_shards(RunSettings(trainers=3, validators=1), messages)
+    shards = build_shards(make_settings(trainers=3, validators=1), messages)
     assert messages.evaluate(model, shards.test).examples == 1  # the ServerApp does not say how many
     assert messages.evaluate(model, shards.validators[0]).examples == 40
-    every = build_shards(RunSettings(trainers=3, validators=1), classic).test
+    every = build_shards(make_settings(trainers=3, validators=1), classic).test
     assert classic.evaluate(np.zeros(3, np.float32), every).loss == pytest.approx((0 + 1 + 4) / 3)
 
 
 def test_the_server_and_its_clients_have_global_variables_of_their_own() -> None:
     """The server evaluates on one partition. The clients that it asked, and those that train, have three."""
     task = get_task(CENTRAL)
-    shards = build_shards(RunSettings(trainers=3, validators=1), task)
+    shards = build_shards(make_settings(trainers=3, validators=1), task)
     start = task.initial_vector(0)
     for _ in range(2):
         assert task.evaluate(start, shards.test).loss == 5.5**2
@@ -161,7 +162,7 @@ def test_the_server_and_its_clients_have_global_variables_of_their_own() -> None
 
 def test_a_strategy_with_a_loop_of_its_own_configures_each_round() -> None:
     task = get_task(CENTRAL)
-    last = build_shards(RunSettings(trainers=3, validators=1), task).trainers[2]
+    last = build_shards(make_settings(trainers=3, validators=1), task).trainers[2]
     start = task.initial_vector(0)
     for height, expected in ((0, 9.5), (2, 9.5 / 4), (1, 9.5 / 2)):
         assert task.train(start, last, task.default_settings.at_round(height), 0).vector.tolist() == [expected] * 2
@@ -181,7 +182,7 @@ def test_a_server_may_name_a_folder_after_the_second_in_which_it_starts(
 
 def test_a_client_that_keeps_a_state_causes_one_warning(caplog: pytest.LogCaptureFixture) -> None:
     task = get_task(CENTRAL)
-    shard = build_shards(RunSettings(trainers=3, validators=1), task).trainers[0]
+    shard = build_shards(make_settings(trainers=3, validators=1), task).trainers[0]
     for _ in range(2):
         task.train(task.initial_vector(0), shard, task.default_settings, 0)
     (warning,) = caplog.messages
@@ -200,7 +201,7 @@ def test_the_server_evaluates_for_validators_if_the_clients_cannot(
     classic: Task, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     task = get_task(CENTRAL)
-    shards = build_shards(RunSettings(trainers=2, validators=1), task)
+    shards = build_shards(make_settings(trainers=2, validators=1), task)
     assert task.evaluate(np.full(2, 4.5, np.float32), shards.validators[0]).loss == 1
     monkeypatch.delattr("tiny_classic.apps.MeanClient.evaluate")
     with pytest.raises(UsageError, match="tiny-classic returns none"):
@@ -208,7 +209,7 @@ def test_the_server_evaluates_for_validators_if_the_clients_cannot(
 
 
 def test_the_server_may_measure_the_accuracy_without_a_loss(messages: Task, monkeypatch: pytest.MonkeyPatch) -> None:
-    shards = build_shards(RunSettings(trainers=3, validators=1), messages)
+    shards = build_shards(make_settings(trainers=3, validators=1), messages)
     model = messages.initial_vector(0)
     for metrics, examples in (({"accuracy": 0.25}, 1), ({}, 120)):  # without metrics, the clients evaluate
         monkeypatch.setattr(
@@ -222,7 +223,7 @@ def test_the_server_may_measure_the_accuracy_without_a_loss(messages: Task, monk
 
 def test_options_name_the_metrics_and_all_others_are_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     task = get_task(f'{MESSAGES} loss-metric=elbo accuracy-metric="top1"')
-    test = build_shards(RunSettings(trainers=3, validators=1), task).test
+    test = build_shards(make_settings(trainers=3, validators=1), task).test
     monkeypatch.setattr(
         "flobc.frameworks.flower.strategy_adapter.ServerPlan.evaluate_centrally",
         lambda *_: {"kl_loss": 0.5, "elbo": 2.0, "top1": 0.25},
@@ -233,7 +234,7 @@ def test_options_name_the_metrics_and_all_others_are_measured(monkeypatch: pytes
 def test_a_run_says_which_strategy_is_replaced(
     classic: Task, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    shards = build_shards(RunSettings(trainers=2), classic)
+    shards = build_shards(make_settings(trainers=2), classic)
     (note,) = shards.describe(classic)  # FedAvg
     assert "validators reject updates" in note
     private = f"{MESSAGES} noise=1.0"
@@ -252,7 +253,7 @@ def test_the_run_config_can_be_changed(messages: Task) -> None:
 
 
 def test_a_data_directory_reaches_the_app_as_data_path(messages: Task, tmp_path: Path) -> None:
-    shards = build_shards(RunSettings(trainers=2, data_directory=tmp_path), messages)
+    shards = build_shards(make_settings(trainers=2, data_directory=tmp_path), messages)
     assert shards.trainers[1].features["data-path"].tolist() == [str(tmp_path)]
 
 
@@ -266,9 +267,9 @@ def test_invalid_task(text: str, reason: str) -> None:
 
 
 def test_invalid_use_of_what_belongs_to_the_app(messages: Task) -> None:
-    shards = build_shards(RunSettings(trainers=2), messages)
+    shards = build_shards(make_settings(trainers=2), messages)
     with pytest.raises(UsageError, match="divides its data itself"):
-        build_shards(RunSettings(trainers=2, partition="label:2"), messages)
+        build_shards(make_settings(trainers=2, partition="label:2"), messages)
     with pytest.raises(UsageError, match="training settings of its own"):
         messages.train(messages.initial_vector(0), shards.trainers[0], messages.default_settings.__class__(epochs=2), 0)
     with pytest.raises(UsageError, match="nothing to split"):
@@ -311,7 +312,7 @@ def write_app(folder: Path, strategy: str) -> str:
 def test_the_apps_server_optimiser_computes_what_flower_computes(name: str, tmp_path: Path) -> None:
     """AGG-41, AGG-43."""
     task = write_app(tmp_path, f"{name}(**{HYPERPARAMETERS[name]})")
-    optimizer = build_optimizer(build_settings({"task": task}).params.optimizer)
+    optimizer = build_optimizer(resolve_keywords(**{"task": task}).params.optimizer)
     parent, *changes = np.random.default_rng(0).normal(0, 0.1, (6, 20)).astype(np.float32)
     theirs = getattr(classic_strategies, name)(
         initial_parameters=ndarrays_to_parameters([parent]), **HYPERPARAMETERS[name]
@@ -330,7 +331,7 @@ def test_options_and_presets_override_the_apps_server_optimiser(tmp_path: Path) 
     task = write_app(tmp_path, "FedAdam(eta=0.05)")
 
     def choose(**values: Any) -> tuple[str, float, str]:
-        actual = build_optimizer(build_settings(read_values({"task": task, **values})).params.optimizer)
+        actual = build_optimizer(resolve_keywords(**{"task": task, **values}).params.optimizer)
         return actual.name, actual.learning_rate, actual.formula
 
     assert choose() == ("adam", 0.05, "flower")
@@ -338,12 +339,12 @@ def test_options_and_presets_override_the_apps_server_optimiser(tmp_path: Path) 
     assert choose(server_optimizer="yogi") == ("yogi", 0.01, "reddi")
     assert choose(preset="fedavg")[0] == "none"
     assert "--server-optimizer adam" in get_task(task).notes[0]
-    assert build_settings({"task": CLASSIC}).params.optimizer.name == "none"
+    assert resolve_keywords(**{"task": CLASSIC}).params.optimizer.name == "none"
 
 
 def test_invalid_hyperparameter_of_the_apps_strategy(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match=r"strategy does not fit .*server.tau"):
-        build_settings({"task": write_app(tmp_path, "FedAdam(tau=0.0)")})
+        resolve_keywords(**{"task": write_app(tmp_path, "FedAdam(tau=0.0)")})
 
 
 PERSONAL = f"flower:{APPS / 'personal'}"
@@ -352,7 +353,7 @@ PERSONAL = f"flower:{APPS / 'personal'}"
 @pytest.mark.parametrize("kind", ["messages", "classic"])
 def test_each_client_gets_its_own_configuration_from_a_strategy_that_sees_the_true_clients(kind: str) -> None:
     task = get_task(f'{PERSONAL} kind="{kind}"')
-    shards = build_shards(RunSettings(trainers=3, validators=1), task)
+    shards = build_shards(make_settings(trainers=3, validators=1), task)
     for partition, shard in enumerate(shards.trainers):
         trained = task.train(task.initial_vector(0), shard, task.default_settings, 0).vector
         assert trained.tolist() == [partition, 3, 1, 0]  # its place, all clients, whether the id is its own, its memory
@@ -376,7 +377,7 @@ def test_a_clients_state_lasts_between_rounds_and_restarts_and_reaches_its_test(
 )
 def test_a_run_says_what_the_strategy_does_not_get(options: str, trainers: int, note: str) -> None:
     task = get_task(f"{PERSONAL} {options}")
-    _, said = build_shards(RunSettings(trainers=trainers), task).describe(task)
+    _, said = build_shards(make_settings(trainers=trainers), task).describe(task)
     assert note in said
 
 
@@ -443,7 +444,7 @@ def test_the_central_evaluation_gets_the_number_of_its_round_and_must_not_steer(
 def test_a_system_and_its_trainers_say_before_they_start_that_a_strategy_gets_no_results(
     task: str, warnings: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    settings = RunSettings(task=task, trainers=2, validators=1)
+    settings = make_settings(task=task, trainers=2, validators=1)
     create_system(tmp_path / "chain", settings, 1)
     places = {"kafka": "kafka:9092", "genesis": "genesis", "data": "data", "ledgers": "ledger:7000", "key": "key"}
     load_task(build_federation(settings, get_task(task)).genesis, TrainerSettings(**places, index=0, shards=2), 1)
@@ -456,9 +457,10 @@ def test_a_system_and_its_trainers_say_before_they_start_that_a_strategy_gets_no
 def test_an_app_gets_exact_updates_unless_an_option_asks_for_compression(
     given: dict, codec: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("flobc.config.run_settings.COMPRESS_FROM", 2)
+    monkeypatch.setattr("flobc.config.resolved_settings.COMPRESS_FROM", 2)
     assert (
-        build_federation(build_settings({"task": ADAPTIVE, **given}), get_task(ADAPTIVE)).genesis.params.codec == codec
+        build_federation(resolve_keywords(**{"task": ADAPTIVE, **given}), get_task(ADAPTIVE)).genesis.params.codec
+        == codec
     )
     assert ("the preset flower has no trust" in caplog.text) == ("preset" not in given)
     assert ("compresses its updates with the codec sign" in caplog.text) == ("preset" in given)
@@ -498,7 +500,7 @@ def test_a_strategy_may_weigh_by_another_metric() -> None:
 
 
 def test_an_app_with_fedavg_and_named_arrays_gets_no_server_optimiser() -> None:
-    assert build_settings({"task": MESSAGES}).params.optimizer.name == "none"
+    assert resolve_keywords(**{"task": MESSAGES}).params.optimizer.name == "none"
 
 
 def test_a_central_evaluation_that_changes_the_configuration_is_announced_and_reported(
@@ -524,7 +526,7 @@ def test_stored_records_keep_their_values_types_and_order() -> None:
 
 @pytest.mark.parametrize("damaged", [b"{", b"\xff", b"[[1]]", b'[[1, [["a", "other", []]]]]', b"3"])
 def test_invalid_stored_state(classic: Task, damaged: bytes) -> None:
-    shard = build_shards(RunSettings(trainers=2, validators=1), classic).trainers[0]
+    shard = build_shards(make_settings(trainers=2, validators=1), classic).trainers[0]
     with pytest.raises(DataError, match=r"stored state .* is damaged"):
         classic.train_with_state(classic.initial_vector(0), shard, classic.default_settings, 0, damaged)
 

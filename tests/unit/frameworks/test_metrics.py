@@ -17,7 +17,8 @@ from flobc.errors import UsageError
 from flobc.frameworks.pytorch.metrics import Metrics
 from flobc.frameworks.pytorch.objectives import Answers, Objective
 from flobc.frameworks.pytorch.task import TorchTask
-from flobc.task_api.task import Examples, measure
+from flobc.task_api.calls import measure
+from flobc.task_api.task import Examples
 
 ROWS = np.random.default_rng(4).standard_normal((300, 5)).astype(np.float32)
 WEIGHTS = torch.from_numpy(np.random.default_rng(5).standard_normal((4, 5)).astype(np.float32))

@@ -9,14 +9,14 @@ import pytest
 
 from examples.numpy_task import SoftmaxRegression
 from flobc.adapters.memory_stores import MemoryModels
-from flobc.config.run_settings import RunSettings
 from flobc.federation.genesis_builder import build_federation
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
-from flobc.task_api.batched_task import BatchedTask
+from flobc.task_api.capabilities import BatchedTask, has_capability
 from flobc.task_api.task import DataSource, Evaluation, Examples, TrainResult, TrainSettings, Vector
 from tests.support.hand_scheduler import HandScheduler
+from tests.support.settings import make_settings
 
 TASK = "examples.numpy_task:task"
 SHARD = SoftmaxRegression().load(DataSource()).train
@@ -45,8 +45,8 @@ class Together(SoftmaxRegression):
 class Simulation:
     def __init__(self) -> None:
         self.task, self.scheduler = Together(), HandScheduler()
-        assert isinstance(self.task, BatchedTask)
-        federation = build_federation(RunSettings(task=TASK, chunk_size=4), self.task)
+        assert has_capability(self.task, BatchedTask)
+        federation = build_federation(make_settings(task=TASK, chunk_size=4), self.task)
         self.models = MemoryModels()
         self.model = federation.genesis.initial_model
         self.models.put(self.model, federation.initial_model)

@@ -4,7 +4,6 @@ import pytest
 
 from flobc import run
 from flobc.adapters.memory_stores import MemoryModels
-from flobc.config.run_settings import RunSettings
 from flobc.federation.data_shards import build_shards
 from flobc.federation.genesis_builder import build_federation
 from flobc.node import scorer as scoring
@@ -13,12 +12,13 @@ from flobc.node.scorer import LocalScorer
 from flobc.simulation import memory_budget
 from flobc.tasks import get_task
 from tests.support.dialogue import digest
+from tests.support.settings import make_settings
 
 
 def test_evaluations_of_updates_that_never_arrive_do_not_fill_the_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     """Under ``ssp``, trainers abandon an update in every round."""
     monkeypatch.setattr(scoring, "MAX_AHEAD", 2)
-    settings = RunSettings(task="examples.numpy_task:task", trainers=2, validators=2)
+    settings = make_settings(task="examples.numpy_task:task", trainers=2, validators=2)
     task = get_task(settings.task)
     federation = build_federation(settings, task)
     engine = LearningEngine(task, federation.genesis, MemoryModels(), lambda _: None)

@@ -6,14 +6,14 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from flobc.config.run_settings import RunSettings
 from flobc.errors import UsageError
 from flobc.federation.genesis_builder import build_federation
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
 from flobc.task_api.task import DataSource, Examples, TrainResult, TrainSettings, Vector
 from flobc.tasks import get_task
+from tests.support.settings import make_settings
 
-SETTINGS = RunSettings(task="synthetic:parameters=1000", chunk_size=300)
+SETTINGS = make_settings(task="synthetic:parameters=1000", chunk_size=300)
 TRIVIAL = get_task(SETTINGS.task)
 FEDERATION = build_federation(SETTINGS, TRIVIAL)
 BASE = FEDERATION.initial_model

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from flobc.chain.local_system_directory import MARKER, SystemPlan, load_plan
-from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError
 from flobc.ops.local.system import _build_environment
+from tests.support.settings import make_settings
 
 PLAN = SystemPlan("localhost:1", "localhost:2", ("localhost:3",), ("localhost:4",), trainers=7, trainers_per_process=3)
 
@@ -46,7 +46,7 @@ def test_a_damaged_plan_is_named_in_one_sentence(tmp_path: Path, changes: dict[s
 
 
 def test_a_process_is_told_of_its_trainers_and_their_keys(tmp_path: Path) -> None:
-    settings = RunSettings(trainers=7)
+    settings = make_settings(trainers=7)
     several = _build_environment(tmp_path, settings, PLAN, "trainer", 2)
     assert several["FLOBC_KEY"] == str(tmp_path / "nodes" / "trainer-{index}" / "key")
     assert (several["FLOBC_INDEX"], several["FLOBC_SHARDS"], several["FLOBC_TRAINERS_PER_PROCESS"]) == ("2", "7", "3")
@@ -64,7 +64,7 @@ def test_a_plan_may_have_an_explorer(tmp_path: Path) -> None:
     assert load_plan(tmp_path) == plan
     write(tmp_path, explorer=None)
     assert load_plan(tmp_path) == PLAN
-    told = _build_environment(tmp_path, RunSettings(trainers=7), plan, "explorer", 0)
+    told = _build_environment(tmp_path, make_settings(trainers=7), plan, "explorer", 0)
     assert (told["FLOBC_LISTEN"], told["FLOBC_LEDGERS"]) == ("localhost:8", "localhost:3")
     assert "FLOBC_KEY" not in told
 
@@ -76,7 +76,7 @@ def test_services_write_spans_where_that_is_asked_for(tmp_path: Path) -> None:
     assert load_plan(tmp_path) == plan
     write(tmp_path, traces=None)
     assert load_plan(tmp_path) == PLAN
-    settings = RunSettings(trainers=7)
+    settings = make_settings(trainers=7)
     told = _build_environment(tmp_path, settings, plan, "ledger", 0)
     assert told["FLOBC_TRACES_FILE"] == str(tmp_path / "traces" / "ledger-0.jsonl")
     for role, of in (("explorer", plan), ("ledger", PLAN)):

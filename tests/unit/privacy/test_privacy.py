@@ -8,7 +8,6 @@ import torch
 from torch import nn
 from torch.nn import functional
 
-from flobc.config.parameters import build_settings
 from flobc.data.partitioning import split_three_ways
 from flobc.errors import UsageError
 from flobc.frameworks.huggingface import build_hugging_face_task
@@ -20,6 +19,7 @@ from flobc.task_api.model_spec import build_model_spec
 from flobc.task_api.task import Examples, Splits, TrainSettings
 from flobc.tasks import get_task
 from tests.support.pretrained import SMALL
+from tests.support.settings import resolve_keywords
 
 KEY = bytes(range(32))
 
@@ -310,7 +310,7 @@ def test_invalid_task_without_gradients():
 def test_invalid_data_of_which_one_example_reaches_several_updates(parameters, why):
     """PRIV-15: the epsilon of each trainer would say too little."""
     with pytest.raises(UsageError, match=why):
-        build_settings({"dp_epsilon": 8.0, "rounds": 3, **parameters})
+        resolve_keywords(**{"dp_epsilon": 8.0, "rounds": 3, **parameters})
 
 
 @pytest.mark.parametrize(
@@ -326,7 +326,7 @@ def test_invalid_data_of_which_one_example_reaches_several_updates(parameters, w
 )
 def test_a_private_table_has_defaults_of_its_own(options, asked, added, clip):
     task = f"data:patients.csv?schema=s.json{options}"
-    settings = build_settings({"task": task, **asked})
+    settings = resolve_keywords(**{"task": task, **asked})
     assert (settings.task, settings.params.privacy.clip) == (task + added, clip * 1_000_000)
 
 
@@ -340,6 +340,6 @@ def test_a_private_table_has_defaults_of_its_own(options, asked, added, clip):
     ],
 )
 def test_the_learning_rate_falls_until_the_budget_is_spent(asked, rate, schedule):
-    training = build_settings(asked).training
+    training = resolve_keywords(**asked).training
     assert training["learning_rate"] == rate
     assert (training.get("schedule"), training.get("schedule_rounds")) == schedule

@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+from dataclasses import replace
 from hashlib import sha256
 from pathlib import Path
 
@@ -22,7 +23,7 @@ from flobc.protocol.messages import (
     encode_record,
     verify_message,
 )
-from flobc.protocol.params import ScoringParams
+from tests.support.settings import SIMPLE
 from tests.vectors.make_encoding import CLASSES, describe
 
 FOLDER = Path(__file__).parents[2] / "vectors"
@@ -102,7 +103,7 @@ def test_invalid(case):
         Vote(bytes(32), 2**31, Fault.NONE, 0),
         Vote(bytes(32), 0, Fault.NONE, -1),
         Vote(bytes(32), 0.5, Fault.NONE, 0),
-        ScoringParams(metric="f1"),
+        replace(SIMPLE.scoring, metric="f1"),
         TensorSpec("w", (2**32,), "float32", "train"),
     ],
     ids=repr,

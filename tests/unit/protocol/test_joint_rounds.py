@@ -13,17 +13,18 @@ from flobc.protocol.consensus.state import build_initial_state, get_active_train
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES, fold_log
 from flobc.protocol.joint_scoring import LossHistory, encode_loss
 from flobc.protocol.messages import Assessment, Fault, Losses, Mark, Seal, Timeout, encode_record, sign
-from flobc.protocol.params import MAX_JOINT_TRAINERS, OptimizerParams
+from flobc.protocol.params import MAX_JOINT_TRAINERS
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duty_types import Assess, Publish, RunTimer
 from flobc.protocol.roles.log_checkpoint import CheckpointKeeper, resume
 from flobc.protocol.trust import INITIAL_TRUST, WEIGHT_ONE
 from flobc.protocol.trust_policies import DISTRUSTED_BELOW
 from tests.support.dialogue import Chain, build_joint_params, build_params, digest, fingerprint, identity
+from tests.support.settings import SIMPLE
 
 HARMFUL = -5.0
 """A score that no validator can protect. The parent's loss is 1."""
-NESTEROV = OptimizerParams(name="nesterov")
+NESTEROV = replace(SIMPLE.optimizer, name="nesterov")
 
 
 def start(trainers: int = 5, scheme: str = "bsp", **changes) -> Chain:
@@ -419,8 +420,8 @@ def test_a_copy_that_raises_the_loss_costs_trust_although_it_is_within_the_toler
         (NESTEROV, 1, Backstop.PLAIN_STEP, FACTOR_ONE),
         (NESTEROV, 2, Backstop.SHORT_STEP, FACTOR_ONE // 4),
         (NESTEROV, 3, Backstop.NO_STEP, None),
-        (OptimizerParams(), 1, Backstop.SHORT_STEP, FACTOR_ONE // 4),
-        (OptimizerParams(), 2, Backstop.NO_STEP, None),
+        (SIMPLE.optimizer, 1, Backstop.SHORT_STEP, FACTOR_ONE // 4),
+        (SIMPLE.optimizer, 2, Backstop.NO_STEP, None),
     ],
 )
 def test_the_backstop_tries_ever_shorter_steps(optimizer, refused, backstop, clip):
@@ -443,7 +444,7 @@ def test_the_backstop_tries_ever_shorter_steps(optimizer, refused, backstop, cli
     [
         (NESTEROV, 0.5625, Backstop.NONE),
         (NESTEROV, 0.625, Backstop.PLAIN_STEP),
-        (OptimizerParams(), 0.625, Backstop.NONE),
+        (SIMPLE.optimizer, 0.625, Backstop.NONE),
     ],
 )
 def test_an_optimiser_that_overshoots_the_mean_starts_again(optimizer, model, backstop):

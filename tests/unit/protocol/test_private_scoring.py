@@ -7,12 +7,15 @@ from dataclasses import replace
 import pytest
 
 from flobc.protocol.individual_scoring import compute_tolerance, find_probe_shift
-from flobc.protocol.params import PrivacyParams, ScoringParams
+from flobc.protocol.params import PrivacyParams
 from tests.support.dialogue import Chain, build_params
+from tests.support.settings import SIMPLE
 
 ONE = 1 << 24
 """A norm of 1."""
-PARAMS = replace(build_params("bap"), scoring=ScoringParams(probe_shift=2, accept_tolerance=20_000, score_step=10))
+PARAMS = replace(
+    build_params("bap"), scoring=replace(SIMPLE.scoring, probe_shift=2, accept_tolerance=20_000, score_step=10)
+)
 
 
 def build_chain(noise: float) -> Chain:

@@ -27,8 +27,9 @@ from flobc.protocol.messages import (
     sign,
 )
 from flobc.protocol.parameter_fields import compute_lower_median
-from flobc.protocol.params import MAX_TRAINERS, ScoringParams
+from flobc.protocol.params import MAX_TRAINERS
 from tests.support.dialogue import Chain, build_header, build_params, build_result, digest, identity
+from tests.support.settings import SIMPLE
 
 GOOD = 100_000
 MODEL = digest("model")
@@ -209,7 +210,7 @@ evaluations = st.tuples(st.integers(-2 * LOSS_LIMIT, 2 * LOSS_LIMIT), st.integer
 )
 def test_every_score_is_one_that_the_chain_counts(metric, step, unit, base, candidate):
     """ROUND-6: in range, rounded to the step, and of the opposite sign when better and worse change places."""
-    params = ScoringParams(metric=metric, score_step=step)
+    params = replace(SIMPLE.scoring, metric=metric, score_step=step)
     score = compute_score(params, unit, base, candidate)
     assert abs(score) <= SCORE_ONE
     assert score % step == 0
@@ -221,14 +222,14 @@ def test_every_score_is_one_that_the_chain_counts(metric, step, unit, base, cand
 
 def test_scores_by_hand():
     """ROUND-6: a decrease in units of the untrained model's loss, or of the base's where that is larger."""
-    params = ScoringParams(metric="loss", score_step=1000)
+    params = replace(SIMPLE.scoring, metric="loss", score_step=1000)
     assert compute_score(params, 2_000_000, (1_000_000, 0), (800_000, 0)) == 100_000
     assert compute_score(params, 500_000, (1_000_000, 0), (800_000, 0)) == 200_000
     assert compute_score(params, 2_000_000, (1_000_000, 0), (LOSS_LIMIT, 0)) == -1_000_000
     assert compute_score(params, 0, (0, 0), (0, 0)) == 0
     assert compute_score(params, 1_000_000, (-2_000_000, 0), (-2_200_000, 0)) == 100_000
     assert compute_score(params, -4_000_000, (100_000, 0), (-300_000, 0)) == 100_000
-    accuracy = ScoringParams(metric="accuracy", score_step=1000)
+    accuracy = replace(SIMPLE.scoring, metric="accuracy", score_step=1000)
     assert compute_score(accuracy, 0, (0, 500_000), (0, 480_500)) == -20_000
 
 
@@ -350,7 +351,7 @@ def test_few_liars_never_move_a_median_out_of_the_honest_range(liars, data):
 
 def test_accepted_down_to_the_tolerance():
     """ROUND-10."""
-    chain = Chain(params=replace(EVERYBODY, scoring=ScoringParams(accept_tolerance=20_000)))
+    chain = Chain(params=replace(EVERYBODY, scoring=replace(SIMPLE.scoring, accept_tolerance=20_000)))
     for trainer, score in enumerate((-20_000, -21_000, 0)):
         chain.votes(chain.update(trainer), score, score, score)
     chain.commit()

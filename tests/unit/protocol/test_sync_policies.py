@@ -13,6 +13,7 @@ from flobc.protocol.sync_schemes import (
     is_base_allowed,
     is_k_allowed,
 )
+from tests.support.settings import SIMPLE
 from tests.support.sync_stories import Close, Open, Timer, decide
 
 TRAINERS = tuple(bytes([i]) * 32 for i in range(4))
@@ -47,7 +48,7 @@ def test_invalid_params(wrong):
         validate_parameters(replace(BSP, **wrong))
 
 
-@pytest.mark.parametrize("params", [*ALL, SyncParams(max_staleness=UNBOUNDED_STALENESS)])
+@pytest.mark.parametrize("params", [*ALL, replace(SIMPLE.sync, max_staleness=UNBOUNDED_STALENESS)])
 def test_valid_params(params):
     """SYNC-1."""
     validate_parameters(params)

@@ -14,10 +14,11 @@ from flobc.protocol.trust import (
     TrustState,
 )
 from flobc.protocol.trust_policies import admit, admit_genesis, compute_trust_shares, credit, effective_trust
+from tests.support.settings import SIMPLE
 
 A, B, C, D, E = (bytes([i]) * 32 for i in range(5))
 FULL = 65536
-PLUS = TrustParams()
+PLUS = SIMPLE.trust
 FLOBC = TrustParams(policy="flobc")
 NONE = TrustParams(policy="none")
 

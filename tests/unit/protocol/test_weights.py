@@ -10,10 +10,11 @@ from hypothesis import strategies as st
 from flobc.errors import UsageError
 from flobc.protocol.parameter_fields import validate_parameters
 from flobc.protocol.trust import WEIGHT_ONE, Standing, WeightParams, compute_weights
+from tests.support.settings import SIMPLE
 
-DEFAULT = WeightParams()
-BY_EXAMPLES = WeightParams(weight_by="examples", max_weight_ppm=1_000_000)
-PROTOTYPE = WeightParams(min_total_weight_ppm=1_000_000, max_weight_ppm=1_000_000)
+DEFAULT = SIMPLE.weights
+BY_EXAMPLES = replace(SIMPLE.weights, weight_by="examples", max_weight_ppm=1_000_000)
+PROTOTYPE = replace(SIMPLE.weights, min_total_weight_ppm=1_000_000, max_weight_ppm=1_000_000)
 
 params_strategy = st.builds(
     WeightParams,

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from flobc.config.run_settings import RunSettings
 from flobc.protocol.roles import reading_key_duties
 from tests.support.dialogue import build_joint_params
 from tests.support.services import TASK, ServiceSimulation
+from tests.support.settings import make_settings
 
 
 @pytest.fixture
@@ -18,6 +18,6 @@ def simulation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Serv
     """Return a chain whose validators change their reading keys as often as they can."""
     monkeypatch.setattr(reading_key_duties, "KEY_BLOCKS", 1)
     params = build_joint_params("bsp", round_timeout_ms=4_000, payloads="encrypted")
-    made = ServiceSimulation(RunSettings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4), tmp_path)
+    made = ServiceSimulation(make_settings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4), tmp_path)
     yield made
     made.stop()

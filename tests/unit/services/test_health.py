@@ -17,7 +17,6 @@ import pytest
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.memory_stores import MemoryModels, MemoryStates
 from flobc.adapters.prometheus import Metrics
-from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, TransientError
 from flobc.federation.data_shards import ShardAssignment, find_nonfinite_training_value, load_training_shards
 from flobc.federation.genesis_builder import build_federation
@@ -37,6 +36,7 @@ from tests.support.gappy_task import TRAINING_PLACE
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.services import ServiceSimulation, SilentUpdates, wait_until
+from tests.support.settings import make_settings
 
 TASK, MISFIT_TASK = "tests.support.gappy_task:task", "tests.support.misfit_task:task"
 ABSENT = 2
@@ -147,7 +147,7 @@ def test_a_trainer_names_the_service_that_keeps_its_updates_back(
         "bsp", round_timeout_ms=100, liveness_rounds=2, max_updates_per_round=2, majority_ratio_ppm=1_000_000
     )
     simulation = ServiceSimulation(
-        RunSettings(task="examples.numpy_task:task", trainers=3, validators=1, params=params, chunk_size=4), tmp_path
+        make_settings(task="examples.numpy_task:task", trainers=3, validators=1, params=params, chunk_size=4), tmp_path
     )
     try:
         simulation.start_validator(0)
@@ -175,7 +175,7 @@ def test_a_trainer_gives_up_an_upload_that_has_become_too_old(
     """On this link each record needs a round. The rest of an old update would only delay the next one."""
     params = build_params("bsp", round_timeout_ms=100, max_updates_per_round=2, majority_ratio_ppm=1_000_000)
     simulation = ServiceSimulation(
-        RunSettings(task="examples.numpy_task:task", trainers=3, validators=1, params=params, chunk_size=1), tmp_path
+        make_settings(task="examples.numpy_task:task", trainers=3, validators=1, params=params, chunk_size=1), tmp_path
     )
     topics = simulation.open_topics()
     append = topics.updates.append
@@ -246,7 +246,7 @@ def test_one_missing_value_is_told_by_its_trainer_and_the_others_go_on(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.ERROR)
-    simulation = ServiceSimulation(RunSettings(task=TASK, trainers=3, validators=4, chunk_size=4), tmp_path)
+    simulation = ServiceSimulation(make_settings(task=TASK, trainers=3, validators=4, chunk_size=4), tmp_path)
     try:
         simulation.start()
         wait_until(lambda: "its training gives" in caplog.text, "the trainer's word")
@@ -273,7 +273,7 @@ def score_alone(
     task: str, directory: Path, metrics: Metrics
 ) -> Iterator[tuple[ScoringProcesses, EvaluateBase, list[str | None]]]:
     """The processes of a chain's only validator, its first duty, and what they tell of its shard."""
-    federation = build_federation(RunSettings(task=task, trainers=2, validators=1), get_task(task))
+    federation = build_federation(make_settings(task=task, trainers=2, validators=1), get_task(task))
     FileModels(directory / "models").put(federation.genesis.initial_model, federation.initial_model)
     settings = ValidatorSettings(genesis=directory, data=directory, kafka="nowhere:1", key=directory, index=0, shards=1)
     told: list[str | None] = []

@@ -9,7 +9,6 @@ import pytest
 
 from examples.numpy_task import task
 from flobc.adapters.memory_stores import MemoryModels
-from flobc.config.run_settings import RunSettings
 from flobc.errors import UsageError
 from flobc.federation.genesis_builder import build_federation, read_training, state_budget
 from flobc.node.chain_followers import Environment, Follower
@@ -29,6 +28,7 @@ from flobc.runtime.settings import TrainerSettings
 from flobc.task_api.task import DataSource
 from flobc_trainer.task_setup import build_learning, load_task
 from tests.support.dialogue import Chain, build_genesis, build_params
+from tests.support.settings import make_settings
 
 
 def build_private_params(noise: int = 4) -> ChainParams:
@@ -59,7 +59,7 @@ def test_invalid_examples_of_two_trainers(index: int, together: int, shards: int
 
 def test_invalid_task_of_a_trainer() -> None:
     """PRIV-12: another party may have created the chain with another version of the task."""
-    settings = RunSettings(task="examples.numpy_task:task", trainers=4)
+    settings = make_settings(task="examples.numpy_task:task", trainers=4)
     genesis = build_federation(settings, task).genesis
     assert load_task(genesis, build_settings(), 1)[0].name == task.name
     with pytest.raises(UsageError, match="gradients of single examples"):
@@ -76,7 +76,7 @@ def test_a_trainer_without_a_budget_uses_that_of_the_chain(own: float, chosen: f
     genesis = state_budget(replace(build_genesis(params=build_private_params()), training='{"epochs":2}'), 8.0)
     learning = build_learning(build_engine(genesis), build_settings(dp_epsilon=own))
     assert learning.max_updates == count_updates(4.0, chosen, 1e-5)
-    assert read_training(genesis, task)[0].epochs == 2
+    assert read_training(genesis)[0].epochs == 2
 
 
 @pytest.mark.parametrize(("own", "stated"), [(3.0, 0.0), (0.0, 8.0)])

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryCheckpoints, MemoryPayloads, MemorySeals
-from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, TransientError
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log
@@ -19,6 +18,7 @@ from flobc.runtime import log_start_position
 from flobc_ledger import pruning
 from tests.support.dialogue import build_joint_params
 from tests.support.services import TASK, ServiceSimulation, wait_until
+from tests.support.settings import make_settings
 
 KEPT = 8
 ROUNDS = 3 * KEPT
@@ -30,7 +30,7 @@ def simulation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Serv
     monkeypatch.setattr(log_start_position, "INTERVAL_MS", 0)
     params = build_joint_params("bsp", round_timeout_ms=4_000)
     made = ServiceSimulation(
-        RunSettings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4, seed=3), tmp_path
+        make_settings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4, seed=3), tmp_path
     )
     made.keep_blocks = KEPT
     yield made

@@ -14,7 +14,6 @@ from flobc import run
 from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.prometheus import Metrics
-from flobc.config.run_settings import RunSettings
 from flobc.errors import NotFoundError, TransientError, UsageError
 from flobc.federation.data_shards import build_shards
 from flobc.federation.genesis_builder import build_federation
@@ -26,8 +25,9 @@ from flobc.runtime.settings import ValidatorSettings
 from flobc.tasks import get_task
 from flobc_validator.scoring_pool import ScoringProcesses
 from tests.support.dialogue import digest
+from tests.support.settings import make_settings
 
-RUN = RunSettings(task="examples.numpy_task:task", trainers=2, validators=4)
+RUN = make_settings(task="examples.numpy_task:task", trainers=2, validators=4)
 TASK = get_task(RUN.task)
 FEDERATION = build_federation(RUN, TASK)
 DUTY = EvaluateBase(0, FEDERATION.genesis.initial_model)

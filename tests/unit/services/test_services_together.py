@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from flobc.adapters.memory_stores import MemoryLog, MemorySeals
-from flobc.config.run_settings import RunSettings
 from flobc.errors import FlobcError
 from flobc.node.chain_followers import SharedLog
 from flobc.protocol.blocks import Block
@@ -31,6 +30,7 @@ from flobc_trainer import service as trainer
 from tests.support.dialogue import build_joint_params, identity
 from tests.support.payloads import build_payload
 from tests.support.services import TASK, ServiceSimulation, wait_until
+from tests.support.settings import make_settings
 
 ROUNDS = 3
 
@@ -39,7 +39,7 @@ ROUNDS = 3
 def simulation(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ServiceSimulation]:
     scheme = getattr(request, "param", "bsp")
     params = build_joint_params(scheme, round_timeout_ms=4_000)
-    settings = RunSettings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4, seed=3)
+    settings = make_settings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4, seed=3)
     made = ServiceSimulation(settings, tmp_path)
     yield made
     made.stop()

@@ -13,7 +13,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flobc.config.run_settings import RunSettings
 from flobc.errors import TransientError
 from flobc.node.schedulers import WallScheduler
 from flobc.node.topic_threads import Outbox
@@ -27,6 +26,7 @@ from flobc_ledger.tracing import LedgerTraces
 from flobc_validator.tracing import TracedLog, ValidatorTraces
 from tests.support.dialogue import build_params, digest
 from tests.support.services import TASK, ServiceSimulation
+from tests.support.settings import make_settings
 from tests.support.spans import TRACE, KeptSpans, find_orphans, is_connected
 
 ROUNDS = 3
@@ -42,7 +42,7 @@ def kept() -> KeptSpans:
 def simulation(tmp_path: Path, kept: KeptSpans) -> Iterator[ServiceSimulation]:
     params = build_params("bsp", round_timeout_ms=4_000)
     made = ServiceSimulation(
-        RunSettings(task=TASK, trainers=2, validators=4, params=params, chunk_size=4, seed=3), tmp_path
+        make_settings(task=TASK, trainers=2, validators=4, params=params, chunk_size=4, seed=3), tmp_path
     )
     made.tracer = kept.tracer
     yield made

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from flobc.config.run_settings import RunSettings
 from flobc.errors import RemoteProtocolError
 from flobc.node.chain_followers import LightFollower
 from flobc.protocol.messages import UpdateHeader, decode_record
@@ -21,6 +20,7 @@ from flobc_trainer.update_spool import recall_headers
 from tests.support.dialogue import build_joint_params
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.services import TASK, Service, ServiceSimulation, SilentUpdates, wait_until
+from tests.support.settings import make_settings
 
 TRAINERS = (0, 1, 2)
 OTHER_SEED = 77
@@ -35,7 +35,7 @@ def simulation(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Servi
         scheme, round_timeout_ms=round_timeout_ms, max_updates_per_round=2, majority_ratio_ppm=1_000_000
     )
     made = ServiceSimulation(
-        RunSettings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4, seed=3), tmp_path
+        make_settings(task=TASK, trainers=3, validators=4, params=params, chunk_size=4, seed=3), tmp_path
     )
     for index in range(4):
         made.start_validator(index)

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from flobc.config.run_settings import RunSettings
 from flobc.errors import FlobcError, TransientError
 from flobc.node.topic_threads import TopicReader
 from flobc.ports.topics import Entry
@@ -19,6 +18,7 @@ from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.main import EXIT_STOPPED
 from tests.support.memory_topics import MemoryBroker, MemoryTopic
 from tests.support.services import TASK, ServiceSimulation, wait_until
+from tests.support.settings import make_settings
 
 
 @pytest.fixture(autouse=True)
@@ -62,7 +62,7 @@ main.run_service("flobc-node", "A node.", ProgramSettings, run, arguments=("--se
 def test_a_service_whose_reader_hangs_ends(
     partitions: int, reader: str, released: threading.Event, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    system = ServiceSimulation(RunSettings(task=TASK, trainers=1, validators=1), tmp_path)
+    system = ServiceSimulation(make_settings(task=TASK, trainers=1, validators=1), tmp_path)
     system.start_validator(0)
     system.start_ledger()
     read = MemoryTopic.read

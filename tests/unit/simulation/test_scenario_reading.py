@@ -5,14 +5,15 @@ from pathlib import Path
 
 import pytest
 
-from flobc.config.run_settings import PRESETS, RunSettings, get_preset
+from flobc.config.resolved_settings import ResolvedSettings, get_preset
 from flobc.errors import DataError
+from flobc.federation.presets import PRESETS
 from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS
 from flobc.simulation.distributions import Constant, Lognormal, NodeSelection
 from flobc.simulation.scenario_loader import load_simulation, read_simulation
 
 
-def read_preset(name: str) -> RunSettings:
+def read_preset(name: str) -> ResolvedSettings:
     """A preset as simulations use it: their updates are not encrypted."""
     preset = get_preset(name)
     return replace(preset, params=replace(preset.params, payloads="open"))

@@ -15,7 +15,8 @@ from examples.numpy_task import task as numpy_task
 from flobc.errors import DataError, UsageError
 from flobc.frameworks.pytorch.determinism import single_threaded
 from flobc.frameworks.pytorch.task import Objective, TorchTask
-from flobc.task_api.batched_task import BatchedTask, evaluate_many, prefers_many, train_many
+from flobc.task_api.calls import evaluate_many, prefers_many, train_many
+from flobc.task_api.capabilities import BatchedTask, has_capability
 from flobc.task_api.task import DataSource, Evaluation, Examples, Splits, Task, TrainResult, TrainSettings, Vector
 from flobc.tasks.models import build_mlp, build_paper_cnn, build_small_cnn
 
@@ -114,7 +115,7 @@ def draw_vectors(task: Task, count: int) -> list[Vector]:
 @pytest.mark.parametrize("name", TASKS)
 def test_a_task_says_which_models_it_prefers_many_of(name: str) -> None:
     """Not those with state beside the weights, with randomness, with a look at values, or large ones."""
-    assert isinstance(TASKS[name], BatchedTask)
+    assert has_capability(TASKS[name], BatchedTask)
     assert prefers_many(TASKS[name], build_shard(8, 0)) == (name in TOGETHER)
 
 
@@ -214,7 +215,7 @@ def test_a_loss_of_ones_own() -> None:
 def test_a_task_that_knows_only_one_is_asked_one_by_one() -> None:
     splits = numpy_task.load(DataSource())
     shards, vectors = [splits.train[:50], splits.train[50:]], draw_vectors(numpy_task, 2)
-    assert not isinstance(numpy_task, BatchedTask)
+    assert not has_capability(numpy_task, BatchedTask)
     assert not prefers_many(numpy_task, splits.train)
     how = numpy_task.default_settings
     actual = train_many(numpy_task, vectors, shards, how, [1, 2])

@@ -7,12 +7,12 @@ import pytest
 import torch
 from torch import nn
 
-from flobc.config.run_settings import RunSettings
 from flobc.data.mnist_files import find_image_set
 from flobc.federation.data_shards import build_shards
 from flobc.task_api.task import DataSource, Splits
 from flobc.tasks import get_task
 from flobc.tasks.models import build_lenet
+from tests.support.settings import make_settings
 
 needs_images = pytest.mark.skipif(find_image_set("fashion-mnist", None) is None, reason="needs dataset-fashion-mnist")
 
@@ -47,7 +47,7 @@ def test_small_images_are_standardised(small: Splits) -> None:
     ("variant", "change"), [("rotated", lambda x: np.rot90(x, axes=(2, 3))), ("low-contrast", lambda x: x / 2)]
 )
 def test_three_trainers_and_one_skewed_validator_have_changed_images(small: Splits, variant: str, change) -> None:
-    settings = RunSettings(trainers=10, validators=4, partition="groups", validator_partition="groups")
+    settings = make_settings(trainers=10, validators=4, partition="groups", validator_partition="groups")
     plain = get_task("fashion-mnist:small")
     plain.load = lambda _: small  # type: ignore[method-assign]
     before, after = build_shards(settings, plain), build_shards(settings, get_task(f"fashion-mnist:{variant}"))

@@ -10,7 +10,6 @@ from PIL import Image
 from pyarrow import parquet
 from sklearn import datasets
 
-from flobc.config.run_settings import RunSettings
 from flobc.data.column_encoding import parse_dates, parse_hours, parse_numbers, recognise
 from flobc.data.csv_tables import Table, read_table
 from flobc.data.loader import DataOptions, count_groups, load_own, split_table
@@ -20,8 +19,10 @@ from flobc.data.party_files import MANIFEST_NAME
 from flobc.errors import DataError, UsageError
 from flobc.federation.data_shards import build_shards
 from flobc.frameworks.pytorch.determinism import single_threaded
-from flobc.task_api.task import DataSource, measure
+from flobc.task_api.calls import measure
+from flobc.task_api.task import DataSource
 from flobc.tasks import get_task
+from tests.support.settings import make_settings
 
 
 @pytest.fixture(autouse=True)
@@ -208,15 +209,15 @@ def test_parties_with_one_schema_have_the_same_model_and_others_do_not(tmp_path)
 def test_each_trainer_gets_whole_groups(tmp_path):
     rows = [[number * 1.5, f"ward {number % 5}", number % 2] for number in range(200)]
     write(tmp_path / "own.csv", ["x", "ward", "y"], rows)
-    settings = RunSettings(task="x", trainers=2, partition="groups", data_directory=tmp_path)
+    settings = make_settings(task="x", trainers=2, partition="groups", data_directory=tmp_path)
     task = get_task("data:own.csv?label=y&partition_by=ward")
     shards = build_shards(settings, task)
     assert sorted(len(shard) for shard in shards.trainers) == [48, 72]
     assert "trainer 0 ward 0, ward 2, ward 4; trainer 1 ward 1, ward 3" in shards.describe(task)[-1]
     with pytest.raises(UsageError, match=r"only 5 groups .* use --trainers 5 or fewer"):
-        build_shards(RunSettings(trainers=6, partition="groups", data_directory=tmp_path), task)
+        build_shards(make_settings(trainers=6, partition="groups", data_directory=tmp_path), task)
     with pytest.raises(UsageError, match="no groups"):
-        build_shards(RunSettings(trainers=2, partition="groups"), get_task("synthetic"))
+        build_shards(make_settings(trainers=2, partition="groups"), get_task("synthetic"))
 
 
 def test_a_split_table_is_one_file_per_party(tmp_path):
@@ -231,7 +232,7 @@ def test_a_split_table_is_one_file_per_party(tmp_path):
     rows = [row for part in parts for row in zip(*part.values(), strict=True)]
     assert sorted(rows) == sorted(zip(*read_table(table).columns.values(), strict=True))
     task = get_task("data:parties?label=y")
-    shards = build_shards(RunSettings(trainers=3, partition="groups", data_directory=tmp_path), task)
+    shards = build_shards(make_settings(trainers=3, partition="groups", data_directory=tmp_path), task)
     assert sorted(shards.trainers.groups) == [["party-1.csv"], ["party-2.csv"], ["party-3.csv"]]
 
 

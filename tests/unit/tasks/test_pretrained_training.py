@@ -5,11 +5,11 @@ import pytest
 import torch
 
 from flobc import Examples
-from flobc.config.parameters import build_settings, read_values
 from flobc.frameworks.pytorch.batches import Batch
 from flobc.simulation.runner import choose_settings
 from flobc.tasks import get_task
 from flobc.tasks.pretrained import TEXTS, arrange_batches, sample_evenly
+from tests.support.settings import resolve_keywords
 
 
 def arrange(lengths, size, per_pass):
@@ -48,7 +48,7 @@ def test_a_sample_keeps_the_shares_of_the_classes_and_a_rare_class():
     ],
 )
 def test_a_pretrained_model_has_no_server_optimiser_by_default(given, expected):
-    assert build_settings(read_values(given)).params.optimizer.name == expected
+    assert resolve_keywords(**given).params.optimizer.name == expected
 
 
 def test_a_pretrained_task_that_is_given_as_an_object_has_none_either():

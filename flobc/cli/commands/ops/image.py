@@ -10,7 +10,7 @@ from flobc.cli.click_extensions import argument, bundle, command, flag, option
 from flobc.cli.output import Console
 from flobc.cli.run_directories import check_parent_folder
 from flobc.cli.shared_options import DIR, FILE
-from flobc.config.run_settings import get_preset
+from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import path, text, whole
 from flobc.errors import UsageError
 from flobc.ops.task_image.builder import Recipe, build_task_image
@@ -78,7 +78,7 @@ def build_image(recipe: Recipe, values_file: Path | None, trainers: int, console
     values = build_values(built.task, built.reference, measured, trainers)
     write_atomically(values_file, [(_HEADING + write_data(values)).encode()])
     values_file.chmod(0o644)
-    timeout_s = get_preset("default").params.sync.round_timeout_ms / 1000
+    timeout_s = PARAMETERS["round_timeout"].default / 1000
     if 2 * measured.training_s > timeout_s:
         console.warn(
             f"One round of training took {measured.training_s:.0f} s, and rounds end after {timeout_s:.0f} s by "

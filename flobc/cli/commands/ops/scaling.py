@@ -13,11 +13,10 @@ from typing import TYPE_CHECKING
 from flobc.chain.local_system_directory import get_server
 from flobc.cli.click_extensions import argument, bundle, command, flag, option
 from flobc.cli.output import Console, require_packages
-from flobc.cli.run_options import check_settings, complete
 from flobc.cli.shared_options import DIR, NAME, kafka_option, ledger_option, system_option, timeout_option
-from flobc.config.parameters import build_settings
 from flobc.config.value_types import path, text, whole
 from flobc.errors import UsageError
+from flobc.federation.settings import resolve
 from flobc.ops.load_test import local_scaler
 from flobc.ports.scaler import ScaledRole, Scaler
 from flobc.report.text_formatting import show_count
@@ -159,6 +158,12 @@ def open_system(
     """Yield the system to measure: a release, a running system, or new systems to start. **Raises** UsageError."""
     from flobc.ops.load_test.targets import OwnSystems, RunningSystem  # noqa: PLC0415 - optional packages
 
+    private = [name for name in plan.given if name == "encryption" or name.startswith("dp_")]
+    if private and (target.root or target.release):
+        raise UsageError(
+            f"system.{private[0]} of the plan cannot apply to a system that exists already; leave it out, or let the "
+            "load test start its own systems."
+        )
     if target.root is not None:
         target.refuse_cluster_options(ledger=ledger, kafka=kafka)
         yield RunningSystem(target.root, plan, console.say)
@@ -172,11 +177,10 @@ def open_system(
         yield Release(cluster, target.namespace, target.release, plan, console.say, ledger, kafka, helm)
     else:
         target.refuse_cluster_options(ledger=ledger, kafka=kafka)
-        settings = complete(build_settings(plan.given))
-        check_settings(settings, console)
+        resolve(plan.given, purpose="system")  # finds mistakes before a system starts
         folder = Path(tempfile.mkdtemp(prefix="flobc-load-"))
         try:
-            yield OwnSystems(folder, settings, plan.ledgers, console.say, keep=keep)
+            yield OwnSystems(folder, plan.given, plan.ledgers, console.say, keep=keep)
         finally:
             if keep:
                 console.say(f"The systems' directories are in {folder}.")

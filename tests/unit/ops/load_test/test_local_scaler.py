@@ -10,14 +10,14 @@ import pytest
 from flobc.chain.local_system_directory import SystemPlan, load_plan, save_plan
 from flobc.chain.run_directory import load_genesis, save_genesis_and_settings
 from flobc.cli.main import main
-from flobc.config.run_settings import RunSettings
 from flobc.errors import DataError, UsageError
 from flobc.federation.genesis_builder import build_federation
 from flobc.ops.load_test.local_scaler import LocalScaler
 from flobc.ops.local.system import INVITATION
-from flobc.protocol.params import AdmissionParams, ChainParams
+from flobc.protocol.params import AdmissionParams
 from flobc.tasks import get_task
 from tests.support.dialogue import OPERATOR, identities
+from tests.support.settings import SIMPLE, make_settings
 
 TRAINERS, VALIDATORS = 3, 4
 PLAN = SystemPlan("127.0.0.1:1", "127.0.0.1:2", ("127.0.0.1:3",), ("127.0.0.1:4",) * VALIDATORS, TRAINERS)
@@ -25,11 +25,11 @@ PLAN = SystemPlan("127.0.0.1:1", "127.0.0.1:2", ("127.0.0.1:3",), ("127.0.0.1:4"
 
 def make_system(root: Path, admission: AdmissionParams | None = None, **plan: int) -> LocalScaler:
     """The directory of a system of which nothing runs."""
-    settings = RunSettings(
+    settings = make_settings(
         task="synthetic:examples=100,parameters=10",
         trainers=TRAINERS,
         validators=VALIDATORS,
-        params=dataclasses.replace(ChainParams(), admission=admission or AdmissionParams()),
+        params=dataclasses.replace(SIMPLE, admission=admission or AdmissionParams()),
     )
     members = identities("trainer", TRAINERS), identities("validator", VALIDATORS)
     federation = build_federation(settings, get_task(settings.task), members)

@@ -1,0 +1,88 @@
+"""The presets, which are named sets of values, and the values that come with the choice of a rule.
+
+All are written as a user would write them. A preset lists only what differs from the declared defaults.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+# Plain FedAvg: the next model is the mean of all trainers' models, weighted by examples and sent without loss.
+# McMahan and others, AISTATS 2017 (arXiv 1602.05629), algorithm 1, with all clients in each round.
+_FEDAVG = {
+    "scoring": "none",
+    "claims_share": "100%",
+    "min_total_weight": "0%",
+    "server_optimizer": "none",
+    "codec": "float32",
+}
+
+# What the FLoBC paper (arXiv 2112.11873) and its published code have in common.
+_PUBLISHED = {
+    "task": "mnist",
+    "trainers": 7,
+    "validators": 3,
+    "weight_by": "equal",
+    "server_optimizer": "none",
+    "encryption": False,
+}
+
+PRESETS: Mapping[str, Mapping[str, Any]] = {
+    "default": {},
+    "fedavg": _FEDAVG,
+    # FedAvg, except that validators reject harmful updates. In a round without a rejection, the chain computes Flower's
+    # model. Trust and the backstop would change it even then (docs/adr/0036).
+    "flower": {**_FEDAVG, "scoring": "joint", "max_regression": "0%", "norm_factor": "0%", "trust": "none"},
+    # The paper's best configuration. Every trainer holds all examples, and takes 250 batches of 32 in each round; the
+    # paper drew 18,000 of 60,000 digits. If all shards are alike, whole updates show noise best (docs/adr/0003).
+    "paper": {
+        **_PUBLISHED,
+        "rounds": 30,
+        "scoring": "alone:scale=1",
+        "accept_tolerance": "3%",
+        "norm_factor": "400%",
+        "max_weight": "50%",
+        "codec": "int16",
+        "partition": "shared",
+        "steps": 250,
+    },
+    # The published code, to reproduce its experiments: it accepts any score, norm and delay, and does not renormalise.
+    "prototype": {
+        **_PUBLISHED,
+        "rounds": 15,
+        "sync": "bap",
+        "majority_ratio": "100%",
+        "max_staleness": "unbounded",
+        "late_at_full_weight": True,
+        "barrier_only_at_timeout": True,
+        "scoring": "alone:metric=accuracy,step=0.0001%,scale=1",
+        "accept_tolerance": "100%",
+        "norm_factor": "0%",
+        "trust": "flobc",
+        "min_total_weight": "100%",
+        "codec": "float32",
+    },
+}
+
+ADAPTABLE = ("default", "flower")
+"""The presets whose rules a task's suggestions may change. The others repeat a published method."""
+
+WARNINGS = {
+    "flower": "To compute Flower's model, the preset flower has no trust, no backstop, and no limit on an update's "
+    "norm or on the examples that a trainer claims. If trainers may be dishonest, use --preset default."
+}
+
+IMPLIED: Mapping[tuple[str, str], Mapping[str, Any]] = {
+    # Scoring alone rejects a long update instead of shortening it. So its limit is loose, or it would reject honest
+    # trainers when a model suddenly begins to learn.
+    ("scoring", "alone"): {"accept_tolerance": "2%", "norm_factor": "1600%", "trust": "flobc_plus"},
+    ("scoring", "none"): {"accept_tolerance": "0%", "norm_factor": "0%", "trust": "none"},
+    # The rate of adam and yogi is about the largest change of one parameter in a round. That of the others multiplies
+    # the aggregate, so no single default fits both (docs/adr/0031).
+    ("server_optimizer", "none"): {"server_learning_rate": 1, "server_momentum": 0.9},
+    ("server_optimizer", "momentum"): {"server_learning_rate": 1, "server_momentum": 0.7},
+    ("server_optimizer", "adam"): {"server_learning_rate": 0.01, "server_momentum": 0.9},
+    ("server_optimizer", "yogi"): {"server_learning_rate": 0.01, "server_momentum": 0.9},
+}
+"""The values that come with a rule if it replaces another one. A default rule comes with their declared defaults."""

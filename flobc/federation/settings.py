@@ -1,0 +1,345 @@
+"""Turn what a user asks for into the settings of a chain. Every way in calls ``resolve``.
+
+**Theory of operation.** A way in (command line, Python, scenario, experiment, load plan, chart) only collects the
+values that the user gave. ``resolve`` then fills in all others, always in this order; a later step wins:
+
+1. the declared defaults, and the task's own training settings;
+2. the preset;
+3. the task's suggestions;
+4. the user's values;
+5. values that follow from these, such as the noise for a privacy budget. They never replace a value of the user.
+
+A stored run takes the place of the steps 1 to 3 and 5, and the user may change only what concerns no other node. Last,
+every value of the user must be one that something reads, so a request is applied as a whole or refused. Each value
+keeps its source.
+
+The codec ``auto`` needs the model's size, which may need data. So ``fit_to_model`` settles it for the genesis.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings, validate_no_simulation
+from flobc.chain.sandbox_keys import derive_operator
+from flobc.config.directories import get_data_directory
+from flobc.config.parameters import PARAMETERS, TRAINING, Given, expand_arguments, read_values, write_values
+from flobc.config.resolved_settings import Purpose, ResolvedSettings
+from flobc.data.partitioning import parse_scheme
+from flobc.did_you_mean import suggest
+from flobc.errors import DataError, ParameterError, UsageError
+from flobc.federation import privacy_defaults
+from flobc.federation.presets import ADAPTABLE, IMPLIED, PRESETS
+from flobc.protocol.genesis import ModelSpec
+from flobc.protocol.params import AUTO, COORDINATE_RULES, ChainParams
+from flobc.task_api.capabilities import (
+    LoopDeclaringTask,
+    PartitionedTask,
+    SuggestingTask,
+    Suggestions,
+    has_capability,
+    validate_capabilities,
+)
+from flobc.task_api.task import Task
+from flobc.tasks import get_task
+
+DEFAULT = "default"
+TASK = "the task"
+GIVEN = "given"
+"""Three of the sources of a value."""
+
+COMPRESS_FROM = 500_000
+"""From this number of trained parameters on, an update of ``int16`` has a megabyte, and ``auto`` compresses more."""
+CHUNK_SIZE = 2**17
+SPARSE_CHUNK_SIZE = 2**19
+"""Default numbers per chunk. Each chunk costs every validator the same time, however few bytes the codec leaves."""
+_LENGTHS = ("epochs", "steps")
+"""These exclude each other, so a value for one removes the other."""
+
+
+class Resolution(NamedTuple):
+    """The result of ``resolve``: the settings, and the task that they are for."""
+
+    settings: ResolvedSettings
+    task: Task
+
+
+def resolve(
+    given: Given, task: Task | None = None, directory: Path | None = None, purpose: Purpose = "run"
+) -> Resolution:
+    """Return the settings for a request, and its task. This loads no data and writes nothing.
+
+    Args:
+        given: The values that the user gave, by parameter.
+        task: The task, if the caller has it as an object. Otherwise the parameter ``task`` names it.
+        directory: If it holds a chain, the request continues this chain.
+        purpose: What the settings are for. Some parameters serve only one purpose.
+
+    Raises:
+        ParameterError: A value would have no effect, or contradicts another value or the stored chain.
+        DataError: The stored chain is damaged.
+
+    Examples:
+        >>> settings, _ = resolve(read_values({"task": "synthetic", "dp_epsilon": 1.0}))
+        >>> settings.params.privacy.noise > 0, settings.sources["dp_noise_multiplier"]
+        (True, 'follows from --dp-epsilon')
+    """
+    asked = expand_arguments(given) | ({} if task is None else {"task": task.name})
+    for name in asked:
+        if reason := PARAMETERS[name].declared.refused.get(purpose):
+            raise ParameterError(name, f"{PARAMETERS[name].flag} has no effect here, because {reason}; leave it out.")
+    if directory is not None and is_run_directory(directory):
+        validate_no_simulation(directory)
+        stored = load_settings(directory, load_genesis(directory).params)
+        values, task = _continue(stored, asked, task, directory, purpose)
+    else:
+        stored = ResolvedSettings()
+        values, task = _begin(asked, task, purpose)
+    _require_read(values, asked)
+    if purpose != "system" or "rounds" in asked:  # otherwise services train until their budget is spent
+        privacy_defaults.validate_budget(values.by_name)
+    settings = dataclasses.replace(write_values(stored, values.by_name), sources=values.sources)
+    if purpose == "simulation" and settings.params.admission.mode == "invite":
+        settings = set_members(settings, operator=derive_operator(settings.seed).public_key)
+    return Resolution(settings, task)
+
+
+class _Values:
+    """The value of every parameter ``by_name``, and the ``sources`` of those that are not the declared default."""
+
+    def __init__(self, settings: ResolvedSettings) -> None:
+        self.by_name = {name: item.get(settings) for name, item in PARAMETERS.items()}
+        self.sources = dict(settings.sources)
+
+    def apply(self, values: Given, source: str) -> None:
+        """Set the values. A rule that replaces another one first brings its own."""
+        for name, value in values.items():
+            if value != self.by_name[name]:
+                self._set(_list_implied(name, value), f"follows from {PARAMETERS[name].flag} {value}")
+        if any(name in values for name in _LENGTHS):
+            self._set(dict.fromkeys(_LENGTHS), source)
+        self._set(values, source)
+
+    def _set(self, values: Given, source: str) -> None:
+        self.by_name.update(values)
+        self.sources.update(dict.fromkeys(values, source))
+
+
+def _list_implied(name: str, rule: Any) -> dict[str, Any]:
+    """Return the values that come with the choice of a rule: the defaults of its arguments, and those of IMPLIED."""
+    names = {other for (owner, _), values in IMPLIED.items() if owner == name for other in values}
+    names.update(item.name for item in PARAMETERS[name].list_arguments(rule).values())
+    defaults = {other: PARAMETERS[other].default for other in sorted(names)}
+    return {**defaults, **read_values(IMPLIED.get((name, rule), {}))}
+
+
+def _read_preset(name: str) -> Given:
+    if name not in PRESETS:
+        near = suggest(name, PRESETS)
+        raise ParameterError("preset", f"There is no preset {name!r}{near} Use one of {', '.join(PRESETS)}.")
+    return expand_arguments(read_values(PRESETS[name]))
+
+
+def list_preset_values(name: str) -> dict[str, Any]:
+    """Return the value of each parameter in a preset. It is None where the task's own training settings apply."""
+    values = _Values(ResolvedSettings())
+    values.by_name.update(dict.fromkeys(name for name, item in PARAMETERS.items() if item.group == TRAINING))
+    values.apply({**_read_preset(name), "preset": name}, name)
+    return values.by_name
+
+
+def _load_task(name: str) -> Task:
+    try:
+        return get_task(name)
+    except DataError:
+        raise
+    except UsageError as error:
+        raise ParameterError("task", str(error)) from error
+
+
+def _begin(asked: dict[str, Any], task: Task | None, purpose: Purpose) -> tuple[_Values, Task]:
+    """Return the values of a new chain, and its task."""
+    values = _Values(ResolvedSettings())
+    known = {**values.by_name, **_read_preset(asked.get("preset", DEFAULT)), **asked}
+    is_private = bool(known["dp_epsilon"] or known["dp_noise_multiplier"])
+    if task is None and is_private and "task" in asked:
+        asked = {**asked, "task": privacy_defaults.choose_private_task(asked["task"])}
+    task = _load_task(asked.get("task", known["task"])) if task is None else task
+    suggested = _ask_task(task, known["trainers"], asked)
+    preset = asked.get("preset") or suggested.get("preset", DEFAULT)
+    if preset not in ADAPTABLE:
+        suggested = {name: value for name, value in suggested.items() if not PARAMETERS[name].is_of_chain}
+    values.apply(_list_training(task), TASK)
+    values.apply(_read_preset(preset), f"preset {preset}")
+    values.apply(suggested, TASK)
+    values.apply(asked, GIVEN)
+    if purpose == "system" and "rounds" not in asked:
+        _require_no_end(asked)
+    for derived, source in _derive(values.by_name, asked, is_private=is_private):
+        values.apply({name: value for name, value in derived.items() if name not in asked}, f"follows from {source}")
+    _validate_combination(values.by_name, asked)
+    return values, task
+
+
+def _list_training(task: Task) -> dict[str, Any]:
+    return {name: getattr(task.default_settings, name) for name, item in PARAMETERS.items() if item.group == TRAINING}
+
+
+def _ask_task(task: Task, trainers: int, asked: Given) -> Given:
+    """Return the task's suggestions. **Raises** ParameterError if the task ignores a value of the user."""
+    validate_capabilities(task)
+    suggestions = task.suggest_settings(trainers) if has_capability(task, SuggestingTask) else Suggestions()
+    unread = dict(suggestions.unread)
+    if has_capability(task, PartitionedTask):
+        unread |= dict.fromkeys(("partition", "validator_partition"), "it divides its data itself")
+    for name in asked:
+        if name in unread:
+            flag = PARAMETERS[name].flag
+            raise ParameterError(name, f"{flag} has no effect on {task.name}, because {unread[name]}; leave it out.")
+    try:
+        return expand_arguments(read_values(suggestions.values))
+    except UsageError as error:
+        raise ParameterError("task", f"The settings that {task.name} suggests do not fit a chain: {error}") from error
+
+
+def _require_no_end(asked: Given) -> None:
+    """Check that nothing depends on the last round of a system, which may run for ever. **Raises** ParameterError."""
+    if asked.get("dp_epsilon") and not asked.get("dp_noise_multiplier"):
+        raise ParameterError(
+            "dp_epsilon",
+            "--dp-epsilon needs --rounds, because the noise depends on the number of rounds for which the budget must "
+            "last.",
+        )
+    if asked.get("schedule", "constant") != "constant" and "schedule_rounds" not in asked:
+        raise ParameterError("schedule", f"--schedule {asked['schedule']} needs --schedule-rounds or --rounds.")
+
+
+def _derive(values: Given, asked: Given, *, is_private: bool) -> Iterator[tuple[Given, str]]:
+    """Yield the values that follow from others, each time with what they follow from."""
+    yield {"data_dir": get_data_directory()}, "the environment"
+    if values["trainers"] > values["max_trainers"]:
+        yield {"max_trainers": values["trainers"]}, "--trainers"
+    if asked.get("schedule", "constant") != "constant":
+        yield {"schedule_rounds": values["rounds"]}, "--rounds"
+    if is_private:
+        yield privacy_defaults.derive_noise(values), "--dp-epsilon"
+        yield privacy_defaults.derive_training(values, asked), "differential privacy"
+
+
+def _validate_combination(values: Given, asked: Given) -> None:
+    """Check what no single value shows. **Raises** ParameterError."""
+    if all(name in asked for name in _LENGTHS):
+        raise ParameterError("steps", "--steps contradicts --epochs; give only one of them.")
+    for name in ("partition", "validator_partition"):
+        try:
+            parse_scheme(values[name])
+        except UsageError as error:
+            raise ParameterError(name, str(error)) from error
+    if values["dp_noise_multiplier"]:
+        privacy_defaults.validate_private(values)
+
+
+def _continue(
+    stored: ResolvedSettings, asked: dict[str, Any], task: Task | None, directory: Path, purpose: Purpose
+) -> tuple[_Values, Task]:
+    """Return the values with which a stored chain continues, and its task."""
+    values = _Values(stored)
+    if "task" in asked and stored.params.privacy.noise and task is None:
+        asked = {**asked, "task": privacy_defaults.choose_private_task(asked["task"])}
+    # An object's own training settings may have been edited. The genesis has no digest of its code to show this.
+    own = {} if task is None else _list_training(task)
+    wanted = {name: value for name, value in own.items() if stored.sources.get(name) == TASK} | asked
+    for name, value in wanted.items():
+        item = PARAMETERS[name]
+        # Running services would not notice a new value. They are restarted only for another last round.
+        may_change = item.node and (purpose == "run" or name == "rounds")
+        if value != values.by_name[name] and not may_change and (name, value) != ("codec", AUTO):
+            anew = ", or start a new run with --new" if purpose == "run" else ""
+            raise ParameterError(
+                name,
+                f"The {purpose} in {directory} has {item.flag} {item.show(values.by_name[name])}, but you asked for "
+                f"{item.flag} {item.show(value)}; leave {item.flag} out to resume it, or choose another --dir{anew}.",
+            )
+    values.apply({name: value for name, value in asked.items() if PARAMETERS[name].node}, GIVEN)
+    task = _load_task(stored.task) if task is None else task
+    _ask_task(task, stored.trainers, asked)
+    return values, task
+
+
+def _require_read(values: _Values, asked: Given) -> None:
+    """Check that something reads each value of the user. **Raises** ParameterError."""
+    for name in asked:
+        if problem := PARAMETERS[name].explain_unread(values.by_name):
+            raise ParameterError(name, problem)
+
+
+def change_params(params: ChainParams, given: Given) -> ChainParams:
+    """Return the params of a running chain with the user's values, for a plan. **Raises** ParameterError."""
+    asked = expand_arguments(given)
+    before = ResolvedSettings(params=params)
+    values = _Values(before)
+    values.apply(asked, GIVEN)
+    _require_read(values, asked)
+    return write_values(before, values.by_name).params
+
+
+def set_members(
+    settings: ResolvedSettings, *, trainers: int = 0, validators: int = 0, operator: bytes | None = None
+) -> ResolvedSettings:
+    """Return the settings with the members that keys determine. What is not given stays."""
+    admission = settings.params.admission
+    admission = dataclasses.replace(admission, operator=operator or admission.operator)
+    return dataclasses.replace(
+        settings,
+        trainers=trainers or settings.trainers,
+        validators=validators or settings.validators,
+        params=dataclasses.replace(settings.params, admission=admission),
+    )
+
+
+def end_at(settings: ResolvedSettings, height: int) -> ResolvedSettings:
+    """Return the settings of a run that has ended early."""
+    return dataclasses.replace(settings, rounds=height, sources={**settings.sources, "rounds": "the run ended early"})
+
+
+def choose_codec(params: ChainParams, trained: int, *, is_sgd: bool) -> ChainParams:
+    """Return the params with a real codec in place of ``auto``, for a model with so many trained parameters.
+
+    Rounds of small models wait for round trips, not for bytes, so they keep ``int16``. So do chains with differential
+    privacy, whose updates are mostly noise. ``sparse`` needs the uneven updates of SGD (docs/adr/0028).
+
+    >>> [choose_codec(ChainParams(), trained, is_sgd=True).codec for trained in (50_000, 11_000_000)]
+    ['int16', 'sparse']
+    >>> choose_codec(ChainParams(), 11_000_000, is_sgd=False).codec
+    'sign'
+    """
+    if params.codec != AUTO:
+        return params
+    if trained < COMPRESS_FROM or params.privacy.noise or params.aggregation.rule in COORDINATE_RULES:
+        return dataclasses.replace(params, codec="int16")
+    return dataclasses.replace(params, codec="sparse" if is_sgd else "sign")
+
+
+def fit_to_model(settings: ResolvedSettings, task: Task, model: ModelSpec) -> ResolvedSettings:
+    """Return the settings with the codec and the chunk size that suit the model, unless they were chosen."""
+    is_sgd = settings.training.optimizer == "sgd" and has_capability(task, LoopDeclaringTask) and not task.has_own_loop
+    params = choose_codec(settings.params, model.count("train"), is_sgd=is_sgd)
+    # Running statistics are not compressed, so many of them would make a large chunk too long for a record.
+    has_few_statistics = model.size - model.count("train") <= CHUNK_SIZE
+    fitting = SPARSE_CHUNK_SIZE if params.codec == "sparse" and has_few_statistics else CHUNK_SIZE
+    is_open = {"codec": settings.params.codec == AUTO, "chunk_size": not settings.chunk_size}
+    sources = {**settings.sources, **{name: "follows from the model" for name in is_open if is_open[name]}}
+    return dataclasses.replace(settings, params=params, chunk_size=settings.chunk_size or fitting, sources=sources)
+
+
+def describe_settings(settings: ResolvedSettings, purpose: Purpose = "run") -> list[dict[str, str]]:
+    """Return ``parameter``, ``value`` and ``source`` of each parameter that is read with these settings."""
+    values = _Values(settings).by_name
+    return [
+        {"parameter": name, "value": item.show(values[name]), "source": settings.sources.get(name, DEFAULT)}
+        for name, item in PARAMETERS.items()
+        if purpose not in item.declared.refused and values[name] is not None and not item.explain_unread(values)
+    ]

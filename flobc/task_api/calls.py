@@ -1,0 +1,73 @@
+"""Call a task in the best way that it offers: with a capability if it has it, and otherwise with its basic methods."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+
+from flobc.task_api.capabilities import BatchedTask, FeedbackTask, JudgingTask, MeasuringTask, has_capability
+from flobc.task_api.task import Evaluation, Examples, Task, TrainResult, TrainSettings, Vector
+
+
+def is_replaced(kind: type, single: str, many: str) -> bool:
+    """Return whether a subclass replaces the method ``single``, but inherits ``many``.
+
+    The inherited ``many`` does the same work in another way, and would ignore the replacement.
+    """
+    first = next((each for each in kind.__mro__ if single in vars(each) or many in vars(each)), kind)
+    return hasattr(kind, many) and many not in vars(first)
+
+
+def prefers_many(task: Task, examples: Examples) -> bool:
+    """Return whether ``task`` is faster when it trains several models at once than one by one."""
+    if has_capability(task, BatchedTask) and not is_replaced(type(task), "train", "train_many"):
+        return task.prefers_many(examples)
+    return False
+
+
+def train_many(
+    task: Task, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
+) -> list[TrainResult]:
+    """Train each vector on its own shard, all at once if the task can do that."""
+    if has_capability(task, BatchedTask) and not is_replaced(type(task), "train", "train_many"):
+        return task.train_many(vectors, shards, settings, seeds)
+    return [
+        task.train(vector, examples, settings, seed)
+        for vector, examples, seed in zip(vectors, shards, seeds, strict=True)
+    ]
+
+
+def evaluate_many(task: Task, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
+    """Score each vector on the same examples, all at once if the task can do that."""
+    if has_capability(task, BatchedTask) and not is_replaced(type(task), "evaluate", "evaluate_many"):
+        return task.evaluate_many(vectors, examples)
+    return [task.evaluate(vector, examples) for vector in vectors]
+
+
+def judge_many(task: Task, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
+    """Score each vector with the task's ``judge_many`` if it has one, otherwise with ``evaluate_many``."""
+    if has_capability(task, JudgingTask) and not is_replaced(type(task), "evaluate", "judge_many"):
+        return task.judge_many(vectors, examples)
+    return evaluate_many(task, vectors, examples)
+
+
+def measure(task: Task, vector: Vector, examples: Examples) -> dict[str, float]:
+    """Return the loss of ``vector`` on the test set, and the task's metrics.
+
+    By default, the only metric is the accuracy. It is missing if the task reports NaN, because it then has none.
+    """
+    if has_capability(task, MeasuringTask) and not is_replaced(type(task), "evaluate", "measure"):
+        return dict(task.measure(vector, examples))
+    evaluation = task.evaluate(vector, examples)
+    return {"loss": evaluation.loss} | ({} if math.isnan(evaluation.accuracy) else {"accuracy": evaluation.accuracy})
+
+
+def describe_missing_feedback(task: object) -> str | None:
+    """Return a warning if services would not give ``task`` the results of evaluations that it uses."""
+    receiver = task.get_feedback_receiver() if has_capability(task, FeedbackTask) else None
+    if receiver is None:
+        return None
+    return (
+        f"With separate services, {receiver} gets no results of evaluations, because no service has all trainers' "
+        "data. Whatever it derives from them keeps its first value; only flobc run provides them."
+    )

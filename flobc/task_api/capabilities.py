@@ -1,0 +1,249 @@
+"""What a task can do besides the members of :class:`~flobc.task_api.task.Task`. Each capability is a Protocol.
+
+**Theory of operation.** A task has a capability if it has all members of its Protocol; it need not inherit from it.
+``has_capability`` is the only way in which FLoBC asks for one. A task with only some of the members has a mistake,
+such as a misspelt method, so it is refused when it is loaded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+import numpy as np
+import numpy.typing as npt
+
+from flobc.errors import UsageError
+from flobc.protocol.genesis import ModelSpec
+from flobc.task_api.task import DataSource, Evaluation, Examples, Splits, TrainResult, TrainSettings, Vector
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeIs
+
+
+@dataclass(frozen=True)
+class Suggestions:
+    """The settings that suit a task. They replace the preset's values, and the user's values replace them.
+
+    Args:
+        values: Parameters as keywords of ``run``, such as ``{"participation": "50%"}``. A ``preset`` among them applies
+            if the user names none. The presets that repeat a published method keep their own rules.
+        unread: The parameters that the task ignores, each with the reason. A value for one of them is refused.
+
+    Examples:
+        >>> from flobc import Suggestions
+        >>> Suggestions({"server_optimizer": "none"}, unread={"batch_size": "each step uses all examples"}).values
+        {'server_optimizer': 'none'}
+    """
+
+    values: Mapping[str, Any] = field(default_factory=dict)
+    unread: Mapping[str, str] = field(default_factory=dict)
+
+
+class SuggestingTask(Protocol):
+    """A task that knows which settings of a chain suit it."""
+
+    def suggest_settings(self, trainers: int) -> Suggestions:
+        """Return the settings for a chain with so many trainers. No data has been loaded yet."""
+
+
+class LoopDeclaringTask(Protocol):
+    """A task that says whether it trains with the optimizer of its ``TrainSettings``. The default codec follows."""
+
+    @property
+    def has_own_loop(self) -> bool:
+        """Whether the task may use any optimizer. FLoBC assumes this of a task without this capability."""
+
+
+class DataDependentTask(Protocol):
+    """A task whose model can only be described with examples."""
+
+    def describe_with(self, source: DataSource) -> None:
+        """Set the data source. This is called before ``model_info``, which may need some examples."""
+
+
+class PartitionedTask(Protocol):
+    """A task whose data is already divided, so FLoBC must not divide it."""
+
+    def load_partitions(self, source: DataSource, partitions: int) -> Splits:
+        """Return one example per partition in ``train`` and ``validation``; ``test`` may have any examples.
+
+        Trainer i gets example i of ``train``. The validators get the examples of ``validation`` in turn. An update's
+        weight follows the number of examples in its ``TrainResult``.
+        """
+
+
+class NotingTask(Protocol):
+    """A task that tells people how it understood their data or program."""
+
+    @property
+    def notes(self) -> Sequence[str]:
+        """Sentences to show before the training. The data was loaded before."""
+
+
+class ExplainedTask(Protocol):
+    """A task that decides itself how to read its data, and says so."""
+
+    def get_encoding(self) -> Mapping[str, Any]:
+        """How the inputs and outputs of the model are encoded, as JSON data. An exported model includes it."""
+
+    def keep_encoding(self, encoding: Mapping[str, Any]) -> None:
+        """Use an earlier result of ``get_encoding``, instead of deriving one from the data. Call this first."""
+
+
+class BatchedTask(Protocol):
+    """A task that can train or score several models at once.
+
+    Except for rounding, the results equal those of ``train`` and ``evaluate``.
+    """
+
+    def prefers_many(self, examples: Examples) -> bool:
+        """Return whether it is faster to compute several models at once than one by one, for examples like these."""
+
+    def train_many(
+        self, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]
+    ) -> list[TrainResult]:
+        """Train each vector on its own shard, with its own seed."""
+
+    def evaluate_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
+        """Score each vector on the same examples."""
+
+
+class SerialTask(Protocol):
+    """A task that may serve only one call at a time, because the code behind it needs that.
+
+    ``flobc run`` then computes in one process per core instead of in threads.
+    """
+
+    @property
+    def is_serial(self) -> bool:
+        """Whether calls wait for each other."""
+
+
+class GradientTask(Protocol):
+    """A task that can train with differential privacy."""
+
+    def require_gradients(self) -> None:
+        """Check that the gradient of each example can be computed by itself. **Raises** UsageError."""
+
+    def iterate_gradients(self, vector: Vector, examples: Examples) -> Iterator[npt.NDArray[np.float32]]:
+        """Yield the gradient of each example's loss, in parts of one or more examples.
+
+        A gradient must depend on no other example, and gradients of equal examples must be equal. **Shapes**: (N, D).
+        """
+
+
+class StatefulTask(Protocol):
+    """A task whose trainers keep a state that they never publish, such as a personal head.
+
+    The trainer reads the state when it starts a training, and stores the new one just before it publishes the update.
+    Both happen on its loop, never on a worker. So the stored states do not depend on the speed of threads.
+    """
+
+    def train_with_state(
+        self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, state: bytes
+    ) -> tuple[TrainResult, bytes]:
+        """Train like ``train``, and also return the new state. At first, ``state`` is empty."""
+
+
+class RoundTestingTask(Protocol):
+    """A task whose test depends on the round, or on the states of its trainers."""
+
+    def measure_round(
+        self, vector: Vector, examples: Examples, height: int, states: Sequence[bytes]
+    ) -> dict[str, float]:
+        """Return the same as ``measure``. ``states`` has each trainer's state after the round, by its number."""
+
+
+class FeedbackTask(Protocol):
+    """A stateful task whose training may depend on the evaluations of earlier rounds, as a learning rate may.
+
+    When a block is certified, a run in one process lets the task evaluate its model, and stores the results before any
+    trainer gets this model. ``train_with_state`` then gets those of the rounds 1, 2 and so on as the keyword argument
+    ``feedback``; a round without results has no bytes. No service has the data of all trainers, so there it gets none.
+    """
+
+    def get_feedback_receiver(self) -> str | None:
+        """Return what uses the results, for messages to people, or None if the task needs no results."""
+
+    def compute_feedback(self, vector: Vector, feedback: Sequence[bytes], states: Sequence[bytes]) -> bytes:
+        """Evaluate the model of the round after those in ``feedback``, with each trainer's state. **Shapes**: (D,)."""
+
+
+class JudgingTask(Protocol):
+    """A task that can score a model without its running statistics.
+
+    Validators use this score. The test accuracy that people see always comes from ``evaluate``.
+    """
+
+    def judge_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
+        """Score each vector by its learnt parameters, independently of its running statistics."""
+
+
+class MeasuringTask(Protocol):
+    """A task with its own metrics on the test set. They do not affect the chain."""
+
+    def measure(self, vector: Vector, examples: Examples) -> dict[str, float]:
+        """Return ``loss`` and the metrics by name, the most important metric first."""
+
+
+class AdvisingTask(Protocol):
+    """A task that notices when a trained model is of little use, whatever its metrics say."""
+
+    def list_advice(self, vector: Vector, test: Examples, *, is_private: bool = False) -> Sequence[str]:
+        """Return what is wrong with the model ``vector``, of shape (D,), and what to try; nothing if all is well.
+
+        ``is_private``: whether the model was trained with differential privacy.
+        """
+
+
+class ExportableTask(Protocol):
+    """A task that can restore its model as an object of the model's library, and export it.
+
+    ``model`` describes the chain's model. All methods raise UsageError if this task's model has other tensors.
+    """
+
+    def restore_model(self, vector: Vector, model: ModelSpec) -> Any:
+        """Return the library's own object, such as a ``torch.nn.Module``, ready to predict."""
+
+    def encode_model(self, vector: Vector, model: ModelSpec) -> bytes:
+        """Return a safetensors file with all tensors, which the model's library can load."""
+
+    def save_folder(self, vector: Vector, model: ModelSpec, directory: Path) -> None:
+        """Write a folder that the model's library can load."""
+
+
+CAPABILITIES: Mapping[type, tuple[str, ...]] = {
+    kind: tuple(name for name in vars(kind) if not name.startswith("_"))
+    for kind in tuple(globals().values())
+    if isinstance(kind, type) and Protocol in kind.__bases__
+}
+"""Every Protocol of this module, with the names of its members."""
+
+Capability = TypeVar("Capability")
+
+
+def has_capability(task: object, kind: type[Capability]) -> TypeIs[Capability]:
+    """Return whether ``task`` has all members of the Protocol ``kind``.
+
+    **Raises** UsageError if it has only some of them.
+    """
+    members = CAPABILITIES[kind]
+    # The class is asked first, because asking the object would compute its properties.
+    missing = [name for name in members if not (hasattr(type(task), name) or hasattr(task, name))]
+    if len(missing) in (0, len(members)):
+        return not missing
+    present = " and ".join(name for name in members if name not in missing)
+    raise UsageError(
+        f"The task {getattr(task, 'name', '')} has {present}, but lacks {' and '.join(missing)}; give it all members "
+        f"of flobc.{kind.__name__}, or none."
+    )
+
+
+def validate_capabilities(task: object) -> None:
+    """Check that a task has each capability completely or not at all. **Raises** UsageError."""
+    found = [kind for kind in CAPABILITIES if has_capability(task, kind)]
+    if FeedbackTask in found and StatefulTask not in found:
+        raise UsageError(f"The task {getattr(task, 'name', '')} computes feedback, but lacks train_with_state; add it.")
