@@ -50,6 +50,12 @@ def split_arguments(text: str) -> tuple[str, str]:
     return (first, rest) if "=" in second or not second else (f"{first}:{second}", arguments)
 
 
+def is_plugin(text: str, group: str) -> bool:
+    """Return whether a name with its arguments has the form ``module:object``, or is an entry point of the group."""
+    name = split_arguments(text)[0]
+    return ":" in name or name in list_installed(group)
+
+
 def find_source(name: str, group: str, what: str, shipped: Collection[str] = ()) -> str:
     """Return ``module:object`` for a name that is not shipped. **Raises** UsageError that suggests a similar name."""
     if ":" in name:
@@ -122,19 +128,18 @@ def _read_value(text: str, parameter: inspect.Parameter, what: str, minimum: flo
     return value
 
 
-def pin_rule(text: str, what: str, shipped: Collection[str]) -> str:
+def pin_rule(text: str) -> str:
     """Return the name under which params hold the rule that a user asks for, and allow its code (CHAIN-32).
 
-    The name of a shipped rule stays as it is. So does a pinned name, whose code is not allowed by this.
+    ``text`` may end with ``#DIGEST``, as a chain shows it. The code must then have this digest.
 
     **Raises** UsageError if there is no such rule, or if it does not take these arguments.
     """
-    if text in shipped or parse_pinned(text):
-        return text
-    name, arguments = split_arguments(text)
-    source = find_source(name, RULE_GROUP, what, shipped)
+    asked, _, digest = text.partition("#")
+    name, arguments = split_arguments(asked)
+    source = find_source(name, RULE_GROUP, "rule")
     ordered = ",".join(sorted(filter(None, arguments.split(","))))
-    pinned = str(PinnedRule(source, ordered, require_code(source).compute_digest().hex()))
+    pinned = str(PinnedRule(source, ordered, digest or require_code(source).compute_digest().hex()))
     if parse_pinned(pinned) is None:
         raise UsageError(
             f"A chain cannot hold the name {text!r}; write module:object:key=value in ASCII, without '#', and with at "

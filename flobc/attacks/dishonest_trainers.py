@@ -20,7 +20,8 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.messages import UpdateHeader
 from flobc.protocol.roles.duty_types import Train
 from flobc.protocol.sync_schemes import is_base_allowed
-from flobc.task_api.task import Examples, ExplainedTask, Task, Vector
+from flobc.task_api.capabilities import ExplainedTask, has_capability
+from flobc.task_api.task import Examples, Task, Vector
 
 Know = Callable[[Train], AttackerKnowledge]
 
@@ -100,7 +101,7 @@ def fit_attack(attack: Attack, task: Task, get_shards: Callable[[], Shards], ind
     """
     if not isinstance(attack, LabelFlip | Backdoor):
         return attack
-    if isinstance(task, ExplainedTask):
+    if has_capability(task, ExplainedTask):
         count = len(list_classes(task.get_encoding()))
         if not count:
             raise UsageError("This attack needs classes, but the label is a number; try sign_flip.")

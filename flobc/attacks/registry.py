@@ -22,7 +22,7 @@ from flobc.attacks.poisoning import (
     Zero,
 )
 from flobc.config.attack_notation import AttackSpec, choose_attackers, split_share
-from flobc.config.run_settings import RunSettings
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.errors import UsageError
 from flobc.plugins import ATTACK_GROUP, find_source, load_plugin, read_arguments, require_code, split_arguments
 
@@ -53,7 +53,7 @@ def parse_attack(text: str) -> AttackSpec[Attack]:
     return parse_spec(text, ATTACKS, Attack, "attack")
 
 
-def build_attacks(settings: RunSettings) -> dict[int, Attack]:
+def build_attacks(settings: ResolvedSettings) -> dict[int, Attack]:
     """Return the attack of each attacking trainer. **Raises** UsageError."""
     return choose_attackers(map(parse_attack, settings.attacks), settings.trainers, "trainer")
 

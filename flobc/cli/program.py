@@ -20,9 +20,6 @@ SECTIONS = {
         LazyCommand(
             "experiment", "flobc.cli.commands.experiment:experiment", "Compare many simulations, and write a report"
         ),
-        LazyCommand(
-            "check-rule", "flobc.cli.commands.check_rule:check_rule", "Try whether validators agree on your own rule"
-        ),
     ),
     "Data and models": (
         LazyCommand("data", "flobc.cli.commands.data:data", "describe | merge | split | fetch | list"),
@@ -46,7 +43,7 @@ SECTIONS = {
         LazyCommand(
             "ops",
             "flobc.cli.commands.ops:ops",
-            "build-image | scale | load-test | trace | backup | restore | rebuild-ledger",
+            "build-image | check-rule | scale | load-test | trace | backup | restore | rebuild-ledger",
         ),
     ),
     "Learn with other organisations": (

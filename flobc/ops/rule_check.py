@@ -1,4 +1,4 @@
-"""Try whether validators on different machines would get the same results from a user's rule (``flobc check-rule``).
+"""Try whether validators on different machines would get the same results from a user's rule.
 
 **Theory of operation.** The rule gets fixed inputs in several new processes. Each process differs from the first in one
 way in which machines differ, and prints a digest of its results. The inputs are built from integers, so they have the
@@ -23,10 +23,9 @@ import numpy as np
 from flobc.errors import UsageError
 from flobc.node.aggregation import aggregate_by_plugin
 from flobc.numerics.numba_support import Float32s, Float64s
-from flobc.plugins import allow_rules, pin_rule
+from flobc.plugins import pin_rule
 from flobc.protocol.encoding import encode
 from flobc.protocol.params import RULES
-from flobc.protocol.plugin_rules import parse_pinned
 from flobc.protocol.sync_schemes import SCHEMES, RoundView, SyncParams, get_target
 from flobc.protocol.trust import POLICIES, Scored, TrustParams, TrustState
 from flobc.protocol.trust_policies import admit_genesis, credit
@@ -87,9 +86,9 @@ def check_rule(rule: str, kind: str = "aggregator") -> RuleCheck:
     """
     if kind not in _KINDS:
         raise UsageError(f"There is no kind of rule {kind!r}; use one of {', '.join(_KINDS)}.")
-    name = pin_rule(rule, "rule", _KINDS[kind].shipped)
-    if parse_pinned(name) is None:
+    if rule.partition(":")[0] in _KINDS[kind].shipped:
         raise UsageError(f"The rule {rule} is shipped, and exact on every machine; give your own as module:object.")
+    name = pin_rule(rule)
     first = _try_in_process(kind, name, {})
     is_same = {"repeated": first["again"] == first["digest"]}
     for condition, variables in _list_conditions().items():
@@ -200,7 +199,7 @@ _KINDS = {
 
 
 def _print_digests(kind: str, name: str) -> None:
-    allow_rules([name.partition("#")[0]])
+    pin_rule(name)
     digests = {key: hashlib.sha256(b"".join(_KINDS[kind].compute(name))).hexdigest() for key in ("digest", "again")}
     print(f"\n{json.dumps(digests)}")
 

@@ -19,7 +19,7 @@ from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import Identity
 from flobc.protocol.roles.duty_types import Train
 from flobc.simulation.memory_budget import HELD_BYTES
-from flobc.task_api.batched_task import prefers_many
+from flobc.task_api.calls import prefers_many
 from flobc.task_api.task import Examples, Vector
 
 MAX_KNOWN = 50

@@ -15,7 +15,7 @@ from flobc.chain.summary import (
     summarize_block,
 )
 from flobc.config.attack_notation import name_attackers
-from flobc.config.run_settings import RunSettings, describe_fault_tolerance
+from flobc.config.resolved_settings import ResolvedSettings, describe_fault_tolerance
 from flobc.federation.data_shards import Shards
 from flobc.federation.genesis_builder import Federation
 from flobc.ports.scheduler import Scheduler
@@ -94,7 +94,7 @@ class ResultCollector:
 
     def __init__(
         self,
-        settings: RunSettings,
+        settings: ResolvedSettings,
         federation: Federation,
         observer: Observer,
         clock: Scheduler,

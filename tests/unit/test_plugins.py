@@ -95,10 +95,6 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     forget_plugins()
 
 
-def pin(text: str) -> str:
-    return pin_rule(text, "rule", ())
-
-
 def write_rule(body: str, inputs: str = "updates, weights") -> str:
     Path("mine.py").write_text(f"import numpy as np\n\ndef rule({inputs}):\n    {body}\n")
     return "mine:rule"
@@ -107,8 +103,8 @@ def write_rule(body: str, inputs: str = "updates, weights") -> str:
 def test_a_pinned_name_has_the_sorted_arguments_and_the_digest() -> None:
     """CHAIN-32."""
     digest = user_code.Code(Path.cwd(), (Path("mine.py").absolute(),), ()).compute_digest().hex()
-    assert pin("mine:lowest:needs=2,factor=0.5") == f"mine:lowest:factor=0.5,needs=2#{digest}"
-    assert pin("mine.py:lowest") == f"mine.py:lowest#{digest}"
+    assert pin_rule("mine:lowest:needs=2,factor=0.5") == f"mine:lowest:factor=0.5,needs=2#{digest}"
+    assert pin_rule("mine.py:lowest") == f"mine.py:lowest#{digest}"
     validate_parameters(AggregationParams(rule=f"unknown:rule#{digest}"))
 
 
@@ -144,7 +140,7 @@ def test_invalid_plugins_are_refused_before_anything_is_written(name: str, text:
 
 def test_a_rule_gets_discounted_rows_in_the_order_of_their_keys() -> None:
     """AGG-16, AGG-36: the last coordinate is a running statistic, and the weights sum to a half."""
-    name = pin(write_rule("np.savez('given', updates, weights); return updates[0]"))
+    name = pin_rule(write_rule("np.savez('given', updates, weights); return updates[0]"))
     updates = np.array([[8, 8, 1], [1, 2, 1], [3, 4, 100], [9, 9, 9]], np.float32)
     result = apply_rule(
         build_rule(AggregationParams(rule=name), 4),
@@ -186,11 +182,11 @@ def test_shares_are_checked_without_the_code() -> None:
 def test_invalid_aggregates(body: str, sentence: str) -> None:
     """CHAIN-33."""
     with pytest.raises(UsageError, match=f"^The rule mine:rule .*{sentence}"):
-        aggregate_by_plugin(pin(write_rule(body)), np.ones((2, 3), np.float32), np.full(2, 0.5))
+        aggregate_by_plugin(pin_rule(write_rule(body)), np.ones((2, 3), np.float32), np.full(2, 0.5))
 
 
 def test_a_rule_may_use_torch() -> None:
-    name = pin(write_rule("import torch; return torch.from_numpy(updates).amax(0)"))
+    name = pin_rule(write_rule("import torch; return torch.from_numpy(updates).amax(0)"))
     result = aggregate_by_plugin(name, np.array([[1, 4], [3, 2]], np.float32), np.full(2, 0.5))
     assert result is not None
     assert result.tolist() == [3, 4]
@@ -203,7 +199,7 @@ def test_a_rule_that_fails_ends_the_run_with_one_sentence(capsys: pytest.Capture
 
 def test_a_trust_policy_stays_within_floor_and_cap_and_probation_ends() -> None:
     """TRUST-24."""
-    name = pin(write_rule("return {b'a': 0, b'b': 10**9}", "trust, results"))
+    name = pin_rule(write_rule("return {b'a': 0, b'b': 10**9}", "trust, results"))
     params = TrustParams(policy=name, floor=100_000, cap=2_000_000, probation_rounds=2)
     state = admit(params, admit_genesis(params, [b"a", b"b"]), b"c", 0)
     after = credit(params, state, [Scored(b"c", 0, 0, 1 << 16, fault=False, accepted=True, used=True)], 1)
@@ -217,7 +213,7 @@ def test_a_trust_policy_stays_within_floor_and_cap_and_probation_ends() -> None:
 @pytest.mark.parametrize("result", ["{b'a': 0.5}", "{b'stranger': 1}", "None"])
 def test_invalid_trust(result: str) -> None:
     """TRUST-24."""
-    params = TrustParams(policy=pin(write_rule(f"return {result}", "trust, results")))
+    params = TrustParams(policy=pin_rule(write_rule(f"return {result}", "trust, results")))
     with pytest.raises(UsageError, match=r"^The rule mine:rule"):
         credit(params, admit_genesis(params, [b"a"]), [], 1)
 
@@ -225,7 +221,7 @@ def test_invalid_trust(result: str) -> None:
 @pytest.mark.parametrize("result", ["0", "3", "1.0"])
 def test_invalid_targets(result: str) -> None:
     """SYNC-20."""
-    params = SyncParams(scheme=pin(write_rule(f"return {result}", "params, view")), min_updates=1)
+    params = SyncParams(scheme=pin_rule(write_rule(f"return {result}", "params, view")), min_updates=1)
     with pytest.raises(UsageError, match=f"returned {result}, not None or a whole number from 1 to 2"):
         decide(params, RoundView((b"a", b"b"), (b"a",), 1))
 
@@ -236,7 +232,7 @@ def test_a_run_uses_the_users_attack_and_rule() -> None:
         **RUN, attack="mine:Constant:value=-8@0.25", aggregator="mine:lowest:factor=0.5", directory="run"
     )
     head = result.state.head
-    assert head.header.rule == result.state.params.aggregation.rule == pin("mine:lowest:factor=0.5")
+    assert head.header.rule == result.state.params.aggregation.rule == pin_rule("mine:lowest:factor=0.5")
     assert {item.treatment for item in head.body.decisions} == {Treatment.UNDISCLOSED}
     assert result.attacks == {3: "mine:Constant"}
     first = flobc.run(**RUN | {"rounds": 1}, attack="mine:Constant:value=-8@0.25", aggregator="mine:lowest:factor=0.5")
@@ -324,7 +320,7 @@ def test_a_run_resumes_only_with_the_same_rule(capsys: pytest.CaptureFixture[str
 
 def test_an_edited_rule_is_imported_again() -> None:
     """Otherwise a notebook would pin the new digest and run the old code."""
-    names = [pin(write_rule(f"return np.full(1, {value})")) for value in (1, 2)]
+    names = [pin_rule(write_rule(f"return np.full(1, {value})")) for value in (1, 2)]
     results = [aggregate_by_plugin(name, np.ones((1, 1), np.float32), np.ones(1)) for name in names]
     assert results == [1, 2]
 
@@ -332,7 +328,7 @@ def test_an_edited_rule_is_imported_again() -> None:
 def test_a_plugin_cannot_replace_a_library() -> None:
     Path("json.py").write_text("def rule(updates, weights): ...")
     with pytest.raises(UsageError, match="already imported another module 'json'"):
-        pin("json:rule")
+        pin_rule("json:rule")
 
 
 @pytest.mark.parametrize(
@@ -404,5 +400,5 @@ def test_the_check_finds_what_makes_validators_disagree(kind: str, body: str, pr
 
 @pytest.mark.slow
 def test_the_check_finds_that_a_matrix_product_depends_on_the_processor(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["check-rule", write_rule("return weights.astype(np.float32) @ updates"), "--json"]) == 4
+    assert main(["ops", "check-rule", write_rule("return weights.astype(np.float32) @ updates"), "--json"]) == 4
     assert "older processor" in json.loads(capsys.readouterr().out)["problems"]

@@ -45,7 +45,7 @@ from flobc.chain.local_system_directory import (
 from flobc.chain.readers.remote_ledgers import ASKING
 from flobc.chain.run_directory import load_genesis, load_settings, save_genesis_and_settings
 from flobc.config.attack_notation import name_attackers
-from flobc.config.run_settings import RunSettings, validate_settings
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.errors import FlobcError, UsageError
 from flobc.federation.data_shards import build_shards
 from flobc.federation.genesis_builder import build_federation, state_budget
@@ -53,15 +53,15 @@ from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import start_kafka
 from flobc.ops.local.redis import start_redis
 from flobc.ops.local.traces import get_traces_file
-from flobc.plugins import ALLOW_VARIABLE, list_plugin_rules, load_own_rules
+from flobc.plugins import ALLOW_VARIABLE, list_plugin_rules
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import validate_admission
 from flobc.protocol.identity import Identity
 from flobc.report.text_formatting import show_count
 from flobc.runtime.settings import FILE_PREFIX, KEY_INDEX
-from flobc.task_api.evaluation_feedback import describe_missing_feedback
-from flobc.task_api.task import ExplainedTask, PartitionedTask
-from flobc.tasks import get_task
+from flobc.task_api.calls import describe_missing_feedback
+from flobc.task_api.capabilities import ExplainedTask, PartitionedTask, has_capability
+from flobc.task_api.task import Task
 
 logger = logging.getLogger(__name__)
 
@@ -78,9 +78,8 @@ Trainers outside the genesis join with it.
 Say = Callable[[str], None]
 
 
-def create_system(root: Path, settings: RunSettings, ledgers: int) -> None:
+def create_system(root: Path, settings: ResolvedSettings, task: Task, ledgers: int) -> None:
     """Write keys, genesis and first model of a new chain. **Raises** UsageError for unusable settings."""
-    validate_settings(settings)
     admission = settings.params.admission
     if admission.mode == "invite" and admission.operator is None:
         raise UsageError(
@@ -94,9 +93,8 @@ def create_system(root: Path, settings: RunSettings, ledgers: int) -> None:
             "This attack needs the updates of honest trainers, which a separate trainer cannot read; use it with "
             "flobc run or flobc simulate."
         )
-    task = get_task(settings.task)
-    if isinstance(task, PartitionedTask | ExplainedTask):  # find mistakes in own data before anything is written
-        build_shards(settings, task)
+    if has_capability(task, PartitionedTask) or has_capability(task, ExplainedTask):
+        build_shards(settings, task)  # finds mistakes in own data before anything is written
     for index, attack in attacks.items():
         fit_attack(attack, task, lambda: build_shards(settings, task), index)
     if (warning := describe_missing_feedback(task)) is not None:
@@ -138,7 +136,6 @@ def start_system(
     **Raises** UsageError when Kafka or Redis is not available here, FlobcError naming the service that did not start.
     """
     settings = load_settings(root, load_genesis(root).params)
-    load_own_rules(settings.params)  # so that changed code is one sentence here, and not one in each service's log
     if not is_system_directory(root):
         plan = _draw_plan(ledgers, settings, trainers_per_process)
         save_plan(root, dataclasses.replace(plan, keeps_updates=keep_updates, keep_blocks=keep_blocks))
@@ -175,7 +172,7 @@ def save_names(root: Path, plan: SystemPlan) -> None:
     write_atomically(root / NAMES, [json.dumps(names, indent=2).encode()])
 
 
-def start_node(root: Path, settings: RunSettings, plan: SystemPlan, role: str, index: int) -> None:
+def start_node(root: Path, settings: ResolvedSettings, plan: SystemPlan, role: str, index: int) -> None:
     """Start one service, but do not wait until it is ready. **Raises** UsageError when it is already running."""
     attackers = name_attackers(settings.attacks, settings.trainers) if role == "trainer" else {}
     attacks = any(number // plan.trainers_per_process == index for number in attackers)
@@ -216,7 +213,7 @@ def stop_processes(processes: Sequence[DetachedProcess]) -> list[str]:
     return [process.name for process in processes if not process.stop(STOP_S)]
 
 
-def _draw_plan(ledgers: int, settings: RunSettings, together: int) -> SystemPlan:
+def _draw_plan(ledgers: int, settings: ResolvedSettings, together: int) -> SystemPlan:
     addresses: dict[str, None] = {}
     while len(addresses) < 2 + ledgers + settings.validators:
         addresses[f"{HOST}:{find_free_port(HOST)}"] = None
@@ -239,7 +236,9 @@ def ensure_server(process: DetachedProcess, start: Callable[[int], str], address
     return address
 
 
-def _build_environment(root: Path, settings: RunSettings, plan: SystemPlan, role: str, index: int) -> dict[str, str]:
+def _build_environment(
+    root: Path, settings: ResolvedSettings, plan: SystemPlan, role: str, index: int
+) -> dict[str, str]:
     node = root / "nodes" / f"{role}-{index}"
     environment = {"GENESIS": str(root / "genesis"), "DATA": str(node), "KAFKA": plan.kafka}
     # The user who starts a system runs its task and its rules. The variable adds those of later plans.

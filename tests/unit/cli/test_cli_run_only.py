@@ -15,7 +15,6 @@ COMMANDS = (("up",), ("genesis", "new"))
 @pytest.mark.parametrize(
     ("option", "why"),
     [
-        (("--attack", "nan@0.5"), "no attacks"),
         (("--clock=wall",), "real time"),
         (("--workers", "2"), "its machine"),
         (("--device", "cpu"), "its machine"),
@@ -28,6 +27,13 @@ def test_invalid_option_for_services(
     told = capsys.readouterr().err
     assert f"takes no {option[0].partition('=')[0]}, because" in told
     assert why in told
+    assert not (tmp_path / "chain").exists()
+
+
+def test_invalid_attack_in_a_genesis(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """Only flobc up starts attackers, so other services would ignore it."""
+    assert main(["genesis", "new", "--dir", str(tmp_path / "chain"), "--attack", "nan@0.5"]) == 2
+    assert "takes no --attack, because services contain no attacks" in capsys.readouterr().err
     assert not (tmp_path / "chain").exists()
 
 

@@ -1,4 +1,4 @@
-"""``flobc check-rule``: try whether validators on different machines would agree on a user's rule."""
+"""``flobc ops check-rule``: try whether validators on different machines would agree on a user's rule."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from flobc.errors import FlobcError
 from flobc.ops import rule_check
 
 
-@command(example="check-rule mine:bulyan:f=2")
+@command(example="ops check-rule mine:bulyan:f=2")
 @argument("rule", text("a rule", metavar="RULE"))
 @option("--kind", choice("aggregator", "trust", "sync"), "the parameter that the rule is for", default="aggregator")
 def check_rule(rule: str, kind: str, console: Console) -> None:
