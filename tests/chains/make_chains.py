@@ -40,7 +40,7 @@ def is_current(path: Path) -> bool:
 
 def make_chain(scenario: dict[str, Any], path: Path) -> str:
     """Simulate a scenario, export its chain with the secrets of its updates, and return its head."""
-    text = yaml.safe_dump(scenario | {"run": {"task": TASK, **scenario["run"]}})
+    text = yaml.safe_dump(scenario | {"run": {"task": TASK, "encryption": False, **scenario["run"]}})
     with tempfile.TemporaryDirectory() as scratch:
         run = Path(scratch) / "run"
         result = run_simulation(read_simulation(path.name, text), directory=run, workers=1)

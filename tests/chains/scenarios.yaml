@@ -1,4 +1,4 @@
-# The scenario of each stored chain, by the name of its file. make_chains.py adds a tiny task where none is named.
+# The scenario of each stored chain, by the name of its file. make_chains.py adds a tiny task, and turns encryption off.
 joint_rejections:
   run: {trainers: 8, rounds: 9, sync: bsp, scoring: joint, trust: penalty, server_optimizer: nesterov, codec: int8}
   training: {epochs: 6}

@@ -17,17 +17,19 @@ from flobc import user_code
 from flobc.attacks.registry import parse_attack
 from flobc.chain.offchain_metadata import find_annotations
 from flobc.cli.main import main
+from flobc.config.parameters import read_values
 from flobc.errors import UsageError
 from flobc.experiments.trials import compute_digest
+from flobc.federation.settings import change_params, choose_codec
 from flobc.node.aggregation import aggregate_by_plugin, build_rule
 from flobc.numerics.aggregation_rules import CLIPPED_MEAN, Shares, apply_rule, are_shares_possible
 from flobc.numerics.flat_vectors import Layout
-from flobc.plugins import pin_rule
+from flobc.plugins import pin_rule, require_rules
 from flobc.protocol import plugin_rules
 from flobc.protocol.blocks import Closing
 from flobc.protocol.messages import Treatment
 from flobc.protocol.parameter_fields import validate_parameters
-from flobc.protocol.params import AggregationParams
+from flobc.protocol.params import AUTO, AggregationParams, ChainParams
 from flobc.protocol.sync_schemes import RoundView, SyncParams, decide
 from flobc.protocol.trust import Scored, TrustParams
 from flobc.protocol.trust_policies import admit, admit_genesis, credit
@@ -316,6 +318,20 @@ def test_a_run_resumes_only_with_the_same_rule(capsys: pytest.CaptureFixture[str
     assert main(["run", "--dir", "run", "--rounds", "5"]) == 2
     assert "differ from the chain's" in capsys.readouterr().err
     assert not Path("imported").exists()
+
+
+def test_a_plan_pins_a_rule_and_requires_its_code() -> None:
+    """CHAIN-32."""
+    params = change_params(ChainParams(), read_values({"aggregator": "mine:lowest"}))
+    assert params.aggregation.rule == pin_rule("mine:lowest")
+    forget_plugins()
+    with pytest.raises(UsageError, match="--allow-rule mine:lowest "):
+        require_rules(params)
+
+
+def test_auto_gives_a_plugin_dense_updates() -> None:
+    params = ChainParams(aggregation=AggregationParams(rule=pin_rule("mine:lowest")), codec=AUTO)
+    assert choose_codec(params, 11_000_000, is_sgd=True).codec == "int16"
 
 
 def test_an_edited_rule_is_imported_again() -> None:

@@ -437,3 +437,13 @@ def test_invalid_confirmation_from_an_earlier_time_when_the_plan_was_scheduled()
     with chain.refuses("CHAIN-15"):
         chain.send(confirmation)
     chain.approve(NEWCOMERS[0], plan)
+
+
+def test_a_plan_that_names_a_plugin_is_valid_without_its_code() -> None:
+    """CHAIN-32, CHAIN-33: a node without the code agrees on the plan, and stops when a round needs the rule."""
+    chain = ChangingChain()
+    name = "unknown:policy#" + 64 * "0"
+    chain.carry_out(chain.build_plan(policy=name))
+    assert chain.state.params.trust.policy == name
+    with pytest.raises(UsageError, match="allow it with --allow-rule unknown:policy "):
+        chain.play_round()
