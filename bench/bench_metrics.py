@@ -22,6 +22,7 @@ from typing import Any, TypeVar
 
 from flobc.adapters.prometheus import Metrics
 from flobc.config.resolved_settings import ResolvedSettings
+from flobc.federation.settings import resolve
 from flobc.frameworks.thread_limits import prepare_worker
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import start_kafka
@@ -161,8 +162,9 @@ def measure_services(options: argparse.Namespace, calls: Calls, count: Callable[
     with tempfile.TemporaryDirectory() as directory:
         root = Path(directory) / "chain"
         root.mkdir()
-        settings = ResolvedSettings(task=options.task, trainers=options.trainers, validators=options.validators)
-        create_system(root, settings, 1)
+        given = {"task": options.task, "trainers": options.trainers, "validators": options.validators}
+        settings, task = resolve(given, purpose="system")
+        create_system(root, settings, task, 1)
         kafka = start_kafka(root / "kafka")
         redis = start_redis(root / "redis")
         try:

@@ -8,7 +8,6 @@ round with a table of its stages, or JSON with ``--json``.
 from __future__ import annotations
 
 import argparse
-import dataclasses
 import json
 import statistics
 import time
@@ -18,9 +17,8 @@ from typing import Any
 
 from bench.figures import Report, format_stages, name_stages
 from bench.stopwatch import Stopwatch, TimedFunctions
-from flobc import api
+from flobc import RunSettings, api
 from flobc.chain.round_observers import Observer, RoundReport
-from flobc.config.resolved_settings import ResolvedSettings, get_preset
 from flobc.node import chain_followers, learning_engine, local_update, schedulers, trainer, validator
 from flobc.numerics import weighted_mean
 from flobc.numerics.codecs.chunking import EncodedSource
@@ -65,9 +63,9 @@ class Rounds(Observer):
             self._on_warm()
 
 
-def build_settings(options: argparse.Namespace, preset: str) -> ResolvedSettings:
-    return dataclasses.replace(
-        get_preset(preset),
+def build_settings(options: argparse.Namespace, preset: str) -> RunSettings:
+    return RunSettings(
+        preset=preset,
         task=f"synthetic:parameters={options.parameters}",
         trainers=options.trainers,
         validators=VALIDATORS,

@@ -18,7 +18,7 @@ from pathlib import Path
 import numpy as np
 from scipy.stats import spearmanr
 
-from flobc import run
+from flobc import RunSettings, run
 from flobc.chain.model_replay import ModelReplay
 from flobc.config.resolved_settings import ResolvedSettings
 from flobc.federation.data_shards import build_shards
@@ -29,7 +29,6 @@ from flobc.protocol.joint_scoring import list_probed
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.report.machine_info import describe_machine
 from flobc.simulation.run_result import RunResult
-from flobc.simulation.runner import choose_settings
 from flobc.task_api.calls import judge_many
 from flobc.task_api.task import Examples, Vector
 
@@ -37,12 +36,12 @@ PARTITIONS = ("dirichlet:0.5", "quantity:0.3", "label:2")
 GAMES = ("mean", "partial")
 
 
-def build_settings(options: argparse.Namespace, **parameters: object) -> ResolvedSettings:
+def build_settings(options: argparse.Namespace, **parameters: object) -> RunSettings:
     """Return the default settings for the benchmark's task, changed by ``parameters``."""
     common = {"validators": 4, "rounds": options.rounds, "workers": 1}
     if options.data_dir is not None:
         common["data_dir"] = str(options.data_dir)
-    return choose_settings(None, "fashion-mnist:small", common | parameters)[0]
+    return RunSettings(task="fashion-mnist:small", **common | parameters)
 
 
 def compute_shapley(values: list[float], players: int) -> list[float]:
@@ -96,10 +95,10 @@ def measure_exact(result: RunResult, settings: ResolvedSettings) -> dict[str, Co
     return totals
 
 
-def measure_correlations(settings: ResolvedSettings) -> dict[str, float]:
+def measure_correlations(settings: RunSettings) -> dict[str, float]:
     """Return Spearman's correlation of the statement with the exact values of each game, and the size of its errors."""
     result = run(settings)
-    exact = measure_exact(result, settings)
+    exact = measure_exact(result, result.federation.settings)
     keys = [result.federation.trainers[row["trainer"]].public_key for row in result.contribution]
     stated = [-row["rank"] for row in result.contribution]
     correlations = {f"{game} game": float(spearmanr(stated, [exact[game][key] for key in keys])[0]) for game in GAMES}

@@ -9,7 +9,6 @@ import numpy as np
 import torch
 
 from flobc.chain.run_directory import load_genesis, load_settings
-from flobc.config.resolved_settings import build_train_settings
 from flobc.data.csv_tables import join_tables
 from flobc.data.image_folder import list_folder
 from flobc.data.loader import divide, list_files
@@ -18,7 +17,6 @@ from flobc.data.partitioning import assign_indices, parse_scheme
 from flobc.data.table_encoding import TableEncoding, recognise_label
 from flobc.data.task_uri import parse_data_name
 from flobc.frameworks.pytorch.batches import iterate_batches
-from flobc.tasks import get_task
 
 
 def main() -> None:
@@ -35,7 +33,7 @@ def main() -> None:
     train, validation, test = divide(labels, sites)
     scheme = parse_scheme(settings.partition)
     shards = assign_indices(labels[train], settings.trainers, scheme, 0, None if sites is None else sites[train])
-    training = build_train_settings(get_task(settings.task).default_settings, settings.training)
+    training = settings.training
     per_round = sum(len(rows) for shard in shards for rows in iterate_batches(len(shard), training, torch.Generator()))
     work = {"train": train.tolist(), "validation": validation.tolist(), "test": test.tolist()}
     Path("work.json").write_text(json.dumps(work | {"examples": per_round * settings.rounds}))

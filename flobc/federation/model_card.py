@@ -11,9 +11,8 @@ from typing import Any
 from flobc.chain.contribution import build_card_section
 from flobc.chain.privacy_budget import read_spending
 from flobc.chain.readers import ChainReader
-from flobc.config.resolved_settings import ResolvedSettings
 from flobc.data.task_uri import PREFIX, parse_data_name
-from flobc.federation.settings import describe_settings
+from flobc.federation.settings import describe_params
 from flobc.protocol.params import PICO
 
 NO_TEST_SET = "it had no test set"
@@ -83,12 +82,8 @@ def _show(value: Any) -> str:
 
 
 def _describe_rules(reader: ChainReader, manifest: Mapping[str, Any]) -> str:
-    settings = ResolvedSettings(params=reader.find_configuration().params)
-    rules = [
-        (row["parameter"], row["value"])
-        for row in describe_settings(settings)
-        if row["parameter"].partition(".")[0] in _RULES
-    ]
+    read = describe_params(reader.find_configuration().params)
+    rules = [(name, value) for name, value in read.items() if name.partition(".")[0] in _RULES]
     training = json.loads(reader.genesis.training)
     rules.append(("training", ", ".join(f"{name} {value}" for name, value in training.items() if value)))
     return (

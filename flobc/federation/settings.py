@@ -343,3 +343,9 @@ def describe_settings(settings: ResolvedSettings, purpose: Purpose = "run") -> l
         for name, item in PARAMETERS.items()
         if purpose not in item.declared.refused and values[name] is not None and not item.explain_unread(values)
     ]
+
+
+def describe_params(params: ChainParams) -> dict[str, str]:
+    """Return the value of each param that a chain reads, by parameter."""
+    rows = describe_settings(ResolvedSettings(params=params), "system")
+    return {row["parameter"]: row["value"] for row in rows if PARAMETERS[row["parameter"]].is_of_chain}

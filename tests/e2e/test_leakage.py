@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import json
 from pathlib import Path
 from typing import Any
@@ -11,12 +10,10 @@ import pytest
 
 from flobc import run
 from flobc.cli.main import main
-from flobc.config.resolved_settings import ResolvedSettings
 from flobc.experiments.privacy_attacks.evaluation import LeakageEvaluation
 from flobc.experiments.privacy_attacks.threat_models import POSITIONS, ObservedChain
 from flobc.federation.data_shards import build_shards
 from flobc.tasks import get_task
-from tests.support.settings import resolve_keywords
 
 ONE_STEP = {"steps": 1, "batch_size": 8, "optimizer": "sgd", "learning_rate": 0.1}
 """Each update gives away most of its examples."""
@@ -47,10 +44,10 @@ paper:
 
 def measure(folder: Path, payloads: str, attacks: tuple[str, ...], **changes: Any) -> dict[str, dict[str, float]]:
     """How much more than by guessing each party finds, in points, by attack and position."""
-    preset = resolve_keywords()
-    params = dataclasses.replace(preset.params, payloads=payloads)
-    settings: ResolvedSettings = dataclasses.replace(preset, task="digits:mlp", rounds=1, params=params, **changes)
-    result = run(settings, directory=folder / payloads)
+    result = run(
+        task="digits:mlp", rounds=1, encryption=payloads == "encrypted", directory=folder / payloads, **changes
+    )
+    settings = result.federation.settings
     chain = ObservedChain(folder / payloads, result.federation, folder)
     evaluation = LeakageEvaluation(chain, build_shards(settings, get_task(settings.task)), settings.seed)
     actual = {attack: evaluation.measure(attack) for attack in attacks}
@@ -63,7 +60,7 @@ def measure(folder: Path, payloads: str, attacks: tuple[str, ...], **changes: An
 def test_only_readers_of_an_update_recover_its_digits(tmp_path: Path) -> None:
     """Without encryption, everybody reads it. The public models give some digits away too (docs/leakage.md)."""
     (is_open,), (encrypted,) = (
-        measure(tmp_path, payloads, ("linear_layer",), training=ONE_STEP).values() for payloads in ("open", "encrypted")
+        measure(tmp_path, payloads, ("linear_layer",), **ONE_STEP).values() for payloads in ("open", "encrypted")
     )
     assert min(is_open.values()) > 60
     assert min(encrypted[name] for name in READERS) > 60

@@ -13,11 +13,13 @@ from flobc.chain.privacy_budget import compute_spending, read_spending
 from flobc.chain.readers import open_chain
 from flobc.chain.round_observers import Observer
 from flobc.cli.main import main
+from flobc.config.parameters import read_values
 from flobc.errors import UsageError
 from flobc.federation.data_shards import build_shards
 from flobc.federation.genesis_builder import build_federation
+from flobc.federation.settings import resolve
 from flobc.simulation.engine import EngineDeps, SimulationEngine
-from flobc.simulation.runner import choose_settings, open_stores
+from flobc.simulation.runner import open_stores
 from tests.support.crashes import Killed, KillSwitch
 from tests.support.simulations import simulate_text
 
@@ -68,7 +70,7 @@ def test_nobody_can_compute_the_noise_of_a_run():
 
 def test_a_killed_run_repeats_its_noise(tmp_path):
     """PRIV-14: two updates with different noise would reveal more than one."""
-    settings, task = choose_settings(None, None, OPTIONS)
+    settings, task = resolve(read_values(OPTIONS))
     federation, shards = build_federation(settings, task), build_shards(settings, task)
     with open_stores(tmp_path / "one", settings, federation) as stores:
         simulation = SimulationEngine(settings, EngineDeps(federation, shards, KillSwitch(7).guard(stores), Observer()))
@@ -77,7 +79,7 @@ def test_a_killed_run_repeats_its_noise(tmp_path):
     shutil.copytree(tmp_path / "one", tmp_path / "two")
     for path in (tmp_path / "two" / "payloads").iterdir():
         path.unlink()
-    heads = [run(settings, task=task, directory=tmp_path / name).state.head_digest for name in ("one", "two")]
+    heads = [run(**OPTIONS, directory=tmp_path / name).state.head_digest for name in ("one", "two")]
     assert heads[0] == heads[1]
     assert (tmp_path / "one" / "noise.key").stat().st_mode & 0o777 == 0o600
 

@@ -20,6 +20,7 @@ from flobc.protocol.blocks import compute_header_digest
 from tests.support.embedded import Simulation, build_settings
 from tests.support.forgers import ForgedRun, publish_nothing
 from tests.support.print_runs import ROUNDS, SCHEMES, describe_run
+from tests.support.settings import run_exactly
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 TORCH_TASK = "digits:softmax"
@@ -77,7 +78,7 @@ def test_another_seed_makes_another_chain(scheme: str) -> None:
 def test_a_directory_changes_nothing(tmp_path: Path) -> None:
     """A run in memory and one on disk are the same chain."""
     settings = build_settings("bap")
-    in_memory, on_disk = run(settings, task=task), run(settings, task=task, directory=tmp_path / "run")
+    in_memory, on_disk = run_exactly(settings, task=task), run_exactly(settings, task=task, directory=tmp_path / "run")
     assert in_memory.state == on_disk.state
     assert in_memory.tests == on_disk.tests
 

@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import numpy as np
 import pytest
 from sklearn.datasets import load_diabetes
 from torch import nn
 
 from flobc import run
-from flobc.config.parameters import change_settings
 from flobc.data.partitioning import split_three_ways
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.task_api.task import DataSource, Examples, Splits, TrainSettings
 from tests.support.plain_averaging import average_plainly
-from tests.support.settings import resolve_keywords
 
 
 def load_wards(mean: float, deviation: float) -> Splits:
@@ -49,9 +45,9 @@ def test_regression_on_targets_as_they_are() -> None:
 
     settings = TrainSettings(learning_rate=0.1, epochs=20)
     task = TorchTask("diabetes", lambda: nn.Linear(10, 1), load, settings, loss="mse")
-    preset = change_settings(resolve_keywords(), {"server_optimizer": "none"})  # plain averaging has none either
-    wanted = replace(preset, trainers=3, validators=4, rounds=20, workers=1)
-    result, plain = run(wanted, task=task), average_plainly(task, wanted)
+    # plain averaging has no server optimiser either
+    result = run(task=task, server_optimizer="none", trainers=3, validators=4, rounds=20, workers=1)
+    plain = average_plainly(task, result.federation.settings)
     assert result.tests[max(result.tests)].loss == pytest.approx(plain.loss, rel=0.03)
 
 

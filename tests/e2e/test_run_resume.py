@@ -26,6 +26,7 @@ from flobc.simulation.runner import open_stores
 from tests.support.crashes import Killed, KillSwitch
 from tests.support.embedded import Simulation, build_settings
 from tests.support.power import Disk
+from tests.support.settings import run_exactly
 
 ROUNDS = 2
 SCHEMES = ("bsp", "ssp", "bap")
@@ -138,7 +139,7 @@ def start_and_kill(root: Path, settings: ResolvedSettings, writes: int) -> None:
 def test_a_killed_run_goes_on_in_its_directory(tmp_path: Path, writes: int) -> None:
     settings = build_tried("bsp")
     start_and_kill(tmp_path / "run", settings, writes)
-    result = run(settings, task=task, directory=tmp_path / "run")
+    result = run_exactly(settings, task=task, directory=tmp_path / "run")
     assert get_heads(result.blocks) == run_straight("bsp")[0]
     report = verify_chain(open_chain(tmp_path / "run"), full=True)
     assert report.complete
@@ -152,7 +153,7 @@ def test_a_run_goes_on_after_a_power_cut(tmp_path: Path, monkeypatch: pytest.Mon
     with closing(disk):
         start_and_kill(tmp_path / "run", settings, writes)
         disk.cut_power(tmp_path / "run", tmp_path / "left")
-    result = run(settings, task=task, directory=tmp_path / "left")
+    result = run_exactly(settings, task=task, directory=tmp_path / "left")
     assert get_heads(result.blocks) == run_straight("bsp")[0]
     assert verify_chain(open_chain(tmp_path / "left"), full=True).complete
 
@@ -169,7 +170,7 @@ def test_a_payload_that_a_crash_damaged_is_made_again(tmp_path: Path, writes: in
         path = root / "payloads" / get_payload_name(compute_update_id(header))
         data = path.read_bytes()
         path.write_bytes(data[:-9] if damage == "cut" else data[:-9] + bytes([data[-9] ^ 1]) + data[-8:])
-    result = run(settings, task=task, directory=root)
+    result = run_exactly(settings, task=task, directory=root)
     assert get_heads(result.blocks) == run_straight("bsp")[0]
     assert verify_chain(open_chain(root), full=True).complete
 
@@ -183,7 +184,7 @@ def test_no_trainer_signs_twice_although_the_log_lost_more_than_the_payloads(
     with closing(disk):
         start_and_kill(tmp_path / "run", settings, writes)
         disk.cut_power(tmp_path / "run", tmp_path / "left")
-    result = run(settings, task=task, directory=tmp_path / "left")
+    result = run_exactly(settings, task=task, directory=tmp_path / "left")
     updates: dict[bytes, bytes] = {}
     reader = open_chain(tmp_path / "left")
     held = FilePayloads(tmp_path / "left" / "payloads").list_headers()
@@ -200,7 +201,7 @@ def test_a_torn_log_and_half_written_files_do_not_stop_a_run(tmp_path: Path) -> 
     with (root / "log").open("ab") as log:
         log.write(b"\0\0\1")
     (root / "payloads" / ".update.payload.1.1.part").write_bytes(b"half")
-    result = run(settings, task=task, directory=root)
+    result = run_exactly(settings, task=task, directory=root)
     assert get_heads(result.blocks) == run_straight("bsp")[0]
     assert verify_chain(open_chain(root), full=True).complete
 

@@ -161,7 +161,7 @@ def test_a_restart_takes_the_plain_aggregate_and_forgets_the_state():
 
 def test_the_result_says_which_updates_the_rule_left_out():
     """AGG-32."""
-    result = run_regression(rounds=1, aggregator="krum", byzantine_share="20%")
+    result = run_regression(rounds=1, aggregator="krum:byzantine=20%")
     rows = sorted(result.updates, key=lambda row: row["weight"])
     assert [(row["outcome"], row["treatment"], row["weight"]) for row in rows[:4]] == [("left_out", "left_out", 0)] * 4
     assert (rows[4]["outcome"], rows[4]["rule"], rows[4]["weight"]) == ("accepted", "krum", pytest.approx(1, abs=1e-5))
@@ -181,7 +181,7 @@ def test_the_result_says_which_updates_the_rule_left_out():
 
 def test_the_header_names_the_rule_that_ran_instead():
     """AGG-26, AGG-32."""
-    result = run_regression(rounds=1, aggregator="krum", byzantine_share="40%")
+    result = run_regression(rounds=1, aggregator="krum:byzantine=40%")
     assert {row["rule"] for row in result.updates} == {"norm_clipped_weighted_mean"}
     assert sorted(row["treatment"] for row in result.updates) == ["shortened"] * 2 + ["used"] * 3
 
@@ -221,7 +221,7 @@ def test_each_optimiser_has_its_own_defaults():
     ("given", "message"),
     [
         ({"server_optimizer": "none", "server_momentum": 0.5}, "--server-momentum has no effect with .* none"),
-        ({"server_tau": 0.1}, "--server-tau has no effect .* choose --server-optimizer adam or yogi"),
+        ({"server_optimizer": "nesterov:tau=0.1"}, "--server-optimizer nesterov has no argument 'tau'"),
         ({"server_momentum": 1}, "server.momentum"),
         ({"server_learning_rate": 0}, "server.learning.rate"),
     ],

@@ -17,8 +17,8 @@ from flobc.chain.export import export_chain
 from flobc.chain.model_replay import ModelReplay
 from flobc.chain.readers import open_chain
 from flobc.errors import UsageError, VerificationError
-from flobc.federation.genesis_builder import build_federation, choose_params
-from flobc.federation.settings import COMPRESS_FROM, choose_codec
+from flobc.federation.genesis_builder import build_federation
+from flobc.federation.settings import COMPRESS_FROM, choose_codec, fit_to_model, resolve
 from flobc.node.aggregation import find_result_defect
 from flobc.node.local_update import find_mechanism
 from flobc.protocol.blocks import Closing
@@ -36,11 +36,11 @@ TASK = "examples.numpy_task:task"
 
 
 def run_sparse(**parameters):
-    return run(**{"task": TASK, "codec": "sparse", "density": 0.25, "task_noise": "seeded", "rounds": 6, **parameters})
+    return run(**{"task": TASK, "codec": "sparse:density=0.25", "task_noise": "seeded", "rounds": 6, **parameters})
 
 
 @pytest.mark.parametrize("participation", ["100%", "50%"])
-@pytest.mark.parametrize("codec", [{}, {"codec": "sign", "density": None}], ids=["sparse", "sign"])
+@pytest.mark.parametrize("codec", [{}, {"codec": "sign"}], ids=["sparse", "sign"])
 def test_residuals_survive_a_restart(tmp_path: Path, participation: str, codec: dict) -> None:
     """AGG-15, AGG-52: the resumed run makes the same blocks, and anyone can recompute them."""
     given = {"participation": participation, **codec}
@@ -151,7 +151,7 @@ def test_the_default_codec_follows_the_model(given: dict, trained: int, codec: s
 
 def test_a_task_without_torch_is_not_taken_to_use_sgd() -> None:
     spec = ModelSpec((TensorSpec("w", (COMPRESS_FROM,), "float32", "train"),), COMPRESS_FROM, 1 << 17)
-    assert choose_params(resolve_keywords(), get_task(TASK), spec).codec == "sign"
+    assert fit_to_model(*resolve({"task": TASK}), spec).params.codec == "sign"
 
 
 @pytest.mark.parametrize(("options", "is_warned"), [({}, True), ({"min_updates": 3}, False), ({"trainers": 30}, False)])
@@ -174,7 +174,7 @@ def test_private_steps_are_sized_for_the_trainers_of_a_round() -> None:
 )
 def test_only_sgd_makes_a_chain_sparse_by_default(optimizer: str, loop, codec: str) -> None:
     task = TorchTask("wide", lambda: nn.Linear(1_000, 500), None, TrainSettings(optimizer=optimizer), train_model=loop)
-    assert choose_params(resolve_keywords(), task, build_model_spec(task.model_info(), 1 << 17)).codec == codec
+    assert fit_to_model(*resolve({}, task), build_model_spec(task.model_info(), 1 << 17)).params.codec == codec
 
 
 @pytest.mark.parametrize(
@@ -182,8 +182,8 @@ def test_only_sgd_makes_a_chain_sparse_by_default(optimizer: str, loop, codec: s
     [
         ({"aggregator": "median"}, "median does not work with the codec sparse"),
         ({"aggregator": "trimmed_mean"}, "trimmed_mean does not work with the codec sparse"),
-        ({"codec": "int16"}, "--density has no effect with --codec int16"),
-        ({"density": 1}, "0.5, 0.25, 0.125 or a further half"),
+        ({"codec": "int16:density=0.5"}, "--codec int16 has no argument 'density'"),
+        ({"codec": "sparse:density=1"}, "0.5, 0.25, 0.125 or a further half"),
     ],
 )
 def test_what_does_not_fit_the_codec_is_refused(tmp_path: Path, given: dict, message: str) -> None:

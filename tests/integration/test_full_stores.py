@@ -20,6 +20,7 @@ from flobc.errors import FlobcError
 from flobc.ops.doctor import check_kafka, check_redis
 from flobc.ops.local.system import create_system
 from flobc.ports.topics import get_topic_names
+from flobc.tasks import get_task
 from tests.support.disks import SmallDisk
 from tests.support.scraping import parse_samples
 from tests.support.settings import resolve_keywords
@@ -63,7 +64,7 @@ class Volumes:
 
 
 def build_settings() -> ResolvedSettings:
-    settings = resolve_keywords()
+    settings = resolve_keywords(task=TASK)
     params = replace(settings.params, sync=replace(settings.params.sync, round_timeout_ms=1000 * ROUND_TIMEOUT_S))
     return replace(settings, task=TASK, trainers=TRAINERS, validators=VALIDATORS, params=params)
 
@@ -73,7 +74,7 @@ def volumes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Volumes]:
     if os.geteuid():
         pytest.skip("only root can mount a small disk")
     root = tmp_path_factory.mktemp("full") / "chain"
-    create_system(root, build_settings(), LEDGERS)
+    create_system(root, build_settings(), get_task(TASK), LEDGERS)
     disks = []
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("FLOBC_METRICS", "127.0.0.1:0")

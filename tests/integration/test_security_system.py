@@ -138,7 +138,10 @@ def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecureSystem]:
 def create_chain(system: SecureSystem) -> None:
     params = build_joint_params("bsp", round_timeout_ms=4_000)
     create_system(
-        system.root, make_settings(task=TASK, trainers=1, validators=VALIDATORS, params=params, chunk_size=4, seed=3), 1
+        system.root,
+        make_settings(task=TASK, trainers=1, validators=VALIDATORS, params=params, chunk_size=4, seed=3),
+        get_task(TASK),
+        1,
     )
     system.kafka.allow(get_chain_id(load_genesis(system.root)).hex()[:16], USERS)
 

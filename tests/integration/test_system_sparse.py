@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 
 OPTIONS = (
     *("--task", TASK, "--trainers", "3", "--validators", "4", "--round-timeout", f"{ROUND_TIMEOUT_S}s"),
-    *("--codec", "sparse", "--density", "0.25", "--participation", "60%"),
+    *("--codec", "sparse:density=0.25", "--participation", "60%"),
 )
 MOVING_BLOCKS = 3
 

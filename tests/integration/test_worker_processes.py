@@ -26,7 +26,7 @@ from flobc.simulation.task_workers import TaskInProcesses
 from flobc.task_api.task import DataSource, Examples
 from flobc.tasks import get_task
 from tests.support.ports import wait_until
-from tests.support.settings import make_settings
+from tests.support.settings import make_settings, run_exactly
 
 pytestmark = pytest.mark.slow
 
@@ -159,6 +159,6 @@ def test_a_run_is_the_same_with_and_without_processes(monkeypatch: pytest.Monkey
     heads = []
     for workers in (1, 2):
         settings = make_settings(task="examples.numpy_task:task", trainers=4, validators=2, rounds=2, workers=workers)
-        heads.append(run(settings, task=task).state.head_digest)
+        heads.append(run_exactly(settings, task=task).state.head_digest)
         assert bool(ahead) == (workers > 1)
     assert heads[0] == heads[1]

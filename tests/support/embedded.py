@@ -27,7 +27,7 @@ CHUNK_SIZE = 4
 def build_settings(scheme: str = "bsp", *, params: dict[str, Any] | None = None, **changes: Any) -> ResolvedSettings:
     """Settings of a tiny run: four trainers, four validators, two workers."""
     settings = make_settings(
-        task="numpy-softmax",
+        numpy_task,
         trainers=4,
         rounds=3,
         params=build_joint_params(scheme, **(params or {})),

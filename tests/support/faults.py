@@ -20,6 +20,7 @@ from flobc.chain.local_system_directory import SystemPlan
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.config.resolved_settings import ResolvedSettings
 from flobc.errors import RemoteProtocolError
+from flobc.federation.settings import resolve
 from flobc.ops.local import system as local_system
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.kafka import find_runner, start_kafka
@@ -30,7 +31,6 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Seal, UpdateChunk, UpdateHeader, compute_update_id, decode_record, verify_message
 from tests.support.gated_task import GATES, closed_gate, list_waiting, task
 from tests.support.proxy import Proxy
-from tests.support.settings import resolve_keywords
 from tests.support.system import LEDGERS, ROUND_TIMEOUT_S, TRAINERS, VALIDATORS, WholeSystem, running
 from tests.support.topics import keep_trying
 
@@ -152,18 +152,16 @@ def faulty_system(root: Path, **changes: Any) -> Iterator[FaultySystem]:
         patch.setenv(GATES, str(gates))
         patch.setattr(local_system, "start_kafka", partial(start_kafka, more=_build_listeners(proxies)))
         patch.setattr(local_system, "_build_environment", partial(_detour, proxies, local_system._build_environment))
-        create_system(root, replace(_build_settings(), **changes), LEDGERS)
+        create_system(root, replace(_build_settings(), **changes), task, LEDGERS)
         closing.enter_context(running(system, system.restart))
         yield system
 
 
 def _build_settings() -> ResolvedSettings:
-    settings = resolve_keywords()
+    settings = resolve({}, task, purpose="system").settings
     sync = replace(settings.params.sync, round_timeout_ms=1000 * ROUND_TIMEOUT_S)
     params = replace(settings.params, sync=sync, codec="float32")
-    return replace(
-        settings, task=task.name, trainers=TRAINERS, validators=VALIDATORS, params=params, chunk_size=CHUNK_SIZE
-    )
+    return replace(settings, trainers=TRAINERS, validators=VALIDATORS, params=params, chunk_size=CHUNK_SIZE)
 
 
 def _build_listeners(proxies: Mapping[str, Proxy]) -> dict[str, str]:

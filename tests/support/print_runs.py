@@ -8,10 +8,9 @@ from __future__ import annotations
 import json
 import sys
 
-from flobc import run
 from flobc.protocol.blocks import compute_header_digest
 from tests.support.dialogue import build_joint_params
-from tests.support.settings import make_settings
+from tests.support.settings import make_settings, run_exactly
 
 ROUNDS = 3
 SCHEMES = ("bsp", "ssp", "bap")
@@ -19,7 +18,7 @@ SCHEMES = ("bsp", "ssp", "bap")
 
 def describe_run(scheme: str, task: str, workers: int, seed: int) -> list[dict[str, str]]:
     """The digests of each block, heights ascending."""
-    result = run(
+    result = run_exactly(
         make_settings(
             task=task,
             trainers=4,

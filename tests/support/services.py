@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 import threading
 import time
@@ -29,9 +28,9 @@ from flobc.adapters.memory_stores import (
 )
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.model_history import ModelHistory
-from flobc.config.resolved_settings import ResolvedSettings, build_train_settings
+from flobc.config.resolved_settings import ResolvedSettings
 from flobc.federation.data_shards import build_shards
-from flobc.federation.genesis_builder import build_federation
+from flobc.federation.genesis_builder import build_federation, read_training
 from flobc.frameworks.thread_limits import prepare_worker
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.chain_followers import LightFollower
@@ -283,7 +282,7 @@ class ServiceSimulation:
             models = follow_models(updater, follower, loop)
             updater.on_fetch = lambda form, _: self.fetched.update([form])
             engine = LearningEngine(self.task, self.genesis, models, lambda _: None)
-            training = build_train_settings(self.task.default_settings, json.loads(self.genesis.training))
+            training = read_training(self.genesis)[0]
             learning = TrainerContext(engine, training, self.settings.seed + seed)
             together = BatchedTraining(engine, loop.scheduler) if joint else None
             host = TrainerHost(updates, follower, loop, together)

@@ -9,7 +9,6 @@ come, so an interrupted call goes on.
 from __future__ import annotations
 
 import argparse
-import dataclasses
 import json
 import math
 import statistics
@@ -23,7 +22,7 @@ from typing import Any
 import torch
 from safetensors.torch import load_file
 
-from flobc import run
+from flobc import RunSettings, run
 from flobc.chain.readers import open_chain
 from flobc.chain.verification import verify_chain
 from flobc.config.resolved_settings import ResolvedSettings
@@ -35,7 +34,6 @@ from flobc.frameworks.pytorch.objectives import OBJECTIVES
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.task_api.task import Evaluation, Task
 from tests.support.plain_averaging import average_plainly, evaluate_plainly, feed_few
-from tests.support.settings import resolve_keywords
 from tests.zoo.architectures import ZOO, Architecture
 
 # 97.5 % points of Student's t for 1 to 9 degrees of freedom
@@ -62,10 +60,11 @@ class Comparison:
         return _STUDENT[len(apart) - 2] * statistics.stdev(apart) / math.sqrt(len(apart))
 
 
-def build_settings(architecture: Architecture, seed: int = 0, workers: int = 2) -> ResolvedSettings:
+def build_settings(architecture: Architecture, seed: int = 0, workers: int = 2) -> RunSettings:
     """Return the small run that every model gets."""
-    settings = dataclasses.replace(resolve_keywords(), trainers=3, validators=4, seed=seed, workers=workers)
-    return dataclasses.replace(settings, rounds=architecture.rounds, task_noise="seeded")
+    return RunSettings(
+        trainers=3, validators=4, seed=seed, workers=workers, rounds=architecture.rounds, task_noise="seeded"
+    )
 
 
 def compare(architecture: Architecture, seeds: int) -> Comparison:
@@ -76,7 +75,7 @@ def compare(architecture: Architecture, seeds: int) -> Comparison:
         result = run(settings, task=task)
         last = result.tests[max(result.tests)]
         ours.append(Evaluation(last.loss, last.accuracy, 0))
-        plain.append(average_plainly(task, settings))
+        plain.append(average_plainly(task, result.federation.settings))
     measure = architecture.measure
     return Comparison(measure, *([getattr(item, measure) for item in actual] for actual in (ours, plain)))
 
@@ -93,10 +92,10 @@ def require_one_chain(architecture: Architecture) -> None:
 
 def require_export(architecture: Architecture, directory: Path) -> None:
     """Check that a chain verifies from its genesis on, and that its model loads strictly and is the chain's."""
-    task, settings = architecture.build_task(), dataclasses.replace(build_settings(architecture), rounds=2)
-    result = run(settings, task=task, directory=directory / "run")
+    task = architecture.build_task()
+    result = run(build_settings(architecture), rounds=2, task=task, directory=directory / "run")
     reader = open_chain(directory / "run")
-    assert verify_chain(reader, full=True).recomputed == tuple(range(1, settings.rounds + 1))
+    assert verify_chain(reader, full=True).recomputed == (1, 2)
     export_model(reader, directory / "model.safetensors", task=task)
     if isinstance(task, TorchTask):
         actual, last = _evaluate_file(task, settings, directory / "model.safetensors"), result.tests[settings.rounds]

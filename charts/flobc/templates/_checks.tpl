@@ -47,6 +47,9 @@
 {{- if and $flag (has $flag $flags) -}}
 {{- fail (printf "chain.options contains %s twice; omit one of them." $flag) -}}
 {{- end -}}
+{{- if and $flag (not $.Values.genesis.create) (ne $flag "--round-timeout") -}}
+{{- fail (printf "In chain.options, %s has no effect, because genesis.create is false; give it to flobc genesis new, and omit it here." $flag) -}}
+{{- end -}}
 {{- $flags = append $flags $flag -}}
 {{- end -}}
 {{- end -}}

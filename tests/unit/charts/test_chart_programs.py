@@ -19,7 +19,7 @@ def test_every_option_may_be_given_with_its_default() -> None:
         value = item.get(settings)
         if item.flag in list_flags() and item.name != "rounds" and value is not None:
             options += [item.flag, item.kind.show(value)]
-    assert len(options) > 60
+    assert len(options) > 45
     arguments = get_pod(render({"chain": {"options": options}}), "r1-flobc-genesis")["containers"][0]["args"]
     assert arguments[-len(options) :] == options
 

@@ -54,7 +54,7 @@ BAD = [
     ("--versio", "did you mean '--version'?"),
     ("--completion csh", "one of bash, zsh, fish"),
     ("run --task --rounds 3", "--task needs a value"),
-    ("run --scoring alone --score-scale 0.3", "1, 0.5, 0.25 or a further half"),
+    ("run --scoring alone:scale=0.3", "1, 0.5, 0.25 or a further half"),
     ("run --trianers 3", "did you mean '--trainers'?"),
     ("run --trainers", "--trainers needs a value"),
     ("run --json=yes", "--json takes no value"),

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
 import pytest
 
 from examples.numpy_task import task
-from flobc import run
 from flobc.errors import UsageError
 from flobc.experiments.definition import read_experiment
 from flobc.experiments.metrics import measure
@@ -19,7 +19,7 @@ from flobc.federation.data_shards import build_shards
 from flobc.node.seeds import derive_seed
 from flobc.simulation.scenario_loader import read_simulation
 from tests.support.experiments import make_part_results, make_result
-from tests.support.settings import make_settings
+from tests.support.settings import SIMPLE, make_settings, run_exactly
 
 WEAK, STRONG = "sign_flip:factor=1@0.25", "sign_flip:factor=9@0.25"
 SEARCH = f"""
@@ -100,7 +100,12 @@ def test_invalid_comparisons(old: str, new: str, said: str) -> None:
 
 
 def test_absent_trainers_leave_the_mean_of_the_others_on_their_own_shards() -> None:
-    result = run(make_settings(trainers=4, rounds=1, workers=1), task=task, attack="absent@0.25", codec="float32")
+    result = run_exactly(
+        make_settings(
+            task, replace(SIMPLE, codec="float32"), trainers=4, rounds=1, workers=1, attacks=("absent@0.25",)
+        ),
+        task,
+    )
     shards, start = build_shards(make_settings(trainers=4), task), result.federation.initial_model
     models = [
         task.train(start, shards.trainers[index], task.default_settings, derive_seed(0, "train", index, 0, 0)).vector

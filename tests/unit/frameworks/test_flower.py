@@ -25,6 +25,7 @@ from flobc.cli.main import main
 from flobc.errors import DataError, UsageError
 from flobc.federation.data_shards import ShardAssignment, build_shards, load_training_shards, load_validation_shard
 from flobc.federation.genesis_builder import build_federation
+from flobc.federation.settings import resolve
 from flobc.frameworks.flower.record_encoding import decode_records, encode_records
 from flobc.node.aggregation import build_optimizer
 from flobc.numerics.flat_vectors import Layout
@@ -267,11 +268,11 @@ def test_invalid_task(text: str, reason: str) -> None:
 
 
 def test_invalid_use_of_what_belongs_to_the_app(messages: Task) -> None:
-    shards = build_shards(make_settings(trainers=2), messages)
+    build_shards(make_settings(trainers=2), messages)
     with pytest.raises(UsageError, match="divides its data itself"):
         build_shards(make_settings(trainers=2, partition="label:2"), messages)
     with pytest.raises(UsageError, match="training settings of its own"):
-        messages.train(messages.initial_vector(0), shards.trainers[0], messages.default_settings.__class__(epochs=2), 0)
+        resolve({"epochs": 2}, messages)
     with pytest.raises(UsageError, match="nothing to split"):
         messages.load(DataSource())
 
@@ -343,7 +344,7 @@ def test_options_and_presets_override_the_apps_server_optimiser(tmp_path: Path) 
 
 
 def test_invalid_hyperparameter_of_the_apps_strategy(tmp_path: Path) -> None:
-    with pytest.raises(UsageError, match=r"strategy does not fit .*server.tau"):
+    with pytest.raises(UsageError, match=r"do not fit a chain: tau of"):
         resolve_keywords(**{"task": write_app(tmp_path, "FedAdam(tau=0.0)")})
 
 
@@ -445,7 +446,7 @@ def test_a_system_and_its_trainers_say_before_they_start_that_a_strategy_gets_no
     task: str, warnings: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     settings = make_settings(task=task, trainers=2, validators=1)
-    create_system(tmp_path / "chain", settings, 1)
+    create_system(tmp_path / "chain", settings, get_task(task), 1)
     places = {"kafka": "kafka:9092", "genesis": "genesis", "data": "data", "ledgers": "ledger:7000", "key": "key"}
     load_task(build_federation(settings, get_task(task)).genesis, TrainerSettings(**places, index=0, shards=2), 1)
     assert caplog.text.count("the app's strategy Follower gets no results") == warnings
@@ -457,13 +458,12 @@ def test_a_system_and_its_trainers_say_before_they_start_that_a_strategy_gets_no
 def test_an_app_gets_exact_updates_unless_an_option_asks_for_compression(
     given: dict, codec: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("flobc.config.resolved_settings.COMPRESS_FROM", 2)
+    monkeypatch.setattr("flobc.federation.settings.COMPRESS_FROM", 2)
     assert (
         build_federation(resolve_keywords(**{"task": ADAPTIVE, **given}), get_task(ADAPTIVE)).genesis.params.codec
         == codec
     )
     assert ("the preset flower has no trust" in caplog.text) == ("preset" not in given)
-    assert ("compresses its updates with the codec sign" in caplog.text) == ("preset" in given)
 
 
 @pytest.mark.parametrize("workers", [1, 2])

@@ -317,7 +317,7 @@ def test_invalid_data_of_which_one_example_reaches_several_updates(parameters, w
     ("options", "asked", "added", "clip"),
     [
         ("", {"dp_epsilon": 8.0}, "&model=linear", 3),
-        ("", {"dp_noise_multiplier": 4_000_000, "dp_clip": 2_000_000}, "&model=linear", 2),
+        ("", {"dp_noise_multiplier": 4, "dp_clip": 2}, "&model=linear", 2),
         ("&model=mlp", {"dp_epsilon": 8.0}, "", 3),
         ("&start_from=old.safetensors", {"dp_epsilon": 8.0}, "", 3),
         ("&model=owner/name", {"dp_epsilon": 8.0}, "", 1),
@@ -334,12 +334,12 @@ def test_a_private_table_has_defaults_of_its_own(options, asked, added, clip):
     ("asked", "rate", "schedule"),
     [
         ({"dp_epsilon": 8.0, "rounds": 30}, 10.0, ("linear", 30)),
-        ({"dp_epsilon": 8.0, "rounds": 30, "schedule": "constant"}, 5.0, ("constant", None)),
-        ({"dp_noise_multiplier": 4.0}, 5.0, (None, None)),  # such a chain may run for ever
+        ({"dp_epsilon": 8.0, "rounds": 30, "schedule": "constant"}, 5.0, ("constant", 0)),
+        ({"dp_noise_multiplier": 4.0}, 5.0, ("constant", 0)),  # such a chain may run for ever
         ({"dp_epsilon": 8.0, "rounds": 30, "learning_rate": 1.0}, 1.0, ("linear", 30)),
     ],
 )
 def test_the_learning_rate_falls_until_the_budget_is_spent(asked, rate, schedule):
     training = resolve_keywords(**asked).training
-    assert training["learning_rate"] == rate
-    assert (training.get("schedule"), training.get("schedule_rounds")) == schedule
+    assert training.learning_rate == rate
+    assert (training.schedule, training.schedule_rounds) == schedule

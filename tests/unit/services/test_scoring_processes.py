@@ -79,7 +79,7 @@ def test_a_worker_that_cannot_have_its_shard_says_why(tmp_path: Path) -> None:
 @pytest.mark.parametrize("has_payloads", [True, False])
 def test_a_late_validator_computes_the_newest_blocks_from_their_updates(tmp_path: Path, has_payloads: bool) -> None:
     """It has no peers here, so it gets a model only by computing it."""
-    result = run(task=RUN.task, codec="sparse", density=0.5, encryption=False, rounds=2, directory=tmp_path / "run")
+    result = run(task=RUN.task, codec="sparse:density=0.5", encryption=False, rounds=2, directory=tmp_path / "run")
     genesis, data = result.state.genesis, tmp_path / "data"
     models = FileModels(data / "models")
     models.put(genesis.initial_model, result.federation.initial_model)

@@ -7,15 +7,14 @@ import pytest
 import torch
 from torch import nn
 
-from flobc import run
+from flobc import RunSettings, run
 from flobc.errors import DataError, UsageError
 from flobc.federation.genesis_builder import build_genesis, validate_same_model
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.protocol.genesis import get_chain_id, validate_genesis
 from flobc.task_api.task import Examples, Splits, compute_tensor_digest
-from tests.support.settings import make_settings
 
-SETTINGS = make_settings(trainers=2, validators=1, rounds=1, workers=1)
+SETTINGS = RunSettings(trainers=2, validators=1, rounds=1, workers=1)
 
 
 def load(source):

@@ -1,31 +1,13 @@
 """A scenario becomes the settings of a run; what it leaves out stays as the preset has it."""
 
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from flobc.config.resolved_settings import ResolvedSettings, get_preset
 from flobc.errors import DataError
-from flobc.federation.presets import PRESETS
 from flobc.protocol.sync_schemes import UNBOUNDED_STALENESS
 from flobc.simulation.distributions import Constant, Lognormal, NodeSelection
 from flobc.simulation.scenario_loader import load_simulation, read_simulation
-
-
-def read_preset(name: str) -> ResolvedSettings:
-    """A preset as simulations use it: their updates are not encrypted."""
-    preset = get_preset(name)
-    return replace(preset, params=replace(preset.params, payloads="open"))
-
-
-def test_an_empty_scenario_is_the_default_preset() -> None:
-    assert read_simulation("w", "run: {}").settings == read_preset("default")
-
-
-@pytest.mark.parametrize("preset", PRESETS)
-def test_a_preset_is_what_it_is_for_a_run(preset: str) -> None:
-    assert read_simulation("w", f"run: {{preset: {preset}}}").settings == read_preset(preset)
 
 
 def test_what_is_given_replaces_the_presets() -> None:
@@ -39,7 +21,7 @@ def test_what_is_given_replaces_the_presets() -> None:
     assert (sync.scheme, sync.majority_ratio_ppm, sync.round_timeout_ms) == ("bap", 600_000, 1_500)
     assert sync.max_staleness == UNBOUNDED_STALENESS
     assert settings.params.codec == "int8"
-    assert settings.training == {"steps": 250, "learning_rate": 0.25}
+    assert (settings.training.steps, settings.training.learning_rate) == (250, 0.25)
     assert (settings.partition, settings.attacks, settings.validators) == ("dirichlet:0.5", ("zero@0.5",), 3)
 
 

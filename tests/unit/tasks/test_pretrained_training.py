@@ -5,8 +5,8 @@ import pytest
 import torch
 
 from flobc import Examples
+from flobc.federation.settings import resolve
 from flobc.frameworks.pytorch.batches import Batch
-from flobc.simulation.runner import choose_settings
 from flobc.tasks import get_task
 from flobc.tasks.pretrained import TEXTS, arrange_batches, sample_evenly
 from tests.support.settings import resolve_keywords
@@ -43,7 +43,7 @@ def test_a_sample_keeps_the_shares_of_the_classes_and_a_rare_class():
     [
         ({"task": "data:images?model=owner/name"}, "none"),
         ({"task": "data:images?model=owner/name", "server_optimizer": "adam"}, "adam"),
-        ({"task": "data:images?model=owner/name", "server_momentum": 0.5}, "nesterov"),
+        ({"task": "data:images?model=owner/name", "server_optimizer": "nesterov"}, "nesterov"),
         ({"task": "data:images?model=cnn"}, "nesterov"),
     ],
 )
@@ -53,7 +53,7 @@ def test_a_pretrained_model_has_no_server_optimiser_by_default(given, expected):
 
 def test_a_pretrained_task_that_is_given_as_an_object_has_none_either():
     task = get_task("data:images?model=owner/name")
-    assert choose_settings(None, task, {})[0].params.optimizer.name == "none"
+    assert resolve({}, task).settings.params.optimizer.name == "none"
 
 
 def test_a_sample_of_numbers_covers_their_range():
