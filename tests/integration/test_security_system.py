@@ -24,6 +24,7 @@ from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.roles.light_client import LightClient
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import LedgerSettings, TrainerSettings, ValidatorSettings, load_settings
+from flobc.tasks import get_task
 from flobc_ledger.service import run_ledger
 from flobc_trainer.service import run_trainer
 from flobc_validator.service import run_validator

@@ -98,7 +98,10 @@ def require_export(architecture: Architecture, directory: Path) -> None:
     assert verify_chain(reader, full=True).recomputed == (1, 2)
     export_model(reader, directory / "model.safetensors", task=task)
     if isinstance(task, TorchTask):
-        actual, last = _evaluate_file(task, settings, directory / "model.safetensors"), result.tests[settings.rounds]
+        actual, last = (
+            _evaluate_file(task, settings, directory / "model.safetensors"),
+            result.tests[result.federation.settings.rounds],
+        )
         assert math.isclose(actual.loss, last.loss, rel_tol=0.02) or _draws(architecture)
 
 

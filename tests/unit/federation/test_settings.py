@@ -95,7 +95,7 @@ class WaysIn:
     def experiment(self, request: Request, root: Path) -> None:
         axis = {"name": "a", "points": [{"name": "p", "simulation": write_scenario(request)}]}
         part = {"name": "part", "title": "t", "axes": [axis], "measures": ["final_accuracy"]}
-        text = yaml.safe_dump({"name": "e", "title": "t", "question": "q", "seeds": 1, "parts": [part]})
+        text = yaml.safe_dump({"title": "t", "question": "q", "seeds": 1, "parts": [part]})
         (trial,) = list_trials("e", read_experiment("e", text).experiment, Overrides())
         flobc.simulate(yaml.safe_load(trial.text), directory=root)
 
