@@ -24,6 +24,7 @@ from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.roles.light_client import LightClient
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import LedgerSettings, TrainerSettings, ValidatorSettings, load_settings
+from flobc.tasks import get_task
 from flobc_ledger.service import run_ledger
 from flobc_trainer.service import run_trainer
 from flobc_validator.service import run_validator
@@ -138,7 +139,10 @@ def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecureSystem]:
 def create_chain(system: SecureSystem) -> None:
     params = build_joint_params("bsp", round_timeout_ms=4_000)
     create_system(
-        system.root, make_settings(task=TASK, trainers=1, validators=VALIDATORS, params=params, chunk_size=4, seed=3), 1
+        system.root,
+        make_settings(task=TASK, trainers=1, validators=VALIDATORS, params=params, chunk_size=4, seed=3),
+        get_task(TASK),
+        1,
     )
     system.kafka.allow(get_chain_id(load_genesis(system.root)).hex()[:16], USERS)
 
