@@ -13,7 +13,6 @@ from pydantic import BeforeValidator, Field, PlainValidator
 
 from flobc.adapters.filesystem.text_files import load_text
 from flobc.config.file_validation import FileModel, parsed, read_model, require_text
-from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import ValueType, choice, number, switch, text, whole
 from flobc.config.yaml_loader import Located, Node, SourceFile, nest, parse_document
 from flobc.did_you_mean import suggest
@@ -21,6 +20,7 @@ from flobc.errors import UsageError
 from flobc.experiments.metrics import BASELINE_MEASURE, LEAKAGE_MEASURES, MEASURES
 from flobc.experiments.privacy_attacks.registry import PRIVACY_ATTACKS
 from flobc.experiments.privacy_attacks.threat_models import POSITIONS
+from flobc.simulation.scenario import TrainerAttack
 
 CHARTS = ("curves", "trust", "points", "heat_map", "images")
 VARIES = ("grid", "one_at_a_time")
@@ -74,7 +74,7 @@ class Point(FileModel):
     centralised: Annotated[str | None, parsed(choice("kept", "restarted"))] = None
     leakage: Annotated[str | None, parsed(choice(*PRIVACY_ATTACKS))] = None
     position: Annotated[str | None, parsed(choice(*POSITIONS))] = None
-    worst_of: tuple[Annotated[str, parsed(PARAMETERS["attack"].kind)], ...] = ()
+    worst_of: tuple[TrainerAttack, ...] = ()
     simulation: ScenarioPart | None = None
 
 

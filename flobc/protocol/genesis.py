@@ -143,13 +143,19 @@ def decode_genesis(data: bytes, source: str) -> Genesis:
     **Raises** DataError if it has another protocol version, and RemoteProtocolError if it is damaged.
     """
     version = int.from_bytes(data[:2], "big")
-    genesis = None if has_other_version(data) else decode(Genesis, data)
-    if genesis is None or version != PROTOCOL_VERSION:
-        raise DataError(
-            f"The chain in {source} has protocol version {version}, but this release of FLoBC has version "
-            f"{PROTOCOL_VERSION}; use the release that made the chain."
-        )
-    return genesis
+    doubt = ""
+    try:
+        genesis = decode(Genesis, data)
+        if version == PROTOCOL_VERSION:
+            return genesis
+    except RemoteProtocolError:
+        if not has_other_version(data):
+            raise
+        doubt = ", or restore its genesis if that is damaged"
+    raise DataError(
+        f"The chain in {source} has protocol version {version}, but this release of FLoBC has version "
+        f"{PROTOCOL_VERSION}; use the release that made the chain{doubt}."
+    )
 
 
 def get_chain_id(genesis: Genesis) -> bytes:

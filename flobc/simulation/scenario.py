@@ -12,6 +12,7 @@ from typing import Annotated
 from pydantic import Field
 
 from flobc.attacks.byzantine_validators import parse_validator_attack
+from flobc.attacks.registry import parse_attack
 from flobc.config.file_validation import FileModel, build_model, parsed
 from flobc.config.parameters import FEDERATION, OPTIONS, PARAMETERS, TRAINING, Given
 from flobc.config.value_types import ValueType, choice, duration, number, rate, share, text, whole
@@ -155,10 +156,13 @@ class ClocksScenario(FileModel):
     offset: Annotated[int, parsed(duration())] = 0
 
 
+TrainerAttack = Annotated[str, parsed(text("an attack such as sign_flip@0.3", parse_attack))]
+
+
 class AttacksScenario(FileModel):
     """Attacks, written ``NAME:key=value@SHARE`` as for ``--attack`` of ``flobc run``."""
 
-    trainers: tuple[Annotated[str, parsed(PARAMETERS["attack"].kind)], ...] = ()
+    trainers: tuple[TrainerAttack, ...] = ()
     validators: tuple[Annotated[str, parsed(text("an attack such as silent@0.25", parse_validator_attack))], ...] = ()
 
 

@@ -121,9 +121,10 @@ def test_another_protocol_version_is_one_sentence(
     path = store_as(kind, tmp_path, lambda data: version.to_bytes(2) + (data[2:] if has_known_layout else b"other"))
     with pytest.raises(DataError) as raised:
         flobc.verify(path)
+    doubt = "" if has_known_layout else ", or restore its genesis if that is damaged"
     assert str(raised.value).endswith(
         f"has protocol version {version}, but this release of FLoBC has version {PROTOCOL_VERSION}; use the release "
-        "that made the chain."
+        f"that made the chain{doubt}."
     )
     assert str(raised.value).startswith(f"The chain in {tmp_path}")
 
