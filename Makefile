@@ -14,7 +14,7 @@ READY := $(if $(filter .venv,$(VENV)),.venv/.ready)
 IMAGES := $(foreach role,ledger explorer validator trainer,flobc-$(role):$(TAG))
 LOCKS := requirements/uv.txt requirements/lock.txt requirements/torch.txt
 
-.PHONY: help setup demo run kafka test test-all test-flower soak e2e-cluster cluster-tools check bench bench-wide-area proto docs site charts dashboards images kind-up up scale load down lock clean
+.PHONY: help setup demo run kafka test test-all test-base test-flower soak e2e-cluster cluster-tools check bench bench-wide-area proto docs site charts dashboards images kind-up up scale load down lock clean
 .DEFAULT_GOAL := help
 
 help: ## show this list
@@ -46,6 +46,9 @@ test: $(READY) ## the quick tests, about 10 minutes on 2 cores: make test ARGS="
 
 test-all: $(READY) ## every test that CI runs, with four times as many random examples
 	@$(PYTEST) $(ARGS)
+
+test-base: $(READY) ## install FLoBC without extras, check its size, and verify the stored chains with it
+	@$(BIN)/python -m tools.check_base
 
 $(FLOWER_VENV)/.ready: $(READY) requirements/flower.txt
 	@$(BIN)/python -m tools.setup_flower $(FLOWER_VENV)

@@ -42,7 +42,7 @@ def build_settings(options: argparse.Namespace, **parameters: object) -> RunSett
     common = {"validators": 4, "rounds": options.rounds, "workers": 1}
     if options.data_dir is not None:
         common["data_dir"] = str(options.data_dir)
-    return choose_settings(None, "fashion-mnist:small", common | parameters)[0]
+    return choose_settings(None, "flobc_benchmarks:small", common | parameters)[0]
 
 
 def compute_shapley(values: list[float], players: int) -> list[float]:

@@ -6,6 +6,7 @@ The names of this module are the public API (docs/api.md). Everything else may c
 from pkgutil import resolve_name
 from typing import TYPE_CHECKING
 
+from flobc.extras import explaining_missing_extras
 from flobc.version import __version__
 
 if TYPE_CHECKING:
@@ -111,7 +112,8 @@ if not TYPE_CHECKING:  # or type checkers would accept any name
     def __getattr__(name: str) -> object:
         if name not in _MODULES:
             raise AttributeError(f"module 'flobc' has no attribute {name!r}")
-        return resolve_name(f"{_MODULES[name]}:{name}")
+        with explaining_missing_extras():
+            return resolve_name(f"{_MODULES[name]}:{name}")
 
     def __dir__() -> list[str]:
         return __all__

@@ -21,6 +21,7 @@ from flobc.config.parameters import read_values, spell
 from flobc.config.run_settings import RunSettings
 from flobc.config.value_types import digest, expand_path
 from flobc.errors import UsageError
+from flobc.extras import explaining_missing_extras
 from flobc.simulation.run_result import Callback, RunResult
 from flobc.simulation.runner import choose_settings, run_federation
 from flobc.simulation.scenario_loader import load_simulation, read_simulation
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 _TASK = "a task's name, or an object with all members of flobc.Task"
 
 
+@explaining_missing_extras()
 def run(
     settings: RunSettings | None = None,
     *,
@@ -86,6 +88,7 @@ def run(
     )
 
 
+@explaining_missing_extras()
 def simulate(
     scenario: Path | str | Mapping[str, Any],
     *,
@@ -139,6 +142,7 @@ def simulate(
     return run_simulation(simulation, task=task, directory=_to_path(directory), out=_to_path(out), workers=workers)
 
 
+@explaining_missing_extras()
 def verify(
     *locations: Path | str,
     full: bool = False,

@@ -10,6 +10,7 @@
     │   └── StoreFullError      a store is full: delete old models, then retry
     ├── NotFoundError           this node does not have the requested data: ask another node
     ├── UsageError              the user asked for something impossible: print the message, exit with status 2
+    │   ├── MissingExtraError   an optional package is not installed; also an ImportError
     │   └── DataError           a file or data set is missing, unreadable or malformed
     └── VerificationError       a chain is invalid: print height and rule, exit with status 3
         └── IncompleteError     data for a check is missing: say which, exit with status 3
@@ -111,6 +112,10 @@ class NotFoundError(FlobcError):
 
 class UsageError(FlobcError):
     """The user asked for something impossible. The message says why, and what to do."""
+
+
+class MissingExtraError(UsageError, ImportError):
+    """An optional package is not installed. The message has the command that installs it."""
 
 
 class DataError(UsageError):

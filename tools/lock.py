@@ -6,9 +6,7 @@ There is one resolution, with hashes, for every supported platform and Python. I
     uv.txt      the installer, fetched by pip
     torch.txt   the ordinary wheels of torch and torchvision, and the GPU libraries that only they need
     lock.txt    everything else, including torch's pure-Python dependencies
-    learner.txt lock.txt without development tools, but with tracing, for the images of trainers and validators
-    ledger.txt  `requirements/ledger.in` with dependencies, without torch
-    explorer.txt the same for `requirements/explorer.in`
+    learner.txt, ledger.txt, explorer.txt: FLoBC with the extras in `PARTS`, for the images; torch itself is left out
 
 `flower.txt` is a second resolution, with flwr and without the development tools. It lists only the packages that the
 first resolution lacks or has in another version, because `.venv-flower` takes all others from `.venv`.
@@ -27,6 +25,11 @@ ROOT = Path(__file__).resolve().parent.parent
 REQUIREMENTS = ROOT / "requirements"
 FILES = ("uv.txt", "lock.txt", "torch.txt")
 ONLY_FOR_TORCH = ("torch", "triton", "nvidia-", "cuda-")
+PARTS = {
+    "learner.txt": ("data", "services", "torch", "tracing"),
+    "ledger.txt": ("s3", "services", "tracing"),
+    "explorer.txt": ("explorer", "services"),
+}
 UNLOCKED = ("flower",)
 """Extras that do not fit the other ones: flwr needs an older protobuf than the development tools."""
 HEADER = "# Written by `make lock` from pyproject.toml; do not edit by hand.\n"
@@ -51,8 +54,8 @@ def list_extras() -> list[str]:
     return [extra for extra in project["optional-dependencies"] if extra not in UNLOCKED]
 
 
-def resolve_part(resolution: str, source: Path, *extras: str) -> str:
-    """Resolve the requirements in `source` to the versions in `resolution`. Leave out torch."""
+def resolve_part(resolution: str, *extras: str) -> str:
+    """Resolve FLoBC with these extras to the versions in `resolution`. Leave out torch."""
     with tempfile.TemporaryDirectory() as directory:
         whole = Path(directory) / "all.txt"
         output = Path(directory) / "part.txt"
@@ -61,7 +64,7 @@ def resolve_part(resolution: str, source: Path, *extras: str) -> str:
         command = ["uv", "pip", "compile", "--quiet", "--universal", "--python-version", "3.11"]
         command += ["--generate-hashes", "--no-header", "--no-annotate", "--constraint", str(whole)]
         command += [f"--extra={extra}" for extra in extras]
-        subprocess.run([*command, "--output-file", output, source], check=True)
+        subprocess.run([*command, "--output-file", output, ROOT / "pyproject.toml"], check=True)
         return split(output.read_text())["lock.txt"]
 
 
@@ -74,7 +77,8 @@ def resolve_flower(resolution: str, previous: str) -> str:
         output = Path(directory) / "flower.txt"
         output.write_text(resolution + previous)
         command = ["uv", "pip", "compile", "--quiet", "--universal", "--python-version", "3.11"]
-        command += ["--generate-hashes", "--no-header", "--no-annotate", "--extra=flower"]
+        command += ["--generate-hashes", "--no-header", "--no-annotate"]
+        command += [f"--extra={extra}" for extra in ("data", "flower", "services")]
         subprocess.run([*command, "--output-file", output, ROOT / "pyproject.toml"], check=True)
         requirements = re.findall(r"(?m)^\w.*\n(?: .*\n)*", output.read_text())
     locked = set(re.findall(r"(?m)^\w\S*", resolution))
@@ -111,9 +115,7 @@ def main(arguments: list[str]) -> None:
     REQUIREMENTS.mkdir(exist_ok=True)
     resolution = resolve(previous, "--upgrade" in arguments)
     texts = split(resolution)
-    texts["learner.txt"] = resolve_part(resolution, ROOT / "pyproject.toml", "tracing")
-    for part in ("ledger", "explorer"):
-        texts[f"{part}.txt"] = resolve_part(resolution, REQUIREMENTS / f"{part}.in")
+    texts |= {name: resolve_part(resolution, *extras) for name, extras in PARTS.items()}
     flower = REQUIREMENTS / "flower.txt"
     keeps_flower = flower.exists() and "--upgrade" not in arguments
     texts[flower.name] = resolve_flower(resolution, flower.read_text() if keeps_flower else "")

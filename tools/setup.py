@@ -98,14 +98,18 @@ def read_pip_settings(python: str) -> dict[str, str]:
     return {key.rpartition(".")[2]: ast.literal_eval(value) for key, _, value in pairs}
 
 
+def build_uv_environment(python: str) -> dict[str, str]:
+    """Return the environment variables for uv, with the settings of the pip of `python`."""
+    handed_on = {PIP_TO_UV[key]: value for key, value in read_pip_settings(python).items() if key in PIP_TO_UV}
+    return handed_on | dict(os.environ)
+
+
 class Installer:
     """Installs packages into the environment of `python` with uv, or with pip if uv is not available or fails."""
 
     def __init__(self, python: str = PYTHON) -> None:
         self.python = python
-        pip_settings = read_pip_settings(python)
-        handed_on = {PIP_TO_UV[key]: value for key, value in pip_settings.items() if key in PIP_TO_UV}
-        self.uv_environment = handed_on | dict(os.environ)
+        self.uv_environment = build_uv_environment(python)
         self.wheel_folders = self.uv_environment.get("UV_FIND_LINKS", "").replace(",", " ").split()
         try:
             self.has_uv = False

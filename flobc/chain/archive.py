@@ -53,10 +53,8 @@ def open_object_store(address: str) -> ObjectStore:
     """Return the object store at ``s3://BUCKET/PREFIX`` or in a folder. **Raises** UsageError."""
     if not address.startswith(BUCKET):
         return FolderStore(Path(address).expanduser())
-    try:
-        from flobc.adapters.s3 import BucketStore  # noqa: PLC0415 - an optional package
-    except ImportError as error:
-        raise UsageError(f"{address} needs {error.name}; install it with: pip install 'flobc[s3]'") from error
+    from flobc.adapters.s3 import BucketStore  # noqa: PLC0415 - an optional package
+
     return BucketStore(address)
 
 

@@ -32,6 +32,7 @@ from click.shell_completion import shell_complete
 from flobc.cli.output import show_text
 from flobc.cli.program import COMPLETION_VARIABLE, program
 from flobc.errors import FlobcError, IncompleteError, UsageError, VerificationError, describe_origin, find_own_code
+from flobc.extras import explaining_missing_extras
 
 EXIT_USAGE = 2
 EXIT_VERIFICATION = 3
@@ -153,6 +154,7 @@ def carry_out(arguments: Sequence[str], stop: Stop) -> int:
     return code
 
 
+@explaining_missing_extras()
 def invoke(arguments: Sequence[str]) -> int:
     """Execute a command line, or answer the shell's request for completions. Return the exit code."""
     instruction = os.environ.get(COMPLETION_VARIABLE)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.util
 import json
 import logging
 import math
@@ -12,8 +11,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, TextIO
-
-from flobc.errors import UsageError
 
 Fields = Iterable[tuple[str, object]]
 Table = tuple[Sequence[str], Iterable[Sequence[str]]]
@@ -85,14 +82,6 @@ def show_task_warnings(console: Console) -> Iterator[None]:
     finally:
         for logger in loggers:
             logger.removeHandler(handler)
-
-
-def require_packages(what: str, extra: str, *modules: str) -> None:
-    """Check that optional packages are installed. **Raises** UsageError."""
-    missing = [name for name in modules if importlib.util.find_spec(name) is None]
-    if missing:
-        names = ", ".join(missing)
-        raise UsageError(f"{what} needs {names}; install it with: pip install 'flobc[{extra}]'")
 
 
 def describe_fields(data: Mapping[str, object]) -> Fields:

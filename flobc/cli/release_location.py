@@ -9,7 +9,6 @@ from dataclasses import dataclass
 
 from flobc.cli.chain_location import ChainLocation
 from flobc.cli.click_extensions import bundle, option
-from flobc.cli.output import require_packages
 from flobc.cli.shared_options import NAME
 from flobc.config.value_types import text
 from flobc.errors import UsageError
@@ -42,7 +41,6 @@ class ReleaseLocation:
             return
         if location.given is not None:
             raise UsageError(f"{location.given} and --release both name a chain; give one of them.")
-        require_packages("--release", "operator", "kubernetes")
         from flobc.adapters.kubernetes import PodForward, connect, require_ledgers  # noqa: PLC0415 - optional package
 
         cluster = connect(self.kubeconfig, self.context)

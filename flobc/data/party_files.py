@@ -20,6 +20,7 @@ import numpy.typing as npt
 from flobc.data.csv_tables import normalise_labels, read_csv
 from flobc.data.partitioning import ShardScheme, split_examples
 from flobc.errors import DataError, UsageError
+from flobc.extras import explaining_missing_extras
 from flobc.task_api.lazy_array import LazyArray
 from flobc.task_api.task import Examples, Indices, list_arrays
 
@@ -92,6 +93,7 @@ class Manifest:
     parties: tuple[PartyFile, ...]
 
 
+@explaining_missing_extras()
 def read_examples(path: Path | str, label: str = "label") -> Examples:
     r"""Read examples from a file of numbers.
 

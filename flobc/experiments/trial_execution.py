@@ -97,15 +97,13 @@ def run_on_executor(
 
 def run_in_worker(version: str, trial: Trial, data_directory: Path | None) -> EndedTrial:
     """Run one trial in a child process of an executor's worker. **Raises** UsageError if the versions differ."""
-    require_version(f"The worker on {socket.gethostname()}", __version__, version)
+    if version != __version__:  # results are stored under the caller's version
+        raise UsageError(
+            f"The worker on {socket.gethostname()} has FLoBC {__version__}, but the experiment runs with {version}; "
+            "install the same there."
+        )
     (ended,) = run_locally([trial], 1, data_directory)
     return ended
-
-
-def require_version(who: str, actual: str, expected: str) -> None:
-    """Check a worker's version of FLoBC, because results are stored under the caller's. **Raises** UsageError."""
-    if actual != expected:
-        raise UsageError(f"{who} has FLoBC {actual}, but the experiment runs with {expected}; install the same there.")
 
 
 def _receive(future: Future[EndedTrial], trial: Trial) -> EndedTrial:

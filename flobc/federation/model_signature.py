@@ -15,12 +15,10 @@ SIGNATURE = "model.sig"
 def sign_folder(directory: Path, key: Path) -> None:
     """Sign all files in ``directory`` with the elliptic-curve key in the PEM file ``key``, and write ``model.sig``.
 
-    **Raises** UsageError if the key cannot be used, or model-signing is not installed.
+    **Raises** UsageError if the key cannot be used.
     """
-    try:
-        from model_signing import hashing, signing  # noqa: PLC0415 - an optional package
-    except ImportError as error:
-        raise UsageError(f"This needs {error.name}, which is not installed: pip install 'flobc[provenance]'") from error
+    from model_signing import hashing, signing  # noqa: PLC0415 - an optional package
+
     try:
         config = signing.Config().use_elliptic_key_signer(private_key=key)
     except (OSError, ValueError, TypeError) as error:

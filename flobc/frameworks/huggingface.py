@@ -1,6 +1,6 @@
 """Build tasks from models of the library transformers. Training changes all weights or only adapters.
 
-Both libraries are installed with ``pip install flobc[huggingface]``. They are imported only when a model is built or
+Both libraries are installed with ``pip install 'path/to/flobc[huggingface]'``. They are imported only when a model is built or
 text is tokenized.
 """
 

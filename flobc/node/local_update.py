@@ -6,7 +6,6 @@ Nothing here needs a key or the chain's state, so it can run in another process 
 from __future__ import annotations
 
 import math
-import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Protocol, cast
@@ -144,9 +143,9 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
         raise UsageError(f"{task.name} trained {len(results)} models instead of {len(trainings)}; fix its train_many.")
     counts = [max(1, result.examples) if hasattr(task, "load_partitions") else None for result in results]
     vectors = [result.vector for result in results]
-    del results  # they would count as references to their vectors
+    del results  # so that each vector is freed as soon as it is encoded
     return [
-        replace(_finish_training(coding, base, training, *_take_next(vectors)), state=state, examples=count)
+        replace(_finish_training(coding, base, training, vectors.pop(0)), state=state, examples=count)
         for training, state, count in zip(trainings, states, counts, strict=True)
     ]
 
@@ -165,32 +164,16 @@ def _train_with_state(task: Task, base: Vector, training: Training) -> tuple[Tra
     return cast(StatefulTask, task).train_with_state(*arguments)
 
 
-def _take_next(vectors: list[Vector]) -> tuple[Vector, bool]:
-    """Remove the first vector from the list. Return it, and whether the caller is the only user of its memory.
-
-    A task may keep the vector that it has trained, or a view of it. Each of these counts as a reference. numpy uses the
-    same test before it overwrites a temporary array.
-    """
-    vector = vectors.pop(0)
-    unshared = object()
-    is_own = sys.getrefcount(vector) == sys.getrefcount(unshared)
-    return vector, is_own and vector.flags.owndata and vector.flags.writeable
-
-
-def _finish_training(
-    coding: UpdateCoding, base: Vector, training: Training, vector: Vector, is_own: bool
-) -> TrainedUpdate:
+def _finish_training(coding: UpdateCoding, base: Vector, training: Training, vector: Vector) -> TrainedUpdate:
     """Return a trained vector together with its update.
 
-    The update is None if ``training`` does not request one, or if the numbers cannot be encoded. If the vector
-    ``is_own`` and is not needed any more, the candidate takes its memory.
+    The update is None if ``training`` does not request one, or if the numbers cannot be encoded.
     """
     if not training.encodes:
         return TrainedUpdate(vector, None)
     kept = vector if training.continues else None
-    candidate = None
-    if training.ahead:
-        candidate = vector if is_own and kept is None else np.empty(coding.layout.size, np.float32)
+    # New memory, because the task may have kept its vector.
+    candidate = np.empty(coding.layout.size, np.float32) if training.ahead else None
     try:
         update = make_update(coding, base, vector, base, training.load_residual(), candidate=candidate)
         return TrainedUpdate(kept, update)
@@ -209,7 +192,7 @@ def make_update(
 ) -> EncodedUpdate:
     """Encode ``vector`` minus ``subtracted`` as an update of ``base``.
 
-    If ``candidate`` is given, write the model that validators score to it. It may be ``vector`` itself.
+    If ``candidate`` is given, write the model that validators score to it.
 
     **Raises** PayloadFault if the numbers cannot be encoded.
     """

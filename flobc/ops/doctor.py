@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from importlib.metadata import PackageNotFoundError, version
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Literal
 
@@ -90,8 +89,6 @@ def check_versions(genesis: Genesis | None) -> Iterator[CheckResult]:
         yield CheckResult("ok", "torch", version("torch"))
     except PackageNotFoundError:
         yield CheckResult("warning", "torch", "not installed: trainers and validators need it, ledgers do not.")
-    if find_spec("crc32c") is None:
-        yield CheckResult("warning", "crc32c", "not installed, so Kafka is read at a few MB/s only.")
     if genesis is not None and genesis.version != PROTOCOL_VERSION:
         yield CheckResult(
             "problem",

@@ -147,6 +147,10 @@ def draw_noise(key: bytes, size: int, deviation: float) -> Int64s:
     pairs = -(-size // 2)
     stream = hashlib.shake_256(key).digest(16 * pairs)
     first, second = np.frombuffer(stream, "<u8").astype(np.float64).reshape(2, pairs) * 2.0**-64
+    # Half a step avoids the logarithm of 0, and ends the noise at sqrt(130 ln 2) = 9.49 standard deviations. A pair of
+    # true normal numbers lies further out with probability 2^-65. So for n numbers in all rounds, the cut adds at most
+    # (1 + e^epsilon) * n * 2^-66 to delta. For a million parameters and 1,000 rounds, this is 5e-11 at epsilon 1 and
+    # 4e-8 at epsilon 8, which does not show in a delta of 1e-5.
     radius = np.sqrt(-2 * np.log(first + 2.0**-65))
     angle = 2 * np.pi * second
     normal = np.concatenate([radius * np.cos(angle), radius * np.sin(angle)])[:size]

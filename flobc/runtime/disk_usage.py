@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, TYPE_CHECKING, Any
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -28,7 +28,9 @@ from flobc.chain.run_directory import lock_directory
 from flobc.errors import DataError, FlobcError
 from flobc.ports.stores import Usage
 from flobc.ports.telemetry import Meter
-from flobc.runtime.event_loop import EventLoop
+
+if TYPE_CHECKING:  # flobc status reads the records without the extra services
+    from flobc.runtime.event_loop import EventLoop
 
 FILE_NAME = "capacity"
 """Name of the file in a service's data directory that keeps its measurements."""

@@ -23,6 +23,7 @@ from pydantic.fields import FieldInfo
 
 from flobc.adapters.kafka import TASK_LOGGER
 from flobc.errors import PACKAGES, FlobcError, LogLostError, UsageError, describe_origin, find_own_code
+from flobc.extras import explaining_missing_extras
 from flobc.ports.telemetry import get_current_trace, get_span_id, get_trace_id
 from flobc.process_memory import RELEASE_S, keep_freed_memory, release_freed_memory
 from flobc.report.machine_info import describe_machine
@@ -98,7 +99,7 @@ def run_service(
         has_ended = threading.Event()
         threading.Thread(target=_limit_drain, args=(program, loop, has_ended), name="flobc-drain", daemon=True).start()
         try:
-            with logging_output():
+            with logging_output(), explaining_missing_extras():
                 run(settings, loop)
             loop.raise_failure()  # of a thread that died while the service waited for its servers
         finally:

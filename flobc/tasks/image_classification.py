@@ -31,7 +31,6 @@ from flobc.tasks.models import (
     build_small_cnn,
     build_softmax,
 )
-from flobc.tasks.non_iid_benchmarks import DATA_SET, VARIANTS, build_benchmark_task
 
 _SMALL: dict[str, ModelBuilder] = {
     "cnn": build_small_cnn,
@@ -58,7 +57,7 @@ def _read_bundled_table() -> tuple[npt.NDArray[np.float64], npt.NDArray[np.float
     """Read scikit-learn's file directly, because importing the library takes two seconds."""
     package_spec = importlib.util.find_spec("sklearn")
     if package_spec is None or not package_spec.submodule_search_locations:
-        raise DataError("The digits come with scikit-learn, which is not installed; install it.")
+        raise ModuleNotFoundError("No module named 'sklearn'", name="sklearn")
     path = Path(package_spec.submodule_search_locations[0]) / "datasets" / "data" / "digits.csv.gz"
     try:
         table = np.loadtxt(path, delimiter=",")
@@ -99,8 +98,7 @@ def _load_idx(directory: Path) -> Splits:
 
 def list_models(name: str) -> tuple[str, ...]:
     """Return the models of the task ``digits``, ``mnist`` or ``fashion-mnist``; the first is the default."""
-    variants = VARIANTS if name == DATA_SET else ()
-    return (*(_SMALL if name == "digits" else _LARGE), *variants)
+    return tuple(_SMALL if name == "digits" else _LARGE)
 
 
 def build_image_task(name: str, model: str) -> TorchTask:
@@ -115,8 +113,6 @@ def build_image_task(name: str, model: str) -> TorchTask:
     known = list_models(name)
     if chosen not in known:
         raise UsageError(f"The task {name} has no model {model!r}{suggest(model, known)} Use {', '.join(known)}.")
-    if chosen not in models:
-        return build_benchmark_task(chosen)
     # Adam and batches of 32 for one epoch, like the published prototype.
     settings = TrainSettings(optimizer="adam", learning_rate=0.001, batch_size=32, epochs=1)
     return TorchTask(

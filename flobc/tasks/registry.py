@@ -15,7 +15,8 @@ from types import ModuleType
 
 from flobc.data.task_uri import PREFIX, parse_data_name
 from flobc.did_you_mean import suggest
-from flobc.errors import UsageError
+from flobc.errors import MissingExtraError, UsageError
+from flobc.extras import explaining_missing_extras, require_extras
 from flobc.task_api.task import Task, TrainSettings
 from flobc.tasks.synthetic import SyntheticOptions, build_synthetic_task
 
@@ -24,6 +25,7 @@ _FLOWER_NAME = re.compile(r"(?P<path>.*?)(?P<overrides>(\s+[\w.-]+=.*)?)", re.DO
 
 
 def _build_images(name: str, model: str) -> Task:
+    require_extras("torch")
     from flobc.tasks.image_classification import build_image_task  # noqa: PLC0415 - loads torch, which takes seconds
 
     return build_image_task(name, model)
@@ -47,6 +49,7 @@ def _build_flower(text: str) -> Task:
 
 
 def _build_own(options: str) -> Task:
+    require_extras("torch", "data")
     from flobc.tasks.own_data import DataTask  # noqa: PLC0415 - as above
 
     return DataTask(parse_data_name(options))
@@ -64,6 +67,7 @@ def shipped_names() -> tuple[str, ...]:
     return tuple(_SHIPPED)
 
 
+@explaining_missing_extras()
 def get_task(text: str) -> Task:
     """Return the task that a name means, as ``--task`` does.
 
@@ -145,8 +149,10 @@ def _import_task(module_name: str, attribute: str, folder: Path | None = None) -
 
 def _import_module(module_name: str, folder: Path) -> ModuleType:
     try:
-        with _looking_first(folder):
+        with _looking_first(folder), explaining_missing_extras():
             return importlib.import_module(module_name)
+    except MissingExtraError:
+        raise
     except Exception as error:  # the user's own module may raise anything
         missing = error.name if isinstance(error, ModuleNotFoundError) else None
         if missing is None:  # transformers raises a ModuleNotFoundError without a name

@@ -12,6 +12,7 @@ import pytest
 from flobc.adapters.opentelemetry import open_tracer
 from flobc.adapters.opentelemetry.tracer import SpanFile
 from flobc.errors import UsageError
+from flobc.extras import explaining_missing_extras
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ports.telemetry import MAX_TRACES, get_span_id, get_trace_id, read_traceparent
 from tests.support.collector import collecting
@@ -116,13 +117,10 @@ def test_a_library_that_is_switched_off_makes_no_places(monkeypatch: pytest.Monk
 
 def test_an_exporter_that_is_missing_is_named_in_one_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(ENDPOINT, "http://localhost:4317")
-    monkeypatch.setitem(sys.modules, "opentelemetry.exporter.otlp.proto.grpc.trace_exporter", None)
-    with pytest.raises(UsageError) as caught:
+    for name in ("opentelemetry.exporter.otlp.proto.grpc", "opentelemetry.exporter.otlp.proto.grpc.trace_exporter"):
+        monkeypatch.setitem(sys.modules, name, None)
+    with pytest.raises(UsageError, match="extra 'tracing'"), explaining_missing_extras():
         open_tracer("flobc-trainer", "here:1")
-    assert str(caught.value) == (
-        "OTEL_EXPORTER_OTLP_ENDPOINT is set, but opentelemetry-exporter-otlp-proto-grpc is missing; install "
-        "flobc[tracing], or unset the variable."
-    )
 
 
 def test_another_protocol_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -54,7 +54,7 @@ def test_invalid_signing_without_its_library(
     monkeypatch.setitem(sys.modules, "model_signing", None)
     capsys.readouterr()
     assert main(["model", "export", str(root), "--out", str(tmp_path / "model"), "--sign", "key.pem", "--quiet"]) == 2
-    assert "pip install 'flobc[provenance]'" in capsys.readouterr().err
+    assert "extra 'provenance'" in capsys.readouterr().err
     assert not list(tmp_path.iterdir())
 
 

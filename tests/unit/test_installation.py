@@ -36,12 +36,15 @@ def test_installs_beside(other: str) -> None:
     """
     name = other.partition("[")[0]
     (newest,) = (line for line in resolve(other).stdout.splitlines() if line.startswith(f"{name}=="))
-    actual = resolve(f"flobc[explorer,huggingface,operator,s3] @ {ROOT.as_uri()}\n{newest}")
+    actual = resolve(f"flobc[explorer,huggingface,operator,s3,services] @ {ROOT.as_uri()}\n{newest}")
     assert actual.returncode == 0, actual.stderr
 
 
 def test_the_lowest_versions_fit_together() -> None:
-    direct = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["dependencies"]
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    direct = sum(
+        (project["optional-dependencies"][name] for name in ("data", "services", "torch")), project["dependencies"]
+    )
     actual = resolve("\n".join(direct), "--resolution", "lowest-direct", "--python-version", "3.11")
     assert actual.returncode == 0, actual.stderr
     assert "protobuf==5." in actual.stdout

@@ -191,11 +191,6 @@ def _build_exporter(variable: str) -> SpanExporter:
     protocol = next((os.environ[name] for name in _PROTOCOLS if os.environ.get(name)), "grpc")
     if protocol != "grpc":
         raise UsageError(f"Spans are sent over gRPC only, not {protocol!r}; set {variable} to a collector's gRPC port.")
-    try:
-        from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter  # noqa: PLC0415 - an extra
-    except ImportError as error:
-        raise UsageError(
-            f"{variable} is set, but opentelemetry-exporter-otlp-proto-grpc is missing; install flobc[tracing], "
-            "or unset the variable."
-        ) from error
+    from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter  # noqa: PLC0415 - an extra
+
     return OTLPSpanExporter()

@@ -18,7 +18,6 @@ from flobc.chain.locations import parse_ledgers
 from flobc.chain.offchain_metadata import NO_ANNOTATIONS, find_annotations, find_last_height
 from flobc.chain.readers import open_chain
 from flobc.chain.readers.decryption_keys import load_decryption_keys
-from flobc.chain.readers.remote_ledgers import RemoteReader
 from flobc.chain.summary import describe_block
 from flobc.chain.verification import describe_span, require_chain_id
 from flobc.cli.chain_location import (
@@ -40,7 +39,6 @@ from flobc.cli.output import (
     is_plain,
     print_fields,
     print_table,
-    require_packages,
     show_share,
     show_steps,
 )
@@ -58,8 +56,8 @@ from flobc.cli.shared_options import (
 )
 from flobc.config.value_types import expand_path, text
 from flobc.errors import NotFoundError, UsageError
+from flobc.extras import require_extras
 from flobc.protocol.identity import short_id
-from flobc.runtime.settings import find_kafka, find_tls, split_addresses
 
 if TYPE_CHECKING:
     from flobc.chain.readers import ChainReader
@@ -211,7 +209,7 @@ def report(location: ChainLocation, out: Path | None, console: Console) -> None:
 
     PATH is a run, a system or an exported chain (default: the newest run).
     """
-    require_packages("flobc chain report", "operator", "matplotlib", "markdown_it")
+    require_extras("operator")
     from flobc.report.chain_report import read_summary, write_chain_report  # noqa: PLC0415 - loads matplotlib
 
     root = location.path
@@ -347,4 +345,7 @@ def open_source(given: str, kafka: str | None, genesis_path: Path | None) -> Cha
     if kafka is None:
         raise UsageError("--kafka is missing; ledgers store blocks, but the chain's log is in Kafka.")
     genesis = None if genesis_path is None else read_genesis(genesis_path)
-    return RemoteReader(split_addresses(given), find_tls(), find_kafka(kafka, "archive"), [], genesis)
+    from flobc.chain.readers.remote_ledgers import RemoteReader  # noqa: PLC0415 - needs the extra services
+    from flobc.runtime.settings import find_kafka, find_tls  # noqa: PLC0415
+
+    return RemoteReader(parse_ledgers(given), find_tls(), find_kafka(kafka, "archive"), [], genesis)

@@ -3,25 +3,24 @@
 from __future__ import annotations
 
 import os
-from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
 from flobc.cli.click_extensions import argument, command, flag, option
-from flobc.cli.output import Console, require_packages
+from flobc.cli.output import Console
 from flobc.cli.progress import open_trial_progress
 from flobc.cli.shared_options import DIR, WORKERS
 from flobc.config.directories import get_data_home
 from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import text, whole
 from flobc.errors import UsageError
+from flobc.extras import require_extras
 
 if TYPE_CHECKING:  # flobc.experiments loads torch, so the functions import it, and --help does not
     from flobc.experiments.definition import ExperimentFile
     from flobc.experiments.report import ExperimentSummary
-    from flobc.experiments.runner import RunOptions
 
 EXIT_FAILED = 1
 _VERDICTS = {True: "met", False: "NOT met", None: "open"}
@@ -38,11 +37,6 @@ _VERDICTS = {True: "met", False: "NOT met", None: "open"}
     "run only trials whose name contains TRIAL, or matches a pattern such as grid/*",
 )
 @option("--workers", WORKERS, "number of cores to use; 0 means all", default=0)
-@option(
-    "--dask",
-    text("an address such as tcp://host:8786", metavar="ADDRESS"),
-    "run the trials on the Dask cluster whose scheduler is at ADDRESS",
-)
 @flag("--quick", "run only one seed and few rounds, to try the experiment")
 @flag("--list", "list all experiments, or the trials of the given experiment", "is_listing")
 def experiment(
@@ -52,7 +46,6 @@ def experiment(
     rounds: int | None,
     only: str | None,
     workers: int,
-    dask: str | None,
     quick: bool,
     is_listing: bool,
     console: Console,
@@ -61,13 +54,10 @@ def experiment(
 
     NAME is an experiment that --list shows. docs/experiments.md lists every key of FILE.yaml.
     """
+    require_extras("operator", "torch")
     from flobc.experiments.definition import list_experiments, load_experiment  # noqa: PLC0415
     from flobc.experiments.trials import Overrides, list_trials  # noqa: PLC0415
 
-    if dask is not None and workers:
-        raise UsageError(
-            "--workers has no effect with --dask, where each thread of a worker runs a trial; leave it out."
-        )
     overrides = Overrides(seeds=seeds, quick=quick, rounds=rounds)
     if name is None:
         if not is_listing:
@@ -82,38 +72,21 @@ def experiment(
         ]
         console.answer({"experiment": experiment_file.name, "trials": names}, "\n".join(names))
         return
-    require_packages("flobc experiment", "operator", "matplotlib")
-    from flobc.experiments.runner import RunOptions, build_command  # noqa: PLC0415 - needs matplotlib
+    from flobc.experiments.runner import RunOptions, build_command, run_experiment  # noqa: PLC0415 - needs matplotlib
 
     # keep results of --quick apart from full results
     folder = f"{experiment_file.name}-quick" if quick else experiment_file.name
     directory = out or get_data_home() / "experiments" / folder
     options = RunOptions(overrides, only, workers or os.cpu_count() or 1, build_command(name, overrides, only))
-    summary = run_trials(experiment_file, directory, options, dask, console)
+    try:
+        with open_trial_progress(console) as observer:
+            summary = run_experiment(experiment_file, directory, options, observer=observer)
+    except KeyboardInterrupt:
+        console.say(f"Stopped; finished trials are in {directory}, and the same command continues from there.")
+        raise
     print_summary(experiment_file, directory, summary, console)
     if summary.failures:
         raise click.exceptions.Exit(EXIT_FAILED)
-
-
-def run_trials(
-    experiment_file: ExperimentFile, directory: Path, options: RunOptions, dask: str | None, console: Console
-) -> ExperimentSummary:
-    """Run the missing trials, here or on the Dask cluster at the address ``dask``, and write the report."""
-    from flobc.experiments.runner import run_experiment  # noqa: PLC0415
-
-    with ExitStack() as stack:
-        executor = None
-        if dask is not None:
-            require_packages("flobc experiment --dask", "dask", "distributed")
-            from flobc.experiments.dask_cluster import open_dask_executor  # noqa: PLC0415 - an optional package
-
-            executor = stack.enter_context(open_dask_executor(dask, console.say))
-        try:
-            with open_trial_progress(console) as observer:
-                return run_experiment(experiment_file, directory, options, executor=executor, observer=observer)
-        except KeyboardInterrupt:
-            console.say(f"Stopped; finished trials are in {directory}, and the same command continues from there.")
-            raise
 
 
 def print_summary(

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import importlib.util
 import threading
 from pathlib import Path
 
 from flobc.chain.offchain_metadata import Annotations, find_annotations
 from flobc.cli.chain_location import ChainLocation, chain_argument, read_genesis
 from flobc.cli.click_extensions import command, option
-from flobc.cli.output import Console, require_packages
+from flobc.cli.output import Console
 from flobc.cli.shared_options import PORT, genesis_option
 from flobc.config.value_types import text
 from flobc.errors import UsageError
+from flobc.extras import require_extras
 
-EXPLORER_PACKAGES = ("jinja2", "starlette", "uvicorn")
 DEFAULT_PORT = 8080
 
 
@@ -29,7 +28,7 @@ def explorer(location: ChainLocation, genesis_path: Path | None, host: str, port
     PATH is a run, a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT (default: the newest run).
     With ledgers, give --genesis too, or a dishonest ledger could show another chain.
     """
-    require_packages("The explorer", "explorer", *EXPLORER_PACKAGES)
+    require_extras("explorer")
     is_served = bool(location.addresses)
     if genesis_path is not None and not is_served:
         raise UsageError(
@@ -51,8 +50,3 @@ def explorer(location: ChainLocation, genesis_path: Path | None, host: str, port
         threading.Event().wait()
     finally:
         server.stop()
-
-
-def is_web_installed() -> bool:
-    """Return whether the libraries of the extra ``explorer`` are installed."""
-    return all(importlib.util.find_spec(name) is not None for name in EXPLORER_PACKAGES)

@@ -72,7 +72,7 @@ _FILES = {
     "task.py": _TASK,
     "test_task.py": _TEST,
     "README.md": _README,
-    "requirements.txt": "flobc>={version}\npytest\n",
+    "requirements.txt": "flobc[torch]>={version}\npytest\n",
     "pytest.ini": "[pytest]\npythonpath = .\n",
 }
 

@@ -30,13 +30,12 @@ from flobc.chain.site_table import build_site_table, save_site_table
 from flobc.chain.summary import TrainerTotals
 from flobc.chain.verification import require_complete, verify_chain
 from flobc.cli.click_extensions import argument, command, flag, option
-from flobc.cli.commands.explorer import DEFAULT_PORT, EXPLORER_PACKAGES
+from flobc.cli.commands.explorer import DEFAULT_PORT
 from flobc.cli.output import (
     Console,
     describe_test,
     print_table,
     replace_infinite,
-    require_packages,
     show_share,
     show_steps,
 )
@@ -55,6 +54,7 @@ from flobc.config.parameters import PARAMETERS, Given, build_settings, change_se
 from flobc.config.run_settings import RunSettings, end_schedule
 from flobc.config.value_types import text
 from flobc.errors import DataError, UsageError
+from flobc.extras import require_extras
 from flobc.federation.genesis_builder import choose_params
 from flobc.process_memory import keep_freed_memory
 from flobc.protocol.blocks import Reason, compute_header_digest
@@ -369,7 +369,7 @@ def open_run_pages(
             raise UsageError("--web-port and --no-web-wait require --web; add --web, or leave out the other two.")
         yield None
         return
-    require_packages("--web", "explorer", *EXPLORER_PACKAGES)
+    require_extras("explorer")
     from flobc.explorer.background_process import BackgroundExplorer  # noqa: PLC0415 - loads the whole library
 
     explorer = BackgroundExplorer(DEFAULT_PORT if web_port is None else web_port)

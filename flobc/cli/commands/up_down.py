@@ -8,7 +8,6 @@ from pathlib import Path
 from flobc.chain.local_system_directory import is_system_directory, list_processes, load_plan
 from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings, validate_room
 from flobc.cli.click_extensions import command, flag, option
-from flobc.cli.commands.explorer import is_web_installed
 from flobc.cli.output import Console
 from flobc.cli.run_options import (
     SERVICE_PARAMETERS,
@@ -24,6 +23,7 @@ from flobc.cli.shared_options import system_option
 from flobc.config.parameters import Given, build_settings, find_conflict
 from flobc.config.value_types import whole
 from flobc.errors import UsageError
+from flobc.extras import has_extra
 from flobc.federation.privacy_defaults import require_rounds
 from flobc.ops.local.system import create_system, start_system, stop_system
 from flobc.report.text_formatting import show_count
@@ -91,7 +91,7 @@ def up(
             ledgers or 1,
             console.say,
             together or 1,
-            not no_explorer and is_web_installed(),
+            not no_explorer and has_extra("explorer"),
             traces,
             keep_updates=not forget_updates,
             keep_blocks=keep_blocks or 0,

@@ -65,12 +65,8 @@ def build_flower_task(path: str, overrides: str) -> FlowerTask:
             f"There is no Flower app in {path or 'the empty path'!r}: the file pyproject.toml is missing. Give the "
             "folder that flwr new created, as flower:PATH."
         )
-    try:
-        from flobc.frameworks.flower.app import FlowerApp  # noqa: PLC0415 - flwr is optional
-    except ModuleNotFoundError as error:
-        if error.name != "flwr":
-            raise
-        raise UsageError("A Flower app needs the package flwr; install it with: pip install 'flobc[flower]'") from error
+    from flobc.frameworks.flower.app import FlowerApp  # noqa: PLC0415 - flwr is optional
+
     partitions = _PARTITIONS.search(overrides)
     with redirect_stdout(sys.stderr):  # an app may print while it is imported, and stdout is for results
         app = FlowerApp(folder, _METRICS.sub("", _PARTITIONS.sub("", overrides)))

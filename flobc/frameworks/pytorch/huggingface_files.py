@@ -21,6 +21,7 @@ import torch
 from torch import Tensor, nn
 
 from flobc.errors import FlobcError, UsageError, describe_origin
+from flobc.extras import explaining_missing_extras, require_extras
 from flobc.frameworks.pytorch.determinism import own_randomness
 from flobc.frameworks.pytorch.objectives import find_scores
 
@@ -39,14 +40,10 @@ Run = Callable[[nn.Module], Any]
 """A function that returns a module's outputs for a few examples."""
 
 
+@explaining_missing_extras()
 def import_library(name: str) -> Any:
-    """Import a library of Hugging Face. **Raises** UsageError that says how to install the library."""
-    try:
-        return importlib.import_module(name)
-    except ModuleNotFoundError as error:
-        if error.name != name:
-            raise
-        raise UsageError(f"This task needs {name}, which is not installed: pip install 'flobc[huggingface]'") from error
+    """Import a library of Hugging Face, which takes seconds. **Raises** MissingExtraError."""
+    return importlib.import_module(name)
 
 
 @contextmanager
@@ -77,8 +74,10 @@ def load_files(loader: Any, name: str, **options: Any) -> Any:
             return loader.from_pretrained(name, **options)
     except (OSError, ValueError, ImportError) as error:
         reason = str(error).strip().partition("\n")[0].partition(". ")[0].rstrip(".")
-        is_missing = isinstance(error, ImportError)
-        advice = "pip install 'flobc[huggingface]'" if is_missing else "check its name, and that it fits the data."
+        advice = "check its name, and that it fits the data."
+        if isinstance(error, ImportError):
+            require_extras("huggingface")
+            advice = "install the package that it needs."
         raise UsageError(f"Cannot load the pretrained model {name} ({reason}); {advice}") from error
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from importlib import metadata
 from pathlib import Path
 
@@ -20,7 +20,7 @@ from flobc.tasks.task_code import PROJECT, TaskCode, find_task_code, read_requir
 _OWN_REQUIREMENT = re.compile(r"flobc(?![\w.-])\s*(?:\[(?P<extras>[^\]]*)\])?", re.IGNORECASE)
 _EXTRA = re.compile(r"""(?P<requirement>[^;]*);\s*extra == ["'](?P<extra>[^"']+)["']""")
 _LOCAL_REQUIREMENT = re.compile(r"-e|--editable|-c|--constraint|[./~]|file:")
-_SERVICE_EXTRAS = ("", "tracing")
+_SERVICE_EXTRAS = ("", "data", "services", "torch", "tracing")
 """The packages that trainers and validators import; "" stands for those that FLoBC always requires."""
 
 
@@ -73,7 +73,14 @@ def list_requirements(code: TaskCode) -> list[str]:
             raise UsageError(f"FLoBC has no extra {extra!r}{suggest(extra, own)} Correct the task's requirements.")
     if any("--hash" in line for line in lines):  # pip then refuses lines without a hash
         return lines
-    return list(dict.fromkeys([*lines, *(line for extra in extras for line in own[extra])]))
+    return list(dict.fromkeys([*lines, *_expand(extras, own)]))
+
+
+def _expand(extras: Sequence[str], own: Mapping[str, Sequence[str]]) -> Iterator[str]:
+    """Yield the requirements of extras, with those of the extras that they include."""
+    for line in (line for extra in extras for line in own[extra]):
+        match = _OWN_REQUIREMENT.match(line)
+        yield from _expand(match["extras"].split(","), own) if match else [line]
 
 
 def list_files(folder: Path, code: TaskCode, patterns: Sequence[str], data: Path | None) -> list[Path]:

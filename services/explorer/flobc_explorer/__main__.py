@@ -1,10 +1,14 @@
 """The program ``flobc-explorer``, also ``python -m flobc_explorer``."""
 
-from flobc.runtime.main import run_service
-from flobc.runtime.settings import ExplorerSettings
-from flobc_explorer.service import run_explorer
+from flobc.extras import exiting_without
 
 PROGRAM = "flobc-explorer"
+
+with exiting_without(PROGRAM, "services", "explorer"):
+    from flobc.runtime.main import run_service
+    from flobc.runtime.settings import ExplorerSettings
+    from flobc_explorer.service import run_explorer
+
 DESCRIPTION = "Shows a chain and its training as web pages, from the data of ledgers."
 WORKERS = 1
 """Threads. The web server and the chain's follower have threads of their own."""

@@ -1,11 +1,15 @@
 """The program ``flobc-ledger``, also ``python -m flobc_ledger``."""
 
-from flobc.runtime.main import run_service
-from flobc.runtime.settings import LedgerSettings
-from flobc.runtime.tracing import traced
-from flobc_ledger.service import run_ledger
+from flobc.extras import exiting_without
 
 PROGRAM = "flobc-ledger"
+
+with exiting_without(PROGRAM, "services"):
+    from flobc.runtime.main import run_service
+    from flobc.runtime.settings import LedgerSettings
+    from flobc.runtime.tracing import traced
+    from flobc_ledger.service import run_ledger
+
 DESCRIPTION = "Records certified blocks in Redis and serves them."
 
 

@@ -1,12 +1,16 @@
 """The program ``flobc-trainer``, also ``python -m flobc_trainer``."""
 
-from flobc.frameworks.thread_limits import prepare_worker
-from flobc.runtime.main import run_service
-from flobc.runtime.settings import TrainerSettings
-from flobc.runtime.tracing import traced
-from flobc_trainer.service import run_trainer
+from flobc.extras import exiting_without
 
 PROGRAM = "flobc-trainer"
+
+with exiting_without(PROGRAM, "services"):
+    from flobc.frameworks.thread_limits import prepare_worker
+    from flobc.runtime.main import run_service
+    from flobc.runtime.settings import TrainerSettings
+    from flobc.runtime.tracing import traced
+    from flobc_trainer.service import run_trainer
+
 DESCRIPTION = "Follows a chain, trains on its own shard and publishes signed updates."
 
 

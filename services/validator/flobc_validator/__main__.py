@@ -1,11 +1,15 @@
 """The program ``flobc-validator``, also ``python -m flobc_validator``."""
 
-from flobc.runtime.main import run_service
-from flobc.runtime.settings import ValidatorSettings
-from flobc.runtime.tracing import traced
-from flobc_validator.service import run_validator
+from flobc.extras import exiting_without
 
 PROGRAM = "flobc-validator"
+
+with exiting_without(PROGRAM, "services"):
+    from flobc.runtime.main import run_service
+    from flobc.runtime.settings import ValidatorSettings
+    from flobc.runtime.tracing import traced
+    from flobc_validator.service import run_validator
+
 DESCRIPTION = "Scores updates on its own shard, votes, aggregates and seals."
 WORKERS = 8
 """Threads. They mostly wait for other validators and for the scoring processes, so the cores do not limit them."""

@@ -48,7 +48,7 @@ def test_missing_libraries_are_named(monkeypatch: pytest.MonkeyPatch, capsys: py
     actual = importlib.util.find_spec
     monkeypatch.setattr(importlib.util, "find_spec", lambda name: None if name == "starlette" else actual(name))
     assert main(["explorer", "a:1"]) == EXIT_USAGE
-    assert "pip install 'flobc[explorer]'" in capsys.readouterr().err
+    assert "extra 'explorer'" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ def test_a_run_s_pages_need_the_libraries(monkeypatch: pytest.MonkeyPatch, capsy
     actual = importlib.util.find_spec
     monkeypatch.setattr(importlib.util, "find_spec", lambda name: None if name == "starlette" else actual(name))
     assert main(["run", "--task", "synthetic", "--web"]) == EXIT_USAGE
-    assert "pip install 'flobc[explorer]'" in capsys.readouterr().err
+    assert "extra 'explorer'" in capsys.readouterr().err
 
 
 def test_a_run_s_directory_is_shown_until_the_signal(tmp_path: Path) -> None:

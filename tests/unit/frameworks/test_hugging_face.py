@@ -10,7 +10,6 @@ from flobc.data.partitioning import split_three_ways
 from flobc.errors import UsageError
 from flobc.frameworks.huggingface import build_hugging_face_task, tokenize
 from flobc.frameworks.pytorch.determinism import own_randomness, single_threaded
-from flobc.frameworks.pytorch.huggingface_files import import_library
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.task_api.model_spec import build_model_spec
 from flobc.task_api.task import DataSource, Examples, Splits, TrainSettings
@@ -112,8 +111,6 @@ def test_invalid_kind_and_missing_library(folder):
     task = build_hugging_face_task("wrong", folder, lambda source: None, kind="SequenceClasification")
     with pytest.raises(UsageError, match="did you mean 'SequenceClassification'"):
         task.initial_vector(0)
-    with pytest.raises(UsageError, match=r"pip install 'flobc\[huggingface\]'"):
-        import_library("no_such_library")
 
 
 def load_tokens(source, is_language=False):

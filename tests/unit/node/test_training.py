@@ -1,4 +1,4 @@
-"""The candidate of an update takes the memory of the trained vector, but only if nothing else uses this memory."""
+"""Encoding an update changes nothing that the task has returned."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -28,21 +28,12 @@ class Halving:
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:
         result = TrainResult(vector / 2, len(examples), 0.0)
-        self.kept, self.address = self._keep(result), result.vector.ctypes.data
+        self.kept = self._keep(result)
         return result
 
 
-def train(task: object, *, continues: bool = False) -> TrainedUpdate:
-    return train_updates(task, UpdateCoding(FEDERATION.genesis), BASE, [replace(TRAINING, continues=continues)])[0]
-
-
-def test_the_candidate_overwrites_a_vector_that_is_not_needed_any_more() -> None:
-    task = Halving()
-    expected, actual = train(task, continues=True), train(task).update
-    assert actual.candidate.ctypes.data == task.address
-    assert (actual.chunks, actual.candidate.tobytes()) == (expected.update.chunks, expected.update.candidate.tobytes())
-    assert np.array_equal(expected.vector, BASE / 2)
-    assert not np.array_equal(actual.candidate, BASE / 2)
+def train(task: object) -> TrainedUpdate:
+    return train_updates(task, UpdateCoding(FEDERATION.genesis), BASE, [replace(TRAINING, continues=False)])[0]
 
 
 @pytest.mark.parametrize(

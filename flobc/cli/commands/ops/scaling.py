@@ -12,12 +12,13 @@ from typing import TYPE_CHECKING
 
 from flobc.chain.local_system_directory import get_server
 from flobc.cli.click_extensions import argument, bundle, command, flag, option
-from flobc.cli.output import Console, require_packages
+from flobc.cli.output import Console
 from flobc.cli.run_options import check_settings, complete
 from flobc.cli.shared_options import DIR, NAME, kafka_option, ledger_option, system_option, timeout_option
 from flobc.config.parameters import build_settings
 from flobc.config.value_types import path, text, whole
 from flobc.errors import UsageError
+from flobc.extras import require_extras
 from flobc.ops.load_test import local_scaler
 from flobc.ports.scaler import ScaledRole, Scaler
 from flobc.report.text_formatting import show_count
@@ -112,7 +113,6 @@ def build_scaler(target: ScalingTarget, timeout_s: float, console: Console) -> S
         return scaler
     if target.release is None:
         raise UsageError("Say what to scale: --dir DIR on this machine, or --release NAME on Kubernetes.")
-    require_packages("flobc ops scale on Kubernetes", "operator", "kubernetes")
     from flobc.adapters.kubernetes import KubernetesScaler, connect  # noqa: PLC0415 - an optional package
 
     cluster = connect(target.kubeconfig, target.context)
@@ -140,7 +140,7 @@ def load_test(
     docs/load.md describes the YAML file PLAN. For a release, --ledger is the address at which this machine reaches a
     ledger (default: through the Kubernetes API), and --kafka is required to detect lost updates.
     """
-    require_packages("flobc ops load-test", "operator", "yaml", "matplotlib")
+    require_extras("operator")
     from flobc.ops.load_test.plan import load_load_plan  # noqa: PLC0415
     from flobc.ops.load_test.report import describe, describe_finding  # noqa: PLC0415
     from flobc.ops.load_test.runner import run_load  # noqa: PLC0415 - optional packages
@@ -163,7 +163,6 @@ def open_system(
         target.refuse_cluster_options(ledger=ledger, kafka=kafka)
         yield RunningSystem(target.root, plan, console.say)
     elif target.release is not None:
-        require_packages("flobc ops load-test on Kubernetes", "operator", "kubernetes")
         from flobc.adapters.kubernetes import connect  # noqa: PLC0415
         from flobc.ops.load_test.targets import Release  # noqa: PLC0415
 

@@ -128,14 +128,3 @@ def test_invalid_command_lines(
     assert out == ""
     assert words.format(here=tmp_path) in err
     assert not (tmp_path / "out").exists()
-
-
-def test_without_the_extra_packages_the_command_says_what_to_install(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr("importlib.util.find_spec", lambda name: None)
-    assert main(["ops", "load-test", "plan.yaml", "--out", str(tmp_path / "out")]) == 2
-    assert "flobc ops load-test needs yaml, matplotlib" in (told := capsys.readouterr().err)
-    assert "pip install 'flobc[operator]'" in told
-    assert main(["ops", "scale", "--release", "x", "--trainers", "2"]) == 2
-    assert "needs kubernetes" in capsys.readouterr().err

@@ -1,10 +1,12 @@
 """Variants of the task ``fashion-mnist`` for studies of parties whose data differ.
 
+The experiments in this folder name them as ``flobc_benchmarks:small`` and so on. They are installed with FLoBC.
+
 =================  ===========================================================================================
 ``small``          images of 14x14 pixels and a perceptron 196-64-10, so that a run takes seconds
 ``rotated``        like ``small``, but three of the ten sites store their images rotated by 90 degrees
-``low-contrast``   like ``small``, but the images of three of the ten sites have half the contrast
-``niid-bench``     the model and the training of NIID-Bench, with all 60,000 training images
+``low_contrast``   like ``small``, but the images of three of the ten sites have half the contrast
+``niid_bench``     the model and the training of NIID-Bench, with all 60,000 training images
 =================  ===========================================================================================
 
 **Source**: feature skew and NIID-Bench: Li, Diao, Chen and He 2022, arXiv 2102.02079.
@@ -39,13 +41,6 @@ _VALIDATION = 2_000
 _MEAN = 0.286
 _DEVIATION = 0.32
 """Approximate mean and standard deviation of the pixels of the halved training images, on a scale from 0 to 1."""
-_SHIFTS: dict[str, Shift] = {
-    "small": lambda pixels: pixels,
-    "rotated": lambda pixels: np.rot90(pixels, axes=(1, 2)),
-    "low-contrast": lambda pixels: pixels / np.float32(2),
-}
-_NIID_BENCH = "niid-bench"
-VARIANTS = (*_SHIFTS, _NIID_BENCH)
 
 
 def load_sites(shift: Shift, source: DataSource) -> Splits:
@@ -93,11 +88,20 @@ def load_niid_bench(source: DataSource) -> Splits:
     return Splits(read_idx_pair(directory, "train"), *split_stratified(held_out, (fifth, len(held_out) - fifth)))
 
 
-def build_benchmark_task(variant: str) -> TorchTask:
-    """Return the task ``fashion-mnist:VARIANT`` for one of ``VARIANTS``."""
-    name = f"{DATA_SET}:{variant}"
-    if variant == _NIID_BENCH:
-        settings = TrainSettings(learning_rate=0.01, momentum=0.9, weight_decay=1e-5, batch_size=64, epochs=10)
-        return TorchTask(name, build_lenet, load_niid_bench, settings, input_shape=(1, 28, 28))
+def build_sites_task(variant: str, shift: Shift) -> TorchTask:
+    """Return a task with halved images from ten sites."""
     settings = TrainSettings(learning_rate=0.05, batch_size=32, epochs=1)
-    return TorchTask(name, partial(build_mlp, 14 * 14, (64,), 10), partial(load_sites, _SHIFTS[variant]), settings)
+    build_model = partial(build_mlp, 14 * 14, (64,), 10)
+    return TorchTask(f"{DATA_SET}:{variant}", build_model, partial(load_sites, shift), settings)
+
+
+small = build_sites_task("small", lambda pixels: pixels)
+rotated = build_sites_task("rotated", lambda pixels: np.rot90(pixels, axes=(1, 2)))
+low_contrast = build_sites_task("low-contrast", lambda pixels: pixels / np.float32(2))
+niid_bench = TorchTask(
+    f"{DATA_SET}:niid-bench",
+    build_lenet,
+    load_niid_bench,
+    TrainSettings(learning_rate=0.01, momentum=0.9, weight_decay=1e-5, batch_size=64, epochs=10),
+    input_shape=(1, 28, 28),
+)

@@ -1,0 +1,128 @@
+"""Turn a missing optional package into one sentence with the command that installs it (ADR 40).
+
+Modules import optional packages like any other. The ways into FLoBC (the command line, the services and the Python
+API) run inside :func:`explaining_missing_extras`. Code that would notice a missing package only after it has written
+files or started processes calls :func:`require_extras` first.
+"""
+
+from __future__ import annotations
+
+import importlib.util
+import json
+import shlex
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.parse import unquote, urlsplit
+
+from flobc.errors import MissingExtraError
+
+EXTRAS = {
+    "torch": ("torch", "sklearn"),
+    "data": ("pyarrow", "PIL", "pooch"),
+    "services": (
+        "grpc",
+        "grpc_health",
+        "grpc_reflection",
+        "google.protobuf",
+        "kafka",
+        "crc32c",
+        "redis",
+        "prometheus_client",
+        "opentelemetry.sdk",
+        "pydantic_settings",
+    ),
+    "explorer": ("jinja2", "markupsafe", "starlette", "uvicorn"),
+    "operator": ("kubernetes", "markdown_it", "matplotlib", "scipy"),
+    "flower": ("flwr",),
+    "huggingface": ("transformers", "huggingface_hub", "peft", "timm"),
+    "provenance": ("model_signing", "OpenSSL"),
+    "s3": ("boto3", "botocore"),
+    "tracing": ("opentelemetry.exporter.otlp.proto.grpc",),
+}
+"""The modules that each extra of pyproject.toml installs."""
+
+
+def has_extra(extra: str) -> bool:
+    """Return whether all modules of an extra are installed. This does not load them."""
+    return all(map(_is_installed, EXTRAS[extra]))
+
+
+def require_extras(*extras: str) -> None:
+    """Check that extras are installed. **Raises** MissingExtraError, which names all that are missing."""
+    missing = [extra for extra in extras if not has_extra(extra)]
+    if missing:
+        raise MissingExtraError(_describe(missing))
+
+
+@contextmanager
+def explaining_missing_extras() -> Iterator[None]:
+    """Context manager and decorator: raise MissingExtraError if the import of an extra's module fails."""
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        extra = _find_extra(error.name or "")
+        if extra is None:
+            raise
+        raise MissingExtraError(_describe([extra])) from None
+
+
+@contextmanager
+def exiting_without(program: str, *extras: str) -> Iterator[None]:
+    """Context manager for the imports of a program that needs these extras: without them, exit with status 2."""
+    try:
+        require_extras(*extras)
+    except MissingExtraError as error:
+        print(f"{program}: {error}", file=sys.stderr)
+        raise SystemExit(2) from None
+    yield
+
+
+def _find_extra(missing: str) -> str | None:
+    """Return the extra that would install a module. A wrong name inside an installed package has none."""
+    for extra, modules in EXTRAS.items():
+        for module in modules:
+            is_related = f"{missing}.".startswith(f"{module}.") or module.startswith(f"{missing}.")
+            if is_related and not _is_installed(module):
+                return extra
+    return None
+
+
+def _is_installed(module: str) -> bool:
+    try:
+        return importlib.util.find_spec(module) is not None
+    except ModuleNotFoundError:  # the parent of a dotted name is missing
+        return False
+
+
+def _describe(extras: Sequence[str]) -> str:
+    names = " and ".join(map(repr, extras))
+    needs = f"extra {names}, which is" if len(extras) == 1 else f"extras {names}, which are"
+    return f"This needs FLoBC's {needs} not installed; {_describe_installation(*extras)}"
+
+
+def _describe_installation(*extras: str) -> str:
+    """Return the end of a sentence with the command that adds extras to this environment.
+
+    The command names the folder or file from which FLoBC was installed, because a package index may not have FLoBC.
+    """
+    has_pip = _is_installed("pip")  # environments made by uv have none
+    install = [sys.executable, "-m", "pip", "install"] if has_pip else ["uv", "pip", "install", "-p", sys.executable]
+    suffix = f"[{','.join(extras)}]"
+    source = Path(__file__).parent.parent
+    if (source / "pyproject.toml").is_file():
+        return f"run: {shlex.join([*install, '-e', f'{source}{suffix}'])}"
+    origin = _find_origin()
+    if origin is not None:
+        return f"run: {shlex.join([*install, f'{origin}{suffix}'])}"
+    return f"in FLoBC's source folder, run: {shlex.join([*install, f'.{suffix}'])}"
+
+
+def _find_origin() -> Path | None:
+    """Return the folder or wheel from which FLoBC was installed, if it still exists. **Source**: PEP 610."""
+    for record in Path(__file__).parent.parent.glob("flobc-*.dist-info/direct_url.json"):
+        url = urlsplit(json.loads(record.read_text(encoding="utf-8"))["url"])
+        if url.scheme == "file" and Path(unquote(url.path)).exists():
+            return Path(unquote(url.path))
+    return None

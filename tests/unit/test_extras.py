@@ -1,0 +1,135 @@
+"""Each installation works without the extras that it lacks, and a missing extra is one sentence (ADR 40).
+
+``make test-base`` checks a real installation. Here, ``None`` in ``sys.modules`` makes an import fail instead.
+"""
+
+import importlib
+import json
+import re
+import shlex
+import subprocess
+import sys
+import tomllib
+from importlib import metadata
+from pathlib import Path
+
+import pytest
+
+from flobc import extras
+from flobc.cli.main import main
+from flobc.errors import MissingExtraError
+from flobc.extras import EXTRAS, explaining_missing_extras, require_extras
+from tests.support.small_chain import build_chain
+from tools.lock import PARTS
+
+ROOT = Path(__file__).resolve().parents[2]
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+
+
+def run_with(installed: tuple[str, ...], program: str, folder: Path) -> subprocess.CompletedProcess[str]:
+    """Run Python code in a process that has only these extras."""
+    missing = [module for extra, modules in EXTRAS.items() if extra not in installed for module in modules]
+    start = f"import sys; sys.path[:0] = {sys.path!r}; sys.modules.update(dict.fromkeys({missing!r}))\n"
+    command = [sys.executable, "-c", start + program]
+    return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
+
+
+def test_the_table_has_every_extra_and_each_of_its_packages() -> None:
+    declared = {name: lines for name, lines in PROJECT["optional-dependencies"].items() if name not in ("all", "dev")}
+    assert set(EXTRAS) == set(declared)
+    assert PROJECT["optional-dependencies"]["all"] == [f"flobc[{','.join(sorted(set(EXTRAS) - {'flower'}))}]"]
+    for extra in set(EXTRAS) - {"flower"}:  # flwr has an environment of its own
+        paths = tuple(module.replace(".", "/") + "/" for module in EXTRAS[extra])
+        for package in {re.split(r"[<>=\[]", line)[0] for line in declared[extra]} - {"flobc"}:
+            record = metadata.distribution(package).read_text("RECORD") or ""
+            assert any(line.startswith(paths) for line in record.splitlines()), package
+
+
+def test_the_base_reads_and_verifies_a_chain(tmp_path: Path) -> None:
+    build_chain(tmp_path / "chain")
+    program = """
+import flobc, flobc.cli.commands.run
+from flobc.cli.main import main
+for line in ("--help", "status chain", "chain export chain --out a.flobc.zip", "verify --full a.flobc.zip"):
+    assert main(line.split()) == 0, line
+assert flobc.verify("chain").height == 3
+for line in ("run --dir new", "up --dir new", "verify ledger:7100", "experiment sync --out new"):
+    assert main(line.split()) == 2, line
+"""
+    run = run_with((), program, tmp_path)
+    assert run.returncode == 0, run.stderr
+    named = [re.search(r"\[(.*)\]'$", line)[1] for line in run.stderr.splitlines()[-4:]]
+    assert named == ["torch", "services", "services", "operator,torch"]
+    assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.parametrize("role", ["trainer", "validator", "ledger", "explorer"])
+def test_each_program_starts_without_torch_and_tells_its_settings(role: str, tmp_path: Path) -> None:
+    """The validator's process that talks to others does not load torch either."""
+    assert PROJECT["scripts"][f"flobc-{role}"] == f"flobc_{role}.__main__:main"
+    program = f"import runpy; sys.argv[1:] = ['--help']; runpy.run_module('flobc_{role}', run_name='__main__')"
+    run = run_with(PARTS.get(f"{role}.txt", ("services",)), program, tmp_path)
+    assert run.returncode == 0, run.stderr
+    assert run.stdout.startswith(f"usage: flobc-{role}")
+    table = re.findall(r"^\| `(FLOBC_\w+)` \|", (ROOT / "services" / role / "README.md").read_text(), re.MULTILINE)
+    assert "FLOBC_GENESIS" in table
+    assert set(table) == set(re.findall(r"FLOBC_\w+", run.stdout)), "README.md and --help name other settings"
+
+
+def test_a_service_names_all_extras_that_it_lacks(tmp_path: Path) -> None:
+    run = run_with((), "import flobc_explorer.__main__", tmp_path)
+    assert run.returncode == 2
+    (line,) = run.stderr.splitlines()
+    assert line.startswith("flobc-explorer: This needs FLoBC's extras 'services' and 'explorer'")
+
+
+def test_a_ledger_s_image_runs_what_the_chart_starts_in_it(tmp_path: Path) -> None:
+    """``helm test``, the first scale, the init container that makes keys, and the CronJob that archives."""
+    build_chain(tmp_path / "chain")
+    program = """
+import flobc.ops.k8s_jobs.helm_tests, flobc.ops.k8s_jobs.api_client, flobc.adapters.s3
+import flobc.cli.commands.genesis, flobc.cli.commands.member, flobc.cli.commands.up_down, flobc.cli.main
+sys.exit(flobc.cli.main.main(["chain", "archive", "chain", "--out", "archive"]))
+"""
+    run = run_with(PARTS["ledger.txt"], program, tmp_path)
+    assert run.returncode == 0, run.stderr
+    assert [path.name for path in (tmp_path / "archive").iterdir()] == ["00000001-00000003.flobc.zip"]
+
+
+def test_the_import_of_a_user_s_task_names_the_extra(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "needs_timm.py").write_text("import timm\n")
+    monkeypatch.setitem(sys.modules, "timm", None)
+    assert main(["run", "--task", str(tmp_path / "needs_timm.py"), "--dir", str(tmp_path / "run")]) == 2
+    (line,) = capsys.readouterr().err.splitlines()
+    assert shlex.split(line.partition("; run: ")[2])[-2:] == ["-e", f"{ROOT}[huggingface]"]
+    assert not (tmp_path / "run").exists()
+
+
+@pytest.mark.parametrize("name", ["no_such_package", "redis.no_such_module"])
+def test_other_failed_imports_are_not_blamed_on_an_extra(name: str) -> None:
+    with pytest.raises(ImportError) as caught, explaining_missing_extras():
+        importlib.import_module(name)
+    assert not isinstance(caught.value, MissingExtraError)
+
+
+def test_the_command_names_the_place_from_which_flobc_was_installed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source = tmp_path / "my sources"
+    record = tmp_path / "site-packages" / "flobc-1.0.dist-info" / "direct_url.json"
+    record.parent.mkdir(parents=True)
+    record.write_text(json.dumps({"url": source.as_uri()}))
+    monkeypatch.setattr(extras, "__file__", str(tmp_path / "site-packages" / "flobc" / "extras.py"))
+    pip = shlex.join([sys.executable, "-m", "pip", "install"])
+    monkeypatch.setitem(sys.modules, "boto3", None)
+
+    def describe_missing() -> str:
+        with pytest.raises(MissingExtraError) as caught:
+            require_extras("s3")
+        return str(caught.value)
+
+    assert describe_missing().endswith(f"in FLoBC's source folder, run: {pip} '.[s3]'")
+    source.mkdir()
+    assert describe_missing().endswith(f"run: {pip} '{source}[s3]'")
