@@ -41,8 +41,9 @@ kafka: $(READY) ## a real Kafka for development, until Ctrl-C; make kafka ARGS="
 # start hundreds of processes, and each would compile FLoBC again.
 PYTEST = PYTHONDONTWRITEBYTECODE= OMP_NUM_THREADS=1 $(BIN)/python -m pytest -n $(WORKERS)
 
-test: $(READY) ## the quick tests, about 10 minutes on 2 cores: make test ARGS="tests/unit -x"
-	@$(PYTEST) -m "not slow" --hypothesis-profile quick $(ARGS)
+# worksteal gives each process whole files, so fixtures are built once, and neither process idles at the end.
+test: $(READY) ## the quick tests, about 4 minutes on 2 cores: make test ARGS="tests/unit -x"
+	@$(PYTEST) --dist worksteal -m "not slow" --hypothesis-profile quick $(ARGS)
 
 test-all: $(READY) ## every test that CI runs, with four times as many random examples
 	@$(PYTEST) $(ARGS)

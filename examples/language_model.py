@@ -2,7 +2,7 @@
 
     flobc run --task examples.language_model:task --trainers 4 --rounds 3
 
-It needs ``pip install 'path/to/flobc[huggingface]'``, but downloads no model or data. The model has the size of GPT-2 (124
+It needs the extra ``huggingface``, but downloads no model or data. The model has the size of GPT-2 (124
 million parameters) and random weights. Its texts are sequences of numbers.
 
 To use a real model, give its name or folder instead of ``build_gpt2``. Convert your texts to tokens with

@@ -4,7 +4,7 @@ import gc
 from pathlib import Path
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 from tests.support.brokers import kafka_address  # noqa: F401  a fixture for every folder
 from tests.support.redis_server import redis_address  # noqa: F401  a fixture for every folder
@@ -14,8 +14,8 @@ MARKED_FOLDERS = ("cluster", "e2e", "integration")
 HERE = Path(__file__).parent
 
 # a busy machine is not a failing property
-settings.register_profile("flobc", deadline=None)
-settings.register_profile("quick", deadline=None, max_examples=25)  # make test
+settings.register_profile("flobc", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("quick", settings.get_profile("flobc"), max_examples=25)  # make test
 settings.load_profile("flobc")
 
 
@@ -24,12 +24,14 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         folder = item.path.relative_to(HERE).parts[0]
         if folder in MARKED_FOLDERS:
             item.add_marker(folder)
+        if "kafka_address" in item.fixturenames:  # make test starts one broker, for its test of a whole system
+            item.add_marker("slow")
     # here and not in addopts, where another -m would bring them in
     for asked in ("soak", "cluster"):
         if asked not in config.option.markexpr:
             left_out = [item for item in items if item.get_closest_marker(asked)]
             config.hook.pytest_deselected(items=left_out)
-            items[:] = [item for item in items if item not in left_out]
+            items[:] = [item for item in items if not item.get_closest_marker(asked)]
     items.sort(key=lambda item: item.path.relative_to(HERE).parts[0] in MARKED_FOLDERS)
 
 

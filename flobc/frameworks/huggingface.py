@@ -1,7 +1,6 @@
 """Build tasks from models of the library transformers. Training changes all weights or only adapters.
 
-Both libraries are installed with ``pip install 'path/to/flobc[huggingface]'``. They are imported only when a model is built or
-text is tokenized.
+Both libraries come with the extra ``huggingface``. They are imported only when a model is built or text is tokenized.
 """
 
 from __future__ import annotations

@@ -22,6 +22,7 @@ from flobc.node.model_updates import ModelUpdater
 from flobc.ports.ledger_client import MAX_PAGE
 from flobc_trainer.update_spool import SavedModelFiles
 from tests.support.dialogue import digest
+from tests.support.selection import slow_except
 from tests.support.services import PATIENCE_S, wait_until
 from tests.support.stepped_chain import SIZE, SteppedChain, build_ledger_stores
 
@@ -57,16 +58,22 @@ def update(chain: SteppedChain, addresses: list[str], folder: Path) -> list[tupl
 
 @pytest.mark.parametrize(
     ("codec", "away", "steps"),
-    [
+    slow_except(
+        [
+            ("sparse", 1, 1),
+            ("sparse", 50, 50),
+            ("sparse", 63, 63),
+            ("sparse", 64, 0),
+            ("sparse", 5_000, 0),
+            ("float32", 1, 1),
+            ("int8", 3, 3),
+            ("int16", 50, 0),
+        ],
         ("sparse", 1, 1),
-        ("sparse", 50, 50),
         ("sparse", 63, 63),
         ("sparse", 64, 0),
-        ("sparse", 5_000, 0),
-        ("float32", 1, 1),
         ("int8", 3, 3),
-        ("int16", 50, 0),
-    ],
+    ),
 )
 def test_a_trainer_that_was_away_catches_up_by_the_cheaper_way(
     serve: Serve, tmp_path: Path, codec: str, away: int, steps: int

@@ -206,8 +206,11 @@ def test_one_server_per_directory(tmp_path: Path, server: LocalServer) -> None:
         start_redis(tmp_path / "redis")
 
 
-def test_a_taken_port_is_told_before_a_server_is_started(tmp_path: Path, server: LocalServer) -> None:
+def test_a_taken_port_is_told_before_a_server_is_started(
+    tmp_path: Path, server: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Another server that answers there is not taken for ours."""
+    monkeypatch.setattr("flobc.ops.local.redis._PORT_TIMEOUT_S", 0.0)
     with pytest.raises(FlobcError, match="another program uses this port; stop it or choose another port"):
         start_redis(tmp_path / "second", get_port(server))
 

@@ -63,6 +63,7 @@ def test_a_collector_receives_every_span(monkeypatch: pytest.MonkeyPatch) -> Non
     assert span.end_time_unix_nano >= span.start_time_unix_nano > 0
 
 
+@pytest.mark.slow
 def test_a_collector_that_is_away_keeps_no_service_from_ending(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(ENDPOINT, f"http://127.0.0.1:{find_free_port()}")
     tracer = open_tracer("flobc-ledger", "here:1")

@@ -55,7 +55,7 @@ def build_kafka_place(address: str, partitions: int, cleanup: ExitStack) -> Plac
     return Place(open_handle, forget)
 
 
-@pytest.fixture(params=["memory", pytest.param("kafka", marks=pytest.mark.integration)])
+@pytest.fixture(params=["memory", pytest.param("kafka", marks=[pytest.mark.integration, pytest.mark.slow])])
 def build(request: pytest.FixtureRequest) -> Iterator[Callable[[int], Place]]:
     with ExitStack() as cleanup:
         if request.param == "memory":

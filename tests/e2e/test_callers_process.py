@@ -42,6 +42,7 @@ assert mallopt_lookups, "this program would not notice a change of the allocator
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc's allocator is ever changed")
 def test_run_simulate_and_verify_change_no_setting_of_the_process(tmp_path) -> None:
     done = subprocess.run(

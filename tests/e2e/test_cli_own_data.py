@@ -75,6 +75,7 @@ def check_services(root: Path) -> None:
     assert load_training_shards(get_task(genesis.task), place, 1)[0].digest() == expected
 
 
+@pytest.mark.slow
 def test_a_new_project_trains_and_its_test_passes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["init", str(tmp_path / "heart")]) == 0
     root = Path(__file__).resolve().parents[2]

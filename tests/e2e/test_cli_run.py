@@ -206,12 +206,14 @@ def test_runs_without_a_directory_are_numbered_and_the_newest_is_looked_at(call:
     assert call("status", "--json").data["path"] == str(made[1])
 
 
+@pytest.mark.slow
 def test_a_reader_that_leaves_early_is_no_error(straight: dict[str, Any]) -> None:
     command = f"{' '.join(PROGRAM)} chain blocks {straight['directory']} --json | true"
     done = subprocess.run(["bash", "-c", command], capture_output=True, text=True, check=False)
     assert done.stderr == ""
 
 
+@pytest.mark.slow
 def test_the_second_signal_ends_the_process_at_once(call: Call, tmp_path: Path) -> None:
     command = [*PROGRAM, "run", *OPTIONS, "--dir", str(tmp_path / "run")]
     with subprocess.Popen(command, stderr=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True) as process:

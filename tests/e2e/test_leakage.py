@@ -69,6 +69,7 @@ def test_only_readers_of_an_update_recover_its_digits(tmp_path: Path) -> None:
     assert max(encrypted[name] for name in STRANGERS) < 40
 
 
+@pytest.mark.slow
 def test_with_the_default_settings_strangers_find_no_more_than_by_guessing(tmp_path: Path) -> None:
     attacks = ("linear_layer", "labels", "members", "prevailing_classes")
     encrypted = measure(tmp_path, "encrypted", attacks, trainers=20, partition="dirichlet:0.5")

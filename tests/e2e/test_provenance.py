@@ -34,6 +34,7 @@ def verify(model: Path, public: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.slow
 def test_a_signed_model(root: Path, tmp_path: Path) -> None:
     pytest.importorskip("model_signing")
     out = tmp_path / "model"

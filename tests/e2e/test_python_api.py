@@ -93,6 +93,7 @@ def test_invalid_names_and_values(names: dict[str, object], sentence: str) -> No
         run(**names)  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 def test_a_task_without_torch_does_not_load_it() -> None:
     """Torch takes two seconds and 500 MB."""
     program = (

@@ -180,6 +180,7 @@ class Releaser(RoundRecorder):
             self._task.released.set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("max_staleness", [0, 1, 4])
 def test_a_training_that_outlasts_the_models_it_may_start_from_stops_nobody(max_staleness: int) -> None:
     """SYNC-11: its base is no longer held when it is done; the update is late, and the run goes on."""

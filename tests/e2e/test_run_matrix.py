@@ -78,6 +78,7 @@ def test_codecs_save_what_they_promise(codec: str, share: float) -> None:
     assert sum(header.size_bytes for header in saved) <= share * sum(header.size_bytes for header in plain)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
 @pytest.mark.parametrize("parameters", [700, 600_000])
 def test_a_round_of_the_paper_takes_little_room_on_the_chain(scheme: str, parameters: int) -> None:

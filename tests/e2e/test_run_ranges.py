@@ -31,6 +31,7 @@ def build_normalised() -> nn.Module:
     return nn.Sequential(nn.BatchNorm1d(2), nn.Linear(2, 16), nn.ReLU(), nn.Linear(16, 2))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("mean", "deviation"), [(0, 10), (9_000, 80), (3e6, 2e5)])
 def test_raw_columns_are_learnt_as_scaled_ones(mean: float, deviation: float) -> None:
     """Plain federated averaging reaches 0.90 on all of them."""

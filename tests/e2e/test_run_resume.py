@@ -26,6 +26,7 @@ from flobc.simulation.runner import open_stores
 from tests.support.crashes import Killed, KillSwitch
 from tests.support.embedded import Simulation, build_settings
 from tests.support.power import Disk
+from tests.support.selection import slow_except
 
 ROUNDS = 2
 SCHEMES = ("bsp", "ssp", "bap")
@@ -90,7 +91,7 @@ def require_undisturbed(simulation: Simulation) -> None:
 
 
 @pytest.mark.parametrize("scheme", SCHEMES)
-@pytest.mark.parametrize("part", range(6))
+@pytest.mark.parametrize("part", slow_except(range(6), 0))
 def test_a_run_killed_at_any_write_goes_on(scheme: str, part: int) -> None:
     """Every sixth write, from another one in each part: all of them together."""
     straight, writes = run_straight(scheme)
@@ -109,7 +110,12 @@ def test_a_run_killed_at_any_write_goes_on(scheme: str, part: int) -> None:
 
 @pytest.mark.parametrize("scheme", SCHEMES)
 @pytest.mark.parametrize(
-    ("codec", "writes"), [("int16", 3), ("int16", 5), ("int16", 11), ("sparse", 4), ("sparse", 11), ("sign", 5)]
+    ("codec", "writes"),
+    slow_except(
+        [("int16", 3), ("int16", 5), ("int16", 11), ("sparse", 4), ("sparse", 11), ("sign", 5)],
+        ("int16", 11),
+        ("sparse", 11),
+    ),
 )
 def test_a_run_killed_again_and_again_gets_there(scheme: str, codec: str, writes: int) -> None:
     """Few writes a life are enough: what is owed follows from what was written. A residual takes one more."""
@@ -174,7 +180,7 @@ def test_a_payload_that_a_crash_damaged_is_made_again(tmp_path: Path, writes: in
     assert verify_chain(open_chain(root), full=True).complete
 
 
-@pytest.mark.parametrize("writes", range(2, 52, 3))
+@pytest.mark.parametrize("writes", slow_except(range(2, 52, 3), 8, 23, 38))
 def test_no_trainer_signs_twice_although_the_log_lost_more_than_the_payloads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, writes: int
 ) -> None:

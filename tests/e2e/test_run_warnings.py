@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 PROGRAM = """
 import numpy as np
 from torch import nn
@@ -20,6 +22,7 @@ assert task.prefers_many(examples)
 """
 
 
+@pytest.mark.slow
 def test_models_with_attention_are_trained_together_without_a_warning() -> None:
     """This needs a process of its own, because pytest replaces the filters of warnings."""
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=False)

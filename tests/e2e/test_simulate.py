@@ -32,6 +32,7 @@ def simulate(*arguments: str) -> int:
     return main(["simulate", *arguments, "--quiet"])
 
 
+@pytest.mark.slow
 def test_same_seed_same_bytes_on_one_and_two_threads(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Rounding depends on what is computed in one pass, so the passes must not depend on threads."""
     simulation, actual = write_simulation(tmp_path), []

@@ -357,6 +357,7 @@ def test_proof_from_an_export_holds(exported: Path) -> None:
         build_update_proof(reader, bytes(32))
 
 
+@pytest.mark.slow
 def test_verifying_needs_no_torch(exported: Path) -> None:
     """The ledger's image carries no torch."""
     program = (

@@ -48,6 +48,7 @@ def chain(tmp_path: Path) -> tuple[Path, str]:
     return tmp_path, get_topic_names(genesis)[0]
 
 
+@pytest.mark.slow
 def test_a_record_goes_there_and_back_and_nothing_stays(
     chain: tuple[Path, str],
     kafka_address: str,

@@ -91,6 +91,7 @@ def test_the_browser_verifies_blocks_and_every_kind_of_decision(
         assert not complaints
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("true", "false"),
     [

@@ -138,6 +138,7 @@ def test_a_broker_that_hangs_is_reported_in_time(broker: LocalServer, name: str)
         keep_trying(lambda: append_one(topic, b"after"))
 
 
+@pytest.mark.slow
 def test_what_waits_for_a_broker_is_bounded(broker: LocalServer, name: str) -> None:
     settings = impatient(broker.address, append_timeout_s=1.0, max_waiting_bytes=1_000_000)
     ensure_topic(settings, name, 1, None)
@@ -152,6 +153,7 @@ def test_what_waits_for_a_broker_is_bounded(broker: LocalServer, name: str) -> N
         keep_trying(lambda: append_one(topic, b"after"))
 
 
+@pytest.mark.slow
 def test_closing_does_not_wait_for_a_broker_that_hangs(broker: LocalServer, name: str) -> None:
     settings = KafkaSettings(broker.address)
     ensure_topic(settings, name, 1, None)
@@ -361,6 +363,7 @@ def test_passwords_are_not_printed() -> None:
     assert "secret" not in repr(settings)
 
 
+@pytest.mark.slow
 def test_a_broker_is_not_started_twice_on_one_directory_or_port(broker: LocalServer, tmp_path: Path) -> None:
     with pytest.raises(UsageError, match="is already running"):
         start_kafka(broker.log.parent)

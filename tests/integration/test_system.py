@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from flobc import verify
 from flobc.adapters.grpc import is_serving
 from flobc.cli.main import main
 from flobc.errors import TransientError
@@ -32,6 +33,17 @@ def system(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeSystem]:
         yield running
 
 
+def test_the_smallest_system_makes_a_chain_that_verifies_after_it_has_stopped(tmp_path: Path) -> None:
+    """Every service and server once. No deadline can pass, so the speed of the machine does not matter."""
+    options = ("--task", "examples.numpy_task:task", "--trainers", "1", "--validators", "1", "--rounds", "2")
+    with whole_system(tmp_path / "chain", (*options, "--round-timeout", "3600s"), ledgers=1) as system:
+        system.wait_for_height(2)
+        ((_, head),) = system.read_heads()
+    report = verify(system.root, full=True)  # from Kafka's files
+    assert (report.head, report.recomputed) == (head, (1, 2))
+
+
+@pytest.mark.slow
 def test_a_system_is_ready_when_up_returns_and_goes_on_where_down_left_it(
     system: WholeSystem, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -78,6 +90,7 @@ def test_a_system_is_ready_when_up_returns_and_goes_on_where_down_left_it(
     system.check()
 
 
+@pytest.mark.slow
 def test_a_round_that_lacks_a_trainer_still_closes_after_all_trainers_stopped(tmp_path: Path) -> None:
     def waits_for_deadline() -> bool:
         with suppress(TransientError):

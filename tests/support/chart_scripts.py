@@ -61,7 +61,7 @@ class Api:
                 pass
 
         self.server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        threading.Thread(target=self.server.serve_forever, daemon=True).start()
+        threading.Thread(target=self.server.serve_forever, args=(0.02,), daemon=True).start()
 
     def get_entries(self, kind: str, name: str) -> dict[str, bytes]:
         item = self.objects[f"/api/v1/namespaces/prod/{kind}/{name}"]

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import urllib.request
-
+from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
 from flobc.adapters.prometheus import Metrics
@@ -12,13 +11,8 @@ Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
 
 
 def scrape(metrics: Metrics) -> Samples:
-    """Every sample by name and labels, read over HTTP."""
-    address = metrics.serve("127.0.0.1:0")
-    try:
-        with urllib.request.urlopen(f"http://{address}/metrics", timeout=10) as answer:
-            return parse_samples(answer.read().decode())
-    finally:
-        metrics.close()
+    """Every sample by name and labels. Not over HTTP, because stopping the server takes half a second."""
+    return parse_samples(generate_latest(metrics._registry).decode())
 
 
 def parse_samples(text: str) -> Samples:

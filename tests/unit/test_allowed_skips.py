@@ -17,6 +17,7 @@ GPU = '[[skip]]\ntest = "test_some.py::*"\nmessage = "no GPU"\nwhy = "CI has non
 PACKAGE = '[[skip]]\ntest = "test_whole.py"\nmessage = "no package"\nwhy = "CI has none."\n'
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("listed", "workers", "unlisted"),
     [

@@ -19,6 +19,7 @@ from flobc import extras
 from flobc.cli.main import main
 from flobc.errors import MissingExtraError
 from flobc.extras import EXTRAS, explaining_missing_extras, require_extras
+from tests.support.selection import slow_except
 from tests.support.small_chain import build_chain
 from tools.lock import PARTS
 
@@ -63,7 +64,7 @@ for line in ("run --dir new", "up --dir new", "verify ledger:7100", "experiment 
     assert not (tmp_path / "new").exists()
 
 
-@pytest.mark.parametrize("role", ["trainer", "validator", "ledger", "explorer"])
+@pytest.mark.parametrize("role", slow_except(["trainer", "validator", "ledger", "explorer"], "validator", "explorer"))
 def test_each_program_starts_without_torch_and_tells_its_settings(role: str, tmp_path: Path) -> None:
     """The validator's process that talks to others does not load torch either."""
     assert PROJECT["scripts"][f"flobc-{role}"] == f"flobc_{role}.__main__:main"
@@ -83,6 +84,7 @@ def test_a_service_names_all_extras_that_it_lacks(tmp_path: Path) -> None:
     assert line.startswith("flobc-explorer: This needs FLoBC's extras 'services' and 'explorer'")
 
 
+@pytest.mark.slow
 def test_a_ledger_s_image_runs_what_the_chart_starts_in_it(tmp_path: Path) -> None:
     """``helm test``, the first scale, the init container that makes keys, and the CronJob that archives."""
     build_chain(tmp_path / "chain")

@@ -90,6 +90,7 @@ def test_hadolint_has_nothing_to_say() -> None:
     assert (run.returncode, run.stdout) == (0, "")
 
 
+@pytest.mark.slow
 def test_the_wheel_installs_only_packages_with_the_project_s_name(tmp_path: Path) -> None:
     source = tmp_path / "source"
     for folder in ("flobc", "services", "examples", "tools"):

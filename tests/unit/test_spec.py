@@ -43,6 +43,8 @@ def test_every_rule_is_cited_by_a_test(rule):
     assert rule in TESTED
 
 
-@pytest.mark.parametrize("path", sorted(CITING))
-def test_every_cited_rule_exists(path):
-    assert set(re.findall(RULE, CITING[path])) <= set(DEFINED)
+def test_every_cited_rule_exists():
+    defined = set(DEFINED)
+    assert {
+        (path, rule) for path, text in CITING.items() for rule in re.findall(RULE, text) if rule not in defined
+    } == set()

@@ -37,6 +37,7 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Join, encode_record, verify_message
 from tests.support.dialogue import OPERATOR, Chain, build_genesis, build_params, identity
 from tests.support.memory_peers import MemoryLedgerPeer
+from tests.support.selection import slow_except
 from tests.support.services import TASK, ServiceSimulation, SilentUpdates, wait_until
 
 NEWCOMER = identity("newcomer")
@@ -257,7 +258,7 @@ def simulation(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Servi
     made.stop()
 
 
-@pytest.mark.parametrize("simulation", ["invite", "open"], indirect=True)
+@pytest.mark.parametrize("simulation", slow_except(["invite", "open"], "invite"), indirect=True)
 def test_a_trainer_service_joins_by_itself_and_its_work_counts(simulation: ServiceSimulation, tmp_path: Path) -> None:
     """CHAIN-9: nobody but the trainer itself does anything."""
     path = tmp_path / "invitation" if simulation.genesis.params.admission.mode == "invite" else None

@@ -137,6 +137,7 @@ def test_a_notice_ends_with_its_cause(attacked: RunResult, honest: RunResult) ->
     assert not watch.list_notices()
 
 
+@pytest.mark.slow
 def test_validators_with_other_labels_are_noticed() -> None:
     result = run(rounds=ROUNDS, partition="label:2", validator_partition="label:3", **OPTIONS | {"task": "digits:mlp"})
     (message,) = [row["message"] for row in result.notices if row["kind"] == "validators_differ"]

@@ -22,6 +22,7 @@ from tests.support.chart import (
     render,
     render_example,
 )
+from tests.support.selection import slow_except
 
 validator = pytest.importorskip("kubernetes_validate", reason="needs kubernetes-validate")
 # it reads megabytes of schemas again for every object
@@ -40,6 +41,7 @@ def list_containers(pod: Item) -> list[Item]:
     return [*pod["containers"], *pod.get("initContainers", [])]
 
 
+@pytest.mark.slow
 @every_example
 def test_lint_finds_nothing(example: str) -> None:
     actual = helm.lint(str(CHART), load_values(example), strict=True, kube_version="v1.33.0")
@@ -54,13 +56,14 @@ def list_different_objects() -> list[Item]:
     return list(actual.values())
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("version", slow_except(VERSIONS, VERSIONS[-1]))
 def test_every_object_is_valid(version: str) -> None:
     assert len(list_different_objects()) > 100
     for item in list_different_objects():
         validator.validate(item, version, strict=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "release", ["my.chain", "2024", "1e3", "0x1f", "true", "null", "2024-flobc", "1.2.3", "a" * 53, "9" * 53, "a.flobc"]
 )

@@ -45,6 +45,7 @@ def discover(items: list[Item]) -> list[Item]:
     return actual
 
 
+@pytest.mark.slow
 def test_the_bundled_prometheus_names_every_service_by_its_pod(tmp_path: Path) -> None:
     """Ready or not: alerts are about pods that are not."""
     items = render_example("everything")

@@ -99,6 +99,7 @@ def test_lint_refuses_by_the_schema_alone(unchecked_chart: Path, values: Item, k
     assert not helm.lint(str(unchecked_chart), values, kube_version="v1.33.0", skip_schema_validation=True)["errors"]
 
 
+@pytest.mark.slow
 def test_no_template_fails_before_the_checks_can_speak(unchecked_chart: Path) -> None:
     """So the message is the same in whatever order Helm renders the templates."""
     rendered = 0

@@ -80,6 +80,7 @@ def test_a_run_s_pages_need_the_libraries(monkeypatch: pytest.MonkeyPatch, capsy
     assert "extra 'explorer'" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_run_s_directory_is_shown_until_the_signal(tmp_path: Path) -> None:
     """Its log has the states that ledgers would have, so trust is there too."""
     root = build_chain(tmp_path / "run")

@@ -12,6 +12,7 @@ from flobc import run
 from flobc.cli.main import main
 
 
+@pytest.mark.slow
 def test_a_run_without_tests_has_a_dash_for_its_accuracy(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     root = tmp_path / "run"
     run(task="synthetic:examples=200", trainers=2, validators=1, rounds=1, directory=root)

@@ -16,6 +16,7 @@ from rich.console import Console
 
 from flobc.cli.main import main
 from flobc.cli.progress import BARS, MAX_TRAINERS, PLAIN_BARS, WINDOW, LiveWatch, draw_line
+from tests.support.selection import slow_except
 from tests.support.small_chain import ROUNDS, build_chain
 
 
@@ -118,7 +119,9 @@ def test_a_finished_chain_is_watched_to_its_end(root: Path, tmp_path: Path, caps
     assert json.loads(capsys.readouterr().out)["finished"] is True
 
 
-@pytest.mark.parametrize("variables", [{}, {"NO_COLOR": "1"}, {"TERM": "dumb"}], ids=["colour", "no colour", "dumb"])
+@pytest.mark.parametrize(
+    "variables", slow_except([{}, {"NO_COLOR": "1"}, {"TERM": "dumb"}], {}), ids=["colour", "no colour", "dumb"]
+)
 def test_a_terminal_is_drawn_on_unless_it_asks_not_to(root: Path, variables: dict[str, str]) -> None:
     ours, theirs = pty.openpty()
     environment = {**os.environ, "TERM": "xterm-256color", "COLUMNS": "120", **variables}

@@ -310,6 +310,7 @@ def test_two_chains_are_compared_and_nonsense_is_refused(viewer: Viewer) -> None
     assert viewer.client.post("/training/compare", content=b"x" * (9 << 20)).status_code == 413
 
 
+@pytest.mark.slow
 def test_a_compared_file_of_many_columns_or_rows_is_refused_before_it_is_taken_apart(viewer: Viewer) -> None:
     """Half a megabyte may stand for columns times rows cells."""
     wide = b"height,accuracy,loss" + b",x" * 100_000 + b"\n" + b"1,0.5,0.5\n" * 20_000

@@ -80,6 +80,7 @@ def test_steps(case):
         assert model.tobytes().hex() == expected["model"]
 
 
+@pytest.mark.slow
 def test_files_are_what_the_script_gives():
     command = [sys.executable, str(FOLDER / "make_numerics.py"), "--check"]
     assert subprocess.run(command, check=False).returncode == 0

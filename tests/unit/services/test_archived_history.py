@@ -54,6 +54,7 @@ def rest(simulation: ServiceSimulation) -> None:
         simulation.stop_trainers(first)
 
 
+@pytest.mark.slow
 def test_nothing_is_lost_between_archive_and_ledgers(simulation: ServiceSimulation, tmp_path: Path) -> None:
     simulation.keep_blocks = KEPT
     store = FolderStore(tmp_path / "archive")
@@ -75,6 +76,7 @@ def test_nothing_is_lost_between_archive_and_ledgers(simulation: ServiceSimulati
     assert verify_segments(list_parts(store), full=False).blocks_checked == second.height
 
 
+@pytest.mark.slow
 def test_blocks_before_the_readers_checkpoint_are_not_lost(simulation: ServiceSimulation, tmp_path: Path) -> None:
     """Readers start a little after the oldest block, but the archive knows where it has to continue."""
     simulation.keep_blocks = KEPT

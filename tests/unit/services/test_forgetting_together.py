@@ -60,6 +60,7 @@ def forget(simulation: ServiceSimulation, before: int, members: Sequence[Identit
     wait_until(is_done, "that all validators have forgotten")
 
 
+@pytest.mark.slow
 def test_a_trainer_has_its_updates_forgotten(simulation: ServiceSimulation) -> None:
     """PRIV-9, PRIV-10: nothing that any validator still has opens them, and all others can be opened."""
     copies = simulation.open_topics()

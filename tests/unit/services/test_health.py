@@ -285,6 +285,7 @@ def score_alone(
         processes.close()
 
 
+@pytest.mark.slow
 def test_a_validator_whose_shard_lacks_a_value_says_so(tmp_path: Path) -> None:
     """Once, and also when the worker that was to find the place has ended."""
     metrics = EndingWorkers()

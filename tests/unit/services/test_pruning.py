@@ -77,6 +77,7 @@ def test_old_blocks_states_and_records_are_deleted(simulation: ServiceSimulation
     require_continuous(simulation)
 
 
+@pytest.mark.slow
 def test_a_validator_that_lost_its_disk_continues_from_a_checkpoint(simulation: ServiceSimulation) -> None:
     """CHAIN-20: it is needed for the quorum, so the chain goes on only if it works."""
     simulation.start()
@@ -92,6 +93,7 @@ def test_a_validator_that_lost_its_disk_continues_from_a_checkpoint(simulation: 
     require_continuous(simulation)
 
 
+@pytest.mark.slow
 def test_a_ledger_that_lost_its_store_begins_at_a_checkpoint(simulation: ServiceSimulation) -> None:
     simulation.start()
     wait_for_pruning(simulation)
@@ -109,6 +111,7 @@ def test_a_ledger_that_lost_its_store_begins_at_a_checkpoint(simulation: Service
     require_continuous(simulation)
 
 
+@pytest.mark.slow
 def test_a_ledger_that_was_stopped_leaves_no_gap(simulation: ServiceSimulation) -> None:
     """It continues from its own checkpoint, and the log still has what follows, because nobody else deletes it."""
     simulation.start()
@@ -121,6 +124,7 @@ def test_a_ledger_that_was_stopped_leaves_no_gap(simulation: ServiceSimulation) 
     require_continuous(simulation)
 
 
+@pytest.mark.slow
 def test_nobody_acts_on_a_wrong_offset(simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch) -> None:
     """CHAIN-20: the one thing in a checkpoint that nothing proves."""
     simulation.start()
@@ -146,6 +150,7 @@ def test_nobody_acts_on_a_wrong_offset(simulation: ServiceSimulation, monkeypatc
         simulation.start_validator(3)
 
 
+@pytest.mark.slow
 def test_without_a_checkpoint_a_late_node_waits(simulation: ServiceSimulation) -> None:
     simulation.start()
     wait_for_pruning(simulation)
@@ -156,6 +161,7 @@ def test_without_a_checkpoint_a_late_node_waits(simulation: ServiceSimulation) -
         simulation.start_validator(3)
 
 
+@pytest.mark.slow
 def test_the_log_stays_whole_while_no_validator_can_start_without_it(
     simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -167,6 +173,7 @@ def test_the_log_stays_whole_while_no_validator_can_start_without_it(
     assert get_start(simulation) == 0
 
 
+@pytest.mark.slow
 def test_a_ledger_that_keeps_all_blocks_deletes_none_after_a_gap(
     simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -25,6 +25,7 @@ def list_payloads(simulation: ServiceSimulation, base: int) -> list[Payload]:
     return [payload for payload in actual if payload is not None]
 
 
+@pytest.mark.slow
 def test_a_stolen_key_does_not_open_old_updates(simulation: ServiceSimulation) -> None:
     """PRIV-7: neither does anything else that the validator has, except the secrets that it keeps for checks."""
     simulation.start()
@@ -66,6 +67,7 @@ def test_a_trainer_with_old_keys_for_one_validator_is_named(
     assert {item.fault for item in decisions if item.trainer != liar} == {Fault.NONE}
 
 
+@pytest.mark.slow
 def test_a_validator_that_has_lost_its_keys_reads_again(
     simulation: ServiceSimulation, caplog: pytest.LogCaptureFixture
 ) -> None:

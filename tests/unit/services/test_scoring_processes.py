@@ -76,6 +76,7 @@ def test_a_worker_that_cannot_have_its_shard_says_why(tmp_path: Path) -> None:
         processes.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_payloads", [True, False])
 def test_a_late_validator_computes_the_newest_blocks_from_their_updates(tmp_path: Path, has_payloads: bool) -> None:
     """It has no peers here, so it gets a model only by computing it."""

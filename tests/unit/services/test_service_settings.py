@@ -36,6 +36,7 @@ from flobc.runtime.settings import (
     split_addresses,
 )
 from tests.support.dialogue import build_genesis, digest
+from tests.support.selection import slow_except
 
 KINDS: list[type[ServiceSettings]] = [TrainerSettings, ValidatorSettings, LedgerSettings]
 GOOD = {
@@ -229,7 +230,9 @@ def test_each_log_line_is_one_json_object() -> None:
     assert "ValueError: bad" in second["error"]
 
 
-@pytest.mark.parametrize("waits", ["loop.run()", "loop.stopping.wait()"], ids=["at work", "while it starts"])
+@pytest.mark.parametrize(
+    "waits", slow_except(["loop.run()", "loop.stopping.wait()"], "loop.run()"), ids=["at work", "while it starts"]
+)
 def test_a_thread_that_dies_ends_its_service(waits: str) -> None:
     program = f"""
 import sys, threading

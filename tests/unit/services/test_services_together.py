@@ -30,6 +30,7 @@ from flobc.protocol.messages import (
 from flobc_trainer import service as trainer
 from tests.support.dialogue import build_joint_params, identity
 from tests.support.payloads import build_payload
+from tests.support.selection import slow_except
 from tests.support.services import TASK, ServiceSimulation, wait_until
 
 ROUNDS = 3
@@ -69,14 +70,14 @@ def require_one_chain(simulation: ServiceSimulation, height: int) -> None:
     assert any(decision.weight for block in blocks for decision in block.accepted), "nobody's work was used"
 
 
-@pytest.mark.parametrize("simulation", ["bsp", "ssp", "bap"], indirect=True)
+@pytest.mark.parametrize("simulation", slow_except(["bsp", "ssp", "bap"], "bsp", "bap"), indirect=True)
 def test_services_make_one_chain(simulation: ServiceSimulation) -> None:
     simulation.start()
     simulation.wait_for_height(ROUNDS)
     require_one_chain(simulation, ROUNDS)
 
 
-@pytest.mark.parametrize("simulation", ["bsp", "bap"], indirect=True)
+@pytest.mark.parametrize("simulation", slow_except(["bsp", "bap"], "bsp"), indirect=True)
 def test_the_chain_ends_as_planned_and_goes_on_with_another_plan(
     simulation: ServiceSimulation, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -112,6 +113,7 @@ def test_a_validator_that_comes_back_catches_up(simulation: ServiceSimulation) -
     require_one_chain(simulation, 4)
 
 
+@pytest.mark.slow
 def test_a_broker_that_is_away_for_a_while_stops_nobody(
     simulation: ServiceSimulation, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -173,6 +175,7 @@ def test_updates_that_the_broker_dropped_are_sent_again(
     simulation.wait_for_height(1)
 
 
+@pytest.mark.slow
 def test_the_chain_continues_on_a_log_that_was_made_anew(simulation: ServiceSimulation) -> None:
     """CHAIN-22: the offsets of the validators' snapshots are another log's, so they read the new one from its start."""
     simulation.start()
@@ -211,6 +214,7 @@ def test_a_failing_store_ends_the_service_that_has_it(simulation: ServiceSimulat
     service.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keeps", [True, False])
 def test_a_validator_that_comes_back_drops_what_was_settled_before(simulation: ServiceSimulation, keeps: bool) -> None:
     """ROUND-3: an update on too old a base is never voted on; unless all are kept, each restart would leave some."""

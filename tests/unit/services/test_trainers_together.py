@@ -20,6 +20,7 @@ from flobc_trainer.service import TrainerHost
 from flobc_trainer.update_spool import recall_headers
 from tests.support.dialogue import build_joint_params
 from tests.support.memory_peers import MemoryLedgerPeer
+from tests.support.selection import slow_except
 from tests.support.services import TASK, Service, ServiceSimulation, SilentUpdates, wait_until
 
 TRAINERS = (0, 1, 2)
@@ -100,7 +101,9 @@ def restart_trainers(simulation: ServiceSimulation, indices: tuple[int, ...], *,
     wait_until(lambda: len(steps) == 2, "a step of the trainers")
 
 
-@pytest.mark.parametrize("simulation", [("bsp", ENDLESS_MS), ("bap", ENDLESS_MS)], indirect=True)
+@pytest.mark.parametrize(
+    "simulation", slow_except([("bsp", ENDLESS_MS), ("bap", ENDLESS_MS)], ("bsp", ENDLESS_MS)), indirect=True
+)
 @pytest.mark.parametrize("has_volume", [True, False])
 def test_a_restart_goes_on_and_signs_nothing_twice(simulation: ServiceSimulation, has_volume: bool) -> None:
     """The round waits for a third trainer, so what the two signed last is still the head's when they are back."""
@@ -115,6 +118,7 @@ def test_a_restart_goes_on_and_signs_nothing_twice(simulation: ServiceSimulation
     require_no_conflict(simulation)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_volume", [True, False])
 def test_a_wiped_ledger_makes_nobody_sign_an_old_base_again(simulation: ServiceSimulation, has_volume: bool) -> None:
     """The trainers come back before the ledger does: they are shown height 0."""

@@ -30,6 +30,7 @@ def count_admissions(state):
     return Counter(entry.admitted_height for key, entry in state.core.trainers.items() if NUMBERS[key] >= HONEST)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("admission", ["open", "invite"])
 def test_caps_hold_whoever_floods(tmp_path, admission) -> None:
     # CHAIN-9

@@ -1,0 +1,16 @@
+"""Lets ``make test`` run some cases of a parametrized test, and ``make test-all`` all of them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import pytest
+
+
+def slow_except(cases: Iterable[Any], *quick: Any) -> list[Any]:
+    """Return the cases for ``parametrize``, marked ``slow`` unless they are among ``quick``. A tuple is several values."""
+    cases = list(cases)
+    assert all(case in cases for case in quick), "a quick case is none of the cases"
+    rows = [(case if isinstance(case, tuple) else (case,), case in quick) for case in cases]
+    return [pytest.param(*values, marks=() if is_quick else pytest.mark.slow) for values, is_quick in rows]
