@@ -21,10 +21,10 @@ from flobc.runtime.disk_usage import measure_redis
 from flobc_ledger.recorder import note_info
 from flobc_validator.scoring_pool import read_usage
 from tests.support.brokers import kafka_address
-from tests.support.ports import wait_until
 from tests.support.scraping import add_up, scrape
 from tests.support.served_chain import ServedChain
 from tests.support.topics import append_all, keep_trying, read_entries
+from tests.support.waiting import wait_until
 
 __all__ = ["kafka_address"]
 

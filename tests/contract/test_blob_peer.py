@@ -15,8 +15,9 @@ from flobc.protocol.messages import NO_SIGNATURE, compute_update_id
 from tests.support.dialogue import digest
 from tests.support.payloads import build_payload
 from tests.support.served_chain import Flaky, ServedChain, build_model
+from tests.support.waiting import PATIENCE_S
 
-PATIENCE = Timeouts(call_s=5, stream_s=5, retry_s=0.3)
+PATIENCE = Timeouts(call_s=PATIENCE_S, stream_s=PATIENCE_S, retry_s=0.3)
 
 
 @dataclass

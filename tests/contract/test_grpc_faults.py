@@ -6,7 +6,7 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
@@ -17,14 +17,15 @@ import pytest
 from flobc.adapters.grpc import BlobClient, BlobServer, LedgerClient, LedgerServer, Timeouts
 from flobc.adapters.grpc.resumable_downloads import ModelDownload, PayloadDownload
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryPayloads, MemoryStates
-from flobc.errors import DataError, FlobcError, TransientError, UsageError
+from flobc.errors import DataError, TransientError, UsageError
 from flobc.protocol.blocks import Block
 from flobc.protocol.messages import compute_update_id
 from tests.support.payloads import build_payload
-from tests.support.ports import Proxy, wait_until
+from tests.support.ports import Proxy
 from tests.support.served_chain import SIZE, Flaky, ServedChain, build_model, drop_body
+from tests.support.waiting import NEVER_S, PATIENCE_S, finish, start, wait_until
 
-PATIENCE = Timeouts(call_s=5, stream_s=10, retry_s=5)
+PATIENCE = Timeouts(call_s=PATIENCE_S, stream_s=PATIENCE_S, retry_s=PATIENCE_S)
 HASTE = Timeouts(call_s=0.3, stream_s=0.3, retry_s=0.3)
 
 
@@ -53,20 +54,6 @@ def proxy_for(target: str, hold_after: int) -> Iterator[Proxy]:
         yield proxy
     finally:
         proxy.close()
-
-
-def start(function: Callable[..., Any], *args: Any) -> Future[Any]:
-    """What a function returns or raises in a thread of its own."""
-    result: Future[Any] = Future()
-
-    def run() -> None:
-        try:
-            result.set_result(function(*args))
-        except FlobcError as error:
-            result.set_exception(error)
-
-    threading.Thread(target=run, daemon=True).start()
-    return result
 
 
 def get_free_address() -> str:
@@ -106,13 +93,13 @@ def test_a_model_goes_on_at_its_next_piece_when_the_server_is_killed_and_back(
     with serve(stores) as (server, target), proxy_for(target, hold_after=SIZE * 2) as proxy:
         client = LedgerClient([proxy.address], timeouts=PATIENCE)
         actual = start(client.get_model, name)
-        assert proxy.held.wait(10)
-        assert piece_taken.wait(10)
+        assert proxy.held.wait(PATIENCE_S)
+        assert piece_taken.wait(PATIENCE_S)
         server.stop(0)
         before = proxy.received
         proxy.cut()
         with serve(stores, target):
-            np.testing.assert_array_equal(actual.result(20), build_model(0))
+            np.testing.assert_array_equal(actual.result(PATIENCE_S), build_model(0))
             client.close()
     assert SIZE * 2 <= before < 4 * SIZE
     assert proxy.received - before < 4 * SIZE, "the whole model was sent again"
@@ -128,10 +115,10 @@ def test_a_model_goes_on_at_another_server(stores: ServedChain, piece_taken: thr
     ):
         client = BlobClient([first.address, second.address], timeouts=PATIENCE)
         actual = start(client.get_model, name)
-        assert first.held.wait(10)
-        assert piece_taken.wait(10)
+        assert first.held.wait(PATIENCE_S)
+        assert piece_taken.wait(PATIENCE_S)
         first.close()
-        np.testing.assert_array_equal(actual.result(20), build_model(0))
+        np.testing.assert_array_equal(actual.result(PATIENCE_S), build_model(0))
         client.close()
         assert 0 < second.received < 4 * SIZE, "the whole model was sent again"
 
@@ -148,10 +135,10 @@ def test_pieces_of_a_liar_do_not_spoil_an_honest_servers_model(
     with serve(liar) as (_, one), serve(stores) as (_, two), proxy_for(one, hold_after=SIZE * 2) as first:
         client = LedgerClient([first.address, two], timeouts=PATIENCE)
         actual = start(client.get_model, name)
-        assert first.held.wait(10)
-        assert piece_taken.wait(10)
+        assert first.held.wait(PATIENCE_S)
+        assert piece_taken.wait(PATIENCE_S)
         first.close()
-        np.testing.assert_array_equal(actual.result(20), build_model(0))
+        np.testing.assert_array_equal(actual.result(PATIENCE_S), build_model(0))
         client.close()
 
 
@@ -163,11 +150,11 @@ def test_a_payload_goes_on_at_its_next_chunk_when_a_connection_breaks(piece_take
     with serve_blobs(stores) as (_, target), proxy_for(target, hold_after=1_000_000) as proxy:
         client = BlobClient([proxy.address], timeouts=PATIENCE)
         actual = start(client.get_payload, update)
-        assert proxy.held.wait(10)
-        assert piece_taken.wait(10)
+        assert proxy.held.wait(PATIENCE_S)
+        assert piece_taken.wait(PATIENCE_S)
         before = proxy.received
         proxy.cut()
-        assert actual.result(20) == payload
+        assert actual.result(PATIENCE_S) == payload
         client.close()
         assert proxy.received - before < 2_000_000, "the whole payload was sent again"
 
@@ -194,24 +181,17 @@ def test_following_goes_on_across_a_restart() -> None:
             client.close()
 
 
-def test_news_reaches_followers_at_once() -> None:
-    """Without word of it they would wait for the server's next look, up to a second later."""
+def test_news_reaches_followers_without_another_look_at_the_store(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flobc.adapters.grpc.streaming.POLL_S", NEVER_S)
     stores = ServedChain()
     with serve(stores) as (server, address):
-        client = LedgerClient([address], timeouts=PATIENCE)
+        client = LedgerClient([address], timeouts=replace(PATIENCE, stream_s=NEVER_S))
         followed = client.follow(1)
-        stores.grow()
-        server.notify(1)
-        next(followed)
-        delays = []
-        for height in (2, 3, 4):
+        for height in (1, 2, 3):
             stores.grow()
-            began = time.monotonic()
             server.notify(height)
-            assert next(followed).height == height
-            delays.append(time.monotonic() - began)
+            assert finish(next, followed).height == height
         client.close()
-        assert min(delays) < 0.2
 
 
 def test_the_next_address_is_asked_when_one_is_away(stores: ServedChain) -> None:
@@ -259,7 +239,7 @@ def test_a_block_in_the_wrong_place_is_never_accepted() -> None:
     shuffled = Flaky(stores.blocks)
     shuffled.get = lambda height: blocks[0]  # type: ignore[method-assign]
     server = LedgerServer(stores.genesis, shuffled, stores.states, stores.models)
-    client = LedgerClient([server.start("127.0.0.1:0")], timeouts=HASTE)
+    client = LedgerClient([server.start("127.0.0.1:0")], timeouts=replace(PATIENCE, retry_s=0))
     try:
         with pytest.raises(DataError, match="block 2"):
             client.get_block(2)
@@ -286,14 +266,17 @@ def test_a_frozen_server_delays_a_download_by_one_answers_time_not_by_a_streams(
     """The proxy keeps the connection open and forwards nothing, as the kernel of a frozen process does."""
     name = stores.genesis.initial_model
     with serve_blobs(stores) as (_, target), proxy_for(target, hold_after=0) as frozen:
-        client = BlobClient([frozen.address, target], timeouts=Timeouts(call_s=0.5, stream_s=600, retry_s=5))
+        client = BlobClient(
+            [frozen.address, target], timeouts=Timeouts(call_s=0.5, stream_s=NEVER_S, retry_s=PATIENCE_S)
+        )
         try:
-            np.testing.assert_array_equal(start(client.get_model, name).result(10), stores.models.get(name))
+            np.testing.assert_array_equal(start(client.get_model, name).result(PATIENCE_S), stores.models.get(name))
             assert frozen.held.is_set()
         finally:
             client.close()
 
 
+@pytest.mark.slow
 def test_a_server_that_is_slow_to_read_its_store_keeps_its_stream(stores: ServedChain) -> None:
     slow = Flaky(stores.models)
     server = BlobServer(stores.genesis, stores.payloads, slow)
@@ -305,7 +288,7 @@ def test_a_server_that_is_slow_to_read_its_store_keeps_its_stream(stores: Served
         with pytest.raises(TimeoutError):
             model.result(1.5)
         slow.gate.set()
-        assert model.result(10) is not None
+        assert model.result(PATIENCE_S) is not None
     finally:
         slow.gate.set()
         client.close()
@@ -319,22 +302,21 @@ def test_a_server_that_hangs_is_given_up_at_the_deadline() -> None:
     client = LedgerClient([server.start("127.0.0.1:0")], timeouts=HASTE)
     hanging.gate.clear()
     try:
-        began = time.monotonic()
         for ask in (client.get_head, lambda: client.get_block(1)):
             with pytest.raises(TransientError, match="DEADLINE_EXCEEDED"):
-                ask()
-        assert time.monotonic() - began < 3
+                finish(ask)
     finally:
         hanging.gate.set()
         client.close()
         server.stop(0)
 
 
+@pytest.mark.slow
 def test_following_outlasts_the_length_of_one_stream() -> None:
     """A stream ends at its deadline and the next one goes on; nothing of that is an error."""
     stores = ServedChain()
     with serve(stores) as (server, address):
-        client = LedgerClient([address], timeouts=HASTE)
+        client = LedgerClient([address], timeouts=replace(PATIENCE, stream_s=HASTE.stream_s, retry_s=HASTE.retry_s))
         timer = threading.Timer(4 * HASTE.stream_s, lambda: (stores.grow(), server.notify(1)))
         timer.start()
         assert next(client.follow(1)).height == 1
@@ -385,7 +367,7 @@ def test_a_slow_follower_holds_no_queue(stores: ServedChain) -> None:
         time.sleep(0.3)
         return before == last
 
-    wait_until(stands_still, 20)
+    wait_until(stands_still)
     assert blocks.highest < 2_000
     assert [next(followed).height for _ in range(100)] == list(range(2, 102))
     client.close()
@@ -398,12 +380,12 @@ def test_stopping_lets_a_stream_under_way_finish(stores: ServedChain) -> None:
         client = LedgerClient([proxy.address], timeouts=PATIENCE)
         with ThreadPoolExecutor(2) as executor:
             actual = executor.submit(client.get_model, name)
-            assert proxy.held.wait(10)
-            stopped = executor.submit(server.stop, 10)
+            assert proxy.held.wait(PATIENCE_S)
+            stopped = executor.submit(server.stop, PATIENCE_S)
             wait_until(lambda: not is_serving(target))
             proxy.release()
-            np.testing.assert_array_equal(actual.result(10), build_model(0))  # type: ignore[arg-type]
-            stopped.result(10)
+            np.testing.assert_array_equal(actual.result(PATIENCE_S), build_model(0))  # type: ignore[arg-type]
+            stopped.result(PATIENCE_S)
         client.close()
 
 

@@ -14,8 +14,9 @@ from flobc.adapters.grpc.connections import TlsFiles
 from flobc.errors import TransientError
 from tests.support.certificates import build_authority, build_tls
 from tests.support.served_chain import ServedChain
+from tests.support.waiting import PATIENCE_S
 
-HASTE = Timeouts(call_s=2, stream_s=2, retry_s=2)
+PATIENCE = Timeouts(call_s=PATIENCE_S, stream_s=PATIENCE_S, retry_s=PATIENCE_S)
 NAMES = ("ca.pem", "node.pem", "node.key")
 Renew = Callable[[Path], None]
 
@@ -69,18 +70,18 @@ def test_renewed_files_are_used_without_a_restart(
     """The server shows them to the next who connects, and a client that was there before connects again by them."""
     tls, renew = mounted
     address = server.start("127.0.0.1:0")
-    running = LedgerClient([address], tls, HASTE)
+    running = LedgerClient([address], tls, PATIENCE)
     assert running.get_head() is not None
     assert get_shown(address).strip() == (generations[0] / "node.pem").read_text().strip()
     renew(generations[1])
     assert get_shown(address).strip() == (generations[1] / "node.pem").read_text().strip()
-    assert LedgerClient([address], tls, HASTE).get_head() is not None
+    assert LedgerClient([address], tls, PATIENCE).get_head() is not None
     server.stop(0)
     server.start(address)
     assert running.get_head() is not None
     old = TlsSettings(*(generations[0] / name for name in NAMES))
     with pytest.raises(TransientError):
-        LedgerClient([address], old, HASTE).get_head()
+        LedgerClient([address], old, Timeouts(retry_s=0)).get_head()
     running.close()
 
 

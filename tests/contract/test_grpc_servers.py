@@ -33,11 +33,11 @@ from tests.support.certificates import build_authority, build_tls
 from tests.support.dialogue import digest
 from tests.support.light import verify_headers
 from tests.support.payloads import build_payload
-from tests.support.ports import wait_until
 from tests.support.served_chain import SIZE, Flaky, ServedChain, drop_body
+from tests.support.waiting import PATIENCE_S, start, wait_until
 
 CODE = grpc.StatusCode
-HASTE = Timeouts(call_s=2, stream_s=2, retry_s=0.3)
+PATIENCE = Timeouts(call_s=PATIENCE_S, stream_s=PATIENCE_S, retry_s=0.3)
 
 
 @pytest.fixture(scope="module")
@@ -178,7 +178,7 @@ def test_the_callers_deadline_holds(stores: ServedChain) -> None:
         flaky.gate.clear()
         assert get_status(lambda: stub.GetHead(ledger_pb2.GetHeadRequest(), timeout=0.2))[0] is CODE.DEADLINE_EXCEEDED
         flaky.gate.set()
-        assert stub.GetHead(ledger_pb2.GetHeadRequest(), timeout=5).block
+        assert stub.GetHead(ledger_pb2.GetHeadRequest(), timeout=PATIENCE_S).block
     server.stop(0)
 
 
@@ -248,7 +248,7 @@ def test_a_proof_of_something_else_is_never_accepted(stores: ServedChain) -> Non
     liar = Flaky(stores.blocks)
     liar.get = lambda height: changed  # type: ignore[method-assign]
     server = LedgerServer(stores.genesis, liar, stores.states, stores.models)
-    client = LedgerClient([server.start("127.0.0.1:0")], timeouts=HASTE)
+    client = LedgerClient([server.start("127.0.0.1:0")], timeouts=PATIENCE)
     with pytest.raises(DataError, match="proves something else"):
         client.get_proof(1, first.update)
     client.close()
@@ -272,8 +272,10 @@ def test_health_says_what_it_was_told(stores: ServedChain) -> None:
         assert check() == {serving}
         heard = stub.Watch(health_pb2.HealthCheckRequest(service=""))
         assert next(heard).status == serving
-        server.stop(1)  # without patience the call may end before the last answer is out
+        stopped = start(server.stop, PATIENCE_S)  # waits for the call, so that its last answer gets out
         assert next(heard).status == not_serving
+        heard.cancel()
+        stopped.result(PATIENCE_S)
 
 
 def test_reflection_lists_the_services(ledger: str, blobs: str) -> None:
@@ -306,7 +308,7 @@ def test_mutual_tls(stores: ServedChain, authority: Path, tmp_path: Path) -> Non
     address = server.start("localhost:0")
 
     def ask(tls: TlsSettings | None) -> int:
-        client = LedgerClient([address], tls=tls, timeouts=HASTE)
+        client = LedgerClient([address], tls=tls, timeouts=PATIENCE)
         try:
             head = client.get_head()
             assert head is not None
@@ -354,7 +356,7 @@ def test_a_server_of_something_else_is_named_at_once(stores: ServedChain, ledger
     stranger = grpc.server(ThreadPoolExecutor(1))
     address = f"127.0.0.1:{stranger.add_insecure_port('127.0.0.1:0')}"
     stranger.start()
-    patient = Timeouts(call_s=5, stream_s=5, retry_s=3600)
+    patient = Timeouts(call_s=PATIENCE_S, stream_s=PATIENCE_S, retry_s=3600)
     alone, accompanied = LedgerClient([address], timeouts=patient), LedgerClient([address, ledger], timeouts=patient)
     try:
         with pytest.raises(DataError, match=f"{address} answers, but does not serve"):

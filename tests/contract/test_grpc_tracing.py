@@ -11,9 +11,9 @@ from flobc.adapters.grpc import LedgerClient, LedgerServer
 from flobc.adapters.grpc.generated import ledger_pb2
 from flobc.adapters.grpc.stubs import LedgerStub
 from flobc.ports.telemetry import get_span_id, get_trace_id, within
-from tests.support.ports import wait_until
 from tests.support.served_chain import ServedChain
 from tests.support.spans import TRACE, KeptSpans
+from tests.support.waiting import PATIENCE_S, wait_until
 
 BAD = [TRACE[:-1], TRACE + "0", TRACE.upper(), "x" * 7_000, "", "00-" + "0" * 32 + "-" + "b" * 16 + "-01"]
 
@@ -45,7 +45,7 @@ def test_a_call_is_a_span_below_the_work_that_it_is_for(stores: ServedChain, kep
         assert client.get_model(stores.genesis.initial_model) is not None
         assert client.get_state(bytes(32)) is None
     client.close()
-    wait_until(lambda: len(kept.list_spans()) == 3, 10)
+    wait_until(lambda: len(kept.list_spans()) == 3)
     spans = {span.name: span for span in kept.list_spans()}
     assert spans.keys() == {"Ledger/GetHead", "Ledger/GetModel", "Ledger/GetState"}
     assert {(span.trace_id, span.parent_id) for span in spans.values()} == {
@@ -65,5 +65,5 @@ def test_a_call_that_belongs_nowhere_is_no_span(kept: KeptSpans, address: str) -
 def test_metadata_that_names_no_place_is_ignored(kept: KeptSpans, address: str, value: str) -> None:
     with grpc.insecure_channel(address) as channel:
         request = ledger_pb2.GetHeadRequest()
-        assert LedgerStub(channel).GetHead(request, metadata=(("traceparent", value),), timeout=10).block
+        assert LedgerStub(channel).GetHead(request, metadata=(("traceparent", value),), timeout=PATIENCE_S).block
     assert kept.list_spans() == []

@@ -19,8 +19,9 @@ from flobc.protocol.roles.light_client import LightClient
 from tests.support.dialogue import digest
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.served_chain import Flaky, ServedChain, build_model, drop_body
+from tests.support.waiting import PATIENCE_S
 
-PATIENCE = Timeouts(call_s=5, stream_s=5, retry_s=0.3)
+PATIENCE = Timeouts(call_s=PATIENCE_S, stream_s=PATIENCE_S, retry_s=0.3)
 
 
 @dataclass
@@ -86,7 +87,7 @@ def test_follows_from_a_height_that_is_not_there_yet(ledger: Ledger) -> None:
     with ThreadPoolExecutor(1) as executor:
         first = executor.submit(lambda: next(ledger.peer.follow(2)))
         blocks = ledger.stores.grow(2)
-        assert first.result(10) == drop_body(blocks[1])
+        assert first.result(PATIENCE_S) == drop_body(blocks[1])
 
 
 def test_closing_ends_whoever_follows(ledger: Ledger) -> None:
@@ -100,9 +101,9 @@ def test_closing_ends_whoever_follows(ledger: Ledger) -> None:
 
     thread = threading.Thread(target=follow)
     thread.start()
-    assert began.wait(10)
+    assert began.wait(PATIENCE_S)
     ledger.peer.close()
-    thread.join(10)
+    thread.join(PATIENCE_S)
     assert not thread.is_alive()
     assert len(seen) == 1
 

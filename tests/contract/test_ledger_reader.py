@@ -11,9 +11,9 @@ from flobc.adapters.grpc import LedgerServer
 from flobc.chain.readers.remote_ledgers import BLOCKS_AHEAD, LedgerReader
 from flobc.protocol.blocks import Block
 from tests.support.served_chain import ServedChain
+from tests.support.waiting import PATIENCE_S
 
 BLOCKS = 2 * BLOCKS_AHEAD + 3
-PATIENCE_S = 20.0
 
 
 class Crowd:

@@ -23,10 +23,10 @@ from flobc.ports.ledger_client import MAX_PAGE
 from flobc_trainer.update_spool import SavedModelFiles
 from tests.support.dialogue import digest
 from tests.support.selection import slow_except
-from tests.support.services import PATIENCE_S, wait_until
 from tests.support.stepped_chain import SIZE, SteppedChain, build_ledger_stores
+from tests.support.waiting import PATIENCE_S, wait_until
 
-PATIENCE = Timeouts(call_s=5, stream_s=5, retry_s=0.3)
+PATIENCE = Timeouts(call_s=PATIENCE_S, stream_s=PATIENCE_S, retry_s=0.3)
 Serve = Callable[..., str]
 
 

@@ -6,8 +6,7 @@ import os
 import shlex
 import shutil
 import signal
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -25,6 +24,7 @@ from tests.contract.test_block_store import build_chain
 from tests.contract.test_model_store import build_model
 from tests.support.freezing import frozen
 from tests.support.redis_server import read_or_skip
+from tests.support.waiting import PATIENCE_S, finish, wait_until
 
 pytestmark = pytest.mark.integration
 
@@ -41,16 +41,9 @@ def server(tmp_path: Path) -> Iterator[LocalServer]:
 
 @pytest.fixture
 def client(server: LocalServer) -> Iterator[RedisClient]:
-    opened = RedisClient(replace(RedisSettings.from_url(server.address, "chain"), connect_timeout_s=0.5, timeout_s=0.5))
+    opened = RedisClient(RedisSettings.from_url(server.address, "chain"))
     yield opened
     opened.close()
-
-
-def wait_until(condition: Callable[[], bool], timeout_s: float = 20) -> None:
-    until_s = time.monotonic() + timeout_s
-    while not condition():
-        assert time.monotonic() < until_s
-        time.sleep(0.01)
 
 
 def get_port(server: LocalServer) -> int:
@@ -100,12 +93,10 @@ def test_a_server_that_is_away_is_a_matter_of_time(tmp_path: Path, server: Local
     assert store.append(blocks[0])
     wait_until(lambda: is_written(client))
     server.kill()
-    started_s = time.monotonic()
     for use in (lambda: store.append(blocks[1]), lambda: store.get(1), lambda: store.height):
         with pytest.raises(TransientError, match=server.address) as caught:
-            use()
+            finish(use)
         assert caught.value.delay_s > 0
-    assert time.monotonic() - started_s < 5
     start_redis(tmp_path / "redis", get_port(server))
     assert store.append(blocks[1])
     assert store.height == 2
@@ -116,10 +107,11 @@ def test_a_server_that_hangs_is_given_up_in_time(server: LocalServer, client: Re
     assert store.height == 0
     assert server.pid is not None
     with frozen(server.pid):
-        started_s = time.monotonic()
-        with pytest.raises(TransientError, match=server.address):
-            store.append(build_chain(1)[0])
-        assert time.monotonic() - started_s < 5
+        hasty = RedisClient(
+            replace(RedisSettings.from_url(server.address, "chain"), connect_timeout_s=0.2, timeout_s=0.2)
+        )
+        with closing(hasty), pytest.raises(TransientError, match=server.address):
+            finish(lambda: RedisBlocks(hasty, GENESIS_HEAD).append(build_chain(1)[0]))
     assert store.append(build_chain(1)[0])
 
 
@@ -185,7 +177,7 @@ def test_invalid_kind_of_server(options: list[str], words: str, tmp_path: Path) 
     process = DetachedProcess("Redis", tmp_path / "pid", tmp_path / "log")
     process.start([program, str(tmp_path / "redis.conf"), *options, *bus])
     try:
-        process.wait_until(lambda: is_port_open("127.0.0.1", port), 30)
+        process.wait_until(lambda: is_port_open("127.0.0.1", port), PATIENCE_S)
         with closing(RedisClient(RedisSettings("test", port=port))) as client, pytest.raises(UsageError, match=words):
             check_server(client)
     finally:

@@ -25,6 +25,7 @@ from tests.contract.test_block_store import build_chain
 from tests.contract.test_model_store import build_model
 from tests.support.dialogue import digest
 from tests.support.redis_server import list_keys
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.integration
 
@@ -81,7 +82,7 @@ def test_of_two_writers_at_one_height_one_wins(
     barrier = Barrier(4)
 
     def append(index: int) -> bool:
-        barrier.wait(10)
+        barrier.wait(PATIENCE_S)
         return replicas[index].append(blocks[index])
 
     with ThreadPoolExecutor(4) as executor:
@@ -102,7 +103,7 @@ def test_replicas_that_race_with_equal_blocks_keep_the_body(
     barrier = Barrier(2)
 
     def follow(replica: RedisBlocks) -> int:
-        barrier.wait(10)
+        barrier.wait(PATIENCE_S)
         return sum(replica.append(block) for block in blocks)
 
     replicas = [RedisBlocks(open_client(), GENESIS_HEAD) for _ in range(2)]
@@ -154,7 +155,7 @@ def test_a_writer_killed_in_the_middle_leaves_nothing_that_counts(
         assert writer.stdout.readline() == "ready\n"
         writer.stdin.write("\n")
         writer.stdin.flush()
-        until_s = time.monotonic() + 30
+        until_s = time.monotonic() + PATIENCE_S
         while not list_kinds(redis_client, "model:piece"):
             assert time.monotonic() < until_s
         writer.send_signal(signal.SIGKILL)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -17,9 +16,9 @@ from flobc.ops.local.free_ports import find_free_port
 from flobc.ports.telemetry import MAX_TRACES, get_span_id, get_trace_id, read_traceparent
 from tests.support.collector import collecting
 from tests.support.spans import TRACE
+from tests.support.waiting import NEVER_S, finish
 
 ENDPOINT = "OTEL_EXPORTER_OTLP_ENDPOINT"
-CLOSE_LIMIT_S = 6.0
 
 
 @pytest.fixture(autouse=True)
@@ -66,12 +65,11 @@ def test_a_collector_receives_every_span(monkeypatch: pytest.MonkeyPatch) -> Non
 @pytest.mark.slow
 def test_a_collector_that_is_away_keeps_no_service_from_ending(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(ENDPOINT, f"http://127.0.0.1:{find_free_port()}")
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_TIMEOUT", str(NEVER_S))
     tracer = open_tracer("flobc-ledger", "here:1")
     for _ in range(10):
         tracer.start("record").end()
-    start_s = time.monotonic()
-    tracer.close()
-    assert time.monotonic() - start_s < CLOSE_LIMIT_S
+    finish(tracer.close)
 
 
 def test_without_a_collector_places_are_made_all_the_same() -> None:

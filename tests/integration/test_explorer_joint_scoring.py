@@ -16,7 +16,7 @@ from flobc.explorer import contributions_and_notices
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
 from tests.support.browser import list_serious_findings, open_browser, open_page
-from tests.support.services import wait_until
+from tests.support.waiting import wait_until
 
 ROUNDS = 6
 

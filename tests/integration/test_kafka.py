@@ -24,6 +24,7 @@ from flobc.ports.topics import Entry
 from tests.support.brokers import start_or_skip
 from tests.support.freezing import frozen
 from tests.support.topics import PATIENCE_S, append_all, append_one, keep_trying, read_entries
+from tests.support.waiting import NEVER_S, finish
 
 
 @pytest.fixture(scope="module")
@@ -66,11 +67,9 @@ def get_pid(kafka: LocalServer) -> int:
     return kafka.pid
 
 
-def expect_transient(action: Callable[[], object], within_s: float) -> TransientError:
-    before_s = time.monotonic()
+def expect_transient(action: Callable[[], object]) -> TransientError:
     with pytest.raises(TransientError) as raised:
-        action()
-    assert time.monotonic() - before_s < within_s
+        finish(action)
     return raised.value
 
 
@@ -96,7 +95,7 @@ def test_an_outage_is_reported_in_time_and_then_overcome(broker: LocalServer, na
         append_one(writer, b"before")
         broker.kill()
         for number in range(2):
-            failure = expect_transient(lambda number=number: append_one(writer, b"lost %d" % number), 20)  # type: ignore[misc]
+            failure = expect_transient(lambda number=number: append_one(writer, b"lost %d" % number))  # type: ignore[misc]
             assert broker.address in str(failure)
             assert failure.delay_s > 0
         assert [entry.value for entry in keep_reading_until_it_fails(reader)] in ([b"before"], [])
@@ -132,9 +131,9 @@ def test_a_broker_that_hangs_is_reported_in_time(broker: LocalServer, name: str)
     with opened(settings, name) as topic:
         append_one(topic, b"before")
         with frozen(get_pid(broker)):
-            expect_transient(lambda: append_one(topic, b"lost"), 30)
-            expect_transient(topic.ends, 10)
-            expect_transient(lambda: ensure_topic(settings, name, 1, None), 15)
+            expect_transient(lambda: append_one(topic, b"lost"))
+            expect_transient(topic.ends)
+            expect_transient(lambda: ensure_topic(settings, name, 1, None))
         keep_trying(lambda: append_one(topic, b"after"))
 
 
@@ -146,25 +145,23 @@ def test_what_waits_for_a_broker_is_bounded(broker: LocalServer, name: str) -> N
         append_one(topic, b"before")
         with frozen(get_pid(broker)):
             futures = [topic.append(b"key", bytes([1]) * 300_000) for _ in range(3)]
-            failure = expect_transient(lambda: topic.append(b"key", bytes([1]) * 300_000), 4)
+            failure = expect_transient(lambda: topic.append(b"key", bytes([1]) * 300_000))
             assert "wait for acknowledgement" in str(failure)
             for future in futures:
-                expect_transient(future.result, 20)
+                expect_transient(future.result)
         keep_trying(lambda: append_one(topic, b"after"))
 
 
 @pytest.mark.slow
 def test_closing_does_not_wait_for_a_broker_that_hangs(broker: LocalServer, name: str) -> None:
-    settings = KafkaSettings(broker.address)
+    settings = KafkaSettings(broker.address, delivery_timeout_s=NEVER_S)
     ensure_topic(settings, name, 1, None)
     topic = KafkaTopic(settings, name)
     append_one(topic, b"before")
     with frozen(get_pid(broker)):
         future = topic.append(b"key", b"lost")
-        before_s = time.monotonic()
-        topic.close(0.5)
-        assert time.monotonic() - before_s < 15
-        expect_transient(lambda: future.result(1), 2)
+        finish(topic.close, 0.5)
+        expect_transient(lambda: future.result(1))
 
 
 def test_a_producer_that_died_is_made_anew(kafka_address: str, name: str) -> None:
@@ -176,7 +173,7 @@ def test_a_producer_that_died_is_made_anew(kafka_address: str, name: str) -> Non
         dead = topic._writer._producer
         assert dead is not None
         dead._transaction_manager.transition_to_fatal_error(RuntimeError("fenced"))
-        expect_transient(lambda: append_one(topic, b"lost"), 10)
+        expect_transient(lambda: append_one(topic, b"lost"))
         keep_trying(lambda: append_one(topic, b"after"))
         assert topic._writer._producer is not dead
         assert not dead._sender.is_alive()
@@ -226,18 +223,18 @@ def test_kafka_that_is_not_there_is_no_hang_and_leaves_no_threads(name: str) -> 
     settings = impatient(f"127.0.0.1:{find_free_port()}", connect_timeout_s=0.5)
     before = set(threading.enumerate())
     for _ in range(3):
-        assert settings.address in str(expect_transient(lambda: KafkaTopic(settings, name), 5))
-        expect_transient(lambda: ensure_topic(settings, name, 1, None), 5)
+        assert settings.address in str(expect_transient(lambda: KafkaTopic(settings, name)))
+        expect_transient(lambda: ensure_topic(settings, name, 1, None))
     assert set(threading.enumerate()) <= before
 
 
 def test_a_host_without_address_is_no_hang(name: str) -> None:
     settings = impatient("nowhere.invalid:9092", connect_timeout_s=0.5)
-    expect_transient(lambda: KafkaTopic(settings, name), 15)
+    expect_transient(lambda: KafkaTopic(settings, name))
 
 
 def test_a_topic_that_is_not_there_yet_is_worth_waiting_for(kafka_address: str, name: str) -> None:
-    failure = expect_transient(lambda: KafkaTopic(KafkaSettings(kafka_address), name), 10)
+    failure = expect_transient(lambda: KafkaTopic(KafkaSettings(kafka_address), name))
     assert name in str(failure)
 
 

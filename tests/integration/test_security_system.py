@@ -32,7 +32,8 @@ from tests.support.certificates import build_authority, build_tls
 from tests.support.dialogue import build_joint_params
 from tests.support.secure_kafka import SecureKafka, start_secure_kafka
 from tests.support.secure_redis import SecureRedis, start_secure_redis
-from tests.support.services import TASK, wait_until
+from tests.support.services import TASK
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

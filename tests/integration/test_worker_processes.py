@@ -26,7 +26,7 @@ from flobc.simulation.simulate import run_simulation
 from flobc.simulation.task_workers import TaskInProcesses
 from flobc.task_api.task import DataSource, Examples
 from flobc.tasks import get_task
-from tests.support.ports import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -103,7 +103,6 @@ def enrol(
     index: int,
     per_pod: int = 1,
     seed: int = 0,
-    timeout_s: float | None = None,
     **variables: str,
 ) -> subprocess.CompletedProcess[str]:
     places = {name.upper(): str(folder / name) for name in ("data", "chain", "keys", "invitation")}
@@ -117,7 +116,7 @@ def enrol(
         **variables,
     }
     command = ["sh", str(ENROL), role]
-    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False, timeout=timeout_s)
+    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 
 def mount(folder: Path, entries: dict[str, bytes]) -> None:

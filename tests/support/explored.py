@@ -30,8 +30,8 @@ from flobc.protocol.messages import Fault
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from flobc.task_api.model_digest import compute_model_digest
 from tests.support.dialogue import Chain, digest
+from tests.support.waiting import PATIENCE_S
 
-PATIENCE_S = 60.0
 HOSTILE = "<script>alert(1)</script><img src=x onerror=alert(2)>\"'&{{7*7}}"
 CLAIMS = {"num_examples": 2**64 - 1}
 """What a trainer writes into a header is its own word."""

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.support.services import wait_until
+from tests.support.waiting import wait_until
 
 
 @contextmanager

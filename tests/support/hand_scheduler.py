@@ -8,6 +8,8 @@ import queue
 from collections.abc import Callable
 from typing import TypeVar
 
+from tests.support.waiting import PATIENCE_S
+
 T = TypeVar("T")
 
 
@@ -30,10 +32,10 @@ class HandScheduler:
         self._ready.put(callback)
 
     def run_until(self, finished: Callable[[], bool]) -> bool:
-        """Handle what waits, and wait for other threads' posts: False when none came for ten seconds."""
+        """Handle what waits, and wait for other threads' posts: False when none comes."""
         while not finished():
             try:
-                self._ready.get(timeout=10)()
+                self._ready.get(timeout=PATIENCE_S)()
             except queue.Empty:
                 return False
         return True

@@ -9,7 +9,7 @@ import pytest
 
 
 def slow_except(cases: Iterable[Any], *quick: Any) -> list[Any]:
-    """Return the cases for ``parametrize``, marked ``slow`` unless they are among ``quick``. A tuple is several values."""
+    """Return cases for ``parametrize``, marked ``slow`` unless they are in ``quick``. A tuple is several values."""
     cases = list(cases)
     assert all(case in cases for case in quick), "a quick case is none of the cases"
     rows = [(case if isinstance(case, tuple) else (case,), case in quick) for case in cases]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import shutil
 import threading
-import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
@@ -59,16 +58,9 @@ from flobc_trainer.update_spool import TrainerStorage, recall_headers
 from flobc_validator.service import ServiceParts, ValidatorService
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.memory_topics import MemoryBroker
+from tests.support.waiting import PATIENCE_S, wait_until
 
 TASK = "examples.numpy_task:task"
-PATIENCE_S = 60.0
-
-
-def wait_until(condition: Callable[[], bool], what: str) -> None:
-    until_s = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < until_s, f"{what} did not happen within {PATIENCE_S} s"
-        time.sleep(0.01)
 
 
 class SilentUpdates:

@@ -10,7 +10,7 @@ import psutil
 import pytest
 
 from flobc.process_pool import ProcessPool, WorkerDied
-from tests.support.ports import wait_until
+from tests.support.waiting import wait_until
 
 
 def test_an_exception_is_raised_in_the_caller_and_the_pool_goes_on() -> None:

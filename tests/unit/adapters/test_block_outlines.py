@@ -17,9 +17,10 @@ from flobc.protocol.messages import Evidence, Losses
 from tests.support.dialogue import Chain, build_joint_params
 from tests.support.explored import ExploredChain
 from tests.support.made_chain import MadeChain
+from tests.support.waiting import PATIENCE_S
 
 MANY = 200_000
-HASTE = Timeouts(call_s=5.0, stream_s=5.0, retry_s=0.2)
+PATIENCE = Timeouts(call_s=PATIENCE_S, stream_s=PATIENCE_S, retry_s=0.2)
 
 
 @pytest.fixture(scope="module")
@@ -62,7 +63,7 @@ def test_a_block_of_many_empty_items_is_refused_before_it_is_decoded(simulation:
 
 
 def test_a_client_refuses_it(simulation: ExploredChain, monkeypatch: pytest.MonkeyPatch) -> None:
-    ledger = LedgerClient([simulation.address], timeouts=HASTE)
+    ledger = LedgerClient([simulation.address], timeouts=PATIENCE)
     try:
         simulation.blocks.lies[3] = LIES["votes"]
         with pytest.raises(DataError, match="differ in number"):

@@ -6,13 +6,15 @@ import sys
 import time
 from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from flobc.adapters import detached_processes
 from flobc.adapters.detached_processes import DetachedProcess
 from flobc.errors import FlobcError
+from tests.support.waiting import PATIENCE_S, wait_until
 
-PATIENCE_S = 60.0
 _FIRST_THREAD_ENDS = """
 import ctypes, threading, time
 threading.Thread(target=time.sleep, args=(600,)).start()
@@ -36,15 +38,40 @@ def test_a_process_runs_until_its_last_thread_has_ended(tmp_path: Path) -> None:
     assert process.pid is None
 
 
-@pytest.mark.parametrize(
-    ("code", "is_waited_for"), [("while True: pass", True), ("import time; time.sleep(60)", False)]
-)
-def test_a_process_that_works_may_take_longer_to_get_ready(code: str, is_waited_for: bool, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("busy_share", "is_waited_for"), [(0.5, True), (0.01, False)])
+def test_a_process_that_works_may_take_longer_to_get_ready(
+    busy_share: float, is_waited_for: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """On a virtual clock, because a busy machine decides how much of the processor a real process gets."""
     process = DetachedProcess("A service", tmp_path / "pid", tmp_path / "log")
-    process.start([sys.executable, "-c", code])
-    ready_s = time.monotonic() + 3.5
+    process.start(["sleep", "3600"])
+    slept: list[float] = []
+    monkeypatch.setattr(process, "_measure_cpu_s", lambda: busy_share * sum(slept))
+
+    def sleep(duration_s: float) -> None:
+        slept.append(duration_s)
+        time.sleep(0.001)  # lets a signal arrive
+
+    monkeypatch.setattr(detached_processes, "time", SimpleNamespace(monotonic=lambda: sum(slept), sleep=sleep))
     try:
         with nullcontext() if is_waited_for else pytest.raises(FlobcError, match="was not ready after 1 s"):
-            process.wait_until(lambda: time.monotonic() > ready_s, 1.0, while_busy=True)
+            process.wait_until(lambda: sum(slept) > 3.5, 1.0, while_busy=True)
     finally:
+        monkeypatch.undo()
         process.stop(0)
+
+
+def test_the_work_of_a_process_s_child_counts(tmp_path: Path) -> None:
+    process = DetachedProcess("A service", tmp_path / "pid", tmp_path / "log")
+    child = "import os, time\nwhile time.process_time() < 0.2: pass\nos.read(0, 1)"
+    process.start(
+        [
+            sys.executable,
+            "-c",
+            f"import subprocess as s; p = s.Popen([{sys.executable!r}, '-c', {child!r}], stdin=s.PIPE); p.wait()",
+        ]
+    )
+    try:
+        wait_until(lambda: process._measure_cpu_s() >= 0.18)
+    finally:
+        process.kill()

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import pytest
 
 from bench import processes
-from tests.support.ports import wait_until
+from tests.support.waiting import PATIENCE_S, wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
@@ -76,7 +76,7 @@ def test_an_ended_child_counts_until_its_parent_waits_for_it(mark: str) -> None:
     parent, child = start_marked(mark)
     with parent:
         os.kill(child, signal.SIGKILL)
-        deadline_s = time.monotonic() + 10
+        deadline_s = time.monotonic() + PATIENCE_S
         while not (ended := [one for one in processes.list_marked(mark) if one.ended]):
             assert time.monotonic() < deadline_s, "the killed child is not among the processes"
         assert [(one.pid, one.parent) for one in ended] == [(child, parent.pid)]

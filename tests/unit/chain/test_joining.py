@@ -38,7 +38,8 @@ from flobc.protocol.messages import Join, encode_record, verify_message
 from tests.support.dialogue import OPERATOR, Chain, build_genesis, build_params, identity
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.selection import slow_except
-from tests.support.services import TASK, ServiceSimulation, SilentUpdates, wait_until
+from tests.support.services import TASK, ServiceSimulation, SilentUpdates
+from tests.support.waiting import wait_until
 
 NEWCOMER = identity("newcomer")
 INVITE = build_genesis(params=build_params(mode="invite"))

@@ -33,6 +33,7 @@ from flobc.protocol.roles.light_client import LightClient
 from flobc.runtime.metrics import ChainMetrics
 from flobc.runtime.participation_monitor import ShareReview
 from tests.support.simulations import simulate_text
+from tests.support.waiting import PATIENCE_S
 
 OPTIONS = {"task": "examples.numpy_task:task", "trainers": 6, "validators": 4, "workers": 1}
 ROUNDS = 6
@@ -207,10 +208,10 @@ def test_a_trainer_is_told_once_and_only_about_itself(
     review = ShareReview(LightClient(attacked.state.genesis), names, attacked.open_chain().block, loop, meter)
     with caplog.at_level(logging.WARNING):
         review.on_block(5)
-        loop.posted.get(timeout=30)()
+        loop.posted.get(timeout=PATIENCE_S)()
         review.on_block(10)
         assert loop.posted.empty()
         loop.timers.pop()()
-        loop.posted.get(timeout=30)()
+        loop.posted.get(timeout=PATIENCE_S)()
     assert caplog.text.count("The updates of this trainer were left out") == told
     assert meter.values["flobc_notices", "left_out"] == told

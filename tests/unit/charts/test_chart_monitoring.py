@@ -14,8 +14,8 @@ from flobc.adapters.redis.client import RedisClient, RedisSettings
 from flobc.ops.local.free_ports import find_free_port
 from flobc.runtime.disk_usage import measure_redis
 from tests.support.chart import Item, find, get_pod, list_names, render, render_example, render_files, yaml
-from tests.support.ports import wait_until
 from tests.support.prometheus import run_promtool
+from tests.support.waiting import wait_until
 
 MEMORY_BYTES = 64 * 2**20
 STATEFUL = ("trainer", "validator", "kafka", "redis")

@@ -1,6 +1,8 @@
 """What the chart's pods run beside the services: the programs of its Jobs and the script that enrols a node."""
 
 import dataclasses
+import os
+import signal
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -205,9 +207,11 @@ def test_a_validator_without_a_key_waits_and_says_so(tmp_path: Path) -> None:
     mount(tmp_path / "chain", {"genesis": b"a chain"})
     mount(tmp_path / "keys", {"validator-0": b"a key"})
     (tmp_path / "data").mkdir()
-    with pytest.raises(subprocess.TimeoutExpired) as waiting:
-        enrol(tmp_path, "validator", 6, timeout_s=3)
-    assert b"There is no key validator-6, so this pod waits" in (waiting.value.stderr or b"")
+    mount(tmp_path / "bin", {"sleep": b"#!/bin/sh\nkill $PPID\n"})  # ends the script when it begins to wait
+    (tmp_path / "bin" / "sleep").chmod(0o755)
+    waiting = enrol(tmp_path, "validator", 6, PATH=f"{tmp_path / 'bin'}:{os.environ['PATH']}")
+    assert waiting.returncode == -signal.SIGTERM
+    assert "There is no key validator-6, so this pod waits" in waiting.stderr
     assert list((tmp_path / "data").iterdir()) == []
 
 

@@ -16,6 +16,7 @@ from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import EXIT_USAGE, main
 from flobc.protocol.genesis import get_chain_id
 from tests.support.small_chain import build_chain
+from tests.support.waiting import PATIENCE_S
 
 
 @pytest.mark.parametrize(
@@ -98,6 +99,6 @@ def test_a_run_s_directory_is_shown_until_the_signal(tmp_path: Path) -> None:
         assert get_chain_id(load_genesis(root)).hex() in text
     finally:
         process.terminate()
-        _, said = process.communicate(timeout=30)
+        _, said = process.communicate(timeout=PATIENCE_S)
     assert process.returncode == 143
     assert "Traceback" not in said

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import socket
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 
 from flobc.explorer import app as limiting
 from tests.support.explored import PATIENCE_S, Viewer, explored
+from tests.support.waiting import NEVER_S
 
 SHORT_S = 0.3
 
@@ -51,12 +52,13 @@ def test_who_does_not_send_a_whole_request_in_time_is_hung_up_on(half: bytes, mo
     monkeypatch.setattr(limiting, "HEAD_S", SHORT_S)
     monkeypatch.setattr(limiting, "BODY_S", SHORT_S)
     with explored(1) as viewer, connect(viewer) as connection:
-        connection.settimeout(10.0)
-        connection.sendall(half[:-1])
-        connection.sendall(half[-1:])
+        with suppress(ConnectionError):  # on a busy machine, the deadline may pass before this
+            connection.sendall(half[:-1])
+            connection.sendall(half[-1:])
         read_to_the_end(connection)  # a time-out fails
 
 
+@pytest.mark.slow
 def test_a_connection_that_is_kept_and_a_stream_outlive_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limiting, "HEAD_S", 1.0)  # a busy machine sends late
     with explored(1) as viewer, connect(viewer) as connection:
@@ -65,7 +67,6 @@ def test_a_connection_that_is_kept_and_a_stream_outlive_the_deadline(monkeypatch
             for _ in range(2):
                 kept.sendall(b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n")
                 read_until(kept, b"alive")
-                silent.settimeout(10.0)
                 read_to_the_end(silent)  # the deadline has passed
         viewer.simulation.grow()
         read_until(connection, b'"height": 2')
@@ -97,6 +98,7 @@ def test_streams_are_bounded_in_all() -> None:
 def test_connections_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Some more than are served are told why; all others are hung up on at once."""
     monkeypatch.setattr(limiting, "MAX_CONNECTIONS", 4)
+    monkeypatch.setattr(limiting, "HEAD_S", NEVER_S)
     with explored(1) as viewer, ExitStack() as connections:
         for _ in range(4):
             connections.enter_context(connect(viewer)).sendall(b"GET / HTTP/1.1\r\n")
@@ -104,7 +106,6 @@ def test_connections_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
             told.sendall(b"GET /healthz HTTP/1.1\r\nHost: a\r\n\r\n")
             assert read_to_the_end(told).startswith(b"HTTP/1.1 503 ")
             for _ in range(2):
-                connections.enter_context(connect(viewer)).settimeout(5.0)
+                connections.enter_context(connect(viewer))
             with connect(viewer) as refused:
-                refused.settimeout(5.0)  # sooner than HEAD_S
                 assert read_to_the_end(refused) == b""

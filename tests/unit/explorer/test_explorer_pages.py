@@ -24,6 +24,7 @@ from flobc.protocol.genesis import SCORE_ONE, Genesis, get_chain_id
 from flobc.protocol.messages import Seal
 from tests.support.explored import HOSTILE, NOWHERE, Viewer, explored
 from tests.support.secretive_chain import SecretiveChain
+from tests.support.waiting import PATIENCE_S
 
 BLOCKS = 60
 PAGES = (
@@ -259,7 +260,7 @@ def test_who_asks_for_a_model_while_another_is_sent_is_told_to_come_again(viewer
         first = others.submit(viewer.get, "/models/7.vector")
         try:
             viewer.wait_for(lambda: bool(models.asked), "the first download")
-            second = viewer.get("/models/9.vector", 503, timeout=5.0)
+            second = viewer.get("/models/9.vector", 503, timeout=PATIENCE_S)
         finally:
             models.may_answer.set()
         assert second.headers["retry-after"]
@@ -268,6 +269,7 @@ def test_who_asks_for_a_model_while_another_is_sent_is_told_to_come_again(viewer
 
 def test_so_many_threads_ask_the_source_at_once_and_no_more(viewer: Viewer, monkeypatch: pytest.MonkeyPatch) -> None:
     get, lock, is_above, now, maximum = viewer.explorer.reader.read_block, threading.Lock(), threading.Event(), [0], [0]
+    is_full = threading.Event()
 
     def hold(height: int) -> Block | None:
         with lock:
@@ -275,7 +277,10 @@ def test_so_many_threads_ask_the_source_at_once_and_no_more(viewer: Viewer, monk
             maximum[0] = max(now[0], maximum[0])
             if now[0] > THREADS:
                 is_above.set()
-        is_above.wait(0.3)
+            if now[0] == THREADS:
+                is_full.set()
+        assert is_full.wait(PATIENCE_S)
+        is_above.wait(0.3)  # a chance for a thread too many; a slow machine can only miss a fault
         with lock:
             now[0] -= 1
         return get(height)

@@ -18,7 +18,7 @@ from flobc.explorer.state import Explorer
 from flobc.runtime.settings import ExplorerSettings, load_settings
 from tests.support.certificates import build_authority, build_tls
 from tests.support.explored import ExploredChain, explored
-from tests.support.ports import wait_until
+from tests.support.waiting import wait_until
 
 
 def test_everything_goes_over_tls_when_it_is_told_to(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,6 +8,7 @@ from flobc.node.schedulers import WallScheduler
 from flobc.node.topic_threads import TopicReader
 from flobc.ports.topics import Entry
 from tests.support.memory_topics import MemoryBroker
+from tests.support.waiting import PATIENCE_S
 
 
 def test_a_rewound_reader_hands_over_everything_again_and_in_order() -> None:
@@ -30,5 +31,5 @@ def test_a_rewound_reader_hands_over_everything_again_and_in_order() -> None:
         reader = TopicReader(topic, scheduler, take, lambda error: None)
         reader.start({})
         scheduler.run_until(lambda: len(found) == 2 * len(values))
-        reader.stop(5)
+        reader.stop(PATIENCE_S)
     assert found == 2 * values

@@ -14,6 +14,7 @@ from flobc.node.topic_threads import MAX_WAITING_BATCHES, TopicReader
 from flobc.ports.topics import Entry
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.memory_topics import MemoryBroker, MemoryTopic
+from tests.support.waiting import PATIENCE_S
 
 
 @pytest.fixture
@@ -59,7 +60,7 @@ def test_records_arrive_in_order_on_the_loops_thread(scheduler: WallScheduler) -
     for number in range(100):
         writer.append(b"", b"%d" % number)
     scheduler.run_until(lambda: len(reading.entries) == 100)
-    reading.reader.stop(10)
+    reading.reader.stop(PATIENCE_S)
     assert [entry.value for entry in reading.entries] == [b"%d" % number for number in range(100)]
     assert reading.threads == {threading.get_ident()}
 
@@ -71,7 +72,7 @@ def test_starts_where_it_is_told_to(scheduler: WallScheduler) -> None:
     reading = Reading(topic, scheduler)
     reading.reader.start({0: 3})
     scheduler.run_until(lambda: bool(reading.entries))
-    reading.reader.stop(10)
+    reading.reader.stop(PATIENCE_S)
     assert reading.entries == [Entry(0, 3, b"3")]
 
 
@@ -84,7 +85,7 @@ def test_a_topic_that_is_away_is_tried_again(scheduler: WallScheduler) -> None:
     reading.reader.start({0: 0})
     scheduler.call_later(50, lambda: broker.set_away(False))
     scheduler.run_until(lambda: bool(reading.entries))
-    reading.reader.stop(10)
+    reading.reader.stop(PATIENCE_S)
     assert reading.failures == []
     assert len(reading.entries) == 1
 
@@ -100,7 +101,7 @@ def test_what_can_never_succeed_is_told_on_the_loop_and_ends_the_reading(schedul
     scheduler.run_until(lambda: bool(reading.failures))
     assert isinstance(reading.failures[0], DataError)
     assert not isinstance(reading.failures[0], TransientError)
-    reading.reader.stop(10)
+    reading.reader.stop(PATIENCE_S)
     assert reading.entries == []
     assert len(reading.failures) == 1
 
@@ -115,7 +116,7 @@ def test_a_loop_that_is_busy_is_not_buried() -> None:
         assert topic.is_read.wait_for(lambda: topic.reads == maximum, 10)
         assert not topic.is_read.wait_for(lambda: topic.reads > maximum, 0.2)
     assert scheduler.run_until(lambda: len(reading.entries) >= 3 * maximum)
-    reading.reader.stop(10)
+    reading.reader.stop(PATIENCE_S)
     assert not reading.reader._thread.is_alive()
     scheduler.run()
     assert [entry.offset for entry in reading.entries] == list(range(len(reading.entries)))
@@ -127,7 +128,7 @@ def test_stops_although_the_loop_takes_nothing_any_more() -> None:
     reading.reader.start({0: 0})
     with topic.is_read:
         assert topic.is_read.wait_for(lambda: topic.reads == MAX_WAITING_BATCHES + 1, 10)
-    reading.reader.stop(10)
+    reading.reader.stop(PATIENCE_S)
     assert not reading.reader._thread.is_alive()
 
 

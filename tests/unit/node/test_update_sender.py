@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Iterator
 from concurrent.futures import Future
 
@@ -15,8 +14,7 @@ from flobc.node.update_sender import UpdateSender, Upload
 from flobc.ports.topics import Entry
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.memory_topics import MemoryBroker, MemoryTopic
-
-STOP_S = 1.0
+from tests.support.waiting import NEVER_S, PATIENCE_S, finish
 
 
 class SilentTopic:
@@ -32,7 +30,7 @@ class SilentTopic:
     def append(self, key: bytes, value: bytes, traces: object = ()) -> Future[None]:
         self.called.set()
         if self.blocks:
-            self.released.wait(30)
+            self.released.wait(NEVER_S)
         return Future()
 
     def read(self, timeout_s: float) -> list[Entry]:
@@ -68,7 +66,7 @@ def sender(topic: MemoryTopic, scheduler: HandScheduler) -> Iterator[UpdateSende
     made = UpdateSender(topic, scheduler)
     made.start()
     yield made
-    made.stop(STOP_S)
+    made.stop(PATIENCE_S)
 
 
 def test_records_arrive_in_order_and_everybody_is_told(
@@ -101,18 +99,16 @@ def test_a_topic_that_does_not_answer_keeps_nobody_from_ending(scheduler: HandSc
     sender = UpdateSender(topic, scheduler)
     sender.start()
     sender.send(Upload(b"trainer", [b"record"]), lambda _: pytest.fail("nobody knows what became of it"))
-    assert topic.called.wait(10)
-    start_s = time.monotonic()
-    sender.stop(0.2 if blocks else 10.0)
-    assert time.monotonic() - start_s < 5.0
+    assert topic.called.wait(PATIENCE_S)
+    finish(sender.stop, 0.2 if blocks else NEVER_S)
     topic.close(0)
-    sender._thread.join(10)
+    sender._thread.join(PATIENCE_S)
     assert not sender._thread.is_alive()
     scheduler.run()
 
 
 def test_one_that_never_started_stops(topic: MemoryTopic, scheduler: HandScheduler) -> None:
-    UpdateSender(topic, scheduler).stop(STOP_S)
+    UpdateSender(topic, scheduler).stop(PATIENCE_S)
 
 
 def test_what_no_trying_again_can_mend_is_handed_on(broker: MemoryBroker, scheduler: HandScheduler) -> None:
@@ -128,7 +124,7 @@ def test_what_no_trying_again_can_mend_is_handed_on(broker: MemoryBroker, schedu
     assert scheduler.run_until(lambda: bool(failures) and bool(told))
     assert told == [False]
     assert str(failures[0]) == "Kafka refuses it."
-    sender.stop(10)
+    sender.stop(PATIENCE_S)
 
 
 @pytest.mark.parametrize("how", ["refused", "not acknowledged"])
@@ -158,7 +154,7 @@ def test_an_upload_continues_where_it_failed(broker: MemoryBroker, scheduler: Ha
         topic.is_cut, count = False, len(told)
         sender.send(upload, told.append)
         assert scheduler.run_until(lambda count=count: len(told) > count)  # type: ignore[misc]
-    sender.stop(STOP_S)
+    sender.stop(PATIENCE_S)
     assert False in told
     assert [entry.value for entry in topic.read(0.0)] == records, "each record once, in order"
 
@@ -182,5 +178,5 @@ def test_no_more_than_the_window_waits_for_a_slow_link(
     sender.start()
     sender.send(Upload(b"trainer", [bytes(100_000)] * 30), told.append)
     assert scheduler.run_until(lambda: told == [True])
-    sender.stop(STOP_S)
+    sender.stop(PATIENCE_S)
     assert (len(waiting), max(waiting) <= 3) == (30, True)

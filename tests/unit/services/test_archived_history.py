@@ -15,7 +15,8 @@ from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc_ledger.pruning import get_readers_checkpoint
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.memory_topics import MemoryTopic
-from tests.support.services import ServiceSimulation, wait_until
+from tests.support.services import ServiceSimulation
+from tests.support.waiting import wait_until
 from tests.unit.services.test_pruning import simulation
 
 __all__ = ["simulation"]

@@ -16,7 +16,8 @@ from flobc.protocol.consensus.state import ChainState, build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Forget, encode_record, sign
-from tests.support.services import ServiceSimulation, wait_until
+from tests.support.services import ServiceSimulation
+from tests.support.waiting import wait_until
 
 
 class SimulationReader(KafkaLogReader):

@@ -36,7 +36,8 @@ from tests.support.dialogue import Chain, build_params
 from tests.support.gappy_task import TRAINING_PLACE
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.memory_peers import MemoryLedgerPeer
-from tests.support.services import ServiceSimulation, SilentUpdates, wait_until
+from tests.support.services import ServiceSimulation, SilentUpdates
+from tests.support.waiting import wait_until
 
 TASK, MISFIT_TASK = "tests.support.gappy_task:task", "tests.support.misfit_task:task"
 ABSENT = 2

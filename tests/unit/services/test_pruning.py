@@ -18,7 +18,8 @@ from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
 from flobc.runtime import log_start_position
 from flobc_ledger import pruning
 from tests.support.dialogue import build_joint_params
-from tests.support.services import TASK, ServiceSimulation, wait_until
+from tests.support.services import TASK, ServiceSimulation
+from tests.support.waiting import wait_until
 
 KEPT = 8
 ROUNDS = 3 * KEPT

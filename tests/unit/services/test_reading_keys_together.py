@@ -15,7 +15,8 @@ from flobc.ports.stores import Payload
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Fault, ReadingKey, read_record
-from tests.support.services import ServiceSimulation, wait_until
+from tests.support.services import ServiceSimulation
+from tests.support.waiting import wait_until
 
 
 def list_payloads(simulation: ServiceSimulation, base: int) -> list[Payload]:

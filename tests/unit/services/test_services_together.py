@@ -31,7 +31,8 @@ from flobc_trainer import service as trainer
 from tests.support.dialogue import build_joint_params, identity
 from tests.support.payloads import build_payload
 from tests.support.selection import slow_except
-from tests.support.services import TASK, ServiceSimulation, wait_until
+from tests.support.services import TASK, ServiceSimulation
+from tests.support.waiting import wait_until
 
 ROUNDS = 3
 

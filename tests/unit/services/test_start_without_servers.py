@@ -16,9 +16,9 @@ from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import LedgerSettings, ValidatorSettings
 from flobc_ledger.service import run_ledger
 from flobc_validator.service import run_validator
-from tests.support.ports import wait_until
 from tests.support.scraping import Samples, scrape
 from tests.support.served_chain import ServedChain
+from tests.support.waiting import wait_until
 
 NOBODY = "127.0.0.1:1"
 

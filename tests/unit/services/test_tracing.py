@@ -28,6 +28,7 @@ from flobc_validator.tracing import TracedLog, ValidatorTraces
 from tests.support.dialogue import build_params, digest
 from tests.support.services import TASK, ServiceSimulation
 from tests.support.spans import TRACE, KeptSpans, find_orphans, is_connected
+from tests.support.waiting import PATIENCE_S
 
 ROUNDS = 3
 QUORUM = 3
@@ -104,10 +105,10 @@ def test_a_vote_says_of_each_update_where_it_belongs(kept: KeptSpans) -> None:
     traces.on_begun(digest("a"), Entry(0, 0, b"", (TRACE,)))
     outbox = Outbox(topic)  # type: ignore[arg-type]  # all of a topic that is asked for
     log, record = TracedLog(outbox, traces), build_votes(digest("a"), digest("unknown"))
-    log.append(b"", record).result(10)
+    log.append(b"", record).result(PATIENCE_S)
     timeout = encode_record(Timeout(digest("chain"), digest("v"), 1, 0))
-    log.append(b"", timeout).result(10)
-    outbox.stop(10)
+    log.append(b"", timeout).result(PATIENCE_S)
+    outbox.stop(PATIENCE_S)
     (value, (first, second)), other = topic.appended
     assert (value, other) == (record, (timeout, ())), "not a byte of a record is another one"
     assert get_trace_id(first) == get_trace_id(TRACE) != get_trace_id(second)
@@ -121,7 +122,7 @@ def test_a_record_that_is_not_taken_says_so_in_its_span(kept: KeptSpans) -> None
     outbox = Outbox(topic)  # type: ignore[arg-type]
     answer = TracedLog(outbox, ValidatorTraces(kept.tracer)).append(b"", build_seal())
     assert isinstance(answer.exception(10), TransientError)
-    outbox.stop(10)
+    outbox.stop(PATIENCE_S)
     (span,) = kept.list_spans()
     assert (span.name, span.attributes) == ("seal", {"height": 2, "error": "TransientError"})
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import time
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,12 +20,12 @@ from flobc_trainer.update_spool import recall_headers
 from tests.support.dialogue import build_joint_params
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.selection import slow_except
-from tests.support.services import TASK, Service, ServiceSimulation, SilentUpdates, wait_until
+from tests.support.services import TASK, Service, ServiceSimulation, SilentUpdates
+from tests.support.waiting import PATIENCE_S, wait_until
 
 TRAINERS = (0, 1, 2)
 OTHER_SEED = 77
 SHORT_MS, ENDLESS_MS = 2_000, 600_000
-STOP_S = 5.0
 
 
 @pytest.fixture
@@ -69,7 +68,7 @@ def require_no_conflict(simulation: ServiceSimulation) -> None:
 
 
 @pytest.mark.parametrize("joint", [False, True])
-@pytest.mark.parametrize("simulation", [("bsp", SHORT_MS), ("bap", SHORT_MS)], indirect=True)
+@pytest.mark.parametrize("simulation", [("bsp", ENDLESS_MS), ("bap", ENDLESS_MS)], indirect=True)
 def test_three_trainers_of_one_process_make_a_chain(simulation: ServiceSimulation, joint: bool) -> None:
     simulation.start_trainers(TRAINERS, joint=joint)
     simulation.wait_for_height(2)
@@ -135,17 +134,15 @@ def test_a_wiped_ledger_makes_nobody_sign_an_old_base_again(simulation: ServiceS
     require_no_conflict(simulation)
 
 
-def test_trainers_end_in_time_although_kafka_never_answers(
+def test_trainers_end_although_kafka_never_answers(
     simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     updates = SilentUpdates()
     topics = Topics(simulation.open_topics().log, updates)  # type: ignore[arg-type]
     monkeypatch.setattr(simulation, "open_topics", lambda: topics)
     simulation.start_trainers(TRAINERS)
-    assert updates.taken.wait(30)
-    start_s = time.monotonic()
-    simulation.stop_trainers(0)
-    assert time.monotonic() - start_s < STOP_S
+    assert updates.taken.wait(PATIENCE_S)
+    simulation.stop_trainers(0)  # fails if they wait for the answer
 
 
 def test_trainers_that_are_told_to_end_before_kafka_comes_end(

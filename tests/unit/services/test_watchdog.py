@@ -18,7 +18,8 @@ from flobc.runtime import watchdog
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.main import EXIT_STOPPED
 from tests.support.memory_topics import MemoryBroker, MemoryTopic
-from tests.support.services import TASK, ServiceSimulation, wait_until
+from tests.support.services import TASK, ServiceSimulation
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture(autouse=True)

@@ -12,8 +12,8 @@ from flobc.protocol.blocks import Closing
 from flobc.protocol.messages import UpdateChunk, UpdateHeader, compute_update_id, encode_record
 from tests.support.dialogue import Chain, build_params
 from tests.support.memory_topics import MemoryBroker
+from tests.support.waiting import PATIENCE_S
 
-PATIENCE_S = 30.0
 MAX_STALENESS = 4
 
 

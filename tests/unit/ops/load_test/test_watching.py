@@ -13,8 +13,7 @@ from flobc.ops.load_test.delivery_check import BlockArrivals
 from flobc.protocol.blocks import Block, compute_header_digest
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.served_chain import ServedChain
-
-PATIENCE_S = 30.0
+from tests.support.waiting import PATIENCE_S
 
 
 @pytest.fixture
