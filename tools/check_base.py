@@ -62,7 +62,7 @@ def check_commands(venv: Path, folder: Path) -> None:
     commands |= {
         "flobc run": [flobc, "run", "--task", task, "--rounds", "2", "--dir", run],
         "flobc status": [flobc, "status", run],
-        "flobc chain export": [flobc, "chain", "export", run, "--out", export],
+        "flobc chain export": [flobc, "chain", "export", run, "--readable", "--out", export],
         "flobc.verify": [str(venv / "bin" / "python"), "-Pc", f"import flobc; flobc.verify({export!r}, full=True)"],
     }
     for label, command in commands.items():

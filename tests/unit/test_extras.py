@@ -51,7 +51,7 @@ def test_the_base_reads_and_verifies_a_chain(tmp_path: Path) -> None:
     program = """
 import flobc, flobc.cli.commands.run
 from flobc.cli.main import main
-for line in ("--help", "status chain", "chain export chain --out a.flobc.zip", "verify --full a.flobc.zip"):
+for line in ("--help", "status chain", "chain export chain --readable --out a.flobc.zip", "verify --full a.flobc.zip"):
     assert main(line.split()) == 0, line
 assert flobc.verify("chain").height == 3
 for line in ("run --dir new", "up --dir new", "verify ledger:7100", "experiment sync --out new"):

@@ -46,7 +46,7 @@ def test_a_process_that_works_may_take_longer_to_get_ready(
     process = DetachedProcess("A service", tmp_path / "pid", tmp_path / "log")
     process.start(["sleep", "3600"])
     slept: list[float] = []
-    monkeypatch.setattr(process, "_measure_cpu_s", lambda: busy_share * sum(slept))
+    monkeypatch.setattr(DetachedProcess, "_measure_cpu_s", lambda _: busy_share * sum(slept))
 
     def sleep(duration_s: float) -> None:
         slept.append(duration_s)

@@ -19,7 +19,6 @@ from flobc_trainer.service import TrainerHost
 from flobc_trainer.update_spool import recall_headers
 from tests.support.dialogue import build_joint_params
 from tests.support.memory_peers import MemoryLedgerPeer
-from tests.support.selection import slow_except
 from tests.support.services import TASK, Service, ServiceSimulation, SilentUpdates
 from tests.support.waiting import PATIENCE_S, wait_until
 
@@ -101,7 +100,7 @@ def restart_trainers(simulation: ServiceSimulation, indices: tuple[int, ...], *,
 
 
 @pytest.mark.parametrize(
-    "simulation", slow_except([("bsp", ENDLESS_MS), ("bap", ENDLESS_MS)], ("bsp", ENDLESS_MS)), indirect=True
+    "simulation", [("bsp", ENDLESS_MS), pytest.param(("bap", ENDLESS_MS), marks=pytest.mark.slow)], indirect=True
 )
 @pytest.mark.parametrize("has_volume", [True, False])
 def test_a_restart_goes_on_and_signs_nothing_twice(simulation: ServiceSimulation, has_volume: bool) -> None:
