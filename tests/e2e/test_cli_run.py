@@ -96,10 +96,11 @@ def test_a_run_says_how_it_ended(straight: dict[str, Any]) -> None:
     assert "\x1b" not in straight["stderr"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("number", "code"),
     [
-        pytest.param(signal.SIGINT, 130, id="SIGINT", marks=pytest.mark.slow),
+        pytest.param(signal.SIGINT, 130, id="SIGINT"),
         pytest.param(signal.SIGKILL, -9, id="SIGKILL"),
     ],
 )

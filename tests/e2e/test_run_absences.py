@@ -17,6 +17,7 @@ from flobc.simulation.engine import SimulationEngine
 from flobc.task_api.task import TrainResult
 from tests.support.embedded import RoundRecorder, Simulation, build_settings
 from tests.support.forgers import ForgedRun, publish_nothing
+from tests.support.selection import slow_except
 
 DEAD = 3
 ROUND_TIMEOUT_MS = 60_000
@@ -105,7 +106,7 @@ def test_when_all_trainers_attack_the_chain_goes_on_with_its_model(
 
 
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
-@pytest.mark.parametrize(("validators", "silent"), [(4, {2}), (7, {0, 5})])
+@pytest.mark.parametrize(("validators", "silent"), slow_except([(4, {2}), (7, {0, 5})], (4, {2})))
 def test_as_many_silent_validators_as_are_tolerated_stop_nothing(
     scheme: str, validators: int, silent: set[int]
 ) -> None:

@@ -20,6 +20,7 @@ from flobc.protocol.blocks import compute_header_digest
 from tests.support.embedded import Simulation, build_settings
 from tests.support.forgers import ForgedRun, publish_nothing
 from tests.support.print_runs import ROUNDS, SCHEMES, describe_run
+from tests.support.selection import slow_except
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 TORCH_TASK = "digits:softmax"
@@ -50,7 +51,7 @@ def test_threads_workers_and_hash_seeds_do_not_matter(
 
 
 @pytest.mark.parametrize("scheme", SCHEMES)
-@pytest.mark.parametrize("seed", [0, 1, 2])
+@pytest.mark.parametrize("seed", slow_except([0, 1, 2], 0))
 def test_the_same_seed_makes_the_same_log(scheme: str, seed: int) -> None:
     simulations = [Simulation(build_settings(scheme, seed=seed, workers=workers)) for workers in (1, 3)]
     for simulation in simulations:
@@ -61,7 +62,7 @@ def test_the_same_seed_makes_the_same_log(scheme: str, seed: int) -> None:
     assert durations[0] == durations[1]
 
 
-@pytest.mark.parametrize("scheme", SCHEMES)
+@pytest.mark.parametrize("scheme", slow_except(SCHEMES, "bsp"))
 def test_another_seed_makes_another_chain(scheme: str) -> None:
     heads = set()
     models = set()

@@ -15,6 +15,7 @@ from flobc.protocol.trust import POLICIES
 from flobc.task_api.task import Task
 from flobc.tasks.synthetic import SyntheticOptions, build_synthetic_task
 from tests.support.embedded import Simulation, build_settings
+from tests.support.selection import slow_except
 
 KIB = 1024
 
@@ -37,7 +38,7 @@ def test_every_rule_with_every_codec(rule: str, codec: str) -> None:
     assert len({block.header.model for block in simulation.blocks}) == 2
 
 
-@pytest.mark.parametrize("scheme", ["ssp", "bap"])
+@pytest.mark.parametrize("scheme", slow_except(["ssp", "bap"], "ssp"))
 @pytest.mark.parametrize("rule", RULE_NAMES)
 def test_every_rule_with_late_updates(rule: str, scheme: str) -> None:
     """AGG: discounted updates, and fewer of them than some rules ask for."""
@@ -47,7 +48,7 @@ def test_every_rule_with_late_updates(rule: str, scheme: str) -> None:
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-@pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])
+@pytest.mark.parametrize("scheme", slow_except(["bsp", "ssp", "bap"], "bap"))
 def test_every_trust_policy_with_an_attacker(policy: str, scheme: str) -> None:
     """TRUST: never all zero, whoever attacks."""
     attacks = ("sign_flip:factor=3@0.25",)

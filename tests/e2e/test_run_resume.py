@@ -90,7 +90,7 @@ def require_undisturbed(simulation: Simulation) -> None:
     require_one_word_each(simulation)
 
 
-@pytest.mark.parametrize("scheme", SCHEMES)
+@pytest.mark.parametrize("scheme", slow_except(SCHEMES, "bsp", "bap"))
 @pytest.mark.parametrize("part", slow_except(range(6), 0))
 def test_a_run_killed_at_any_write_goes_on(scheme: str, part: int) -> None:
     """Every sixth write, from another one in each part: all of them together."""
@@ -140,7 +140,7 @@ def start_and_kill(root: Path, settings: ResolvedSettings, writes: int) -> None:
             simulation.close()
 
 
-@pytest.mark.parametrize("writes", [1, 8, 15, 22, 30, 36])
+@pytest.mark.parametrize("writes", slow_except([1, 8, 15, 22, 30, 36], 8, 30))
 def test_a_killed_run_goes_on_in_its_directory(tmp_path: Path, writes: int) -> None:
     settings = build_tried("bsp")
     start_and_kill(tmp_path / "run", settings, writes)
@@ -151,7 +151,7 @@ def test_a_killed_run_goes_on_in_its_directory(tmp_path: Path, writes: int) -> N
     assert report.height == ROUNDS
 
 
-@pytest.mark.parametrize("writes", range(1, 38, 3))
+@pytest.mark.parametrize("writes", slow_except(range(1, 38, 3), 4, 16, 28))
 def test_a_run_goes_on_after_a_power_cut(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, writes: int) -> None:
     """ROUND-15: what a seal speaks of is on disk before the seal: no validator can be made to seal another block."""
     settings, disk = build_tried("bsp"), Disk(monkeypatch)
@@ -163,7 +163,7 @@ def test_a_run_goes_on_after_a_power_cut(tmp_path: Path, monkeypatch: pytest.Mon
     assert verify_chain(open_chain(tmp_path / "left"), full=True).complete
 
 
-@pytest.mark.parametrize("writes", [2, 8, 30])
+@pytest.mark.parametrize("writes", slow_except([2, 8, 30], 8))
 @pytest.mark.parametrize("damage", ["cut", "bent"])
 def test_a_payload_that_a_crash_damaged_is_made_again(tmp_path: Path, writes: int, damage: str) -> None:
     settings, root = build_tried("bsp"), tmp_path / "run"

@@ -29,6 +29,7 @@ from flobc.protocol.messages import OptimizerState, Treatment
 from flobc.protocol.params import PICO
 from flobc.task_api.task import Evaluation, Examples, ModelInfo, Splits, TensorInfo, TrainResult, TrainSettings
 from tests.support import small_chain
+from tests.support.selection import slow_except
 from tests.support.settings import resolve_keywords
 
 pytestmark = pytest.mark.e2e
@@ -92,7 +93,7 @@ def test_the_preset_fedavg_equals_a_loop_in_torch_and_repeats():
     assert run_regression(rounds=6).state.head_digest == result.state.head_digest
 
 
-@pytest.mark.parametrize("name", ["nesterov", "adam"])
+@pytest.mark.parametrize("name", slow_except(["nesterov", "adam"], "adam"))
 def test_the_state_survives_a_restart_and_is_recomputed(name: str, tmp_path: Path):
     """AGG-44."""
     whole = run_regression(rounds=5, server_optimizer=name)

@@ -80,6 +80,7 @@ def test_a_block_and_its_export_are_evaluated_like_the_predictions(flobc):
     assert "needs --data" in flobc("model evaluate m.safetensors", 2)[1]
 
 
+@pytest.mark.slow
 def test_training_continues_with_new_rows_and_from_an_export(flobc):
     flobc(f"{RUN} --rounds 1 --dir run")
     assert "has changed" not in flobc("run --dir run --rounds 2")[1]

@@ -53,6 +53,7 @@ def test_residuals_survive_a_restart(tmp_path: Path, participation: str, codec: 
     assert all(len(list(folder.iterdir())) <= 2 for folder in tmp_path.glob("residuals/*"))
 
 
+@pytest.mark.slow
 def test_a_lost_residual_is_reported_and_changes_only_later_updates(tmp_path: Path, caplog) -> None:
     run_sparse(rounds=3, directory=tmp_path)
     for path in tmp_path.glob("residuals/0/*"):

@@ -3,8 +3,6 @@
 import json
 import math
 import shutil
-import subprocess
-import sys
 import zipfile
 from hashlib import sha256
 from pathlib import Path
@@ -160,6 +158,7 @@ def test_progress_of_an_export_ends_at_all(small_chain: Path, tmp_path: Path) ->
     assert seen == [(done, len(seen)) for done in range(1, len(seen) + 1)]
 
 
+@pytest.mark.slow
 @settings(max_examples=settings().max_examples * 3 // 2)
 @given(data=st.data())
 def test_any_flipped_byte_is_found_or_means_nothing(
@@ -355,18 +354,6 @@ def test_proof_from_an_export_holds(exported: Path) -> None:
     assert build_update_proof(reader, decision.update).decision == decision  # type: ignore[attr-defined]
     with pytest.raises(DataError, match="decides update"):
         build_update_proof(reader, bytes(32))
-
-
-@pytest.mark.slow
-def test_verifying_needs_no_torch(exported: Path) -> None:
-    """The ledger's image carries no torch."""
-    program = (
-        "import sys; from pathlib import Path; from flobc.chain.readers import open_chain; "
-        "from flobc.chain.verification import verify_chain; "
-        f"print(verify_chain(open_chain(Path({str(exported)!r})), full=True).complete, 'torch' in sys.modules)"
-    )
-    actual = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
-    assert actual.stdout.split() == ["True", "False"]
 
 
 def test_what_passes_for_a_model_is_not_exported(small_chain: Path, tmp_path: Path) -> None:

@@ -219,6 +219,7 @@ def test_a_broker_that_hangs_keeps_no_client_from_connecting(kafka_address: str)
             assert get_version(KafkaSettings(",".join(order), connect_timeout_s=6))
 
 
+@pytest.mark.slow
 def test_kafka_that_is_not_there_is_no_hang_and_leaves_no_threads(name: str) -> None:
     settings = impatient(f"127.0.0.1:{find_free_port()}", connect_timeout_s=0.5)
     before = set(threading.enumerate())

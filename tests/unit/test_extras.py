@@ -50,6 +50,7 @@ def test_the_base_reads_and_verifies_a_chain(tmp_path: Path) -> None:
     build_chain(tmp_path / "chain")
     program = """
 import flobc, flobc.cli.commands.run
+from flobc import Examples, Splits, Task, TrainSettings
 from flobc.cli.main import main
 for line in ("--help", "status chain", "chain export chain --readable --out a.flobc.zip", "verify --full a.flobc.zip"):
     assert main(line.split()) == 0, line

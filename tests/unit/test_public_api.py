@@ -3,8 +3,6 @@
 import doctest
 import inspect
 import re
-import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -44,11 +42,6 @@ def test_every_argument_is_described(name: str) -> None:
 def test_the_reference_has_every_name() -> None:
     listed = re.findall(r"(?m)^::: [\w.]+\.(\w+)$", (ROOT / "docs" / "api.md").read_text())
     assert sorted(listed) == sorted(NAMES)
-
-
-def test_a_task_without_torch_and_verification_do_not_load_it() -> None:
-    code = "import sys; from flobc import Examples, Splits, Task, TrainSettings, verify; print('torch' in sys.modules)"
-    assert subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout == "False\n"
 
 
 def test_invalid_name() -> None:

@@ -182,6 +182,7 @@ def test_the_command_reads_ledgers(result: RunResult, capsys: pytest.CaptureFixt
     assert json.loads(capsys.readouterr().out)["contributions"][0].items() <= result.contribution[0].items()
 
 
+@pytest.mark.slow
 def test_the_model_card_and_the_report_have_it(result: RunResult, tmp_path: Path) -> None:
     assert main(["model", "export", str(result.directory), "--out", str(tmp_path / "model")]) == 0
     best = result.contribution[0]

@@ -32,6 +32,7 @@ from flobc.protocol.messages import Fault, Mark, Treatment
 from flobc.protocol.roles.light_client import LightClient
 from flobc.runtime.metrics import ChainMetrics
 from flobc.runtime.participation_monitor import ShareReview
+from tests.support.selection import slow_except
 from tests.support.simulations import simulate_text
 from tests.support.waiting import PATIENCE_S
 
@@ -146,7 +147,7 @@ def test_validators_with_other_labels_are_noticed() -> None:
     assert "--lone-validator protects" in message
 
 
-@pytest.mark.parametrize("lie", ["random", "inflation", "collusion"])
+@pytest.mark.parametrize("lie", slow_except(["random", "inflation", "collusion"], "collusion"))
 def test_a_lying_validator_is_named(lie: str, tmp_path: Path) -> None:
     text = (
         "run: {trainers: 6, validators: 4, rounds: 6, sync: bsp}\n"

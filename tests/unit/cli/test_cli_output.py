@@ -45,13 +45,6 @@ def test_the_help_of_no_command_loads_torch() -> None:
     assert done.stdout == "False\n"
 
 
-def test_runs_and_exports_load_no_client_of_a_server() -> None:
-    code = "import sys, flobc.cli.commands.run, flobc.cli.commands.verify;"
-    code += "print({'grpc', 'kafka', 'redis'} & set(sys.modules))"
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert done.stdout == "set()\n"
-
-
 def test_version(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--version"]) == 0
     assert capsys.readouterr().out == f"flobc {__version__}\n"

@@ -15,6 +15,7 @@ from flobc.task_api.model_spec import build_model_spec
 from flobc.task_api.task import DataSource, Examples, TrainSettings
 from flobc.tasks.image_classification import load_digits
 from flobc.tasks.models import build_mlp, build_small_cnn
+from tests.support.selection import slow_except
 
 ONE_STEP = TrainSettings(optimizer="sgd", learning_rate=0.1, batch_size=8, steps=1, epochs=None)
 DIGITS = load_digits(DataSource())
@@ -34,12 +35,16 @@ def train(
 
 @pytest.mark.parametrize(
     ("attack", "task", "count", "minimum"),
-    [
-        ("linear_layer", PERCEPTRON, 1, 100),
+    slow_except(
+        [
+            ("linear_layer", PERCEPTRON, 1, 100),
+            ("linear_layer", PERCEPTRON, 8, 60),
+            ("gradient", PERCEPTRON, 2, 100),
+            ("gradient", CONVOLUTIONS, 1, 100),
+        ],
         ("linear_layer", PERCEPTRON, 8, 60),
         ("gradient", PERCEPTRON, 2, 100),
-        ("gradient", CONVOLUTIONS, 1, 100),
-    ],
+    ),
 )
 def test_images_come_back_from_one_step(attack: str, task: TorchTask, count: int, minimum: float) -> None:
     private, others = DIGITS.train[:count], [DIGITS.test[:100]]

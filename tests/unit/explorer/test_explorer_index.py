@@ -91,6 +91,7 @@ def list_questions(chain: MadeChain, index: Index) -> dict[str, Callable[[], obj
     }
 
 
+@pytest.mark.slow
 def test_no_question_costs_more_on_a_longer_chain(chain: MadeChain, indices: tuple[Index, Index]) -> None:
     short, long = indices
     on_short, on_long = (list_questions(chain, index) for index in indices)

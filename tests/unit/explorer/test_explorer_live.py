@@ -13,6 +13,7 @@ from flobc.adapters.prometheus import Metrics
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from tests.support.explored import ExploredChain, Viewer, explored
 from tests.support.scraping import scrape
+from tests.support.selection import slow_except
 
 
 def read_event(lines: Iterator[str], height: int) -> Any:
@@ -52,6 +53,7 @@ def test_a_chain_without_blocks_has_pages_too() -> None:
         assert "There are no blocks yet." not in viewer.get("/").text
 
 
+@pytest.mark.slow
 def test_pages_stay_while_the_ledger_is_away_and_go_on_when_it_is_back() -> None:
     with explored(3) as viewer:
         viewer.simulation.shut()
@@ -88,7 +90,11 @@ def drop_body(block: Block) -> Block:
 
 @pytest.mark.parametrize(
     ("lie", "rule"),
-    [(change_header, "CHAIN-6"), (cut_certificate, "CHAIN-6"), (change_score, "CHAIN-7"), (drop_body, "CHAIN-7")],
+    slow_except(
+        [(change_header, "CHAIN-6"), (cut_certificate, "CHAIN-6"), (change_score, "CHAIN-7"), (drop_body, "CHAIN-7")],
+        (change_header, "CHAIN-6"),
+        (change_score, "CHAIN-7"),
+    ),
 )
 def test_a_block_that_does_not_hold_is_marked_and_the_chain_goes_on(lie: Callable[[Block], Block], rule: str) -> None:
     simulation = ExploredChain()

@@ -7,6 +7,7 @@ from flobc.numerics.aggregation_rules import CLIPPED_MEAN, RULE_NAMES, RuleSpec,
 from flobc.numerics.codecs.chunking import EncodedSource, decode_update, encode_update
 from flobc.numerics.codecs.registry import get_codec
 from flobc.numerics.flat_vectors import Layout, tabulate
+from tests.support.selection import slow_except
 from tests.support.updates import aggregate as apply
 from tests.support.updates import get_selected
 
@@ -33,7 +34,7 @@ def set_threads():
 
 
 @pytest.mark.parametrize("name", RULE_NAMES)
-@pytest.mark.parametrize("scale", [0.003, 1e6])
+@pytest.mark.parametrize("scale", slow_except([0.003, 1e6], 0.003))
 @pytest.mark.parametrize("equal", [True, False])
 def test_threads_change_no_bit(name, scale, equal, set_threads):
     """AGG-9, over several ranges, and where learnt parameters end inside them."""

@@ -302,6 +302,7 @@ def test_a_validator_whose_shard_lacks_a_value_says_so(tmp_path: Path) -> None:
     assert "its shard's features have nan in row" in cause
 
 
+@pytest.mark.slow
 def test_a_validator_whose_shard_does_not_fit_the_model_says_so(tmp_path: Path) -> None:
     """It gives no votes at all, and evaluates again in vain."""
     with score_alone(MISFIT_TASK, tmp_path, Metrics()) as (processes, duty, told):

@@ -189,6 +189,7 @@ def test_a_ledger_that_keeps_all_blocks_deletes_none_after_a_gap(
         pruning.Pruner(simulation.genesis, stores, simulation.open_topics().log, simulation.ask).find_start()
 
 
+@pytest.mark.slow
 def test_a_checkpoint_beyond_the_end_of_the_log_is_not_used(simulation: ServiceSimulation) -> None:
     """A validator that went on would act on a state that nobody else has."""
     simulation.start()

@@ -49,6 +49,7 @@ def test_a_stolen_key_does_not_open_old_updates(simulation: ServiceSimulation) -
     assert len(stores.keys.load()) <= 3
 
 
+@pytest.mark.slow
 def test_a_trainer_with_old_keys_for_one_validator_is_named(
     simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:

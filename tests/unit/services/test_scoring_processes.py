@@ -67,6 +67,7 @@ def test_a_worker_finds_what_this_process_finds_and_a_killed_one_is_replaced(
         processes.evaluate(DUTY)
 
 
+@pytest.mark.slow
 def test_a_worker_that_cannot_have_its_shard_says_why(tmp_path: Path) -> None:
     processes = ScoringProcesses(build_settings(tmp_path, shards=1), FEDERATION.genesis, Metrics())
     try:

@@ -252,6 +252,7 @@ sys.exit(run_service("flobc-node", "Is a node.", LedgerSettings, run, arguments=
     assert any("Traceback" in json.loads(line).get("error", "") for line in lines)
 
 
+@pytest.mark.slow
 def test_a_stuck_job_does_not_keep_a_failed_service_alive() -> None:
     program = """
 import threading

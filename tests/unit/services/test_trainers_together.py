@@ -18,6 +18,7 @@ from flobc_trainer.service import TrainerHost
 from flobc_trainer.update_spool import recall_headers
 from tests.support.dialogue import build_joint_params
 from tests.support.memory_peers import MemoryLedgerPeer
+from tests.support.selection import slow_except
 from tests.support.services import TASK, Service, ServiceSimulation, SilentUpdates
 from tests.support.settings import make_settings
 from tests.support.waiting import PATIENCE_S, wait_until
@@ -66,7 +67,7 @@ def require_no_conflict(simulation: ServiceSimulation) -> None:
     assert not any(block.body.evidence for block in simulation.get_blocks())
 
 
-@pytest.mark.parametrize("joint", [False, True])
+@pytest.mark.parametrize("joint", slow_except([False, True], True))
 @pytest.mark.parametrize("simulation", [("bsp", ENDLESS_MS), ("bap", ENDLESS_MS)], indirect=True)
 def test_three_trainers_of_one_process_make_a_chain(simulation: ServiceSimulation, joint: bool) -> None:
     simulation.start_trainers(TRAINERS, joint=joint)

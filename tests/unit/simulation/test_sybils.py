@@ -46,6 +46,7 @@ def test_an_invitation_lets_in_as_many_as_it_is_for(tmp_path) -> None:
     assert count_admissions(actual.state).total() == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "attack", ["sign_flip", *(pytest.param(name, marks=pytest.mark.slow) for name in ("zero", "alie"))]
 )
