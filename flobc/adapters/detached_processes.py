@@ -12,6 +12,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+import psutil
+
 from flobc.errors import FlobcError, UsageError
 
 _POLL_S = 0.05
@@ -88,8 +90,6 @@ class DetachedProcess:
 
     def _measure_cpu_s(self) -> float:
         """Return the CPU seconds of the process and its running children so far, or 0 if it has ended."""
-        import psutil  # noqa: PLC0415 - the explorer's image imports this module, and has no psutil
-
         pid = self.pid
         total_s = 0.0
         if pid is not None:

@@ -262,7 +262,7 @@ class LazyCommand:
 
 
 class Program(Group):
-    """The top level. It imports only the command that is called, because some images lack the others' packages.
+    """The top level. It imports only the command that is called, because the others may need a missing extra.
 
     Args:
         sections: The top-level words by the heading under which the help lists them.
@@ -288,7 +288,7 @@ class Program(Group):
         for word in self.words:
             try:
                 group = self.get_command(ctx, word)
-            except ImportError:  # an image without this command's packages
+            except ImportError:  # this command needs a missing extra
                 continue
             if isinstance(group, Group) and name in group.commands:
                 inner.append(f"'{word} {name}'")

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+from safetensors.numpy import save
 
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.stores import encode_model
@@ -194,8 +195,6 @@ def _encode_tensors(
     """Return the contents of the safetensors file."""
     if has_capability(task, ExportableTask):
         return task.encode_model(model, genesis.model)
-    from safetensors.numpy import save  # noqa: PLC0415 - the ledger's image has no safetensors
-
     places = place_tensors(genesis.model.tensors)
     frozen = {} if encoding is None else {ENCODING: np.frombuffer(format_encoding(encoding), np.uint8)}
     return save({tensor.name: model[start:stop].reshape(tensor.shape) for tensor, start, stop in places} | frozen)

@@ -118,28 +118,6 @@ def build_paper_cnn() -> nn.Module:
     return model
 
 
-def build_lenet() -> nn.Module:
-    """Return the CNN of NIID-Bench: 44,426 parameters, for (N, 1, 28, 28) images.
-
-    The original applies ReLU before pooling. The other order computes the same function with a quarter of the values.
-    **Source**: Li, Diao, Chen and He 2022, section 5; LeCun et al. 1998.
-    """
-    return nn.Sequential(
-        ChannelsLastConv2d(1, 6, 5),  # (N, 6, 24, 24)
-        nn.MaxPool2d(2),
-        nn.ReLU(),
-        ChannelsLastConv2d(6, 16, 5),  # (N, 16, 8, 8)
-        nn.MaxPool2d(2),
-        nn.ReLU(),
-        ChannelsLastFlatten(),  # (N, 256)
-        nn.Linear(256, 120),
-        nn.ReLU(),
-        nn.Linear(120, 84),
-        nn.ReLU(),
-        nn.Linear(84, 10),
-    )
-
-
 def build_small_cnn(classes: int = 10) -> nn.Module:
     """Return a CNN with two convolutions for (N, 1, 8, 8) images."""
     return nn.Sequential(

@@ -19,13 +19,14 @@ from functools import partial
 
 import numpy as np
 import numpy.typing as npt
+from torch import nn
 
 from flobc.data.mnist_files import read_idx_bytes, read_idx_pair, require_image_set
 from flobc.data.partitioning import split_stratified
 from flobc.errors import DataError
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.task_api.task import DataSource, Examples, Splits, TrainSettings
-from flobc.tasks.models import build_lenet, build_mlp
+from flobc.tasks.models import ChannelsLastConv2d, ChannelsLastFlatten, build_mlp
 
 Pixels = npt.NDArray[np.float32]
 Shift = Callable[[Pixels], Pixels]
@@ -86,6 +87,28 @@ def load_niid_bench(source: DataSource) -> Splits:
     held_out = read_idx_pair(directory, "t10k")
     fifth = len(held_out) // 5
     return Splits(read_idx_pair(directory, "train"), *split_stratified(held_out, (fifth, len(held_out) - fifth)))
+
+
+def build_lenet() -> nn.Module:
+    """Return the CNN of NIID-Bench: 44,426 parameters, for (N, 1, 28, 28) images.
+
+    The original applies ReLU before pooling. The other order computes the same function with a quarter of the values.
+    **Source**: Li, Diao, Chen and He 2022, section 5; LeCun et al. 1998.
+    """
+    return nn.Sequential(
+        ChannelsLastConv2d(1, 6, 5),  # (N, 6, 24, 24)
+        nn.MaxPool2d(2),
+        nn.ReLU(),
+        ChannelsLastConv2d(6, 16, 5),  # (N, 16, 8, 8)
+        nn.MaxPool2d(2),
+        nn.ReLU(),
+        ChannelsLastFlatten(),  # (N, 256)
+        nn.Linear(256, 120),
+        nn.ReLU(),
+        nn.Linear(120, 84),
+        nn.ReLU(),
+        nn.Linear(84, 10),
+    )
 
 
 def build_sites_task(variant: str, shift: Shift) -> TorchTask:

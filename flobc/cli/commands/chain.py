@@ -145,7 +145,7 @@ def show_new_blocks(reader: ChainReader, path: Path | None, until: int | None, c
         console.say(f"Nothing is running in {path}; waiting for new blocks. Ctrl-C stops this.")
     is_live = not (console.json or is_plain(sys.stdout))
     if is_live:
-        from flobc.cli.progress import WINDOW, LiveWatch  # noqa: PLC0415 - the ledger's image does not include rich
+        from flobc.cli.progress import WINDOW, LiveWatch  # noqa: PLC0415 - loads rich, which only a terminal needs
     elif not console.json:
         print_row(BLOCK_TITLES)
     first = max(reader.first, height - (WINDOW if is_live else LAST_BLOCKS) + 1)

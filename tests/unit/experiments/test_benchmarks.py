@@ -13,7 +13,7 @@ from flobc.data.mnist_files import find_image_set
 from flobc.federation.data_shards import build_shards
 from flobc.task_api.task import DataSource, Splits
 from flobc.tasks import get_task
-from flobc.tasks.models import build_lenet
+from flobc_benchmarks import build_lenet
 from tests.support.settings import make_settings
 
 needs_images = pytest.mark.skipif(find_image_set("fashion-mnist", None) is None, reason="needs dataset-fashion-mnist")

@@ -12,6 +12,7 @@ from flobc.cli.run_directories import check_parent_folder
 from flobc.cli.shared_options import DIR, FILE
 from flobc.config.parameters import PARAMETERS
 from flobc.config.value_types import path, text, whole
+from flobc.config.yaml_loader import write_data
 from flobc.errors import UsageError
 from flobc.ops.task_image.builder import Recipe, build_task_image
 from flobc.ops.task_image.values import build_values
@@ -66,8 +67,6 @@ def build_image(recipe: Recipe, values_file: Path | None, trainers: int, console
 
     FOLDER holds a task with its requirements.txt, or a Flower app. The command requires Docker.
     """
-    from flobc.config.yaml_loader import write_data  # noqa: PLC0415 - a ledger's image has no yaml
-
     values_file = values_file or recipe.folder / "image-values.yaml"
     if recipe.folder.is_dir():
         check_parent_folder(values_file)
