@@ -13,17 +13,7 @@ from numpy.typing import NDArray
 
 from flobc.adapters.filesystem.record_log import FileLog
 from flobc.adapters.filesystem.stores import FileBlocks, FileModels, FilePayloads, FileSeals
-from flobc.adapters.memory_stores import (
-    MemoryBlocks,
-    MemoryCheckpoints,
-    MemoryLog,
-    MemoryModelIndex,
-    MemoryModels,
-    MemoryPayloads,
-    MemorySeals,
-    MemoryStates,
-    MemorySteps,
-)
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryLog, MemoryModels, MemoryPayloads, MemorySeals
 from flobc.adapters.redis.client import RedisClient
 from flobc.adapters.redis.stores import (
     LedgerStores,
@@ -36,6 +26,7 @@ from flobc.adapters.redis.stores import (
 )
 from flobc.ports.stores import BlockStore, ModelStore, PayloadStore, RecordLog, SealStore, StateStore
 from flobc.task_api.model_digest import compute_model_digest
+from tests.support.memory_stores import MemoryCheckpoints, MemoryModelIndex, MemoryStates, MemorySteps
 from tests.support.redis_server import redis_address, redis_client
 
 GENESIS_HEAD = bytes(range(32))

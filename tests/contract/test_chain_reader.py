@@ -15,7 +15,7 @@ import pytest
 from flobc.adapters.filesystem.object_store import FolderStore
 from flobc.adapters.filesystem.stores import get_block_path
 from flobc.adapters.grpc import LedgerServer
-from flobc.adapters.memory_stores import MemoryBlocks, MemoryStates
+from flobc.adapters.memory_stores import MemoryBlocks
 from flobc.chain.archive import archive_chain, list_parts
 from flobc.chain.export import export_chain
 from flobc.chain.readers import ChainReader, base, open_chain
@@ -28,6 +28,7 @@ from flobc.errors import DataError, TransientError
 from flobc.protocol.blocks import Block, compute_header_digest
 from flobc.protocol.consensus.state import build_initial_state, compute_state_digest
 from flobc.protocol.encoding import encode
+from tests.support.memory_stores import MemoryStates
 from tests.support.served_chain import ServedChain, drop_body
 from tests.support.small_chain import ROUNDS, build_chain, copy_chain, get_stores, load_block, read_records
 from tests.support.stopped_system import build_stopped_system

@@ -16,10 +16,11 @@ import pytest
 
 from flobc.adapters.grpc import BlobClient, BlobServer, LedgerClient, LedgerServer, Timeouts
 from flobc.adapters.grpc.resumable_downloads import ModelDownload, PayloadDownload
-from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryPayloads, MemoryStates
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryPayloads
 from flobc.errors import DataError, TransientError, UsageError
 from flobc.protocol.blocks import Block
 from flobc.protocol.messages import compute_update_id
+from tests.support.memory_stores import MemoryStates
 from tests.support.payloads import build_payload
 from tests.support.ports import Proxy
 from tests.support.served_chain import SIZE, Flaky, ServedChain, build_model, drop_body

@@ -15,13 +15,14 @@ import pytest
 
 from flobc.adapters.grpc import BlobClient, BlobServer, LedgerClient, LedgerServer, Timeouts
 from flobc.adapters.grpc.servicers import MAX_OLDER_MODELS
-from flobc.adapters.memory_stores import MemoryPayloads, MemoryStates
+from flobc.adapters.memory_stores import MemoryPayloads
 from flobc.chain.model_history import ModelHistory
 from flobc.errors import DataError
 from flobc.node.model_updates import ModelUpdater
 from flobc.ports.ledger_client import MAX_PAGE
 from flobc_trainer.update_spool import SavedModelFiles
 from tests.support.dialogue import digest
+from tests.support.memory_stores import MemoryStates
 from tests.support.selection import slow_except
 from tests.support.stepped_chain import SIZE, SteppedChain, build_ledger_stores
 from tests.support.waiting import PATIENCE_S, wait_until

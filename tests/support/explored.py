@@ -15,7 +15,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from flobc.adapters.grpc import LedgerServer, Timeouts
-from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryStates
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels
 from flobc.chain.readers.remote_ledgers import watch_ledgers
 from flobc.errors import DataError
 from flobc.explorer.server import WebServer
@@ -30,6 +30,7 @@ from flobc.protocol.messages import Fault
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from flobc.task_api.model_digest import compute_model_digest
 from tests.support.dialogue import Chain, digest
+from tests.support.memory_stores import MemoryStates
 from tests.support.waiting import PATIENCE_S
 
 HOSTILE = "<script>alert(1)</script><img src=x onerror=alert(2)>\"'&{{7*7}}"

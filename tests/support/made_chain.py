@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import numpy as np
 
-from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryStates
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels
 from flobc.protocol.blocks import (
     Block,
     Body,
@@ -25,6 +25,7 @@ from flobc.protocol.encoding import compute_digest, encode
 from flobc.protocol.genesis import get_quorum
 from flobc.protocol.messages import Fault, Seal, Treatment, UpdateHeader, compute_update_id, sign
 from tests.support.dialogue import Chain, digest
+from tests.support.memory_stores import MemoryStates
 
 TRAINERS, VALIDATORS = 10, 4
 

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryPayloads, MemoryStates
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryPayloads
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
@@ -17,6 +17,7 @@ from flobc.protocol.genesis import Genesis, ModelSpec, TensorSpec
 from flobc.protocol.messages import UpdateHeader
 from flobc.task_api.model_digest import compute_model_digest
 from tests.support.dialogue import Chain
+from tests.support.memory_stores import MemoryStates
 
 SIZE = 400_001
 """Coordinates of a model: four pieces of a stream, the last one short."""

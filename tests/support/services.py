@@ -15,16 +15,7 @@ from numpy.typing import NDArray
 from flobc.adapters.filesystem.decryption_key_store import FileReadingKeys, FileSecrets
 from flobc.adapters.filesystem.record_log import FileLastHeader
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads
-from flobc.adapters.memory_stores import (
-    MemoryBlocks,
-    MemoryCheckpoints,
-    MemoryModelIndex,
-    MemoryModels,
-    MemoryPayloads,
-    MemorySeals,
-    MemoryStates,
-    MemorySteps,
-)
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryPayloads, MemorySeals
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.model_history import ModelHistory
 from flobc.config.resolved_settings import ResolvedSettings
@@ -56,6 +47,7 @@ from flobc_trainer.service import TrainerHost, TrainerService, follow_models
 from flobc_trainer.update_spool import TrainerStorage, recall_headers
 from flobc_validator.service import ServiceParts, ValidatorService
 from tests.support.memory_peers import MemoryLedgerPeer
+from tests.support.memory_stores import MemoryCheckpoints, MemoryModelIndex, MemoryStates, MemorySteps
 from tests.support.memory_topics import MemoryBroker
 from tests.support.waiting import PATIENCE_S, wait_until
 

@@ -15,7 +15,7 @@ import pytest
 from examples.numpy_task import task
 from flobc import RunResult, run
 from flobc.adapters.grpc import LedgerServer
-from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryStates
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels
 from flobc.chain import contribution
 from flobc.chain.contribution import ContributionTotals, compute_factors, describe_range, estimate_block, read_statement
 from flobc.cli.main import main
@@ -25,6 +25,7 @@ from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import Losses
 from tests.support.dialogue import Chain, build_joint_params
 from tests.support.empty_reader import EmptyReader
+from tests.support.memory_stores import MemoryStates
 
 ROUNDS, TRAINERS = 8, 6
 OPTIONS = {"task": "examples.numpy_task:task", "trainers": TRAINERS, "validators": 4, "workers": 1}

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from flobc.adapters.filesystem.key_files import create_key_file
-from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryStates
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels
 from flobc.chain import member_requests
 from flobc.chain.block_checks import read_certified_state
 from flobc.chain.invitations import (
@@ -36,6 +36,7 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Join, encode_record, verify_message
 from tests.support.dialogue import OPERATOR, Chain, build_genesis, build_params, identity
 from tests.support.memory_peers import MemoryLedgerPeer
+from tests.support.memory_stores import MemoryStates
 from tests.support.selection import slow_except
 from tests.support.services import TASK, ServiceSimulation, SilentUpdates
 from tests.support.settings import make_settings

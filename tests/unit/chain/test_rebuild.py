@@ -9,14 +9,7 @@ from typing import Any
 
 import pytest
 
-from flobc.adapters.memory_stores import (
-    MemoryBlocks,
-    MemoryCheckpoints,
-    MemoryModelIndex,
-    MemoryModels,
-    MemoryStates,
-    MemorySteps,
-)
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.export import export_chain
 from flobc.chain.readers import ChainReader, open_chain
@@ -30,6 +23,7 @@ from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis
 from tests.support.memory_peers import MemoryLedgerPeer
+from tests.support.memory_stores import MemoryCheckpoints, MemoryModelIndex, MemoryStates, MemorySteps
 from tests.support.memory_topics import MemoryBroker
 from tests.support.small_chain import (
     ROUNDS,

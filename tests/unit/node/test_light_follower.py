@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from numpy.typing import NDArray
 
-from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels, MemoryStates
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels
 from flobc.errors import DataError, FlobcError, RemoteProtocolError, TransientError, VerificationError
 from flobc.node import chain_followers as light_follower
 from flobc.node.chain_followers import LightFollower
@@ -25,6 +25,7 @@ from tests.support.dialogue import Chain, digest, fingerprint, identity
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.light import verify_headers
 from tests.support.memory_peers import MemoryLedgerPeer
+from tests.support.memory_stores import MemoryStates
 
 ROUNDS = 3
 

@@ -15,7 +15,7 @@ import numpy as np
 import pytest
 
 from flobc.adapters.filesystem.stores import FileModels
-from flobc.adapters.memory_stores import MemoryModels, MemoryStates
+from flobc.adapters.memory_stores import MemoryModels
 from flobc.adapters.prometheus import Metrics
 from flobc.errors import DataError, TransientError
 from flobc.federation.data_shards import ShardAssignment, find_nonfinite_training_value, load_training_shards
@@ -35,6 +35,7 @@ from tests.support.dialogue import Chain, build_params
 from tests.support.gappy_task import TRAINING_PLACE
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.memory_peers import MemoryLedgerPeer
+from tests.support.memory_stores import MemoryStates
 from tests.support.services import ServiceSimulation, SilentUpdates
 from tests.support.settings import make_settings
 from tests.support.waiting import wait_until

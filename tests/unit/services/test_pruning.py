@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.memory_stores import MemoryBlocks, MemoryCheckpoints, MemoryPayloads, MemorySeals
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryPayloads, MemorySeals
 from flobc.errors import DataError, TransientError
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log
@@ -17,6 +17,7 @@ from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
 from flobc.runtime import log_start_position
 from flobc_ledger import pruning
 from tests.support.dialogue import build_joint_params
+from tests.support.memory_stores import MemoryCheckpoints
 from tests.support.services import TASK, ServiceSimulation
 from tests.support.settings import make_settings
 from tests.support.waiting import wait_until
