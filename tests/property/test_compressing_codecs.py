@@ -179,7 +179,7 @@ def test_a_malformed_payload_allocates_nothing_large(content: bytes) -> None:
     assert peak < 4 * size / 20
 
 
-@pytest.mark.parametrize("rule", slow_except(RULE_NAMES, "mean", "multi_krum"))
+@pytest.mark.parametrize("rule", slow_except(RULE_NAMES, "weighted_mean", "multi_krum"))
 @given(seed=seeds, kind=kinds, discount=st.sampled_from([0, 1, 777, 65_536]))
 def test_rules_give_the_same_bytes_from_entries_as_from_whole_vectors(
     rule: str, seed: int, kind: str, discount: int
