@@ -30,7 +30,7 @@ from flobc.config.parameters import PARAMETERS, TRAINING, Given, expand_argument
 from flobc.config.resolved_settings import Purpose, ResolvedSettings
 from flobc.data.partitioning import parse_scheme
 from flobc.did_you_mean import suggest
-from flobc.errors import DataError, ParameterError, UsageError
+from flobc.errors import DataError, MissingExtraError, ParameterError, UsageError
 from flobc.federation import privacy_defaults
 from flobc.federation.presets import ADAPTABLE, IMPLIED, PRESETS
 from flobc.plugins import load_own_rules, pin_rule
@@ -174,7 +174,7 @@ def list_preset_values(name: str) -> dict[str, Any]:
 def _load_task(name: str) -> Task:
     try:
         return get_task(name)
-    except DataError:
+    except (DataError, MissingExtraError):
         raise
     except UsageError as error:
         raise ParameterError("task", str(error)) from error

@@ -13,6 +13,7 @@ from pathlib import Path
 from flobc.data.task_uri import PREFIX, parse_data_name
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
+from flobc.extras import explaining_missing_extras, require_extras
 from flobc.task_api.capabilities import validate_capabilities
 from flobc.task_api.task import Task, TrainSettings
 from flobc.tasks.synthetic import SyntheticOptions, build_synthetic_task
@@ -23,6 +24,7 @@ _FLOWER_NAME = re.compile(r"(?P<path>.*?)(?P<overrides>(\s+[\w.-]+=.*)?)", re.DO
 
 
 def _build_images(name: str, model: str) -> Task:
+    require_extras("torch")
     from flobc.tasks.image_classification import build_image_task  # noqa: PLC0415 - loads torch, which takes seconds
 
     return build_image_task(name, model)
@@ -46,6 +48,7 @@ def _build_flower(text: str) -> Task:
 
 
 def _build_own(options: str) -> Task:
+    require_extras("torch", "data")
     from flobc.tasks.own_data import DataTask  # noqa: PLC0415 - as above
 
     return DataTask(parse_data_name(options))
@@ -63,6 +66,7 @@ def shipped_names() -> tuple[str, ...]:
     return tuple(_SHIPPED)
 
 
+@explaining_missing_extras()
 def get_task(text: str) -> Task:
     """Return the task that a name means, as ``--task`` does.
 

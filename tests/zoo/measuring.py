@@ -100,7 +100,7 @@ def require_export(architecture: Architecture, directory: Path) -> None:
     if isinstance(task, TorchTask):
         actual, last = (
             _evaluate_file(task, settings, directory / "model.safetensors"),
-            result.tests[result.federation.settings.rounds],
+            result.tests[2],
         )
         assert math.isclose(actual.loss, last.loss, rel_tol=0.02) or _draws(architecture)
 

@@ -16,7 +16,8 @@ from flobc.protocol.consensus.state import ChainState, build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Forget, encode_record, sign
-from tests.support.services import ServiceSimulation, wait_until
+from tests.support.services import ServiceSimulation
+from tests.support.waiting import wait_until
 
 
 class SimulationReader(KafkaLogReader):
@@ -60,6 +61,7 @@ def forget(simulation: ServiceSimulation, before: int, members: Sequence[Identit
     wait_until(is_done, "that all validators have forgotten")
 
 
+@pytest.mark.slow
 def test_a_trainer_has_its_updates_forgotten(simulation: ServiceSimulation) -> None:
     """PRIV-9, PRIV-10: nothing that any validator still has opens them, and all others can be opened."""
     copies = simulation.open_topics()

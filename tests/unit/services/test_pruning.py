@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.adapters.memory_stores import MemoryBlocks, MemoryCheckpoints, MemoryPayloads, MemorySeals
+from flobc.adapters.memory_stores import MemoryBlocks, MemoryPayloads, MemorySeals
 from flobc.errors import DataError, TransientError
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.consensus.state_machine import fold_log
@@ -17,8 +17,10 @@ from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
 from flobc.runtime import log_start_position
 from flobc_ledger import pruning
 from tests.support.dialogue import build_joint_params
-from tests.support.services import TASK, ServiceSimulation, wait_until
+from tests.support.memory_stores import MemoryCheckpoints
+from tests.support.services import TASK, ServiceSimulation
 from tests.support.settings import make_settings
+from tests.support.waiting import wait_until
 
 KEPT = 8
 ROUNDS = 3 * KEPT
@@ -77,6 +79,7 @@ def test_old_blocks_states_and_records_are_deleted(simulation: ServiceSimulation
     require_continuous(simulation)
 
 
+@pytest.mark.slow
 def test_a_validator_that_lost_its_disk_continues_from_a_checkpoint(simulation: ServiceSimulation) -> None:
     """CHAIN-20: it is needed for the quorum, so the chain goes on only if it works."""
     simulation.start()
@@ -92,6 +95,7 @@ def test_a_validator_that_lost_its_disk_continues_from_a_checkpoint(simulation: 
     require_continuous(simulation)
 
 
+@pytest.mark.slow
 def test_a_ledger_that_lost_its_store_begins_at_a_checkpoint(simulation: ServiceSimulation) -> None:
     simulation.start()
     wait_for_pruning(simulation)
@@ -109,6 +113,7 @@ def test_a_ledger_that_lost_its_store_begins_at_a_checkpoint(simulation: Service
     require_continuous(simulation)
 
 
+@pytest.mark.slow
 def test_a_ledger_that_was_stopped_leaves_no_gap(simulation: ServiceSimulation) -> None:
     """It continues from its own checkpoint, and the log still has what follows, because nobody else deletes it."""
     simulation.start()
@@ -121,6 +126,7 @@ def test_a_ledger_that_was_stopped_leaves_no_gap(simulation: ServiceSimulation) 
     require_continuous(simulation)
 
 
+@pytest.mark.slow
 def test_nobody_acts_on_a_wrong_offset(simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch) -> None:
     """CHAIN-20: the one thing in a checkpoint that nothing proves."""
     simulation.start()
@@ -146,6 +152,7 @@ def test_nobody_acts_on_a_wrong_offset(simulation: ServiceSimulation, monkeypatc
         simulation.start_validator(3)
 
 
+@pytest.mark.slow
 def test_without_a_checkpoint_a_late_node_waits(simulation: ServiceSimulation) -> None:
     simulation.start()
     wait_for_pruning(simulation)
@@ -156,6 +163,7 @@ def test_without_a_checkpoint_a_late_node_waits(simulation: ServiceSimulation) -
         simulation.start_validator(3)
 
 
+@pytest.mark.slow
 def test_the_log_stays_whole_while_no_validator_can_start_without_it(
     simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -167,6 +175,7 @@ def test_the_log_stays_whole_while_no_validator_can_start_without_it(
     assert get_start(simulation) == 0
 
 
+@pytest.mark.slow
 def test_a_ledger_that_keeps_all_blocks_deletes_none_after_a_gap(
     simulation: ServiceSimulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -181,6 +190,7 @@ def test_a_ledger_that_keeps_all_blocks_deletes_none_after_a_gap(
         pruning.Pruner(simulation.genesis, stores, simulation.open_topics().log, simulation.ask).find_start()
 
 
+@pytest.mark.slow
 def test_a_checkpoint_beyond_the_end_of_the_log_is_not_used(simulation: ServiceSimulation) -> None:
     """A validator that went on would act on a state that nobody else has."""
     simulation.start()

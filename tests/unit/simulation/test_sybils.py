@@ -30,6 +30,7 @@ def count_admissions(state):
     return Counter(entry.admitted_height for key, entry in state.core.trainers.items() if NUMBERS[key] >= HONEST)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("admission", ["open", "invite"])
 def test_caps_hold_whoever_floods(tmp_path, admission) -> None:
     # CHAIN-9
@@ -45,6 +46,7 @@ def test_an_invitation_lets_in_as_many_as_it_is_for(tmp_path) -> None:
     assert count_admissions(actual.state).total() == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "attack", ["sign_flip", *(pytest.param(name, marks=pytest.mark.slow) for name in ("zero", "alie"))]
 )
