@@ -99,7 +99,7 @@ def require_export(architecture: Architecture, directory: Path) -> None:
     export_model(reader, directory / "model.safetensors", task=task)
     if isinstance(task, TorchTask):
         actual, last = (
-            _evaluate_file(task, settings, directory / "model.safetensors"),
+            _evaluate_file(task, result.federation.settings, directory / "model.safetensors"),
             result.tests[2],
         )
         assert math.isclose(actual.loss, last.loss, rel_tol=0.02) or _draws(architecture)
