@@ -20,7 +20,8 @@ from pathlib import Path
 from types import ModuleType
 
 from flobc.did_you_mean import suggest
-from flobc.errors import PACKAGES, DataError, UsageError
+from flobc.errors import PACKAGES, DataError, MissingExtraError, UsageError
+from flobc.extras import explaining_missing_extras
 
 REQUIREMENTS = "requirements.txt"
 _INCLUDED = re.compile(r"(?:-r|--requirement)[ =]*(\S+)")
@@ -181,8 +182,10 @@ def import_current(source: str, code: Code) -> object:
 def import_module(module_name: str, folder: Path) -> ModuleType:
     """Return a user's module, which is searched in ``folder`` first. **Raises** UsageError."""
     try:
-        with _looking_first(folder):
+        with _looking_first(folder), explaining_missing_extras():
             return importlib.import_module(module_name)
+    except MissingExtraError:
+        raise
     except Exception as error:  # the user's own module may raise anything
         missing = error.name if isinstance(error, ModuleNotFoundError) else None
         if missing is None:  # transformers raises a ModuleNotFoundError without a name

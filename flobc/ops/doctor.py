@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from importlib.metadata import PackageNotFoundError, version
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Literal
 
@@ -79,7 +78,7 @@ _LAST_BYTES = 4_096
 
 
 def check_versions() -> Iterator[CheckResult]:
-    """Yield the installed versions, and whether they support the chain's protocol version."""
+    """Yield the installed versions."""
     python_version = platform.python_version()
     if sys.version_info >= OLDEST_PYTHON:
         yield CheckResult("ok", "python", python_version)
@@ -90,8 +89,6 @@ def check_versions() -> Iterator[CheckResult]:
         yield CheckResult("ok", "torch", version("torch"))
     except PackageNotFoundError:
         yield CheckResult("warning", "torch", "not installed: trainers and validators need it, ledgers do not.")
-    if find_spec("crc32c") is None:
-        yield CheckResult("warning", "crc32c", "not installed, so Kafka is read at a few MB/s only.")
 
 
 def check_store(usage: Usage, root: Path | None) -> CheckResult:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -12,13 +11,14 @@ import pytest
 from flobc.adapters.opentelemetry import open_tracer
 from flobc.adapters.opentelemetry.tracer import SpanFile
 from flobc.errors import UsageError
+from flobc.extras import explaining_missing_extras
 from flobc.ops.local.free_ports import find_free_port
 from flobc.ports.telemetry import MAX_TRACES, get_span_id, get_trace_id, read_traceparent
 from tests.support.collector import collecting
 from tests.support.spans import TRACE
+from tests.support.waiting import NEVER_S, finish
 
 ENDPOINT = "OTEL_EXPORTER_OTLP_ENDPOINT"
-CLOSE_LIMIT_S = 6.0
 
 
 @pytest.fixture(autouse=True)
@@ -62,14 +62,14 @@ def test_a_collector_receives_every_span(monkeypatch: pytest.MonkeyPatch) -> Non
     assert span.end_time_unix_nano >= span.start_time_unix_nano > 0
 
 
+@pytest.mark.slow
 def test_a_collector_that_is_away_keeps_no_service_from_ending(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(ENDPOINT, f"http://127.0.0.1:{find_free_port()}")
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_TIMEOUT", str(NEVER_S))
     tracer = open_tracer("flobc-ledger", "here:1")
     for _ in range(10):
         tracer.start("record").end()
-    start_s = time.monotonic()
-    tracer.close()
-    assert time.monotonic() - start_s < CLOSE_LIMIT_S
+    finish(tracer.close)
 
 
 def test_without_a_collector_places_are_made_all_the_same() -> None:
@@ -116,13 +116,10 @@ def test_a_library_that_is_switched_off_makes_no_places(monkeypatch: pytest.Monk
 
 def test_an_exporter_that_is_missing_is_named_in_one_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(ENDPOINT, "http://localhost:4317")
-    monkeypatch.setitem(sys.modules, "opentelemetry.exporter.otlp.proto.grpc.trace_exporter", None)
-    with pytest.raises(UsageError) as caught:
+    for name in ("opentelemetry.exporter.otlp.proto.grpc", "opentelemetry.exporter.otlp.proto.grpc.trace_exporter"):
+        monkeypatch.setitem(sys.modules, name, None)
+    with pytest.raises(UsageError, match="extra 'tracing'"), explaining_missing_extras():
         open_tracer("flobc-trainer", "here:1")
-    assert str(caught.value) == (
-        "OTEL_EXPORTER_OTLP_ENDPOINT is set, but opentelemetry-exporter-otlp-proto-grpc is missing; install "
-        "flobc[tracing], or unset the variable."
-    )
 
 
 def test_another_protocol_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -34,6 +34,7 @@ def verify(model: Path, public: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.slow
 def test_a_signed_model(root: Path, tmp_path: Path) -> None:
     pytest.importorskip("model_signing")
     out = tmp_path / "model"
@@ -54,7 +55,7 @@ def test_invalid_signing_without_its_library(
     monkeypatch.setitem(sys.modules, "model_signing", None)
     capsys.readouterr()
     assert main(["model", "export", str(root), "--out", str(tmp_path / "model"), "--sign", "key.pem", "--quiet"]) == 2
-    assert "pip install 'flobc[provenance]'" in capsys.readouterr().err
+    assert "extra 'provenance'" in capsys.readouterr().err
     assert not list(tmp_path.iterdir())
 
 

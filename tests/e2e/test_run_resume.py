@@ -26,6 +26,7 @@ from flobc.simulation.runner import open_stores
 from tests.support.crashes import Killed, KillSwitch
 from tests.support.embedded import Simulation, build_settings
 from tests.support.power import Disk
+from tests.support.selection import slow_except
 from tests.support.settings import run_exactly
 
 ROUNDS = 2
@@ -90,8 +91,8 @@ def require_undisturbed(simulation: Simulation) -> None:
     require_one_word_each(simulation)
 
 
-@pytest.mark.parametrize("scheme", SCHEMES)
-@pytest.mark.parametrize("part", range(6))
+@pytest.mark.parametrize("scheme", slow_except(SCHEMES, "bsp", "bap"))
+@pytest.mark.parametrize("part", slow_except(range(6), 0))
 def test_a_run_killed_at_any_write_goes_on(scheme: str, part: int) -> None:
     """Every sixth write, from another one in each part: all of them together."""
     straight, writes = run_straight(scheme)
@@ -110,7 +111,12 @@ def test_a_run_killed_at_any_write_goes_on(scheme: str, part: int) -> None:
 
 @pytest.mark.parametrize("scheme", SCHEMES)
 @pytest.mark.parametrize(
-    ("codec", "writes"), [("int16", 3), ("int16", 5), ("int16", 11), ("sparse", 4), ("sparse", 11), ("sign", 5)]
+    ("codec", "writes"),
+    slow_except(
+        [("int16", 3), ("int16", 5), ("int16", 11), ("sparse", 4), ("sparse", 11), ("sign", 5)],
+        ("int16", 11),
+        ("sparse", 11),
+    ),
 )
 def test_a_run_killed_again_and_again_gets_there(scheme: str, codec: str, writes: int) -> None:
     """Few writes a life are enough: what is owed follows from what was written. A residual takes one more."""
@@ -135,7 +141,7 @@ def start_and_kill(root: Path, settings: ResolvedSettings, writes: int) -> None:
             simulation.close()
 
 
-@pytest.mark.parametrize("writes", [1, 8, 15, 22, 30, 36])
+@pytest.mark.parametrize("writes", slow_except([1, 8, 15, 22, 30, 36], 8, 30))
 def test_a_killed_run_goes_on_in_its_directory(tmp_path: Path, writes: int) -> None:
     settings = build_tried("bsp")
     start_and_kill(tmp_path / "run", settings, writes)
@@ -146,7 +152,7 @@ def test_a_killed_run_goes_on_in_its_directory(tmp_path: Path, writes: int) -> N
     assert report.height == ROUNDS
 
 
-@pytest.mark.parametrize("writes", range(1, 38, 3))
+@pytest.mark.parametrize("writes", slow_except(range(1, 38, 3), 4, 16, 28))
 def test_a_run_goes_on_after_a_power_cut(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, writes: int) -> None:
     """ROUND-15: what a seal speaks of is on disk before the seal: no validator can be made to seal another block."""
     settings, disk = build_tried("bsp"), Disk(monkeypatch)
@@ -158,7 +164,7 @@ def test_a_run_goes_on_after_a_power_cut(tmp_path: Path, monkeypatch: pytest.Mon
     assert verify_chain(open_chain(tmp_path / "left"), full=True).complete
 
 
-@pytest.mark.parametrize("writes", [2, 8, 30])
+@pytest.mark.parametrize("writes", slow_except([2, 8, 30], 8))
 @pytest.mark.parametrize("damage", ["cut", "bent"])
 def test_a_payload_that_a_crash_damaged_is_made_again(tmp_path: Path, writes: int, damage: str) -> None:
     settings, root = build_tried("bsp"), tmp_path / "run"
@@ -175,7 +181,7 @@ def test_a_payload_that_a_crash_damaged_is_made_again(tmp_path: Path, writes: in
     assert verify_chain(open_chain(root), full=True).complete
 
 
-@pytest.mark.parametrize("writes", range(2, 52, 3))
+@pytest.mark.parametrize("writes", slow_except(range(2, 52, 3), 8, 23, 38))
 def test_no_trainer_signs_twice_although_the_log_lost_more_than_the_payloads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, writes: int
 ) -> None:

@@ -16,7 +16,7 @@ from flobc.explorer import contributions_and_notices
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
 from tests.support.browser import list_serious_findings, open_browser, open_page
-from tests.support.services import wait_until
+from tests.support.waiting import wait_until
 
 ROUNDS = 6
 
@@ -91,6 +91,7 @@ def test_the_browser_verifies_blocks_and_every_kind_of_decision(
         assert not complaints
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("true", "false"),
     [

@@ -32,7 +32,9 @@ from flobc.protocol.messages import Fault, Mark, Treatment
 from flobc.protocol.roles.light_client import LightClient
 from flobc.runtime.metrics import ChainMetrics
 from flobc.runtime.participation_monitor import ShareReview
+from tests.support.selection import slow_except
 from tests.support.simulations import simulate_text
+from tests.support.waiting import PATIENCE_S
 
 OPTIONS = {"task": "examples.numpy_task:task", "trainers": 6, "validators": 4, "workers": 1}
 ROUNDS = 6
@@ -137,6 +139,7 @@ def test_a_notice_ends_with_its_cause(attacked: RunResult, honest: RunResult) ->
     assert not watch.list_notices()
 
 
+@pytest.mark.slow
 def test_validators_with_other_labels_are_noticed() -> None:
     result = run(rounds=ROUNDS, partition="label:2", validator_partition="label:3", **OPTIONS | {"task": "digits:mlp"})
     (message,) = [row["message"] for row in result.notices if row["kind"] == "validators_differ"]
@@ -144,7 +147,7 @@ def test_validators_with_other_labels_are_noticed() -> None:
     assert "--lone-validator protects" in message
 
 
-@pytest.mark.parametrize("lie", ["random", "inflation", "collusion"])
+@pytest.mark.parametrize("lie", slow_except(["random", "inflation", "collusion"], "collusion"))
 def test_a_lying_validator_is_named(lie: str, tmp_path: Path) -> None:
     text = (
         "run: {trainers: 6, validators: 4, rounds: 6, sync: bsp}\n"
@@ -206,10 +209,10 @@ def test_a_trainer_is_told_once_and_only_about_itself(
     review = ShareReview(LightClient(attacked.state.genesis), names, attacked.open_chain().block, loop, meter)
     with caplog.at_level(logging.WARNING):
         review.on_block(5)
-        loop.posted.get(timeout=30)()
+        loop.posted.get(timeout=PATIENCE_S)()
         review.on_block(10)
         assert loop.posted.empty()
         loop.timers.pop()()
-        loop.posted.get(timeout=30)()
+        loop.posted.get(timeout=PATIENCE_S)()
     assert caplog.text.count("The updates of this trainer were left out") == told
     assert meter.values["flobc_notices", "left_out"] == told

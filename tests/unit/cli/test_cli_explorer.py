@@ -16,6 +16,7 @@ from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import EXIT_USAGE, main
 from flobc.protocol.genesis import get_chain_id
 from tests.support.small_chain import build_chain
+from tests.support.waiting import PATIENCE_S
 
 
 @pytest.mark.parametrize(
@@ -48,7 +49,7 @@ def test_missing_libraries_are_named(monkeypatch: pytest.MonkeyPatch, capsys: py
     actual = importlib.util.find_spec
     monkeypatch.setattr(importlib.util, "find_spec", lambda name: None if name == "starlette" else actual(name))
     assert main(["explorer", "a:1"]) == EXIT_USAGE
-    assert "pip install 'flobc[explorer]'" in capsys.readouterr().err
+    assert "extra 'explorer'" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -77,9 +78,10 @@ def test_a_run_s_pages_need_the_libraries(monkeypatch: pytest.MonkeyPatch, capsy
     actual = importlib.util.find_spec
     monkeypatch.setattr(importlib.util, "find_spec", lambda name: None if name == "starlette" else actual(name))
     assert main(["run", "--task", "synthetic", "--web"]) == EXIT_USAGE
-    assert "pip install 'flobc[explorer]'" in capsys.readouterr().err
+    assert "extra 'explorer'" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_run_s_directory_is_shown_until_the_signal(tmp_path: Path) -> None:
     """Its log has the states that ledgers would have, so trust is there too."""
     root = build_chain(tmp_path / "run")
@@ -97,6 +99,6 @@ def test_a_run_s_directory_is_shown_until_the_signal(tmp_path: Path) -> None:
         assert get_chain_id(load_genesis(root)).hex() in text
     finally:
         process.terminate()
-        _, said = process.communicate(timeout=30)
+        _, said = process.communicate(timeout=PATIENCE_S)
     assert process.returncode == 143
     assert "Traceback" not in said

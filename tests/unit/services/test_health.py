@@ -15,7 +15,7 @@ import numpy as np
 import pytest
 
 from flobc.adapters.filesystem.stores import FileModels
-from flobc.adapters.memory_stores import MemoryModels, MemoryStates
+from flobc.adapters.memory_stores import MemoryModels
 from flobc.adapters.prometheus import Metrics
 from flobc.errors import DataError, TransientError
 from flobc.federation.data_shards import ShardAssignment, find_nonfinite_training_value, load_training_shards
@@ -35,8 +35,10 @@ from tests.support.dialogue import Chain, build_params
 from tests.support.gappy_task import TRAINING_PLACE
 from tests.support.hand_scheduler import HandScheduler
 from tests.support.memory_peers import MemoryLedgerPeer
-from tests.support.services import ServiceSimulation, SilentUpdates, wait_until
+from tests.support.memory_stores import MemoryStates
+from tests.support.services import ServiceSimulation, SilentUpdates
 from tests.support.settings import make_settings
+from tests.support.waiting import wait_until
 
 TASK, MISFIT_TASK = "tests.support.gappy_task:task", "tests.support.misfit_task:task"
 ABSENT = 2
@@ -285,6 +287,7 @@ def score_alone(
         processes.close()
 
 
+@pytest.mark.slow
 def test_a_validator_whose_shard_lacks_a_value_says_so(tmp_path: Path) -> None:
     """Once, and also when the worker that was to find the place has ended."""
     metrics = EndingWorkers()
@@ -300,6 +303,7 @@ def test_a_validator_whose_shard_lacks_a_value_says_so(tmp_path: Path) -> None:
     assert "its shard's features have nan in row" in cause
 
 
+@pytest.mark.slow
 def test_a_validator_whose_shard_does_not_fit_the_model_says_so(tmp_path: Path) -> None:
     """It gives no votes at all, and evaluates again in vain."""
     with score_alone(MISFIT_TASK, tmp_path, Metrics()) as (processes, duty, told):
