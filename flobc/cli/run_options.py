@@ -28,8 +28,8 @@ from flobc.tasks.export_files import read_exported_encoding
 _MAX_TRAINERS = 50
 """With more groups, each trainer gets several, unless ``--trainers`` says otherwise."""
 RUN_PARAMETERS = tuple(item for item in list_options("run") if not item.declared.is_rare)
-SERVICE_PARAMETERS = tuple(item for item in list_options("system") if item.name != "rounds")
-"""Each command for systems has its own ``--rounds``."""
+SERVICE_PARAMETERS = tuple(item for item in list_options("system") if item.name not in ("rounds", "attack"))
+"""Each command for systems has its own ``--rounds``, and only ``flobc up`` starts attackers."""
 CHAIN_PARAMETERS = tuple(item for item in SERVICE_PARAMETERS if item.is_of_chain)
 
 

@@ -129,7 +129,6 @@ class ResolvedSettings:
         "attack by a share of the trainers, NAME:key=value@SHARE, such as gaussian:std=0.05@0.3; repeatable",
         text("an attack such as sign_flip@0.3", metavar="SPEC"),
         name="attack",
-        refused={"system": "services contain no attacks, and only flobc up adds them"},
     )
     clock: Clock = _set(
         _MACHINE,

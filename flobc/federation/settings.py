@@ -69,12 +69,7 @@ class Resolution(NamedTuple):
 
 
 def resolve(
-    given: Given,
-    task: Task | None = None,
-    directory: Path | None = None,
-    purpose: Purpose = "run",
-    *,
-    may_attack: bool = False,
+    given: Given, task: Task | None = None, directory: Path | None = None, purpose: Purpose = "run"
 ) -> Resolution:
     """Return the settings for a request, and its task. This loads no data and writes nothing.
 
@@ -83,7 +78,6 @@ def resolve(
         task: The task, if the caller has it as an object. Otherwise the parameter ``task`` names it.
         directory: If it holds a chain, the request continues this chain.
         purpose: What the settings are for. Some parameters serve only one purpose.
-        may_attack: Whether a system takes ``attack``, because the caller starts its trainers itself.
 
     Raises:
         ParameterError: A value would have no effect, or contradicts another value or the stored chain.
@@ -96,7 +90,7 @@ def resolve(
     """
     asked = _expand(given) | ({} if task is None else {"task": task.name})
     for name in asked:
-        if (reason := PARAMETERS[name].declared.refused.get(purpose)) and not (may_attack and name == "attack"):
+        if reason := PARAMETERS[name].declared.refused.get(purpose):
             raise ParameterError(name, f"{PARAMETERS[name].flag} has no effect here, because {reason}; leave it out.")
     if directory is not None and is_run_directory(directory):
         validate_no_simulation(directory)

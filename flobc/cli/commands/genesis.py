@@ -65,7 +65,7 @@ def genesis() -> None:
 
 @genesis.command(
     common=COMMON_OPTIONS,
-    refused=list_refused("system"),
+    refused=list_refused("system") | {"--attack": "services contain no attacks; leave it out, or use flobc up"},
     example="genesis new --draft chain.json --task digits --admission invite",
 )
 @option("--dir", DIR, "write genesis, first model and every node's key here", "root")

@@ -118,7 +118,7 @@ def up(
 
 def create(root: Path, given: Given, ledgers: int) -> None:
     """Write the genesis, keys and settings of a new system. **Raises** UsageError, DataError."""
-    settings, task = resolve(given, purpose="system", may_attack=True)
+    settings, task = resolve(given, purpose="system")
     if root.exists() and not (root / "nodes").exists():
         validate_room(root)
     create_system(root, settings, task, ledgers)
@@ -128,7 +128,7 @@ def require_same(root: Path, given: Given, ledgers: int | None, together: int | 
     """Check that a stored system has the requested settings. **Raises** UsageError."""
     if not (root / "nodes").is_dir():
         raise UsageError(f"The directory {root} holds a run of flobc run, not a system; choose another --dir.")
-    resolve(given, directory=root, purpose="system", may_attack=True)
+    resolve(given, directory=root, purpose="system")
     if not is_system_directory(root):
         return
     plan = load_plan(root)

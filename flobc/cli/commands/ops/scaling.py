@@ -158,10 +158,10 @@ def open_system(
     """Yield the system to measure: a release, a running system, or new systems to start. **Raises** UsageError."""
     from flobc.ops.load_test.targets import OwnSystems, RunningSystem  # noqa: PLC0415 - optional packages
 
-    private = [name for name in plan.given if name == "encryption" or name.startswith("dp_")]
-    if private and (target.root or target.release):
+    fixed = [name for name in plan.given if name in ("encryption", "attack") or name.startswith("dp_")]
+    if fixed and (target.root or target.release):
         raise UsageError(
-            f"system.{private[0]} of the plan cannot apply to a system that exists already; leave it out, or let the "
+            f"system.{fixed[0]} of the plan cannot apply to a system that exists already; leave it out, or let the "
             "load test start its own systems."
         )
     if target.root is not None:
