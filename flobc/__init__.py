@@ -3,6 +3,9 @@
 The names of this module are the public API (docs/api.md). Everything else may change between versions.
 """
 
+import ast
+from functools import cache
+from pathlib import Path
 from pkgutil import resolve_name
 from typing import TYPE_CHECKING
 
@@ -122,59 +125,23 @@ __all__ = [
     "verify",
 ]
 
+
+@cache
+def _find_modules() -> dict[str, str]:
+    """Return the module of each name, as the imports for type checkers above state it."""
+    nodes = ast.walk(ast.parse(Path(__file__).read_bytes()))
+    return {alias.name: str(node.module) for node in nodes if isinstance(node, ast.ImportFrom) for alias in node.names}
+
+
 # Names are imported at their first use, because every module of the library imports this one first, and the images of
 # ledger and explorer have no torch.
-_MODULES = {
-    "Attack": "flobc.attacks.poisoning",
-    "OmniscientAttack": "flobc.attacks.poisoning",
-    "AttackerKnowledge": "flobc.attacks.poisoning",
-    "ValidatorAttack": "flobc.attacks.byzantine_validators",
-    "FalseVotes": "flobc.attacks.byzantine_validators",
-    "Scored": "flobc.protocol.trust",
-    "RoundView": "flobc.protocol.sync_schemes",
-    "check_rule": "flobc.ops.rule_check",
-    "RuleCheck": "flobc.ops.rule_check",
-    "VerifyReport": "flobc.chain.verification",
-    "RunSettings": "flobc.config.run_settings",
-    "DataError": "flobc.errors",
-    "FlobcError": "flobc.errors",
-    "UsageError": "flobc.errors",
-    "VerificationError": "flobc.errors",
-    "split_three_ways": "flobc.data.partitioning",
-    "read_examples": "flobc.data.party_files",
-    "Objective": "flobc.frameworks.pytorch.objectives",
-    "get_public_seed": "flobc.privacy.secret_seed",
-    "collect_examples": "flobc.frameworks.pytorch.dataset_adapters",
-    "PersonalizedTask": "flobc.frameworks.pytorch.personalized_task",
-    "freeze_statistics": "flobc.frameworks.pytorch.running_statistics",
-    "TorchTask": "flobc.frameworks.pytorch.task",
-    "DataSource": "flobc.task_api.task",
-    "Evaluation": "flobc.task_api.task",
-    "Examples": "flobc.task_api.task",
-    "ModelInfo": "flobc.task_api.task",
-    "Splits": "flobc.task_api.task",
-    "Task": "flobc.task_api.task",
-    "TensorInfo": "flobc.task_api.task",
-    "TrainResult": "flobc.task_api.task",
-    "Vector": "flobc.task_api.task",
-    "get_task": "flobc.tasks.registry",
-    "TrainSettings": "flobc.task_api.train_settings",
-    "RunResult": "flobc.simulation.run_result",
-    "run": "flobc.api",
-    "SimulationResult": "flobc.simulation.simulate",
-    "simulate": "flobc.api",
-    "verify": "flobc.api",
-}
-_CAPABILITIES = "flobc.task_api.capabilities"
-"""The module of all other names."""
-
 if not TYPE_CHECKING:  # or type checkers would accept any name
 
     def __getattr__(name: str) -> object:
         if name not in __all__:
             raise AttributeError(f"module 'flobc' has no attribute {name!r}")
         with explaining_missing_extras():
-            return resolve_name(f"{_MODULES.get(name, _CAPABILITIES)}:{name}")
+            return resolve_name(f"{_find_modules()[name]}:{name}")
 
     def __dir__() -> list[str]:
         return __all__
