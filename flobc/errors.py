@@ -50,6 +50,14 @@ def describe_origin(error: BaseException) -> str:
 class FlobcError(Exception):
     """Root of every error that FLoBC raises on purpose."""
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Let the error pass between processes. Pickle would call ``__init__``, whose arguments differ by class."""
+        return _restore, (type(self), self.args), vars(self)
+
+
+def _restore(kind: type[FlobcError], args: tuple[object, ...]) -> FlobcError:
+    return kind.__new__(kind, *args)
+
 
 class ProtocolError(FlobcError):
     """A rule of ``spec/`` is broken. The error holds the rule's id, what was expected and what was found."""
@@ -60,10 +68,6 @@ class ProtocolError(FlobcError):
         self.rule = rule
         self.expected = expected
         self.actual = actual
-
-    def __reduce__(self) -> tuple[type[FlobcError], tuple[object, ...]]:
-        """Support pickling, so that the error can be passed between processes."""
-        return type(self), (self.rule, self.expected, self.actual)
 
 
 class RemoteProtocolError(ProtocolError):
@@ -84,11 +88,6 @@ class PayloadFault(FlobcError):
     def __init__(self, code: str, message: str) -> None:
         super().__init__(f"{code}: {message}")
         self.code = code
-        self._message = message
-
-    def __reduce__(self) -> tuple[type[FlobcError], tuple[object, ...]]:
-        """Support pickling, so that the error can be passed between processes."""
-        return type(self), (self.code, self._message)
 
 
 class TransientError(FlobcError):
@@ -97,10 +96,6 @@ class TransientError(FlobcError):
     def __init__(self, message: str, delay_s: float) -> None:
         super().__init__(message)
         self.delay_s = delay_s
-
-    def __reduce__(self) -> tuple[type[FlobcError], tuple[object, ...]]:
-        """Support pickling, so that the error can be passed between processes."""
-        return type(self), (str(self), self.delay_s)
 
 
 class StoreFullError(TransientError):
@@ -126,10 +121,6 @@ class ParameterError(UsageError):
         super().__init__(sentence)
         self.parameter = parameter
 
-    def __reduce__(self) -> tuple[type[FlobcError], tuple[object, ...]]:
-        """Support pickling, so that the error can be passed between processes."""
-        return type(self), (self.parameter, str(self))
-
 
 class DataError(UsageError):
     """A file or data set is missing, unreadable or malformed."""
@@ -148,10 +139,6 @@ class VerificationError(FlobcError):
         super().__init__(f"height {height} {self.verb} {rule}: {message}")
         self.height = height
         self.rule = rule
-        self._message = message
-
-    def __reduce__(self) -> tuple[type[VerificationError], tuple[int, str, str]]:
-        return type(self), (self.height, self.rule, self._message)  # so that it can pass to another process
 
 
 class IncompleteError(VerificationError):
