@@ -260,10 +260,6 @@ class _Part(ChainReader):
         before = self._joint.before
         return before.model(digest) if model is None and before is not None else model
 
-    def state(self, digest: bytes) -> bytes | None:
-        """Return None, because states are not stored here, but follow from the log."""
-        return None
-
     def _open_again(self) -> ChainReader:
         return _Part(self._source, self._joint, self._models, self._payloads)
 

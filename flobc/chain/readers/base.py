@@ -51,6 +51,8 @@ class SeenBlock:
 class ChainReader(ABC):
     """Reads a chain: its genesis, log and blocks, and the payloads and models that were not deleted.
 
+    A subclass overrides the methods for what its location stores. By default, they find nothing.
+
     A reader is a snapshot: ``height`` and ``checkpoint`` stay as they were when it was opened, even if the chain grows
     or is pruned. Only ``follow``, ``follow_blocks``, ``reopen`` and the methods named ``read_...`` see the chain as it
     is now.
@@ -87,35 +89,35 @@ class ChainReader(ABC):
         self.torn_bytes = 0
         self._closed = threading.Event()
 
-    @abstractmethod
     def records(self) -> Iterator[bytes]:
         """Yield the log's records in order, from the checkpoint on if there is one."""
+        return iter(())
 
-    @abstractmethod
     def block(self, height: int) -> Block | None:
         """Return the block at this height with its body, or None if it is not stored."""
+        return None
 
-    @abstractmethod
     def payload(self, update: bytes) -> Payload | None:
         """Return the payload of the update with this id, or None if it is not stored."""
+        return None
 
     @abstractmethod
     def model(self, digest: bytes) -> Vector | None:
         """Return the model with this digest as a float32 vector of shape (D,), or None if it is not stored."""
 
-    @abstractmethod
     def state(self, digest: bytes) -> bytes | None:
         """Return the encoded core state with this digest, or None if it is not stored.
 
         States can be computed again from a complete log.
         """
+        return None
 
-    @abstractmethod
     def tests(self) -> dict[int, dict[str, float]]:
         """Return the loss and the metrics of each tested model by name, by the height of its block.
 
         Values that are not finite are left out.
         """
+        return {}
 
     @abstractmethod
     def _open_again(self) -> ChainReader:

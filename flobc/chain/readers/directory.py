@@ -89,10 +89,6 @@ class DirectoryReader(ChainReader):
             return self._models.get(digest)
         return None
 
-    def state(self, digest: bytes) -> bytes | None:
-        """Return None, because states are not stored here, but follow from the log."""
-        return None
-
     def _open_again(self) -> ChainReader:
         return DirectoryReader(self._root)
 

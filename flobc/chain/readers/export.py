@@ -202,10 +202,6 @@ class ExportReader(ChainReader):
         data = self._read(entry)
         return None if data is None else decode_model(data, self._label(entry))
 
-    def state(self, digest: bytes) -> bytes | None:
-        """Return None, because states are not stored here, but follow from the log."""
-        return None
-
     def tests(self) -> dict[int, dict[str, float]]:
         """Return the test results by height."""
         with self._damage_named(TESTS):

@@ -35,13 +35,5 @@ class StoresReader(ChainReader):
         """Return a model, or None."""
         return self._stores.models.get(digest)
 
-    def state(self, digest: bytes) -> bytes | None:
-        """Return None, because states are not stored here, but follow from the log."""
-        return None
-
-    def tests(self) -> dict[int, dict[str, float]]:
-        """Return no test results, because open stores only write them."""
-        return {}
-
     def _open_again(self) -> ChainReader:
         return StoresReader(self.genesis, self._stores)

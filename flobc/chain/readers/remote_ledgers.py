@@ -81,18 +81,6 @@ class LedgerReader(ChainReader):
         self._ahead: dict[int, Future[Block | None]] = {}
         self._last = 0
 
-    def records(self) -> Iterator[bytes]:
-        """Yield nothing, because ledgers do not store the log."""
-        return iter(())
-
-    def payload(self, update: bytes) -> Payload | None:
-        """Return None, because ledgers do not store payloads."""
-        return None
-
-    def tests(self) -> dict[int, dict[str, float]]:
-        """Return no test results, because ledgers have no test set."""
-        return {}
-
     def block(self, height: int) -> Block | None:
         """Return the recorded block at this height, or None.
 
@@ -255,22 +243,6 @@ class KafkaLogReader(ChainReader):
     def model(self, digest: bytes) -> Vector | None:
         """Return a model from ``fetch``, or None. **Shapes**: (D,)."""
         return self._fetch(digest)
-
-    def block(self, height: int) -> Block | None:
-        """Return None, because blocks are not stored here, but follow from the log."""
-        return None
-
-    def payload(self, update: bytes) -> Payload | None:
-        """Return None, because payloads are in another topic."""
-        return None
-
-    def state(self, digest: bytes) -> bytes | None:
-        """Return None, because states are not stored here, but follow from the log."""
-        return None
-
-    def tests(self) -> dict[int, dict[str, float]]:
-        """Return no test results, because a system has no test set."""
-        return {}
 
     def _open_again(self) -> ChainReader:
         raise UsageError(f"The log at {self.name} has no blocks to follow; give the addresses of ledgers.")

@@ -108,10 +108,6 @@ class OfflineReader(ChainReader):
         """Return a model from a validator's folder, or None. **Shapes**: (D,)."""
         return next((model for store in self._models if (model := store.get(digest)) is not None), None)
 
-    def tests(self) -> dict[int, dict[str, float]]:
-        """Return no test results, because a system has no test set."""
-        return {}
-
     def _open_again(self) -> ChainReader:
         return open_system(self._root)
 
