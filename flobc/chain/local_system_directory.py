@@ -12,9 +12,12 @@ from flobc.adapters.detached_processes import DetachedProcess
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.filesystem.decryption_key_store import StoredSecrets
 from flobc.adapters.filesystem.key_files import load_key_file
+from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals
 from flobc.errors import DataError
+from flobc.ports.stores import Payload
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity
+from flobc.task_api.task import Vector
 
 MARKER = "system.json"
 CHECKPOINT = "checkpoint"
@@ -105,6 +108,29 @@ def load_reader(root: Path) -> list[Identity]:
 def open_secrets(root: Path, genesis: Genesis) -> StoredSecrets:
     """Return the secrets of updates that the system's validators have stored."""
     return StoredSecrets(sorted((root / "nodes").glob("validator-*/secrets")), get_chain_id(genesis))
+
+
+def find_model(root: Path, digest: bytes) -> Vector | None:
+    """Return the first model or one that a validator has stored, or None. **Shapes**: (D,)."""
+    for folder in (root / "initial", *sorted(root.glob("nodes/validator-*/models"))):
+        if (model := FileModels(folder).get(digest)) is not None:
+            return model
+    return None
+
+
+def find_payload(root: Path, update: bytes) -> Payload | None:
+    """Return a payload that a validator has stored, or None."""
+    for folder in sorted(root.glob("nodes/validator-*/payloads")):
+        if (payload := FilePayloads(folder).get(update)) is not None:
+            return payload
+    return None
+
+
+def find_sealed_height(root: Path, chain: bytes) -> int:
+    """Return the greatest height of a chain that a validator has sealed, or 0. **Raises** DataError."""
+    paths = root.glob("nodes/validator-*/seals/*.seal")
+    seals = (FileSeals(path.parent).load(bytes.fromhex(path.stem)) for path in paths)
+    return max((seal.height for seal in seals if seal is not None and seal.chain == chain), default=0)
 
 
 def get_server(root: Path, name: str) -> DetachedProcess:

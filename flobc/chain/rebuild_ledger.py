@@ -8,16 +8,15 @@ Ctrl-C, a crash or an outage, the same command continues where it stopped.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
-from flobc.adapters.filesystem.stores import FileModels
 from flobc.adapters.grpc import BlobClient
 from flobc.adapters.kafka import KafkaSettings
 from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.block_checks import require_body, require_same
-from flobc.chain.local_system_directory import is_system_directory, load_plan
+from flobc.chain.local_system_directory import find_model, is_system_directory, load_plan
 from flobc.chain.model_history import build_entry
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.remote_ledgers import open_kafka_log
@@ -32,7 +31,6 @@ from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.protocol.roles.optimizer_access import list_public_vectors
 from flobc.task_api.model_digest import compute_model_digest
-from flobc.task_api.task import Vector
 
 
 @dataclass(frozen=True)
@@ -99,7 +97,7 @@ def open_rebuild_source(path: Path) -> ChainReader:
     """
     if path.is_dir() and is_system_directory(path):
         genesis = require_usable(load_genesis(path), str(path))
-        folders = [path / "initial", *sorted((path / "nodes").glob("validator-*/models"))]
+
         plan = load_plan(path)
 
         def ask() -> Checkpoint | None:
@@ -107,18 +105,8 @@ def open_rebuild_source(path: Path) -> ChainReader:
                 return peers.get_checkpoint()
 
         settings = KafkaSettings(plan.kafka, "rebuild")
-        return open_kafka_log(settings, genesis, lambda digest: find_model(folders, digest), ask)
+        return open_kafka_log(settings, genesis, lambda digest: find_model(path, digest), ask)
     return open_chain(path)
-
-
-def find_model(folders: list[Path], digest: bytes) -> Vector | None:
-    """Return a model from the first folder that has it, or None. A running validator may delete models at any time."""
-    for folder in folders:
-        with suppress(FileNotFoundError):
-            model = FileModels(folder).get(digest)
-            if model is not None:
-                return model
-    return None
 
 
 Progress = Callable[[int, int], None]

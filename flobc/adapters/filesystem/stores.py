@@ -328,7 +328,7 @@ class FileSeals:
     ``flush`` is called before each seal is stored. It flushes to disk what the seal relies on, such as the log.
     """
 
-    def __init__(self, directory: Path, flush: Callable[[], None]) -> None:
+    def __init__(self, directory: Path, flush: Callable[[], None] = lambda: None) -> None:
         self._directory = directory
         self._flush = flush
 

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from flobc.adapters.filesystem.stores import FileModels, FilePayloads
 from flobc.adapters.grpc import LedgerClient, Timeouts, TlsSettings
 from flobc.adapters.kafka import KafkaSettings, KafkaTopic
-from flobc.chain.local_system_directory import load_plan, load_reader, open_secrets
+from flobc.chain.local_system_directory import find_model, find_payload, load_plan, load_reader, open_secrets
 from flobc.chain.readers.base import ChainReader, SeenBlock
 from flobc.chain.readers.kafka_log_and_payloads import TopicPayloads, read_topic
 from flobc.chain.run_directory import load_genesis, require_usable
@@ -307,7 +306,6 @@ class RemoteReader(LedgerReader):
         addresses: Sequence[str],
         tls: TlsSettings | None,
         kafka: KafkaSettings,
-        models: Iterable[Path],
         genesis: Genesis | None = None,
     ) -> None:
         super().__init__(addresses, tls, genesis)
@@ -315,11 +313,9 @@ class RemoteReader(LedgerReader):
         self._topic_payloads = TopicPayloads(lambda: KafkaTopic(quick, get_topic_names(self.genesis)[1], forgets=True))
         self._kafka = kafka
         self._log_id: bytes | None = None
-        self._model_folders = tuple(models)
-        self._models = [FileModels(path) for path in self._model_folders]
 
     def _open_again(self) -> ChainReader:
-        return RemoteReader(self._addresses, self._tls, self._kafka, self._model_folders)
+        return RemoteReader(self._addresses, self._tls, self._kafka)
 
     def _open_log(self) -> KafkaTopic:
         return KafkaTopic(self._kafka, get_topic_names(self.genesis)[0])
@@ -366,13 +362,6 @@ class RemoteReader(LedgerReader):
         """Return an update's payload from Kafka, or None. **Raises** TransientError, DataError."""
         return self._topic_payloads.get(update)
 
-    def model(self, digest: bytes) -> Vector | None:
-        """Return a model from the ledgers or the folders, or None. **Shapes**: (D,)."""
-        model = super().model(digest)
-        if model is not None:
-            return model
-        return next((model for store in self._models if (model := store.get(digest)) is not None), None)
-
     def close(self) -> None:
         """Close all connections."""
         super().close()
@@ -387,12 +376,11 @@ class SystemReader(RemoteReader):
 
     def __init__(self, root: Path) -> None:
         plan = load_plan(root)
-        nodes = root / "nodes"
         kafka = KafkaSettings(plan.kafka, "reader")
-        super().__init__(plan.ledgers, None, kafka, sorted(nodes.glob("validator-*/models")), load_genesis(root))
+        super().__init__(plan.ledgers, None, kafka, load_genesis(root))
         self.name = str(root)
         self._root = root
-        self._payloads = [FilePayloads(path) for path in sorted(nodes.glob("validator-*/payloads"))]
+
         self.keys = load_reader(root)
         self.secrets = open_secrets(root, self.genesis)
 
@@ -401,5 +389,9 @@ class SystemReader(RemoteReader):
 
     def payload(self, update: bytes) -> Payload | None:
         """Return an update's payload from a validator's directory or from Kafka, or None."""
-        payload = next((payload for store in self._payloads if (payload := store.get(update)) is not None), None)
-        return super().payload(update) if payload is None else payload
+        return find_payload(self._root, update) or super().payload(update)
+
+    def model(self, digest: bytes) -> Vector | None:
+        """Return a model from the ledgers or from a validator's directory, or None. **Shapes**: (D,)."""
+        model = super().model(digest)
+        return find_model(self._root, digest) if model is None else model

@@ -13,9 +13,16 @@ from contextlib import suppress
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import read_regular
-from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals
 from flobc.adapters.kafka import StoredTopic
-from flobc.chain.local_system_directory import CHECKPOINT, is_served, load_reader, open_secrets
+from flobc.chain.local_system_directory import (
+    CHECKPOINT,
+    find_model,
+    find_payload,
+    find_sealed_height,
+    is_served,
+    load_reader,
+    open_secrets,
+)
 from flobc.chain.readers.base import ChainReader, build_start_state
 from flobc.chain.readers.kafka_log_and_payloads import TopicPayloads, read_topic
 from flobc.chain.readers.remote_ledgers import SystemReader
@@ -50,9 +57,7 @@ class OfflineReader(ChainReader):
         checkpoint, self._blocks, self._state = _read_chain(root, self._log_id, self._start, self._end)
         super().__init__(str(root), genesis, max(self._blocks, default=0), checkpoint)
         self._require_sealed()
-        nodes = root / "nodes"
-        self._models = [FileModels(path) for path in (root / "initial", *sorted(nodes.glob("validator-*/models")))]
-        self._payloads = [FilePayloads(path) for path in sorted(nodes.glob("validator-*/payloads"))]
+
         self.keys = load_reader(root)
         self.secrets = open_secrets(root, self.genesis)
         self._topic_payloads = TopicPayloads(lambda: _open_topic(root, get_topic_names(self.genesis)[1]))
@@ -62,12 +67,7 @@ class OfflineReader(ChainReader):
 
     def _require_sealed(self) -> None:
         """Check that the log has every block that a validator of this system saw. **Raises** DataError."""
-        chain = get_chain_id(self.genesis)
-        sealed = 0
-        for path in (self._root / "nodes").glob("validator-*/seals/*.seal"):
-            seal = FileSeals(path.parent, lambda: None).load(bytes.fromhex(path.stem))
-            if seal is not None and seal.chain == chain:
-                sealed = max(sealed, seal.height)
+        sealed = find_sealed_height(self._root, get_chain_id(self.genesis))
         if self.height < sealed - 1:  # a validator seals a block only after the block before was certified
             raise DataError(
                 f"Kafka's files in {self.name} end at block {self.height}, but a validator has already sealed block "
@@ -101,12 +101,11 @@ class OfflineReader(ChainReader):
 
     def payload(self, update: bytes) -> Payload | None:
         """Return an update's payload from a validator's folder or from Kafka's files, or None."""
-        payload = next((payload for store in self._payloads if (payload := store.get(update)) is not None), None)
-        return self._topic_payloads.get(update) if payload is None else payload
+        return find_payload(self._root, update) or self._topic_payloads.get(update)
 
     def model(self, digest: bytes) -> Vector | None:
         """Return a model from a validator's folder, or None. **Shapes**: (D,)."""
-        return next((model for store in self._models if (model := store.get(digest)) is not None), None)
+        return find_model(self._root, digest)
 
     def _open_again(self) -> ChainReader:
         return open_system(self._root)

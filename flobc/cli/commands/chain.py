@@ -348,4 +348,4 @@ def open_source(given: str, kafka: str | None, genesis_path: Path | None) -> Cha
     from flobc.chain.readers.remote_ledgers import RemoteReader  # noqa: PLC0415 - needs the extra services
     from flobc.runtime.settings import find_kafka, find_tls  # noqa: PLC0415
 
-    return RemoteReader(parse_ledgers(given), find_tls(), find_kafka(kafka, "archive"), [], genesis)
+    return RemoteReader(parse_ledgers(given), find_tls(), find_kafka(kafka, "archive"), genesis)

@@ -19,8 +19,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path, PurePath
 from typing import IO
 
-from flobc.adapters.filesystem.stores import FileSeals
-from flobc.chain.local_system_directory import list_processes
+from flobc.chain.local_system_directory import find_sealed_height, list_processes
 from flobc.chain.run_directory import load_genesis
 from flobc.errors import DataError, UsageError
 from flobc.protocol.genesis import get_chain_id
@@ -50,10 +49,8 @@ def back_up(root: Path, file: IO[bytes]) -> Backup:
             f"The system in {root} is running, so a backup would miss its validators' next seals; stop it first: "
             f"flobc down --dir {root}"
         )
-    genesis = load_genesis(root)
-    paths = sorted(root.glob("nodes/validator-*/seals/*.seal"))
-    seals = [FileSeals(path.parent, _do_nothing).load(bytes.fromhex(path.stem)) for path in paths]
-    backup = Backup(get_chain_id(genesis).hex(), max((seal.height for seal in seals if seal is not None), default=0))
+    chain = get_chain_id(load_genesis(root))
+    backup = Backup(chain.hex(), find_sealed_height(root, chain))
     with tarfile.open(fileobj=file, mode="w|") as target:
         manifest = json.dumps(asdict(backup)).encode()
         description = tarfile.TarInfo(MANIFEST)
@@ -62,10 +59,6 @@ def back_up(root: Path, file: IO[bytes]) -> Backup:
         target.add(root, arcname=".", filter=_select)
         target.addfile(tarfile.TarInfo(END))
     return backup
-
-
-def _do_nothing() -> None:
-    """Seals are only read here, so the log need not be flushed."""
 
 
 def _select(item: tarfile.TarInfo) -> tarfile.TarInfo | None:
