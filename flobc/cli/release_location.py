@@ -49,7 +49,7 @@ class ReleaseLocation:
         forward = PodForward(cluster, namespace, self.name, "ledger", _LEDGER_PORT)
         with ExitStack() as stack:
             if wait_s:
-                wait_until(lambda: bool(stack.enter_context(forward)), "a ledger", wait_s)
+                wait_until(lambda: stack.enter_context(forward), "a ledger", wait_s)
             else:
                 stack.enter_context(forward)
             yield dataclasses.replace(location, given=forward.address)

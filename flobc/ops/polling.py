@@ -4,24 +4,27 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from typing import TypeVar
 
 from flobc.errors import TransientError
 
 POLL_S = 0.5
 
+T = TypeVar("T")
 
-def wait_until(is_so: Callable[[], bool], what: str, timeout_s: float) -> None:
-    """Poll ``is_so`` until it returns True. If it raises TransientError, that counts as False.
 
-    **Raises** TransientError after ``timeout_s``. Its message contains the message of the last error that ``is_so``
+def wait_until(attempt: Callable[[], T], what: str, timeout_s: float) -> T:
+    """Call ``attempt`` until it neither returns False nor raises TransientError, and return its result.
+
+    **Raises** TransientError after ``timeout_s``. Its message contains the message of the last error that ``attempt``
     raised.
     """
     until_s = time.monotonic() + timeout_s
     reason = "see its logs."
     while True:
         try:
-            if is_so():
-                return
+            if (result := attempt()) is not False:
+                return result
         except TransientError as error:
             reason = str(error)
         if time.monotonic() > until_s:

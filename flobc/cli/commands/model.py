@@ -113,14 +113,13 @@ def wait_for_block(location: ChainLocation, height: int | None, wait_s: float, c
     wanted = 1 if height is None else height
     console.say(f"Waiting for block {wanted} ...")
 
-    def has_block() -> bool:
+    def require_block() -> None:
         with closing(location.open()) as reader:
             reached = reader.height
         if reached < wanted:
             raise TransientError(f"the chain is at block {reached}; wait longer, or check it with flobc doctor.", 0.0)
-        return True
 
-    wait_until(has_block, f"block {wanted}", wait_s)
+    wait_until(require_block, f"block {wanted}", wait_s)
 
 
 def read_source(root: Path | None) -> DataSource | None:

@@ -31,17 +31,17 @@ def try_servers(arguments: Sequence[str]) -> None:
     genesis = load_genesis_file(settings.genesis)
     kafka = settings.build_kafka("test")
 
-    def ask_kafka() -> bool:
-        return _write_to_kafka(kafka) if "--write" in arguments else _read_log(kafka, get_topic_names(genesis)[0])
-
-    wait_until(ask_kafka, "Kafka", READY_S)
+    if "--write" in arguments:
+        wait_until(lambda: _write_to_kafka(kafka), "Kafka", READY_S)
+    else:
+        wait_until(lambda: _read_log(kafka, get_topic_names(genesis)[0]), "Kafka", READY_S)
     print(f"Kafka at {settings.kafka} answers")
     if settings.redis:
         wait_until(lambda: _ask_redis(settings, get_prefix(genesis)), "Redis", READY_S)
         print("Redis answers")
 
 
-def _write_to_kafka(kafka: KafkaSettings) -> bool:
+def _write_to_kafka(kafka: KafkaSettings) -> None:
     """Write a record to a temporary topic, and read it back. **Raises** DataError when the record is lost."""
     name = f"flobc.test.{uuid.uuid4().hex}"
     sent = uuid.uuid4().bytes
@@ -56,10 +56,9 @@ def _write_to_kafka(kafka: KafkaSettings) -> bool:
             raise TransientError(f"Kafka did not acknowledge a record in {READ_S} s.", READ_S) from error
         if [entry.value for entry in topic.read(READ_S)] != [sent]:
             raise DataError(f"Kafka lost or changed a record that was written to {name}; see Kafka's log.")
-    return True
 
 
-def _read_log(kafka: KafkaSettings, log: str) -> bool:
+def _read_log(kafka: KafkaSettings, log: str) -> None:
     """Check that the chain's log can be read. Ledgers may have no other rights on an external Kafka."""
     topic = KafkaTopic(kafka, log)
     try:
@@ -67,10 +66,9 @@ def _read_log(kafka: KafkaSettings, log: str) -> bool:
             raise TransientError(f"Kafka has no records in {log}; check that the validators are running.", READ_S)
     finally:
         topic.close(READ_S)
-    return True
 
 
-def _ask_redis(settings: LedgerSettings, prefix: str) -> bool:
+def _ask_redis(settings: LedgerSettings, prefix: str) -> None:
     """Write a temporary value, and read it back. **Raises** DataError when the value is lost."""
     with closing(RedisClient(settings.build_redis(prefix))) as client:
         key = client.key("test", uuid.uuid4().hex)
@@ -80,7 +78,6 @@ def _ask_redis(settings: LedgerSettings, prefix: str) -> bool:
         client.call("UNLINK", key)
     if stored != sent:
         raise DataError(f"Redis at {client.address} returned {stored!r} instead of {sent!r}.")
-    return True
 
 
 def verify_served_chain(arguments: Sequence[str]) -> None:

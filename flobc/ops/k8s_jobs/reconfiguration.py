@@ -155,14 +155,7 @@ def _open_ledger() -> LedgerClient:
 
 def _read_state(genesis: Genesis, ledger: LedgerClient) -> ChainState:
     """Return the newest certified state. **Raises** TransientError if no ledger answers for a while."""
-    states: list[ChainState] = []
-
-    def read() -> bool:
-        states.append(read_certified_state(genesis, ledger))
-        return True
-
-    wait_until(read, "a ledger", ANSWER_S)
-    return states[0]
+    return wait_until(lambda: read_certified_state(genesis, ledger), "a ledger", ANSWER_S)
 
 
 def _count_validators(options: str) -> int:
