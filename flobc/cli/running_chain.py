@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, closing, contextmanager
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -31,8 +31,6 @@ from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Request
 from flobc.runtime.settings import find_kafka, find_tls, split_addresses
-
-CLOSE_S = 5.0
 
 
 @dataclass(frozen=True)
@@ -64,13 +62,8 @@ class RunningChain:
         """Context manager: the chain's log. Only validators' operators may write to it. **Raises** TransientError."""
         return self._open_topic(get_topic_names(self.genesis)[0])
 
-    @contextmanager
-    def _open_topic(self, name: str) -> Iterator[KafkaTopic]:
-        topic = KafkaTopic(find_kafka(self.kafka, "request"), name)
-        try:
-            yield topic
-        finally:
-            topic.close(CLOSE_S)
+    def _open_topic(self, name: str) -> KafkaTopic:
+        return KafkaTopic(find_kafka(self.kafka, "request"), name)
 
 
 def find_running_chain(

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import replace
-from typing import Any
+from typing import Any, Self
 
 from kafka import KafkaConsumer, TopicPartition  # type: ignore[import-untyped]
 from kafka.errors import LogTruncationError, OffsetOutOfRangeError, RequestTimedOutError  # type: ignore[import-untyped]
@@ -45,6 +45,8 @@ _STRETCHED_S = 600.0
 """After this time a reader halves its stretched timeout, to find out whether the link has become faster."""
 _MISSING_TOPIC_DELAY_S = 1.0
 _CLOSE_MS = 1_000
+_ACKNOWLEDGED_S = 5.0
+"""How long the end of a ``with`` block waits for records that are still on their way."""
 _PAUSE_S = 5.0
 """After a pause of this length between two reads, check whether the topic was deleted and created again."""
 _SILENCE_S = 1.0
@@ -368,6 +370,12 @@ class KafkaTopic:
         """Wait until appended records are acknowledged, then close all connections."""
         self._writer.close(timeout_s)
         self._consumer.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close(_ACKNOWLEDGED_S)
 
     def _count_partitions(self) -> int:
         with in_our_words(self._settings, f"find {self._topic}"):

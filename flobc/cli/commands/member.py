@@ -20,7 +20,7 @@ from flobc.chain.readers.remote_ledgers import LedgerReader
 from flobc.cli.chain_location import read_genesis
 from flobc.cli.click_extensions import Group, argument, flag, option
 from flobc.cli.output import Console
-from flobc.cli.running_chain import CLOSE_S, RunningChain, load_members, request_options
+from flobc.cli.running_chain import RunningChain, load_members, request_options
 from flobc.cli.shared_options import (
     FILE,
     HEIGHT,
@@ -149,16 +149,13 @@ def _publish(
     genesis: Genesis, request: Join, kafka: str, ledger: str | None, timeout_s: float, console: Console
 ) -> int | None:
     """Publish the request. Return the height that admits the trainer, or None without ``--wait``."""
-    topic = KafkaTopic(find_kafka(kafka, "join"), get_topic_names(genesis)[1])
-    try:
+    with KafkaTopic(find_kafka(kafka, "join"), get_topic_names(genesis)[1]) as topic:
         if ledger is None:
             send_request(topic, request)
             return None
         with closing(LedgerClient(split_addresses(ledger), find_tls())) as client:
             console.say("Waiting for a block that admits the trainer ...")
             return wait_for_admission(genesis, client, topic, request, timeout_s)
-    finally:
-        topic.close(CLOSE_S)
 
 
 @member.command(example="member forget --genesis chain --key trainer --kafka kafka:9092 --ledger ledger:7100")

@@ -48,8 +48,7 @@ def _write_to_kafka(kafka: KafkaSettings) -> None:
     ensure_topic(kafka, name, 1, KEPT_S)
     with ExitStack() as closing_all:
         closing_all.callback(delete_topic, kafka, name)
-        topic = KafkaTopic(kafka, name)
-        closing_all.callback(topic.close, READ_S)
+        topic = closing_all.enter_context(KafkaTopic(kafka, name))
         try:
             topic.append(b"test", sent).result(READ_S)
         except TimeoutError as error:
@@ -60,12 +59,9 @@ def _write_to_kafka(kafka: KafkaSettings) -> None:
 
 def _read_log(kafka: KafkaSettings, log: str) -> None:
     """Check that the chain's log can be read. Ledgers may have no other rights on an external Kafka."""
-    topic = KafkaTopic(kafka, log)
-    try:
+    with KafkaTopic(kafka, log) as topic:
         if not topic.read(READ_S):
             raise TransientError(f"Kafka has no records in {log}; check that the validators are running.", READ_S)
-    finally:
-        topic.close(READ_S)
 
 
 def _ask_redis(settings: LedgerSettings, prefix: str) -> None:

@@ -41,7 +41,6 @@ NEXT_PLAN = "flobc/next-plan"
 
 ANSWER_S = 60.0
 SETTLE_S = 30.0
-CLOSE_S = 5.0
 
 
 def approve_values(options: Sequence[str]) -> None:
@@ -95,8 +94,7 @@ class _Upgrade:
         genesis = state.genesis
         text = " ".join(self.options)
         keys, created = _load_keys(self.client, _count_validators(text), folder)
-        log = KafkaTopic(find_kafka(os.environ["FLOBC_KAFKA"], "reconfigure"), get_topic_names(genesis)[0])
-        try:
+        with KafkaTopic(find_kafka(os.environ["FLOBC_KAFKA"], "reconfigure"), get_topic_names(genesis)[0]) as log:
             if NEXT_PLAN in self.annotations:
                 timeout_s = math.inf if self.deletes_pods else SETTLE_S
                 state = _withdraw(genesis, self.ledger, log, state, list(keys.values()), timeout_s)
@@ -109,8 +107,6 @@ class _Upgrade:
                 self.client.add_entries(os.environ["VALIDATOR_KEYS"], created)
             self.client.annotate(os.environ["CHAIN"], {NEXT_OPTIONS: text, NEXT_PLAN: encode(plan).hex()})
             send_approvals(log, state, plan, _list_in_force(state, list(keys.values())))
-        finally:
-            log.close(CLOSE_S)
         print(f"approved as of block {state.height}: {len(plan.configuration.validators)} validators")
         # A plan with new validators waits for their pods, which Helm has yet to create.
         if set(plan.configuration.validators) < set(state.validators):

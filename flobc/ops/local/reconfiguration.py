@@ -20,8 +20,6 @@ from flobc.ops.local.free_ports import find_free_port
 from flobc.ops.local.system import HOST, Say, ensure_key, start_node, stop_processes, wait_until_serving
 from flobc.ports.topics import get_topic_names
 
-CLOSE_S = 5.0
-
 
 def set_validators(root: Path, count: int, timeout_s: float, say: Say) -> None:
     """Make ``count`` validators run and be in force in the system in ``root``. Return when both is so.
@@ -37,13 +35,10 @@ def set_validators(root: Path, count: int, timeout_s: float, say: Say) -> None:
     system = load_plan(root)
     keys = [load_key_file(path) for path in sorted((root / "nodes").glob("validator-*/key"))]
     log = KafkaTopic(KafkaSettings(system.kafka, "reconfigure"), get_topic_names(genesis)[0])
-    try:
-        with closing(LedgerClient(system.ledgers)) as ledger:
-            while (plan := approve_validators(genesis, ledger, log, wanted, keys)) is not None:
-                state = wait_for_plan(genesis, ledger, plan, timeout_s, say)
-                say(f"Block {state.configured_at} has appointed {len(state.validators)} validators.")
-    finally:
-        log.close(CLOSE_S)
+    with log, closing(LedgerClient(system.ledgers)) as ledger:
+        while (plan := approve_validators(genesis, ledger, log, wanted, keys)) is not None:
+            state = wait_for_plan(genesis, ledger, plan, timeout_s, say)
+            say(f"Block {state.configured_at} has appointed {len(state.validators)} validators.")
     leaving = [get_process(root, "validator", index) for index in range(count, len(system.validators))]
     for process in leaving:
         say(f"{process.name} stops")
