@@ -58,21 +58,15 @@ def estimate_mean(values: Sequence[float], possible: Range = UNBOUNDED) -> Estim
     (minimum, maximum) = possible
     if len(values) < 2:
         return Estimate(mean, None, None)
-    from scipy import stats  # noqa: PLC0415 - the images of ledger and explorer use this module, but have no scipy
+    from scipy import special, stats  # noqa: PLC0415 - the images of ledger and explorer have no scipy
 
     quantile = float(stats.t.ppf((1 + CONFIDENCE) / 2, df=len(values) - 1))
     half = quantile * statistics.stdev(values) / math.sqrt(len(values))
-    if not half or math.isinf(maximum - minimum):
-        return Estimate(mean, max(minimum, mean - half), min(maximum, mean + half))
     share = (mean - minimum) / (maximum - minimum)
-    if not 0 < share < 1:  # only by rounding, because the values differ
+    # The share is 0 or NaN for an unbounded range. Otherwise it reaches 0 or 1 only by rounding, as the values differ.
+    if not half or not 0 < share < 1:
         return Estimate(mean, max(minimum, mean - half), min(maximum, mean + half))
     logit = math.log(share / (1 - share))
     width = half / (maximum - minimum) / (share * (1 - share))
-    low, high = (minimum + (maximum - minimum) * _invert_logit(logit + sign * width) for sign in (-1, 1))
+    low, high = (minimum + (maximum - minimum) * float(special.expit(logit + sign * width)) for sign in (-1, 1))
     return Estimate(mean, low, high)
-
-
-def _invert_logit(value: float) -> float:
-    """Return the share with this logit. Both forms avoid numbers that are too large for a float."""
-    return 1 / (1 + math.exp(-value)) if value >= 0 else 1 - 1 / (1 + math.exp(value))

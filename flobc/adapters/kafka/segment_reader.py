@@ -9,9 +9,11 @@ from __future__ import annotations
 import base64
 import binascii
 import struct
+from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
+from operator import attrgetter
 from pathlib import Path
 
 from kafka.errors import CorruptRecordError  # type: ignore[import-untyped]
@@ -102,7 +104,7 @@ class StoredTopic:
         for number, batches in enumerate(self._batches):
             entries = list[Entry]()
             size_bytes = 0
-            for batch in batches[_find_batch(batches, self._next[number]) :]:
+            for batch in batches[bisect_right(batches, self._next[number], key=attrgetter("end")) :]:
                 entries += [entry for entry in self._parse(number, batch) if entry.offset >= self._next[number]]
                 self._next[number] = batch.end
                 size_bytes = size_bytes + batch.size_bytes
@@ -143,16 +145,6 @@ class StoredTopic:
 
     def close(self, timeout_s: float) -> None:
         """Do nothing, because each read opens and closes its file."""
-
-
-def _find_batch(batches: Sequence[_Batch], offset: int) -> int:
-    """Return the index of the batch that contains this offset, or else of the next one (binary search)."""
-    low = 0
-    high = len(batches)
-    while low < high:
-        middle = (low + high) // 2
-        low, high = (middle + 1, high) if batches[middle].end <= offset else (low, middle)
-    return low
 
 
 def _list_segments(folder: Path) -> list[Path]:
