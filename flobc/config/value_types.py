@@ -64,11 +64,6 @@ class ValueType:
         return "."
 
 
-def get_size(unit: str) -> int:
-    """Return how much one ``unit`` is as a parsed value: 1000 for ``s``, 10,000 for ``%``."""
-    return {**_MS, **_BYTES, **_SHARES}[unit]
-
-
 _HOUR_MS = 3_600_000
 _YEAR_MS = 366 * 24 * _HOUR_MS
 

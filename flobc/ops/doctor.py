@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import dataclasses
 import platform
-import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
@@ -73,17 +72,12 @@ class CheckResult:
     fix: str | None = None
 
 
-OLDEST_PYTHON = (3, 11)
 _LAST_BYTES = 4_096
 
 
 def check_versions() -> Iterator[CheckResult]:
     """Yield the installed versions."""
-    python_version = platform.python_version()
-    if sys.version_info >= OLDEST_PYTHON:
-        yield CheckResult("ok", "python", python_version)
-    else:
-        yield CheckResult("problem", "python", f"{python_version} is too old; install Python 3.11 or newer.")
+    yield CheckResult("ok", "python", platform.python_version())
     yield CheckResult("ok", "flobc", f"{__version__}, protocol version {PROTOCOL_VERSION}")
     try:
         yield CheckResult("ok", "torch", version("torch"))

@@ -221,7 +221,7 @@ STOP_S = 5.0
 
 @dataclass(frozen=True)
 class AnnouncedBlock:
-    """A block that a ledger announced. ``at_s`` is the time at which it arrived, on the clock of ``BlockArrivals``."""
+    """A block that a ledger announced. ``at_s`` is the time at which it arrived, by ``time.monotonic``."""
 
     height: int
     at_s: float
@@ -236,9 +236,9 @@ class BlockArrivals:
     methods that wait.
     """
 
-    def __init__(self, reader: ChainReader, now: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, reader: ChainReader) -> None:
         self._reader = reader
-        self._now = now
+
         self._condition = threading.Condition()
         self._blocks: list[AnnouncedBlock] = []
         self._failure: FlobcError | None = None
@@ -281,9 +281,9 @@ class BlockArrivals:
         VerificationError when the chain is inconsistent.
         """
         first = self.height + 1
-        heard_s = began_s = self._now()
+        heard_s = began_s = time.monotonic()
         while not is_so(blocks := self.list_blocks(first)):
-            if self._now() > began_s + timeout_s:
+            if time.monotonic() > began_s + timeout_s:
                 raise TransientError(
                     f"Timed out after {timeout_s:.0f} s waiting for {what}, although blocks arrived; see the "
                     "services' logs.",
@@ -294,8 +294,8 @@ class BlockArrivals:
                 if self._failure is not None:
                     raise self._failure
                 if first - self._first + len(blocks) == len(self._blocks):
-                    self._condition.wait(max(0.0, heard_s + silence_s - self._now()))
-            if self._now() > heard_s + silence_s and len(self.list_blocks(first)) == len(blocks):
+                    self._condition.wait(max(0.0, heard_s + silence_s - time.monotonic()))
+            if time.monotonic() > heard_s + silence_s and len(self.list_blocks(first)) == len(blocks):
                 raise TransientError(
                     f"No block arrived for {silence_s:.0f} s after block {self.height} while waiting for {what}; see "
                     "the services' logs.",
@@ -304,16 +304,16 @@ class BlockArrivals:
 
     def wait_for_silence(self, quiet_s: float, timeout_s: float) -> None:
         """Wait until no block has arrived for ``quiet_s``. **Raises** TransientError after ``timeout_s``."""
-        until_s = self._now() + timeout_s
+        until_s = time.monotonic() + timeout_s
         with self._condition:
-            heard_s = self._now()
-            while self._now() < heard_s + quiet_s:
+            heard_s = time.monotonic()
+            while time.monotonic() < heard_s + quiet_s:
                 count = len(self._blocks)
-                self._condition.wait(heard_s + quiet_s - self._now())
+                self._condition.wait(heard_s + quiet_s - time.monotonic())
                 if self._failure is not None:
                     raise self._failure
-                heard_s = self._now() if len(self._blocks) > count else heard_s
-                if self._now() > until_s:
+                heard_s = time.monotonic() if len(self._blocks) > count else heard_s
+                if time.monotonic() > until_s:
                     raise TransientError(
                         f"Blocks still arrived {timeout_s:.0f} s after all trainers stopped; increase drain.timeout_s.",
                         RETRY_S,
@@ -331,7 +331,7 @@ class BlockArrivals:
 
     def _note(self, block: Block) -> None:
         seen = AnnouncedBlock(
-            block.height, self._now(), block.header.num_decisions, compute_header_digest(block.header)
+            block.height, time.monotonic(), block.header.num_decisions, compute_header_digest(block.header)
         )
         with self._condition:
             expected = self._first + len(self._blocks)
