@@ -6,7 +6,6 @@ import inspect
 import re
 import sys
 from collections.abc import Callable
-from dataclasses import fields
 from functools import partial
 from pathlib import Path
 
@@ -14,6 +13,7 @@ from flobc.data.task_uri import PREFIX, parse_data_name
 from flobc.did_you_mean import suggest
 from flobc.errors import UsageError
 from flobc.extras import explaining_missing_extras, require_extras
+from flobc.plugins import read_arguments
 from flobc.task_api.capabilities import validate_capabilities
 from flobc.task_api.task import Task, TrainSettings
 from flobc.tasks.synthetic import SyntheticOptions, build_synthetic_task
@@ -32,7 +32,7 @@ def _build_images(name: str, model: str) -> Task:
 
 def _build_synthetic(options: str) -> Task:
     name = f"synthetic:{options}" if options else "synthetic"
-    return build_synthetic_task(_parse_synthetic(options), name)
+    return build_synthetic_task(SyntheticOptions(**read_arguments(options, SyntheticOptions, "synthetic task")), name)
 
 
 def split_flower_name(text: str) -> tuple[str, str]:
@@ -103,20 +103,6 @@ def get_task(text: str) -> Task:
         f"Choose one of {', '.join(_SHIPPED)}, or give your own file, such as mine.py or package.module:object, or a "
         "Flower app, such as flower:PATH."
     )
-
-
-def _parse_synthetic(options: str) -> SyntheticOptions:
-    known = tuple(field.name for field in fields(SyntheticOptions))
-    values = {}
-    for part in filter(None, options.split(",")):
-        key, _, value = part.partition("=")
-        if key not in known:
-            raise UsageError(f"The synthetic task has no option {key!r}{suggest(key, known)} Use {', '.join(known)}.")
-        try:
-            values[key] = int(value)
-        except ValueError:
-            raise UsageError(f"The synthetic option {key} must be a whole number, not {value!r}.") from None
-    return SyntheticOptions(**values)
 
 
 def _import_file(path: Path, attribute: str) -> Task:
