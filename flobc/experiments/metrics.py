@@ -387,10 +387,10 @@ def measure_central(simulation: SimulationSpec, task: Task, *, keeps: bool) -> R
     tests = []
     # As much work as all trainers do together. Epochs already cover all shards; steps are multiplied by the trainers.
     times, calls = (settings.rounds, 1) if keeps else (1, settings.rounds)
-    epochs = federation.training.epochs
-    steps = federation.training.steps
+    epochs = federation.settings.training.epochs
+    steps = federation.settings.training.steps
     training = dataclasses.replace(
-        federation.training,
+        federation.settings.training,
         epochs=None if epochs is None else epochs * times,
         steps=None if steps is None else steps * times * settings.trainers,
     )

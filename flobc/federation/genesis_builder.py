@@ -46,11 +46,6 @@ class Federation:
     trainers: tuple[Identity, ...]
     validators: tuple[Identity, ...]
 
-    @property
-    def training(self) -> TrainSettings:
-        """How the trainers train."""
-        return self.settings.training
-
 
 def derive_identities(settings: ResolvedSettings) -> tuple[tuple[Identity, ...], tuple[Identity, ...]]:
     """Return the trainers' and the validators' keys of a sandbox, derived from its seed."""

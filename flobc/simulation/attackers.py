@@ -75,7 +75,7 @@ class HonestUpdateOracle:
         trainer = self.federation.trainers[index]
         secret = derive_noise_secret(self.noise_key or trainer, chain, trainer.public_key, height, 0)
         seed = derive_seed(self.seed, "train", index, height, 0)
-        settings = self.federation.training.at_round(height)
+        settings = self.federation.settings.training.at_round(height)
         return Training(duty.model, None, self.get_shard(index), settings, seed, secret=secret)
 
     def _get_previous(self, duty: Train, base: Vector) -> Vector:

@@ -187,7 +187,7 @@ class SimulationEngine:
         return Trainers(
             learning=TrainerContext(
                 self._engine,
-                federation.training,
+                federation.settings.training,
                 seed,
                 on_signed=self._keep_own,
                 ahead=(self._holds_updates and self.state.params.scoring.mode == "alone") or self._scores_ahead,

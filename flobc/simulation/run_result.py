@@ -212,7 +212,7 @@ class RunResult:
         if self.splits is None:
             return []
         task = self.federation.task
-        settings = task.default_settings if self.state.params.privacy.noise else self.federation.training
+        settings = task.default_settings if self.state.params.privacy.noise else self.federation.settings.training
         rounds = [settings.at_round(height) for height in range(self.state.height)]
         metrics = self.tests[max(self.tests)].values
         return measure_alone(task, self.federation.initial_model, self.splits, rounds, metrics)

@@ -210,7 +210,7 @@ def tracking(trackers: Sequence[Tracker], federation: Federation) -> Iterator[di
     chain = {"chain": get_chain_id(federation.genesis).hex()}
     facts = {row["parameter"]: row["value"] for row in describe_settings(federation.settings)}
     for tracker in trackers:
-        tracker.start(federation.task.name, facts | dataclasses.asdict(federation.training) | chain)
+        tracker.start(federation.task.name, facts | dataclasses.asdict(federation.settings.training) | chain)
     try:
         yield chain
     finally:

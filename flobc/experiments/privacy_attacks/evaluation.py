@@ -81,7 +81,7 @@ class LeakageEvaluation:
         """What every attacker knows. Its sample of similar examples is the validators' data."""
         federation = self.chain.federation
         sample = concatenate(list(self.shards.validators))
-        training = federation.training.at_round(self.last.block.height - 1)
+        training = federation.settings.training.at_round(self.last.block.height - 1)
         return BackgroundKnowledge(federation.task, federation.genesis.model, training, sample)
 
     @cached_property
@@ -119,7 +119,7 @@ class LeakageEvaluation:
     def attack(self, attack: str, holdings: PartyView, victims: Sequence[int]) -> Result:
         """Attack some trainers from one position."""
         genesis = self.chain.federation.genesis
-        training = self.chain.federation.training
+        training = self.chain.federation.settings.training
         known = list_changes(genesis, holdings, training, self.last)
         results = []
         for victim in victims:
@@ -157,7 +157,7 @@ class LeakageEvaluation:
         shard = self.shards.trainers[trainer]
         base = self.last.block.height - 1
         seed = derive_seed(self.seed, "train", trainer, base, 0)
-        return shard[list_used(len(shard), self.chain.federation.training, seed)]
+        return shard[list_used(len(shard), self.chain.federation.settings.training, seed)]
 
     def _choose_others(self, trainer: int, count: int) -> list[Examples]:
         """Return several random sets of ``count`` examples from which nobody learnt."""

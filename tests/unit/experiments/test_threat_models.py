@@ -44,7 +44,9 @@ class Chains:
             last = self.rounds[payloads] = read_last_round(genesis, reader.records(), reader.model)
             self.keys = [key.public_key for key in result.federation.trainers]
             for name, hold in POSITIONS.items():
-                self.found[payloads, name] = list_changes(genesis, hold(chain), result.federation.training, last)
+                self.found[payloads, name] = list_changes(
+                    genesis, hold(chain), result.federation.settings.training, last
+                )
 
     def list_trainers(self, payloads: str, position: str) -> set[frozenset[int]]:
         """The groups of trainers whose common change this party knows."""
