@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from flobc.errors import UsageError
+from flobc.text_formatting import build_table
 
 Facts = Mapping[str, Any]
 
@@ -52,8 +53,8 @@ class TensorBoard:
         self._writer.close()
 
     def _write(self, title: str, facts: Facts) -> None:
-        rows = (f"| {name} | {value} |" for name, value in facts.items())
-        self._writer.add_text(title, "\n".join(["| name | value |", "| --- | --- |", *rows]))
+        rows = [(name, str(value)) for name, value in facts.items()]
+        self._writer.add_text(title, "\n".join(build_table(("name", "value"), rows)))
 
 
 class MLflow:

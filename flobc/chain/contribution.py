@@ -34,6 +34,7 @@ from flobc.protocol.genesis import Genesis, get_chain_id, get_fault_tolerance
 from flobc.protocol.joint_scoring import list_probed, list_solo
 from flobc.protocol.messages import Mark
 from flobc.protocol.params import ChainParams
+from flobc.text_formatting import build_table
 
 Floats = npt.NDArray[np.float64]
 
@@ -372,6 +373,6 @@ def build_card_section(reader: ChainReader, height: int) -> str:
     lines = ["## Contributions", "", describe_range(statement)]
     if statement.contributions:
         rows = [list_cells(item, f"`{item.trainer.hex()}`") for item in statement.contributions]
-        lines += ["", MEANING, "", *(f"| {' | '.join(row)} |" for row in (TITLES, ["---"] * len(TITLES), *rows))]
+        lines += ["", MEANING, "", *build_table(TITLES, rows)]
         lines += ["", f"To recompute this table from the chain, run `flobc chain contribution PATH --to {height}`."]
     return "\n".join(lines) + "\n"

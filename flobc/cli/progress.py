@@ -35,8 +35,8 @@ from flobc.experiments.callbacks import TrialObserver
 from flobc.protocol.blocks import Backstop
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import short_id
-from flobc.report.text_formatting import show_count
 from flobc.report.traffic import compute_traffic
+from flobc.text_formatting import show_count
 
 if TYPE_CHECKING:
     from flobc.experiments.trials import ResourceUsage, Trial  # loads torch

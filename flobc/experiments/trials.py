@@ -28,9 +28,9 @@ from flobc.data.mnist_files import find_image_set
 from flobc.errors import DataError, UsageError
 from flobc.experiments.definition import Experiment, Part, Point
 from flobc.experiments.metrics import Record, TrialResult
-from flobc.report.text_formatting import show_count
 from flobc.simulation.scenario_loader import SimulationSpec, check_simulation
 from flobc.tasks.task_code import compute_code_digest
+from flobc.text_formatting import show_count
 from flobc.version import __version__
 
 FORMAT = 3

@@ -14,7 +14,7 @@ from flobc.chain.summary import BACKSTOPS, describe_mark, explain_outcome
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
 from flobc.protocol.trust import WEIGHT_ONE
-from flobc.report.text_formatting import show_size
+from flobc.text_formatting import show_size
 
 WIDTH = 640
 HEIGHT = 240

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from flobc.chain.contribution import build_card_section
@@ -14,6 +14,7 @@ from flobc.chain.readers import ChainReader
 from flobc.data.task_uri import PREFIX, parse_data_name
 from flobc.federation.settings import describe_params
 from flobc.protocol.params import PICO
+from flobc.text_formatting import build_table
 
 NO_TEST_SET = "it had no test set"
 _METADATA = re.compile(r"---\n.*?\n---\n", re.DOTALL)
@@ -71,14 +72,14 @@ def _describe_results(results: Sequence[Mapping[str, Any]] | str, task: str) -> 
             " The run started from an earlier model. If that model was trained on examples of this test set, the "
             "results are too good."
         )
-    table = _build_table(list(results[0]), ([_show(value) for value in row.values()] for row in results))
+    table = "\n".join(build_table(list(results[0]), ([_show(value) for value in row.values()] for row in results)))
     return f"## Results\n\n{opening}\n\n{table}"
 
 
 def _show(value: Any) -> str:
     if isinstance(value, float):
         return f"{value:.4f}" if math.isfinite(value) else "-"
-    return str(value).replace("|", r"\|")
+    return str(value)
 
 
 def _describe_rules(reader: ChainReader, manifest: Mapping[str, Any]) -> str:
@@ -86,9 +87,10 @@ def _describe_rules(reader: ChainReader, manifest: Mapping[str, Any]) -> str:
     rules = [(name, value) for name, value in read.items() if name.partition(".")[0] in _RULES]
     training = json.loads(reader.genesis.training)
     rules.append(("training", ", ".join(f"{name} {value}" for name, value in training.items() if value)))
+    table = "\n".join(build_table(("parameter", "value"), rules))
     return (
         f"## Rules\n\nThe block needed the seals of {manifest['quorum']} of {len(manifest['validators'])} validators. "
-        f"At its newest block, the chain had these rules:\n\n{_build_table(('parameter', 'value'), rules)}"
+        f"At its newest block, the chain had these rules:\n\n{table}"
     )
 
 
@@ -100,7 +102,3 @@ def _describe_privacy(reader: ChainReader) -> str:
         f"## Privacy\n\nUp to block {reader.height}, each trainer spent at most epsilon {max(spent.values()):.4g} at "
         f"delta {reader.genesis.params.privacy.delta / PICO:g} for each of its training examples."
     )
-
-
-def _build_table(titles: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    return "\n".join(f"| {' | '.join(row)} |" for row in (titles, ["---"] * len(titles), *rows))

@@ -37,8 +37,8 @@ from flobc.protocol.identity import short_id
 from flobc.report.html import build_html
 from flobc.report.machine_info import describe_machine
 from flobc.report.plots import AxisLabels, Line, Panel, draw_bars, draw_lines
-from flobc.report.text_formatting import build_table
 from flobc.report.writer import build_json, build_rows_csv, write_files
+from flobc.text_formatting import build_table
 
 SIMULATED = "results.json"
 """Name of the file in which a simulation stores its results, in the same directory as the chain."""

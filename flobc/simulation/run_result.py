@@ -35,9 +35,9 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.trust import WEIGHT_ONE
-from flobc.report.text_formatting import show_count
 from flobc.task_api.capabilities import AdvisingTask, ExportableTask, has_capability
 from flobc.task_api.task import Examples, Splits, Vector
+from flobc.text_formatting import show_count
 
 Row = dict[str, Any]
 """One row of a table. ``pandas.DataFrame`` accepts a list of rows."""

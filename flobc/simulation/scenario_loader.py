@@ -19,10 +19,10 @@ from flobc.config.yaml_loader import SourceFile, parse_document
 from flobc.errors import ParameterError, UsageError
 from flobc.federation.settings import resolve
 from flobc.protocol.parameter_fields import PPM
-from flobc.report.text_formatting import show_count
 from flobc.simulation.network import Node
 from flobc.simulation.scenario import EventScenario, PartitionScenario, RateScenario, Scenario
 from flobc.task_api.task import Task
+from flobc.text_formatting import show_count
 
 _KEYS = {"partition": "data.partition", "validator_partition": "data.validator_partition"}
 """The keys of the parameters that are neither in the section ``run`` nor in ``training``."""

@@ -39,8 +39,8 @@ from flobc.ops.genesis_drafts import (
 from flobc.ops.local.system import create_system
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import short_id
-from flobc.report.text_formatting import show_count
 from flobc.task_api.task import Task
+from flobc.text_formatting import show_count
 
 _MAX_KEY_BYTES = 4_096
 COMMON_OPTIONS = (

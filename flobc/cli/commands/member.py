@@ -40,8 +40,8 @@ from flobc.protocol.consensus.state import ChainState, build_initial_state
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import Identity, short_id
 from flobc.protocol.messages import Forget, Grant, Join, Request, sign
-from flobc.report.text_formatting import show_count
 from flobc.runtime.settings import find_kafka, find_tls, split_addresses
+from flobc.text_formatting import show_count
 
 
 @click.group(cls=Group)

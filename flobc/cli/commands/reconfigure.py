@@ -33,7 +33,7 @@ from flobc.protocol.configuration import Plan
 from flobc.protocol.consensus.reconfiguration import validate_plan
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import compute_digest
-from flobc.report.text_formatting import show_count
+from flobc.text_formatting import show_count
 
 
 @click.group(cls=Group)

@@ -65,10 +65,10 @@ from flobc.federation.settings import describe_settings, fit_to_model, resolve
 from flobc.federation.stored_encoding import restore_encoding
 from flobc.process_memory import keep_freed_memory
 from flobc.protocol.blocks import Reason, compute_header_digest
-from flobc.report.text_formatting import show_count
 from flobc.simulation.run_result import Row, RunResult
 from flobc.simulation.runner import run_federation
 from flobc.task_api.task import Task
+from flobc.text_formatting import show_count
 
 if TYPE_CHECKING:
     from flobc.explorer.background_process import BackgroundExplorer

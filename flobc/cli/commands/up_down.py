@@ -24,8 +24,8 @@ from flobc.errors import UsageError
 from flobc.extras import has_extra
 from flobc.federation.settings import resolve
 from flobc.ops.local.system import create_system, start_system, stop_system
-from flobc.report.text_formatting import show_count
 from flobc.report.traffic import compute_traffic
+from flobc.text_formatting import show_count
 
 COMMON_OPTIONS = (
     "--dir",

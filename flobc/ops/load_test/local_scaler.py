@@ -22,7 +22,7 @@ from flobc.ops.local.system import INVITATION, Say, ensure_key, save_names, star
 from flobc.ops.polling import wait_until
 from flobc.ports.scaler import SCALED_ROLES, ScaledRole, Scaler, Usage
 from flobc.protocol.genesis import MAX_VALIDATORS
-from flobc.report.text_formatting import show_count
+from flobc.text_formatting import show_count
 
 READY_S = 300.0
 

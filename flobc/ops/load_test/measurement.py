@@ -33,8 +33,8 @@ from flobc.ports.scaler import Usage
 from flobc.ports.topics import get_topic_names
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.genesis import Genesis
-from flobc.report.text_formatting import show_count
 from flobc.runtime.settings import find_kafka, find_tls
+from flobc.text_formatting import show_count
 
 MEASUREMENTS = "measurements.jsonl"
 PLAN = "plan.json"

@@ -17,8 +17,8 @@ from flobc.ops.load_test.plan import MIN_FIT, LoadPlan, LoadStep, Window
 from flobc.report.confidence_intervals import INTERVALS, NOT_NEGATIVE, Estimate, estimate_mean, get_interval
 from flobc.report.machine_info import describe_machine
 from flobc.report.plots import AxisLabels, Line, Panel, draw_lines
-from flobc.report.text_formatting import build_csv, build_table, show_count
 from flobc.report.writer import build_json, write_files
+from flobc.text_formatting import build_csv, build_table, show_count
 
 
 @dataclass(frozen=True)

@@ -23,7 +23,7 @@ from flobc.ops.load_test.plan import LoadPlan, LoadStep
 from flobc.ops.local.system import Say, create_system, start_system, stop_servers, stop_system
 from flobc.ops.polling import wait_until
 from flobc.ports.scaler import SCALED_ROLES, ScaledRole, Scaler, UsageMeter
-from flobc.report.text_formatting import show_count
+from flobc.text_formatting import show_count
 
 
 @dataclass(frozen=True)

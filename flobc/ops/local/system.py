@@ -57,11 +57,11 @@ from flobc.plugins import ALLOW_VARIABLE, list_plugin_rules
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import validate_admission
 from flobc.protocol.identity import Identity
-from flobc.report.text_formatting import show_count
 from flobc.runtime.settings import FILE_PREFIX, KEY_INDEX
 from flobc.task_api.calls import describe_missing_feedback
 from flobc.task_api.capabilities import ExplainedTask, PartitionedTask, has_capability
 from flobc.task_api.task import Task
+from flobc.text_formatting import show_count
 
 logger = logging.getLogger(__name__)
 

@@ -20,7 +20,7 @@ from flobc.extras import require_extras
 from flobc.federation.settings import resolve
 from flobc.ops.load_test import local_scaler
 from flobc.ports.scaler import ScaledRole, Scaler
-from flobc.report.text_formatting import show_count
+from flobc.text_formatting import show_count
 
 if TYPE_CHECKING:
     from flobc.adapters.kubernetes import HelmRelease
