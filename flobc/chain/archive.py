@@ -15,7 +15,7 @@ once: at worst, two parts contain the same blocks.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from functools import partial
@@ -26,6 +26,7 @@ from flobc.chain.block_checks import read_certified_block
 from flobc.chain.export import write_export
 from flobc.chain.readers import ChainReader
 from flobc.chain.readers.export import ExportReader
+from flobc.chain.round_observers import Progress
 from flobc.chain.verify_segments import Segment, get_header_digest
 from flobc.errors import DataError, TransientError, UsageError, VerificationError
 from flobc.ports.object_store import ObjectStore
@@ -45,8 +46,6 @@ PART_BLOCKS = 1_000
 """Most new blocks in a part. It limits the memory and disk that writing and verifying a part need."""
 BUCKET = "s3://"
 _NAME = re.compile(r"(\d{8,19})-(\d{8,19})\.flobc\.zip")
-
-Progress = Callable[[int, int], None]
 
 
 def open_object_store(address: str) -> ObjectStore:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import zipfile
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO
@@ -31,6 +31,7 @@ from flobc.chain.readers.export import (
     get_model_entry,
     get_payload_entry,
 )
+from flobc.chain.round_observers import Progress
 from flobc.errors import DataError, NotFoundError, UsageError
 from flobc.node.payload_encryption import PayloadReader
 from flobc.protocol.blocks import Block, compute_header_digest
@@ -61,8 +62,6 @@ def writing(out: Path) -> Iterator[None]:
 
 _EPOCH = (1980, 1, 1, 0, 0, 0)
 """The earliest time that a zip file can store. All entries get this time, so that equal chains give equal files."""
-
-Progress = Callable[[int, int], None]
 
 
 def export_chain(

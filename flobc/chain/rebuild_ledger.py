@@ -20,6 +20,7 @@ from flobc.chain.local_system_directory import find_model, is_system_directory, 
 from flobc.chain.model_history import build_entry
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.remote_ledgers import open_kafka_log
+from flobc.chain.round_observers import Progress
 from flobc.chain.run_directory import load_genesis, require_usable
 from flobc.errors import DataError, RemoteProtocolError, UsageError, VerificationError
 from flobc.protocol.blocks import Block, Header
@@ -107,9 +108,6 @@ def open_rebuild_source(path: Path) -> ChainReader:
         settings = KafkaSettings(plan.kafka, "rebuild")
         return open_kafka_log(settings, genesis, lambda digest: find_model(path, digest), ask)
     return open_chain(path)
-
-
-Progress = Callable[[int, int], None]
 
 
 @dataclass(frozen=True)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from flobc.chain.summary import BlockSummary, TrainerSummary
 from flobc.protocol.consensus.state import ChainState
+
+Progress = Callable[[int, int], None]
+"""Gets the number of finished steps of a long job, and the number of all steps."""
 
 
 @dataclass(frozen=True)

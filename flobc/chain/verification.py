@@ -16,7 +16,7 @@ except that no log leads to them.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -24,6 +24,7 @@ from flobc.chain.block_checks import require_body, require_same, require_templat
 from flobc.chain.model_replay import ModelReplay, damage_breaks, load_model
 from flobc.chain.privacy_budget import compute_spending, read_spending
 from flobc.chain.readers import ChainReader
+from flobc.chain.round_observers import Progress
 from flobc.errors import DataError, IncompleteError, VerificationError
 from flobc.node.aggregation import UpdateEngine, find_result_defect, get_used
 from flobc.protocol.blocks import Block, compute_header_digest
@@ -34,8 +35,6 @@ from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.messages import Ready, RecoveryPiece, Seal, Signed, read_record
 from flobc.protocol.roles.light_client import LightClient
 from flobc.task_api.task import Vector
-
-Progress = Callable[[int, int], None]
 
 
 @dataclass(frozen=True)

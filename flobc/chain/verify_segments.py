@@ -14,9 +14,9 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass
 
 from flobc.chain.readers import ChainReader
+from flobc.chain.round_observers import Progress
 from flobc.chain.verification import (
     Gap,
-    Progress,
     Verification,
     VerifyReport,
     describe_beginning,

@@ -6,7 +6,7 @@ import itertools
 import json
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
@@ -17,6 +17,7 @@ from flobc.chain.offchain_metadata import Annotations, find_annotations
 from flobc.chain.privacy_budget import compute_spending
 from flobc.chain.problem_notices import NoticeWatch, list_sentences
 from flobc.chain.readers import ChainReader
+from flobc.chain.round_observers import Progress
 from flobc.chain.site_table import SiteTable, load_site_table
 from flobc.chain.summary import (
     BACKSTOPS,
@@ -44,7 +45,6 @@ SIMULATED = "results.json"
 """Name of the file in which a simulation stores its results, in the same directory as the chain."""
 _MAX_BYTES = 1 << 28
 _S_MS = 1000
-Progress = Callable[[int, int], None]
 
 
 @dataclass(frozen=True)
