@@ -15,7 +15,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import fcntl
 import functools
@@ -31,6 +30,7 @@ from flobc.adapters.filesystem.atomic_files import open_regular, read_regular, r
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.record_log import FileLog
 from flobc.adapters.filesystem.stores import FileBlocks, FileModels, FilePayloads, FileSeals, list_block_heights
+from flobc.adapters.filesystem.text_files import load_json_lines
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryLog, MemoryModels, MemoryPayloads, MemorySeals
 from flobc.chain.round_observers import TestReport
 from flobc.config.resolved_settings import ResolvedSettings, encode_train_settings
@@ -178,15 +178,13 @@ def record_machine(root: Path, description: str) -> None:
 
 def load_tests(root: Path) -> dict[int, TestReport]:
     """Return the run's test results by height. An incomplete line, left by a killed process, is skipped."""
-    tests = {}
-    text = (read_regular(root / TESTS, _MAX_TEXT_BYTES) or b"").decode(errors="replace")
-    for line in text.splitlines():
-        with contextlib.suppress(ValueError, KeyError, TypeError, RecursionError, OverflowError):
-            data = json.loads(line)
-            height = int(data.pop("height"))
-            loss = float(data.pop("loss"))
-            tests[height] = TestReport(height, loss, {name: float(value) for name, value in data.items()})
-    return tests
+
+    def read(data: Any) -> TestReport:
+        height = int(data.pop("height"))
+        loss = float(data.pop("loss"))
+        return TestReport(height, loss, {name: float(value) for name, value in data.items()})
+
+    return {report.height: report for report in load_json_lines(root / TESTS, read)}
 
 
 def load_genesis(root: Path) -> Genesis:

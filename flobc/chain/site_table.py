@@ -9,11 +9,10 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
-from flobc.errors import DataError
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.adapters.filesystem.text_files import load_json
 
 SITES = "sites.json"
-_MAX_BYTES = 1 << 26
 Rows = Sequence[Mapping[str, Any]]
 
 
@@ -77,13 +76,11 @@ def save_site_table(root: Path, table: SiteTable) -> None:
 
 def load_site_table(root: Path | None) -> SiteTable | None:
     """Return the table in a run's directory, or None. **Raises** DataError if the file is damaged."""
-    if root is None or (data := read_regular(root / SITES, _MAX_BYTES)) is None:
-        return None
-    try:
-        stored = json.loads(data)
-        return SiteTable(int(stored["height"]), tuple(map(_read_result, stored["results"])))
-    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError) as error:
-        raise DataError(f"{root / SITES} is damaged ({error}); delete it.") from error
+    return None if root is None else load_json(root / SITES, _read_table, "delete it")
+
+
+def _read_table(stored: Mapping[str, Any]) -> SiteTable:
+    return SiteTable(int(stored["height"]), tuple(map(_read_result, stored["results"])))
 
 
 def _read_result(stored: Mapping[str, Any]) -> SiteResult:

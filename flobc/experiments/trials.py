@@ -8,7 +8,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import hashlib
 import itertools
@@ -18,14 +17,15 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from flobc.adapters.filesystem.atomic_files import read_regular, remove_unfinished, write_atomically
+from flobc.adapters.filesystem.atomic_files import remove_unfinished, write_atomically
+from flobc.adapters.filesystem.text_files import load_json, load_json_lines
 from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS
 from flobc.attacks.registry import ATTACKS, compute_attack_digest
 from flobc.chain.run_directory import settings_to_json
 from flobc.config.yaml_loader import SourceFile, build_node, merge, write_node
 from flobc.data.download import SOURCES
 from flobc.data.mnist_files import find_image_set
-from flobc.errors import DataError, UsageError
+from flobc.errors import UsageError
 from flobc.experiments.definition import Experiment, Part, Point
 from flobc.experiments.metrics import Record, TrialResult
 from flobc.simulation.scenario_loader import SimulationSpec, check_simulation
@@ -186,7 +186,6 @@ SOURCE = "experiment.yaml"
 TRIALS = "trials"
 RUNS = "runs.jsonl"
 FAILURES = "failures.jsonl"
-_MAX_BYTES = 1 << 28
 
 
 @dataclass(frozen=True)
@@ -230,7 +229,7 @@ class TrialStore:
         write_atomically(directory / SOURCE, [text.encode()])
         (directory / TRIALS).mkdir(exist_ok=True)
         remove_unfinished(directory / TRIALS)
-        self._runs = {run.trial: run for run in self._load_runs()}
+        self._runs = {run.trial: run for run in load_json_lines(directory / RUNS, lambda data: ResourceUsage(**data))}
         self.failures: dict[str, Failure] = {}
 
     def describe_machines(self, digests: Iterable[str]) -> list[str]:
@@ -249,18 +248,14 @@ class TrialStore:
 
     def load(self, trial: Trial) -> TrialResult | None:
         """Return a trial's result, or None if the trial was not run. **Raises** DataError if its file is damaged."""
-        path = self._get_path(trial.digest)
-        data = read_regular(path, _MAX_BYTES)
-        if data is None:
-            return None
-        try:
-            record: Record = json.loads(data)
+
+        def read(record: Record) -> TrialResult:
             if record["trial"] != trial.digest:
                 raise ValueError(f"it belongs to the trial {record['trial']}")
-        except (ValueError, KeyError, TypeError) as error:
-            raise DataError(f"{path} is damaged ({error}); delete it and repeat the command.") from error
-        run = self._runs.get(trial.digest)
-        return TrialResult(record, None if run is None else run.seconds, None if run is None else run.memory_bytes)
+            run = self._runs.get(trial.digest)
+            return TrialResult(record, None if run is None else run.seconds, None if run is None else run.memory_bytes)
+
+        return load_json(self._get_path(trial.digest), read, "delete it and repeat the command")
 
     def save(self, trial: Trial, record: Record, usage: ResourceUsage) -> None:
         """Store a trial's result.
@@ -291,14 +286,6 @@ class TrialStore:
 
     def _get_path(self, digest: str) -> Path:
         return self.directory / TRIALS / f"{digest}.json"
-
-    def _load_runs(self) -> list[ResourceUsage]:
-        runs = []
-        text = (read_regular(self.directory / RUNS, _MAX_BYTES) or b"").decode(errors="replace")
-        for line in text.splitlines():
-            with contextlib.suppress(ValueError, TypeError):
-                runs.append(ResourceUsage(**json.loads(line)))
-        return runs
 
 
 def encode_record(trial: Trial, record: Record) -> bytes:

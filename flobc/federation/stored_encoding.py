@@ -10,10 +10,10 @@ import logging
 from pathlib import Path
 from typing import Any
 
-from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.adapters.filesystem.text_files import load_json
 from flobc.chain.run_directory import is_run_directory
 from flobc.data.task_uri import format_encoding
-from flobc.errors import DataError
 from flobc.protocol.genesis import ModelSpec
 from flobc.task_api.capabilities import ExplainedTask, has_capability
 from flobc.task_api.task import Splits, Task, compute_tensor_digest
@@ -21,7 +21,6 @@ from flobc.task_api.task import Splits, Task, compute_tensor_digest
 logger = logging.getLogger(__name__)
 
 _FILE = "encoding.json"
-_MAX_BYTES = 1 << 26
 
 
 def restore_encoding(root: Path | None, task: Task) -> None:
@@ -69,11 +68,7 @@ def _compute_digests(splits: Splits) -> list[str]:
 
 
 def _load(root: Path) -> dict[str, Any] | None:
-    data = read_regular(root / _FILE, _MAX_BYTES) if is_run_directory(root) else None
-    if data is None:
-        return None
-    try:
-        stored = json.loads(data)
+    def read(stored: Any) -> dict[str, Any]:
         return {"encoding": dict(stored["encoding"]), "digests": stored["digests"]}
-    except (ValueError, TypeError, KeyError, RecursionError) as error:
-        raise DataError(f"{root / _FILE} is damaged ({error}); restore it, or delete it.") from error
+
+    return load_json(root / _FILE, read, "restore it, or delete it") if is_run_directory(root) else None

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import json
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -11,7 +10,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from flobc.adapters.filesystem.atomic_files import read_regular
+from flobc.adapters.filesystem.text_files import load_json
 from flobc.chain import contribution
 from flobc.chain.offchain_metadata import Annotations, find_annotations
 from flobc.chain.privacy_budget import compute_spending
@@ -43,7 +42,6 @@ from flobc.text_formatting import build_table
 
 SIMULATED = "results.json"
 """Name of the file in which a simulation stores its results, in the same directory as the chain."""
-_MAX_BYTES = 1 << 28
 _S_MS = 1000
 
 
@@ -159,13 +157,11 @@ def _require_whole_log(reader: ChainReader, log_height: int) -> None:
 
 def _load_virtual_times(path: Path) -> dict[int, int]:
     """Return when each block of a simulation was certified, in virtual milliseconds; empty for other chains."""
-    data = read_regular(path / SIMULATED, _MAX_BYTES) if path.is_dir() else None
-    if data is None:
-        return {}
-    try:
-        return {int(row["height"]): int(row["virtual_ms"]) for row in json.loads(data)["rounds"]}
-    except (ValueError, TypeError, KeyError, OverflowError) as error:
-        raise DataError(f"{path / SIMULATED} is damaged ({error}); delete it, or repeat the simulation.") from error
+
+    def read(results: Any) -> dict[int, int]:
+        return {int(row["height"]): int(row["virtual_ms"]) for row in results["rounds"]}
+
+    return (load_json(path / SIMULATED, read, "delete it, or repeat the simulation") or {}) if path.is_dir() else {}
 
 
 def _list_trainers(state: ChainState, annotations: Annotations) -> list[bytes]:

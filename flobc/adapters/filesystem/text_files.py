@@ -1,13 +1,22 @@
-"""Read the text files that users write, such as scenarios."""
+"""Read text files: those that users write, such as scenarios, and the JSON files that FLoBC writes."""
 
 from __future__ import annotations
 
+import json
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
+from typing import Any, TypeVar
 
 from flobc.adapters.filesystem.atomic_files import read_regular
 from flobc.errors import DataError
 
 _MAX_BYTES = 1 << 20
+_MAX_JSON_BYTES = 1 << 28
+_MALFORMED = (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError)
+"""What Python raises for JSON data of another form than the code expects."""
+
+T = TypeVar("T")
 
 
 def load_text(path: Path, what: str, page: str) -> str:
@@ -27,3 +36,24 @@ def load_text(path: Path, what: str, page: str) -> str:
         return data.decode()
     except UnicodeDecodeError as error:
         raise DataError(f"The {what} {path} is not UTF-8 text ({error}); save it as UTF-8.") from error
+
+
+def load_json(path: Path, read: Callable[[Any], T], advice: str) -> T | None:
+    """Return what ``read`` makes of the data in a JSON file, or None if there is no such file.
+
+    **Raises** DataError, which ends with ``advice``, if the file is no JSON or ``read`` fails on its data.
+    """
+    data = read_regular(path, _MAX_JSON_BYTES)
+    try:
+        return None if data is None else read(json.loads(data))
+    except _MALFORMED as error:
+        raise DataError(f"{path} is damaged ({error}); {advice}.") from error
+
+
+def load_json_lines(path: Path, read: Callable[[Any], T]) -> list[T]:
+    """Return what ``read`` makes of each line of a file. Damaged lines, as a killed process leaves, are skipped."""
+    items = []
+    for line in (read_regular(path, _MAX_JSON_BYTES) or b"").decode(errors="replace").splitlines():
+        with suppress(*_MALFORMED):
+            items.append(read(json.loads(line)))
+    return items

@@ -12,12 +12,13 @@ import itertools
 import json
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
+from flobc.adapters.filesystem.text_files import load_json_lines
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.kafka import KafkaTopic
 from flobc.chain.readers.remote_ledgers import LedgerReader
@@ -108,13 +109,9 @@ class MeasurementFile:
 
     def load(self) -> list[Measurement]:
         """Return all complete measurements."""
-        measurements = []
-        text = (read_regular(self._path, _MAX_BYTES) or b"").decode(errors="replace")
-        for line in text.splitlines():
-            with suppress(ValueError, TypeError, KeyError):
-                data = json.loads(line)
-                measurements.append(Measurement(**{**data, "round_s": tuple(map(float, data["round_s"]))}))
-        return measurements
+        return load_json_lines(
+            self._path, lambda data: Measurement(**{**data, "round_s": tuple(map(float, data["round_s"]))})
+        )
 
     def append(self, measurement: Measurement) -> None:
         """Save a measurement."""
