@@ -125,6 +125,16 @@ def validate_room(root: Path) -> None:
         raise UsageError(f"The directory {root} is not empty and holds no run; choose another --dir.")
 
 
+def validate_room_for_system(root: Path) -> None:
+    """Check that a new chain of services can be created in a directory, which may hold keys. **Raises** UsageError."""
+    if is_run_directory(root):
+        raise UsageError(
+            f"The directory {root} already holds a chain, which is never overwritten; choose another --dir."
+        )
+    if not (root / "nodes").exists():
+        validate_room(root)
+
+
 def create_run_directory(root: Path, settings: ResolvedSettings, genesis: Genesis) -> None:
     """Write settings and genesis of a new run. **Raises** UsageError if the directory contains anything else."""
     validate_room(root)

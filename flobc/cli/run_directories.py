@@ -73,6 +73,13 @@ def check_parent_folder(out: Path) -> None:
         raise UsageError(f"There is no directory {out.parent} to write {out.name} into; create it first.")
 
 
+def require_unused(*paths: Path | None) -> None:
+    """Check that none of these files exists. **Raises** UsageError."""
+    for path in filter(None, paths):
+        if path.exists():
+            raise UsageError(f"{path} exists already and is never overwritten; choose another name.")
+
+
 def move_aside(root: Path) -> Path:
     """Rename a run's directory to the first free ``NAME.old-N`` beside it and return the new path."""
     number = 1

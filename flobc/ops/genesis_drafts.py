@@ -17,10 +17,9 @@ from pydantic import ConfigDict, TypeAdapter, ValidationError
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.chain.run_directory import (
-    is_run_directory,
     load_genesis_file,
     save_genesis_and_settings,
-    validate_room,
+    validate_room_for_system,
 )
 from flobc.config.resolved_settings import ResolvedSettings
 from flobc.errors import DataError, RemoteProtocolError, UsageError
@@ -103,12 +102,7 @@ def seal_draft(draft: Draft, root: Path) -> Genesis:
     **Raises** UsageError when members are missing, when the directory is not empty, or when this machine computes a
     different first model.
     """
-    if is_run_directory(root):
-        raise UsageError(
-            f"The directory {root} already holds a chain, which is never overwritten; choose another --dir."
-        )
-    if root.exists() and not (root / "nodes").exists():
-        validate_room(root)
+    validate_room_for_system(root)
     genesis, initial = build_genesis(draft.settings, get_task(draft.settings.task), draft.trainers, draft.validators)
     validate_same_code(dataclasses.replace(genesis, code=draft.code))
     if genesis.initial_model != draft.initial_model:

@@ -10,6 +10,7 @@ import click
 from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.cli.click_extensions import Group, argument, option
 from flobc.cli.output import Console, Table, show_value
+from flobc.cli.run_directories import require_unused
 from flobc.cli.run_options import drop_option, group_by_option, label_option, partition_by_option, text_option
 from flobc.cli.shared_options import DIR, FILE, NAME, PATH, data_dir_option
 from flobc.config.directories import get_data_directory
@@ -91,13 +92,6 @@ def merge(files: tuple[Path, ...], out: Path, console: Console) -> None:
     console.answer(merged, (("written", out),), build_column_table(encoding))
     for warning in warnings:
         console.warn(warning)
-
-
-def require_unused(*paths: Path | None) -> None:
-    """Check that none of these files exists. **Raises** UsageError."""
-    for path in filter(None, paths):
-        if path.exists():
-            raise UsageError(f"{path} exists already and is never overwritten; choose another name.")
 
 
 def write_json(path: Path, content: object) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from flobc.adapters.filesystem.key_files import load_key_file
-from flobc.chain.run_directory import is_run_directory, load_genesis, validate_room
+from flobc.chain.run_directory import load_genesis
 from flobc.cli.click_extensions import Group, argument, option
 from flobc.cli.output import Console
 from flobc.cli.run_options import (
@@ -110,12 +110,7 @@ def new(
 
 def _write_chain(settings: ResolvedSettings, task: Task, root: Path, console: Console) -> None:
     """Write keys, genesis, first model and settings of a new chain; existing keys are kept."""
-    if is_run_directory(root):
-        raise UsageError(
-            f"The directory {root} already holds a chain, which is never overwritten; choose another --dir."
-        )
-    if root.exists() and not (root / "nodes").exists():
-        validate_room(root)
+
     create_system(root, settings, task, 0)
     chain = get_chain_id(load_genesis(root)).hex()
     counts = {"trainers": settings.trainers, "validators": settings.validators}

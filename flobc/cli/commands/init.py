@@ -7,6 +7,7 @@ from pathlib import Path
 
 from flobc.cli.click_extensions import argument, command
 from flobc.cli.output import Console
+from flobc.cli.run_directories import require_unused
 from flobc.config.value_types import path
 from flobc.data.party_files import new_directory
 from flobc.errors import UsageError
@@ -81,8 +82,7 @@ _FILES = {
 @argument("folder", path("NAME"))
 def init(folder: Path, console: Console) -> None:
     """Write a small project with a task to edit, into the new folder NAME."""
-    if folder.exists():
-        raise UsageError(f"{folder} exists already and is never overwritten; choose another name.")
+    require_unused(folder)
     if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_. -]*", folder.name):
         raise UsageError(f"{folder.name!r} cannot be a project's name; use letters, digits, - and _.")
     with new_directory(folder) as partial:

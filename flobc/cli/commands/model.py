@@ -20,7 +20,7 @@ from flobc.cli.chain_location import ChainLocation, chain_argument, reader_optio
 from flobc.cli.click_extensions import Group, argument, bundle, flag, option
 from flobc.cli.output import Console, replace_infinite, show_share
 from flobc.cli.release_location import ReleaseLocation, release_options
-from flobc.cli.run_directories import check_parent_folder
+from flobc.cli.run_directories import check_parent_folder, require_unused
 from flobc.cli.shared_options import FILE, NAME, PATH, chain_id_option, data_dir_option, force_option, timeout_option
 from flobc.config.directories import get_data_directory
 from flobc.config.value_types import path, whole
@@ -278,8 +278,7 @@ def predict(model_file: Path, file: Path, out: Path | None, console: Console) ->
     """
     from flobc.tasks.predict import predict as run_model  # noqa: PLC0415 - loads torch
 
-    if out is not None and out.exists():
-        raise UsageError(f"{out} exists already and is never overwritten; choose another name.")
+    require_unused(out)
     predictions = run_model(model_file, file)
     if console.json:
         probabilities = predictions.probabilities

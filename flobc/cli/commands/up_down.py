@@ -6,7 +6,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from flobc.chain.local_system_directory import is_system_directory, list_processes, load_plan
-from flobc.chain.run_directory import is_run_directory, load_genesis, validate_room
+from flobc.chain.run_directory import is_run_directory, load_genesis
 from flobc.cli.click_extensions import command, flag, option
 from flobc.cli.output import Console
 from flobc.cli.run_options import (
@@ -83,7 +83,7 @@ def up(
     if is_run_directory(root):
         require_same(root, given, ledgers, together)
     else:
-        create(root, given, ledgers or 1)
+        create_system(root, *resolve(given, purpose="system"), ledgers or 1)
     try:
         plan = start_system(
             root,
@@ -114,14 +114,6 @@ def up(
         f"Show its state with: flobc status {root}   Stop it with: flobc down --dir {root}",
     )
     console.answer(data, "\n".join(lines))
-
-
-def create(root: Path, given: Given, ledgers: int) -> None:
-    """Write the genesis, keys and settings of a new system. **Raises** UsageError, DataError."""
-    settings, task = resolve(given, purpose="system")
-    if root.exists() and not (root / "nodes").exists():
-        validate_room(root)
-    create_system(root, settings, task, ledgers)
 
 
 def require_same(root: Path, given: Given, ledgers: int | None, together: int | None) -> None:

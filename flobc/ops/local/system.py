@@ -43,7 +43,7 @@ from flobc.chain.local_system_directory import (
     save_plan,
 )
 from flobc.chain.readers.remote_ledgers import ASKING
-from flobc.chain.run_directory import load_genesis, load_settings, save_genesis_and_settings
+from flobc.chain.run_directory import load_genesis, load_settings, save_genesis_and_settings, validate_room_for_system
 from flobc.config.attack_notation import name_attackers
 from flobc.config.resolved_settings import ResolvedSettings
 from flobc.errors import FlobcError, UsageError
@@ -80,6 +80,7 @@ Say = Callable[[str], None]
 
 def create_system(root: Path, settings: ResolvedSettings, task: Task, ledgers: int) -> None:
     """Write keys, genesis and first model of a new chain. **Raises** UsageError for unusable settings."""
+    validate_room_for_system(root)
     admission = settings.params.admission
     if admission.mode == "invite" and admission.operator is None:
         raise UsageError(
