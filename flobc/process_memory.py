@@ -9,6 +9,8 @@ from __future__ import annotations
 import ctypes
 import gc
 import platform
+import resource
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -37,6 +39,12 @@ def measure_free_bytes(root: Path = Path("/")) -> int:
     import psutil  # noqa: PLC0415 - every command imports this module, and few need this function
 
     return min([int(psutil.virtual_memory().available), *list_free_bytes(root)])
+
+
+def get_max_memory() -> int:
+    """Return this process's peak memory in bytes."""
+    maximum = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+    return maximum if sys.platform == "darwin" else maximum * 1024  # Linux reports KiB
 
 
 def keep_freed_memory() -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 
 from flobc.chain.readers import ChainReader
-from flobc.errors import DataError, TransientError, VerificationError
+from flobc.errors import TransientError, VerificationError
 from flobc.ports.ledger_client import LedgerPeer, build_light_client
 from flobc.protocol.blocks import BLOCK_VERSION, Block, find_body_defect
 from flobc.protocol.consensus.state import (
@@ -27,10 +27,7 @@ def read_certified_block(reader: ChainReader, height: int) -> Block:
 
     **Raises** VerificationError, and DataError if the block is missing.
     """
-    block = reader.block(height)
-    if block is None:
-        raise DataError(f"The block of height {height} is not stored in {reader.name}; rebuild it from the log.")
-    return require_certified(reader.light_client, block, height)
+    return require_certified(reader.light_client, reader.require_block(height), height)
 
 
 def require_certified(client: LightClient, block: Block, height: int) -> Block:

@@ -122,11 +122,7 @@ def write_export(
 
 def read_blocks(reader: ChainReader) -> Iterator[Block]:
     """Yield the stored blocks. **Raises** DataError if a block is damaged or missing."""
-    for height in range(reader.first, reader.height + 1):
-        block = reader.block(height)
-        if block is None:
-            raise DataError(f"The block of height {height} is missing in {reader.name}; rebuild it from the log.")
-        yield block
+    return map(reader.require_block, range(reader.first, reader.height + 1))
 
 
 Pieces = Iterable[bytes | memoryview]

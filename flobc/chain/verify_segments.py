@@ -158,20 +158,15 @@ class _JoinedSegments:
         """Return one report about all segments."""
         top = self._top
         assert top is not None
-        report = VerifyReport(
-            chain=top.chain,
-            height=top.height,
-            head=top.head,
+        report = dataclasses.replace(
+            top,
             first=self._first,
             blocks_checked=self._blocks,
             recomputed=tuple(sorted(self._recomputed)),
             certificate_only=tuple(sorted(self._certificate_only - self._recomputed)),
             unlogged=tuple(sorted(self._unlogged)),
             rejected_records=self._rejected,
-            warnings=(),
-            epsilon=top.epsilon,
             log_lost=tuple(sorted(self._log_lost)),
-            reconfigurations=top.reconfigurations,
         )
         if self._state is not None:
             report = mark_forgotten(report, self._gaps, self._state)

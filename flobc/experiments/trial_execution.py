@@ -9,9 +9,7 @@ later.
 
 from __future__ import annotations
 
-import resource
 import socket
-import sys
 import time
 import traceback
 from collections.abc import Generator, Sequence
@@ -28,12 +26,10 @@ from flobc.experiments.trials import ResourceUsage, Trial
 from flobc.frameworks.thread_limits import limit_threads
 from flobc.numerics.flat_vectors import Layout, build_candidate
 from flobc.numerics.thread_pool import inline
-from flobc.process_memory import keep_freed_memory, reduced_garbage_collection
+from flobc.process_memory import get_max_memory, keep_freed_memory, reduced_garbage_collection
 from flobc.process_pool import ProcessPool, WorkerDied
 from flobc.report.machine_info import describe_machine
 from flobc.version import __version__
-
-_KIB = 1024
 
 
 @dataclass(frozen=True)
@@ -141,12 +137,6 @@ def _compute(trial: Trial, data_directory: Path | None) -> EndedTrial:
     return FinishedTrial(
         trial, record, ResourceUsage(trial.digest, seconds, get_max_memory(), describe_machine(), host)
     )
-
-
-def get_max_memory() -> int:
-    """Return this process's peak memory in bytes."""
-    maximum = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    return maximum if sys.platform == "darwin" else maximum * _KIB
 
 
 # Load the compiled numerics now, so that every worker inherits them when it is forked.

@@ -22,11 +22,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any
 
+from flobc.chain import summary
 from flobc.chain.contribution import estimate_block
 from flobc.chain.problem_notices import encode_symptoms, read_symptoms
 from flobc.chain.summary import describe_mark, explain_outcome
 from flobc.errors import UsageError
-from flobc.protocol.blocks import Block, Decision, Reason, compute_header_digest
+from flobc.protocol.blocks import Block, Decision, compute_header_digest
 from flobc.protocol.configuration import Configuration, get_first_configuration
 from flobc.protocol.consensus.state import CoreState
 from flobc.protocol.genesis import Genesis, get_chain_id
@@ -439,7 +440,4 @@ def _fit(value: int) -> int:
 
 def describe_outcome(decision: Decision) -> str:
     """Return a decision's reason, or the kind of its fault, or that the rule or the backstop left the update out."""
-    if decision.is_left_out:
-        return "left out"
-    name = decision.fault.name if decision.reason is Reason.FAULT else decision.reason.name
-    return name.lower().replace("_", " ")
+    return summary.describe_outcome(decision).replace("_", " ")

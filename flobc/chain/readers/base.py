@@ -176,6 +176,13 @@ class ChainReader(ABC):
         """Return whether exactly this block is stored. A subclass may compare bytes, which is faster than decoding."""
         return self.block(block.height) == block
 
+    def require_block(self, height: int) -> Block:
+        """Return the unchecked block at this height. **Raises** DataError if it is not stored."""
+        block = self.block(height)
+        if block is None:
+            raise DataError(f"The block of height {height} is missing in {self.name}; rebuild it from the log.")
+        return block
+
     def reopen(self) -> ChainReader:
         """Open a snapshot of the chain as it is now.
 
@@ -247,9 +254,7 @@ class ChainReader(ABC):
             with closing(self.reopen()) as reader:
                 cores = replay.advance(reader) if bodies and states and reader.height >= height else {}
                 for number in range(max(height, reader.first), reader.height + 1):
-                    block = reader.block(number)
-                    if block is None:
-                        raise DataError(f"Block {number} is missing in {self.name}; run flobc verify.")
+                    block = reader.require_block(number)
                     yield SeenBlock(block if bodies else replace(block, body=EMPTY_BODY), cores.pop(number, None))
                 height = max(height, reader.height + 1)
             self._closed.wait(max(POLL_S, min(REST * (time.thread_time() - start_s), MAX_REST_S)))

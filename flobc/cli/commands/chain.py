@@ -29,7 +29,7 @@ from flobc.cli.chain_location import (
     require_range,
 )
 from flobc.cli.click_extensions import Group, argument, flag, option
-from flobc.cli.commands.status import describe_run, read_block
+from flobc.cli.commands.status import describe_run
 from flobc.cli.output import (
     BLOCK_TITLES,
     Console,
@@ -89,7 +89,7 @@ def blocks(location: ChainLocation, first: int | None, last: int | None, only: i
     if only is not None:
         first = last = require_height(only, "--height", reader.height)
     first, last = require_range(first, last, reader.height)
-    described = (read_block(reader, height) for height in range(first, last + 1))
+    described = (describe_block(reader.require_block(height)) for height in range(first, last + 1))
     if console.json:
         for block in described:
             print(json.dumps(block), flush=True)

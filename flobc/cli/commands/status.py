@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from flobc.chain.local_system_directory import is_system_directory, list_processes
 from flobc.chain.offchain_metadata import find_annotations, find_last_height
@@ -86,7 +86,7 @@ def describe_chain(reader: ChainReader, path: Path | None) -> dict[str, object]:
     genesis = reader.genesis
     configuration = reader.find_configuration()
     params = configuration.params
-    head = read_block(reader, height) if height else None
+    head = describe_block(reader.require_block(height)) if height else None
     rounds = None if path is None else find_last_height(path)
     return {
         "height": height,
@@ -145,11 +145,3 @@ def describe_run(path: Path, genesis: Genesis) -> dict[str, object]:
     unhealthy = [line.partition(":")[0] for name in processes for line in read_health_issues(path / "nodes" / name)]
     counts = {"running": len(stopped) < len(processes), "services": len(processes)}
     return {**counts, "stopped": stopped, "not_taking_part": unhealthy, **description}
-
-
-def read_block(reader: ChainReader, height: int) -> dict[str, Any]:
-    """Return a block as JSON data. **Raises** DataError if it is missing."""
-    block = reader.block(height)
-    if block is None:
-        raise DataError(f"Block {height} is missing although the chain has height {reader.height}; run flobc verify.")
-    return describe_block(block)

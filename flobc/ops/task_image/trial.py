@@ -11,7 +11,6 @@ from __future__ import annotations
 import dataclasses
 import importlib
 import json
-import resource
 import sys
 import tempfile
 import time
@@ -24,6 +23,7 @@ from flobc.errors import FlobcError, describe_origin
 from flobc.federation.data_shards import ShardAssignment, load_training_shards, load_validation_shard
 from flobc.federation.genesis_builder import build_genesis
 from flobc.federation.settings import resolve
+from flobc.process_memory import get_max_memory
 from flobc.protocol.parameter_fields import CodecName
 from flobc.protocol.params import AUTO
 
@@ -57,13 +57,13 @@ def measure_task(name: str, data: Path | None) -> Measurement:
     """
     for service in _SERVICES:  # fails if the task's packages broke a service
         importlib.import_module(service)
-    services_bytes = _read_peak_bytes()
+    services_bytes = get_max_memory()
     settings, task = resolve({"task": name, "data_dir": data}, purpose="system")
     genesis, first = build_genesis(settings, task, (), ())
-    genesis_bytes = _read_peak_bytes()
+    genesis_bytes = get_max_memory()
     everything = ShardAssignment(0, 1, "iid", settings.seed, data)
     task.evaluate(first, load_validation_shard(task, everything, 1))
-    scoring_bytes = _read_peak_bytes()
+    scoring_bytes = get_max_memory()
     (shard,) = load_training_shards(task, everything, 1)
     start_s = time.monotonic()
     task.train(first, shard, task.default_settings, settings.seed)
@@ -75,14 +75,10 @@ def measure_task(name: str, data: Path | None) -> Measurement:
         services_bytes=services_bytes,
         genesis_bytes=genesis_bytes,
         scoring_bytes=scoring_bytes,
-        training_bytes=_read_peak_bytes(),
+        training_bytes=get_max_memory(),
         training_s=time.monotonic() - start_s,
         tmp_bytes=_count_bytes(Path(tempfile.gettempdir())),
     )
-
-
-def _read_peak_bytes() -> int:
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024  # Linux reports KiB
 
 
 def _count_bytes(folder: Path) -> int:
