@@ -290,9 +290,8 @@ def open_kafka_log(
 class RemoteReader(LedgerReader):
     """Reads a chain's blocks from its ledgers, and the chain's log from Kafka.
 
-    ``models`` lists folders in which validators store models. These folders have the newest models before any ledger
-    does. Payloads are read from Kafka, as long as it keeps them. This class reads the newest height first and the end
-    of the log afterwards. So the log covers all blocks.
+    Payloads are read from Kafka, as long as it keeps them. This class reads the newest height first and the end of the
+    log afterwards. So the log covers all blocks.
 
     **Raises** TransientError if no ledger answers, DataError if the ledgers' genesis is invalid, and UsageError if a
     TLS file cannot be read.

@@ -40,7 +40,7 @@ class SimulationReader(RemoteReader):
 
     def __init__(self, simulation: ServiceSimulation) -> None:
         LedgerReader.__init__(self, ("memory",), genesis=simulation.genesis, ledger=PrunedPeer(simulation))
-        self._simulation, self._log_id, self._models = simulation, None, []
+        self._simulation, self._log_id = simulation, None
 
     def _open_log(self) -> MemoryTopic:  # type: ignore[override]
         return self._simulation.broker.open("log")
