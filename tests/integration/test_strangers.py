@@ -18,7 +18,7 @@ from flobc.chain.local_system_directory import open_secrets
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.run_directory import load_genesis, load_settings
 from flobc.cli.main import main
-from flobc.experiments.privacy_attacks.registry import flatten
+from flobc.experiments.privacy_attacks.base import flatten
 from flobc.federation.data_shards import build_shards
 from flobc.node.payload_encryption import PayloadReader
 from flobc.ports.stores import Payload

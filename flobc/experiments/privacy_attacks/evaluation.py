@@ -20,17 +20,11 @@ from typing import Any
 
 import numpy as np
 
+from flobc.experiments.privacy_attacks.base import AttackResult, BackgroundKnowledge, ObservedChange, Table, flatten
 from flobc.experiments.privacy_attacks.image_serialization import encode_pictures
 from flobc.experiments.privacy_attacks.known_model_changes import PublicRound, list_changes, read_last_round
-from flobc.experiments.privacy_attacks.registry import (
-    PRIVACY_ATTACKS,
-    AttackResult,
-    BackgroundKnowledge,
-    ObservedChange,
-    Reconstruction,
-    Table,
-    flatten,
-)
+from flobc.experiments.privacy_attacks.linear_inversion import Reconstruction
+from flobc.experiments.privacy_attacks.registry import PRIVACY_ATTACKS
 from flobc.experiments.privacy_attacks.threat_models import POSITIONS, ObservedChain, PartyView
 from flobc.federation.data_shards import Shards
 from flobc.federation.genesis_builder import Federation

@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from flobc.experiments.privacy_attacks.registry import Table
+from flobc.experiments.privacy_attacks.base import Table
 
 Pictures = npt.NDArray[np.uint8]
 _BRIGHTEST = 255

@@ -10,7 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from flobc.errors import DataError, NotFoundError, PayloadFault
-from flobc.experiments.privacy_attacks.registry import ObservedChange
+from flobc.experiments.privacy_attacks.base import ObservedChange
 from flobc.experiments.privacy_attacks.threat_models import PartyView
 from flobc.frameworks.pytorch.batches import count_steps
 from flobc.node.aggregation import UpdateEngine, build_optimizer

@@ -13,10 +13,10 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable
 
-from flobc.experiments.privacy_attacks.base import AttackResult, BackgroundKnowledge, ObservedChange, Table, flatten
+from flobc.experiments.privacy_attacks.base import AttackResult, BackgroundKnowledge, ObservedChange
 from flobc.experiments.privacy_attacks.gradient_matching import invert_gradient
 from flobc.experiments.privacy_attacks.inference import estimate_labels, find_members, find_prevailing_classes
-from flobc.experiments.privacy_attacks.linear_inversion import Reconstruction, invert_linear_layer
+from flobc.experiments.privacy_attacks.linear_inversion import invert_linear_layer
 
 PrivacyAttack = Callable[[ObservedChange, BackgroundKnowledge], AttackResult]
 
@@ -29,14 +29,3 @@ PRIVACY_ATTACKS: dict[str, PrivacyAttack] = {
     "prevailing_classes": find_prevailing_classes,
 }
 """All privacy attacks by name."""
-
-__all__ = [
-    "PRIVACY_ATTACKS",
-    "AttackResult",
-    "BackgroundKnowledge",
-    "ObservedChange",
-    "PrivacyAttack",
-    "Reconstruction",
-    "Table",
-    "flatten",
-]

@@ -8,7 +8,8 @@ from functools import partial
 import numpy as np
 import pytest
 
-from flobc.experiments.privacy_attacks.registry import PRIVACY_ATTACKS, BackgroundKnowledge, ObservedChange
+from flobc.experiments.privacy_attacks.base import BackgroundKnowledge, ObservedChange
+from flobc.experiments.privacy_attacks.registry import PRIVACY_ATTACKS
 from flobc.frameworks.pytorch.batches import list_used
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.task_api.model_spec import build_model_spec
