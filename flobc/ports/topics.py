@@ -26,15 +26,8 @@ class Entry:
     traces: tuple[str, ...] = ()
 
 
-class Topic(Protocol):
-    """One or more partitions, each an ordered log.
-
-    Any thread may call ``append``. Only the thread that reads the topic may call the other methods.
-    """
-
-    @property
-    def partitions(self) -> int:
-        """The number of partitions; a chain's log has one."""
+class ReadableTopic(Protocol):
+    """What readers need of a ``Topic``. The files of a stopped broker offer only this."""
 
     @property
     def topic_id(self) -> bytes:
@@ -43,21 +36,6 @@ class Topic(Protocol):
     @property
     def is_receiving(self) -> bool:
         """Whether records were on their way when the last ``read`` returned none, as on a slow link."""
-
-    def find_partition(self, key: bytes) -> int:
-        """Return the partition that belongs to ``key``."""
-
-    def append(self, key: bytes, value: bytes, traces: Sequence[str] = ()) -> Future[None]:
-        """Append a record to the partition that belongs to ``key``. Records with the same key keep their order.
-
-        The future completes once a crash of the sender or of one broker can no longer lose the record. If this takes
-        too long, the future fails with TransientError, and the record may or may not be in the topic.
-
-        The call itself blocks while too many bytes wait for acknowledgement (backpressure).
-
-        **Raises** TransientError if backpressure lasts too long, and LocalProtocolError if the record is empty
-        (WIRE-10) or too large for the topic.
-        """
 
     def read(self, timeout_s: float) -> list[Entry]:
         """Return the next records, in order within each partition; empty if none arrives before the timeout.
@@ -75,6 +53,35 @@ class Topic(Protocol):
     def starts(self) -> dict[int, int]:
         """Return the offset of the oldest available record, by partition. **Raises** TransientError."""
 
+    def close(self, timeout_s: float) -> None:
+        """Wait up to ``timeout_s`` until all appended records are acknowledged, then close all connections."""
+
+
+class Topic(ReadableTopic, Protocol):
+    """One or more partitions, each an ordered log.
+
+    Any thread may call ``append``. Only the thread that reads the topic may call the other methods.
+    """
+
+    @property
+    def partitions(self) -> int:
+        """The number of partitions; a chain's log has one."""
+
+    def find_partition(self, key: bytes) -> int:
+        """Return the partition that belongs to ``key``."""
+
+    def append(self, key: bytes, value: bytes, traces: Sequence[str] = ()) -> Future[None]:
+        """Append a record to the partition that belongs to ``key``. Records with the same key keep their order.
+
+        The future completes once a crash of the sender or of one broker can no longer lose the record. If this takes
+        too long, the future fails with TransientError, and the record may or may not be in the topic.
+
+        The call itself blocks while too many bytes wait for acknowledgement (backpressure).
+
+        **Raises** TransientError if backpressure lasts too long, and LocalProtocolError if the record is empty
+        (WIRE-10) or too large for the topic.
+        """
+
     def require_unchanged(self) -> None:
         """Check that this is still the topic that was opened. **Raises** LogLostError, TransientError."""
 
@@ -83,9 +90,6 @@ class Topic(Protocol):
 
         **Raises** TransientError if the topic is unreachable, UsageError if this node may not delete records.
         """
-
-    def close(self, timeout_s: float) -> None:
-        """Wait up to ``timeout_s`` until all appended records are acknowledged, then close all connections."""
 
 
 def require_entry(key: bytes, value: bytes, max_record_bytes: int) -> None:

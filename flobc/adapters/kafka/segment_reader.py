@@ -10,8 +10,7 @@ import base64
 import binascii
 import struct
 from bisect import bisect_right
-from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import Future
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from operator import attrgetter
 from pathlib import Path
@@ -19,9 +18,8 @@ from pathlib import Path
 from kafka.errors import CorruptRecordError  # type: ignore[import-untyped]
 from kafka.record import MemoryRecords  # type: ignore[import-untyped]
 
-from flobc.adapters.kafka.clients import find_partition
 from flobc.adapters.kafka.patches import read_traces
-from flobc.errors import DataError, TransientError, UsageError
+from flobc.errors import DataError, TransientError
 from flobc.ports.topics import Entry
 
 _START = struct.Struct(">qi")
@@ -53,7 +51,7 @@ class StoredTopic:
     """
 
     def __init__(self, directory: Path, name: str) -> None:
-        self._name = name
+
         folders = {path.name.removeprefix(f"{name}-"): path for path in directory.glob(f"{name}-*")}
         if not folders or set(folders) != set(map(str, range(len(folders)))):
             raise TransientError(f"The files of Kafka in {directory} have no topic {name}; start the system again.", 0)
@@ -72,32 +70,9 @@ class StoredTopic:
         self.seek({})
 
     @property
-    def partitions(self) -> int:
-        """The topic's number of partitions."""
-        return len(self._folders)
-
-    @property
     def is_receiving(self) -> bool:
         """False, because ``read`` returns all records that exist at once."""
         return False
-
-    def find_partition(self, key: bytes) -> int:
-        """Return the partition that belongs to ``key``."""
-        return find_partition(key, self.partitions)
-
-    def append(self, key: bytes, value: bytes, traces: Sequence[str] = ()) -> Future[None]:
-        """Refuse the record, because only a broker may write. **Raises** UsageError."""
-        raise self._build_refusal()
-
-    def require_unchanged(self) -> None:
-        """Do nothing, because the files of a stopped Kafka do not change."""
-
-    def forget(self, positions: Mapping[int, int]) -> None:
-        """Refuse to delete records, because only a broker may do that. **Raises** UsageError."""
-        raise self._build_refusal()
-
-    def _build_refusal(self) -> UsageError:
-        return UsageError(f"The topic {self._name} can only be read while its broker is stopped; start the broker.")
 
     def read(self, timeout_s: float) -> list[Entry]:
         """Return the next records, in the order of their partitions; empty at the end. **Raises** DataError."""

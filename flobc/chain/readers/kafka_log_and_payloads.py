@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from flobc.errors import TransientError
 from flobc.node.payload_transfer import Assembler
 from flobc.ports.stores import Payload
-from flobc.ports.topics import Entry, Topic
+from flobc.ports.topics import Entry, ReadableTopic
 from flobc.protocol.messages import UpdateChunk, UpdateHeader, compute_update_id, read_record
 
 READ_S = 5.0
@@ -16,7 +16,7 @@ READ_S = 5.0
 RETRY_S = 1.0
 
 
-def read_topic(topic: Topic, first: int, end: int) -> Iterator[bytes]:
+def read_topic(topic: ReadableTopic, first: int, end: int) -> Iterator[bytes]:
     """Yield a log's records from the offset ``first`` to below ``end``. **Raises** TransientError, DataError."""
     topic.seek({0: first})
     position = first
@@ -35,9 +35,9 @@ class TopicPayloads:
     partition and needs about 300 bytes per update.
     """
 
-    def __init__(self, open_topic: Callable[[], Topic]) -> None:
+    def __init__(self, open_topic: Callable[[], ReadableTopic]) -> None:
         self._open_topic = open_topic
-        self._topic: Topic | None = None
+        self._topic: ReadableTopic | None = None
         self._ends: dict[int, int] = {}
         self._places: dict[bytes, dict[int, int]] = {}
 
@@ -55,14 +55,14 @@ class TopicPayloads:
         if self._topic is not None:
             self._topic.close(0)
 
-    def _find_headers(self, topic: Topic) -> None:
+    def _find_headers(self, topic: ReadableTopic) -> None:
         topic.seek({})
         for entry in self._read_until_ends(topic, topic.starts()):
             record = read_record(entry.value)
             if isinstance(record, UpdateHeader):
                 self._places.setdefault(compute_update_id(record), {}).setdefault(entry.partition, entry.offset)
 
-    def _read_payload(self, topic: Topic, update: bytes, places: dict[int, int]) -> Payload | None:
+    def _read_payload(self, topic: ReadableTopic, update: bytes, places: dict[int, int]) -> Payload | None:
         starts = topic.starts()
         places = {partition: offset for partition, offset in places.items() if offset >= starts[partition]}
         if not places:
@@ -77,7 +77,7 @@ class TopicPayloads:
                 return payload
         return None
 
-    def _read_until_ends(self, topic: Topic, positions: dict[int, int]) -> Iterator[Entry]:
+    def _read_until_ends(self, topic: ReadableTopic, positions: dict[int, int]) -> Iterator[Entry]:
         missing = {number for number, end in self._ends.items() if positions[number] < end}
         while missing:
             for entry in _read(topic, f"{len(missing)} partitions"):
@@ -87,7 +87,7 @@ class TopicPayloads:
                     missing.discard(entry.partition)
 
 
-def _read(topic: Topic, where: str) -> list[Entry]:
+def _read(topic: ReadableTopic, where: str) -> list[Entry]:
     while not (entries := topic.read(READ_S)):
         if not topic.is_receiving:
             raise TransientError(
