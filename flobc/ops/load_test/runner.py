@@ -81,5 +81,5 @@ def _group(missing: Sequence[tuple[int, LoadStep]], target: Target) -> list[tupl
     """
     groups: dict[tuple[int, str], list[LoadStep]] = {}
     for repeat, step in missing:
-        groups.setdefault((repeat, target.name_site(step)), []).append(step)
+        groups.setdefault((repeat, step.name if isinstance(target, OwnSystems) else ""), []).append(step)
     return [(repeat, steps) for (repeat, _), steps in groups.items()]

@@ -80,10 +80,6 @@ class OwnSystems:
     def validate(self, steps: Sequence[LoadStep]) -> None:
         """Accept every step, because each gets its own system."""
 
-    def name_site(self, step: LoadStep) -> str:
-        """Return the step's ratio, because each ratio is measured on its own system."""
-        return step.name
-
     @contextmanager
     def open(self, step: LoadStep) -> Iterator[LoadTarget]:
         """Start a system with the step's numbers of nodes, and stop it afterwards."""
@@ -111,26 +107,29 @@ class OwnSystems:
         stop_servers(root)
 
 
-class RunningSystem:
-    """A system that ``flobc up`` started in ``root``. All steps are measured on its one chain."""
+class _ExistingSystem:
+    """A system that runs already. All steps are measured on its one chain."""
+
+    name: str
+    _scaler: Scaler
+
+    def validate(self, steps: Sequence[LoadStep]) -> None:
+        """Check that every step is possible. **Raises** UsageError, TransientError."""
+        for step in steps:
+            self._scaler.validate_replicas("validator", step.validators)
+            self._scaler.validate_replicas("trainer", step.trainers)
+
+
+class RunningSystem(_ExistingSystem):
+    """A system that ``flobc up`` started in ``root``."""
 
     def __init__(self, root: Path, plan: LoadPlan, say: Say) -> None:
         self.name = f"the system in {root}"
+        load_plan(root)  # a run is no system
+        self._scaler = LocalScaler(root)
         self._root = root
         self._plan = plan
         self._say = say
-
-    def validate(self, steps: Sequence[LoadStep]) -> None:
-        """Check that every step is possible. **Raises** UsageError."""
-        scaler = LocalScaler(self._root)
-        load_plan(self._root)
-        for step in steps:
-            scaler.validate_replicas("validator", step.validators)
-            scaler.validate_replicas("trainer", step.trainers)
-
-    def name_site(self, step: LoadStep) -> str:
-        """Return the system's name: all steps share it."""
-        return self.name
 
     @contextmanager
     def open(self, step: LoadStep) -> Iterator[LoadTarget]:
@@ -150,7 +149,7 @@ LEDGER_PORT = 7000
 """The port of ledgers in the chart."""
 
 
-class Release:
+class Release(_ExistingSystem):
     """A Helm release. The load test scales its trainers and validators, and restores their original numbers afterwards.
 
     All steps are measured on its one chain. Steps with another number of validators need ``helm``. ``ledger`` and
@@ -177,16 +176,6 @@ class Release:
         self._ledger = ledger
         self._kafka = kafka
         self._scaler = KubernetesScaler(cluster, namespace, release, helm)
-
-    def validate(self, steps: Sequence[LoadStep]) -> None:
-        """Check that every step is possible. **Raises** UsageError, TransientError."""
-        for step in steps:
-            self._scaler.validate_replicas("validator", step.validators)
-            self._scaler.validate_replicas("trainer", step.trainers)
-
-    def name_site(self, step: LoadStep) -> str:
-        """Return the release's name: all steps share it."""
-        return self._release
 
     @contextmanager
     def open(self, step: LoadStep) -> Iterator[LoadTarget]:
