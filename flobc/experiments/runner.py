@@ -93,7 +93,7 @@ def run_experiment(
                 else:
                     store.save(ended.trial, ended.record, ended.usage)
                     observer.on_result(ended.trial, ended.usage)
-        store.finish()
+        store.write_failures()
         return report(experiment_file, options, trials, store)
 
 

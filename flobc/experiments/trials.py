@@ -265,19 +265,16 @@ class TrialStore:
         self._runs[usage.trial] = usage
         write_lines(self.directory / RUNS, [asdict(each) for _, each in sorted(self._runs.items())])
         if self.failures.pop(trial.digest, None) is not None:
-            self._write_failures()
+            self.write_failures()
         write_atomically(self._get_path(trial.digest), [encode_record(trial, record)])
 
     def save_failure(self, trial: Trial, reason: str, host: str | None) -> None:
         """Store why a trial failed. The next run of the experiment tries the trial again."""
         self.failures[trial.digest] = Failure(trial.digest, trial.name, reason, host)
-        self._write_failures()
+        self.write_failures()
 
-    def finish(self) -> None:
-        """Remove the failures of earlier runs from ``failures.jsonl``. Failures of this run stay in it."""
-        self._write_failures()
-
-    def _write_failures(self) -> None:
+    def write_failures(self) -> None:
+        """Write the failures of this run to ``failures.jsonl``, in place of those of earlier runs."""
         path = self.directory / FAILURES
         if self.failures:
             write_lines(path, [asdict(failure) for _, failure in sorted(self.failures.items())])

@@ -110,12 +110,9 @@ def run_service(
     except LogLostError as error:
         _start_again(program, error)
         return 0
-    except UsageError as error:
-        print(f"{program}: {error}", file=sys.stderr, flush=True)
-        return EXIT_USAGE
     except FlobcError as error:
         print(f"{program}: {error}", file=sys.stderr, flush=True)
-        return EXIT_STOPPED
+        return EXIT_USAGE if isinstance(error, UsageError) else EXIT_STOPPED
     except Exception as error:
         if find_own_code(error) is None:  # a bug in flobc: show the traceback
             raise

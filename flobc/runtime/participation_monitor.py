@@ -12,7 +12,6 @@ from pathlib import Path
 from flobc.chain.invitations import find_health_issue
 from flobc.chain.problem_notices import WINDOW, Notice, NoticeWatch
 from flobc.errors import FlobcError
-from flobc.federation.data_shards import ShardAssignment, find_nonfinite_training_value
 from flobc.ports.scheduler import Scheduler
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import Block
@@ -22,7 +21,6 @@ from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.runtime.metrics import count_notices
-from flobc.task_api.task import Task
 
 FILE_NAME = "health-issues"
 """Name of a file in a service's data directory. It lists the nodes that do not take part in the chain, with causes."""
@@ -328,13 +326,3 @@ class ShareReview:
     def _allow_next(self) -> None:
         self._is_due = True
         self.on_block(self._height)
-
-
-def build_nonfinite_value_finder(task: Task, assignment: ShardAssignment, first: int) -> Callable[[int], str | None]:
-    """Return a function that searches a trainer's data for a value that is not finite.
-
-    Its argument is the trainer's number.
-
-    ``assignment`` is the shard of the trainer with the number ``first``.
-    """
-    return lambda index: find_nonfinite_training_value(task, assignment, index - first)

@@ -118,12 +118,9 @@ class TrainingPool:
             del self._groups[group]
         # Group similar shards, because in one pass all models take as many steps as the longest.
         block.sort(key=lambda item: len(item.training.shard))
-        together = self._pass_size if block and self._gains(block[0].training.shard) else 1
+        together = self._pass_size if block and prefers_many(self._engine.task, block[0].training.shard) else 1
         for start in range(0, len(block), together):
             self._submit(block[start : start + together])
-
-    def _gains(self, shard: Examples) -> bool:
-        return prefers_many(self._engine.task, shard)
 
     def _submit(self, items: list[_Waiting]) -> None:
         trainings = [item.training for item in items]

@@ -114,7 +114,7 @@ class TrivialTask:
 
     def initial_vector(self, seed: int) -> Vector:
         """Return values drawn from the standard normal distribution, repeated in blocks."""
-        return self._draw_vector(seed)
+        return np.resize(self._draw_block(seed), self.options.parameters)
 
     def load(self, source: DataSource) -> Splits:
         """Return generated examples; only their number matters."""
@@ -133,9 +133,6 @@ class TrivialTask:
         _wait(self.options.scoring_ms)
         loss = self._loss(vector)
         return Evaluation(loss, 1.0 / (1.0 + loss), len(examples))
-
-    def _draw_vector(self, seed: int) -> Vector:
-        return np.resize(self._draw_block(seed), self.options.parameters)
 
     def _draw_block(self, seed: int) -> Vector:
         rng = np.random.Generator(np.random.PCG64(seed))

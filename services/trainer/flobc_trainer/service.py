@@ -16,7 +16,6 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from pathlib import Path
 
 from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.grpc import LedgerClient
@@ -24,6 +23,7 @@ from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.invitations import find_join
 from flobc.chain.run_directory import load_genesis_file
 from flobc.errors import FlobcError, LogLostError
+from flobc.federation.data_shards import find_nonfinite_training_value
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.chain_followers import Environment, LightFollower
 from flobc.node.model_updates import ModelUpdater
@@ -52,7 +52,6 @@ from flobc.runtime.participation_monitor import (
     HealthIssues,
     Participation,
     ShareReview,
-    build_nonfinite_value_finder,
 )
 from flobc.runtime.settings import TrainerSettings, split_addresses
 from flobc.task_api.task import Vector
@@ -107,9 +106,9 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
         engine = build_engine(task, genesis, models)
         host = TrainerHost(updates, follower, loop, build_joint(engine, shards, loop))
         host.stop_height = StopHeight(loop.metrics, settings.rounds)
-        host.watch(
-            settings.data / FILE_NAME, build_nonfinite_value_finder(task, settings.get_shard_assignment(), indices[0])
-        )
+        assignment = settings.get_shard_assignment()
+        host.health_issues = HealthIssues(loop.metrics, settings.data / FILE_NAME)
+        host.find_nonfinite_value = lambda index: find_nonfinite_training_value(task, assignment, index - indices[0])
         names = {identity.public_key: f"trainer {index}" for identity, index in zip(identities, indices, strict=True)}
         host.review = ShareReview(
             build_light_client(genesis, ledger), names, ledger.get_block, loop.scheduler, loop.metrics
@@ -162,14 +161,6 @@ class TrainerHost:
         self._updates = updates
         self._described = (0, len(follower.state.core.trainers))
         self._services: list[TrainerService] = []
-
-    def watch(self, path: Path, find_nonfinite_value: Callable[[int], str | None]) -> None:
-        """Set the file that reports idle trainers, and the function that searches their data for invalid values.
-
-        Call this before ``add``.
-        """
-        self.health_issues = HealthIssues(self.loop.metrics, path)
-        self.find_nonfinite_value = find_nonfinite_value
 
     def on_fetch(self, came: bool) -> None:
         """Record that a model was requested (``came`` is False) or has arrived (True). Any thread may call this."""
