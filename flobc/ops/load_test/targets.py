@@ -1,8 +1,7 @@
 """Targets of a load test: new systems on this machine, a running system, or a release on Kubernetes.
 
 Measurements of targets with different names are never combined. ``validate`` runs before the first step and checks that
-all steps are possible. Steps for which ``name_site`` returns the same name are measured on the same site. ``open``
-connects to a site, and restores its numbers of nodes afterwards.
+all steps are possible. ``open`` connects to a site, and restores its numbers of nodes afterwards.
 """
 
 from __future__ import annotations
