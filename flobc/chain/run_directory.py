@@ -241,10 +241,13 @@ def settings_from_json(data: Any, params: ChainParams) -> ResolvedSettings:
     if not isinstance(data, dict):
         raise TypeError(f"expected an object, found {type(data).__name__}")
     values: dict[str, Any] = {name: tuple(value) if isinstance(value, list) else value for name, value in data.items()}
-    if not all(isinstance(item, str) for value in values.values() if isinstance(value, tuple) for item in value):
-        raise TypeError("expected lists of strings")
+    for name, value in values.items():
+        if isinstance(value, tuple) and not all(isinstance(item, str) for item in value):
+            raise TypeError(f"{name}: expected strings")
+        if name in ("training", "sources") and not isinstance(value, dict):
+            raise TypeError(f"{name}: expected an object")
     directory = values.pop("data_directory", None)
-    values |= {"training": TrainSettings(**data["training"]), "sources": {**data.get("sources", {})}}
+    values["training"] = TrainSettings(**data["training"])
     return ResolvedSettings(**values, params=params, data_directory=None if directory is None else Path(directory))
 
 

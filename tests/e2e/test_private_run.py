@@ -55,7 +55,7 @@ def test_a_run_says_who_can_read_updates_and_what_noise_hides(tmp_path, capsys):
 
 
 def test_invalid_privacy_settings_without_noise():
-    with pytest.raises(UsageError, match="no effect without noise; add --dp-epsilon"):
+    with pytest.raises(UsageError, match="no effect without differential privacy; add --dp-epsilon"):
         run(task="synthetic", rounds=1, dp_clip=2)
 
 

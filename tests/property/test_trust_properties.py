@@ -12,6 +12,7 @@ TRAINERS = tuple(bytes([i]) * 32 for i in range(8))
 
 plus_params = st.builds(
     TrustParams,
+    policy=st.just("flobc_plus"),
     rate_ppm=st.integers(0, 5_000_000),
     decay_ppm=st.integers(0, 1_000_000),
     floor=st.integers(1, INITIAL_TRUST),

@@ -9,7 +9,7 @@ from flobc.simulation.scenario_loader import read_simulation
 from flobc.simulation.simulate import SimulationResult, run_simulation
 from flobc.task_api.task import Task
 
-TINY = "run: {trainers: 4, validators: 4, rounds: 3, sync: bsp}\n"
+TINY = "run: {trainers: 4, validators: 4, rounds: 3, sync: bsp, encryption: false}\n"
 
 
 def simulate_text(text: str, *, task: Task = numpy_task, workers: int = 2, **options: Any) -> SimulationResult:

@@ -92,7 +92,7 @@ BAD = [
     ("run --aggregator medain", "did you mean 'median'?"),
     ("run --codec int4", "must be one of"),
     ("run --learning-rate nan", "a number above 0"),
-    ("run --epochs 1 --steps 1", "either epochs or steps"),
+    ("run --epochs 1 --steps 1", "--steps contradicts --epochs"),
     ("run --clock sundial", "must be one of virtual, wall"),
     ("run --partition dirichlet:x", "dirichlet"),
     ("run --attack gausssian", "did you mean 'gaussian'?"),
@@ -165,7 +165,7 @@ def test_invalid_input(line: str, expected: str, place: Path, capsys: pytest.Cap
         ("--preset paper", "--preset default"),
         ("--sync bap", "--sync bsp"),
         ("--attack noise_step", "has --attack none"),
-        ("--learning-rate 0.5", "the task's own"),
+        ("--learning-rate 0.5", "has --learning-rate 0.1"),
     ],
 )
 def test_invalid_options_for_a_run_that_is_there(

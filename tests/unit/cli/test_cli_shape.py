@@ -14,7 +14,7 @@ import pytest
 from flobc.cli.click_extensions import Command
 from flobc.cli.main import main
 from flobc.cli.program import program
-from flobc.config.parameters import PARAMETERS
+from flobc.cli.run_options import RUN_PARAMETERS
 from flobc.errors import UsageError
 from tests.support.command_line import list_commands, parse
 from tests.support.selection import slow_except
@@ -56,7 +56,7 @@ def test_the_help_of_run_shows_fifteen_options_and_where_the_rest_is(capsys: pyt
     assert len(re.findall(r"(?m)^  --\w", text)) == 15
     assert "flobc run --help-all" in text
     everything = read_help(capsys, "run", "--help-all")
-    assert all(f"  {item.flag}" in everything for item in PARAMETERS.values())
+    assert all(f"  {item.flag}" in everything for item in RUN_PARAMETERS)
 
 
 def test_an_option_takes_the_same_kind_of_value_in_every_command() -> None:

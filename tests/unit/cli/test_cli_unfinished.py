@@ -25,10 +25,10 @@ def test_a_run_that_this_release_cannot_read_is_no_health_issue(
     genesis = build_federation(SETTINGS, get_task(SETTINGS.task)).genesis
     save_genesis_and_settings(root, SETTINGS, genesis)
     (root / "blocks").mkdir(exist_ok=True)
-    assert find_unfinished(SETTINGS, Console(quiet=False)) == root
+    assert find_unfinished(SETTINGS, get_task(SETTINGS.task), Console(quiet=False)) == root
     (root / "genesis").write_bytes((root / "genesis").read_bytes()[:-1])
     capsys.readouterr()
-    assert find_unfinished(SETTINGS, Console(quiet=False)) is None
+    assert find_unfinished(SETTINGS, get_task(SETTINGS.task), Console(quiet=False)) is None
     said = capsys.readouterr().err
     assert str(root) in said
     assert "A new run begins." in said

@@ -50,7 +50,7 @@ SIMULATIONS = {
         "rounds: 2, max_updates_per_round: 3,",
         6,
         "run.max_updates_per_round",
-        "has no effect while run.sync",
+        "has no effect with --sync",
     ),
     "key of an axis that is not there": ("key: run.trust", "key: run.turst", 11, "run.turst", "did you mean 'trust'?"),
 }

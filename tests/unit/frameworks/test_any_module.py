@@ -563,7 +563,7 @@ class NeedsAMask(nn.Linear):
         (lambda: nn.Linear(6, 2), load, DataError, "labels 0 to 2"),
         (lambda: 3, load, UsageError, "should return a torch module, not int"),
         (lambda: 1 // 0, load, UsageError, "Building the model of wrong failed .ZeroDivisionError"),
-        (lambda: nn.Linear(6, 3), raise_key_error, DataError, "failed .KeyError: 'label', .*test_learning_any_module"),
+        (lambda: nn.Linear(6, 3), raise_key_error, DataError, "failed .KeyError: 'label', .*test_any_module"),
         (lambda: nn.LazyLinear(3), raise_key_error, DataError, "failed .KeyError"),
         (lambda: nn.Linear(6, 3), lambda source: 3, DataError, "should return Splits, not int"),
         (

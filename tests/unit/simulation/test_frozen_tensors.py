@@ -13,8 +13,10 @@ from flobc.federation.genesis_builder import build_genesis, validate_same_model
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.protocol.genesis import get_chain_id, validate_genesis
 from flobc.task_api.task import Examples, Splits, compute_tensor_digest
+from tests.support.settings import make_settings
 
-SETTINGS = RunSettings(trainers=2, validators=1, rounds=1, workers=1)
+ASKED = RunSettings(trainers=2, validators=1, rounds=1, workers=1)
+SETTINGS = make_settings(trainers=2, validators=1)
 
 
 def load(source):
@@ -44,12 +46,12 @@ def test_another_backbone_makes_another_chain():
 
 
 def test_nobody_takes_part_with_another_backbone(tmp_path):
-    run(SETTINGS, task=build_task(1.0), directory=tmp_path)
-    run(SETTINGS, task=build_task(1.0), directory=tmp_path, rounds=2)
+    run(ASKED, task=build_task(1.0), directory=tmp_path)
+    run(ASKED, task=build_task(1.0), directory=tmp_path, rounds=2)
     with pytest.raises(UsageError, match=r"frozen tensor 0.weight of head has other values"):
-        run(SETTINGS, task=build_task(2.0), directory=tmp_path, rounds=3)
+        run(ASKED, task=build_task(2.0), directory=tmp_path, rounds=3)
     with pytest.raises(UsageError, match=r"tensor 0.weight of head is float32 of shape \(9, 4\)"):
-        run(SETTINGS, task=build_task(1.0, width=9), directory=tmp_path, rounds=3)
+        run(ASKED, task=build_task(1.0, width=9), directory=tmp_path, rounds=3)
 
 
 def test_a_model_with_more_tensors_is_another():

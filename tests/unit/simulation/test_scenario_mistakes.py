@@ -232,22 +232,27 @@ MISTAKES = {
         "run:\n  sync: bsp\n  majority_ratio: 60%",
         3,
         "run.majority_ratio",
-        "or use bap",
+        "or choose --sync bap",
     ),
     "quota without work ahead": (
         "run:\n  sync: bsp\n  max_updates_per_round: 3",
         3,
         "run.max_updates_per_round",
-        "while run.sync is bsp",
+        "with --sync bsp",
     ),
     "key that the rule does not read": (
-        "run:\n  aggregator: median\n  trim_share: 10%",
+        "run:\n  rounds: 2\n  aggregator: median:share=10%",
         3,
-        "run.trim_share",
-        "or use trimmed_mean",
+        "run.aggregator",
+        "median has no argument 'share'",
     ),
-    "epochs and steps": ("training:\n  epochs: 2\n  steps: 3", 3, "training.steps", "contradicts training.epochs"),
-    "momentum for adam": ("training:\n  optimizer: adam\n  momentum: 0.9", 3, "training.momentum", "or use sgd"),
+    "epochs and steps": ("training:\n  epochs: 2\n  steps: 3", 3, "training.steps", "contradicts --epochs"),
+    "momentum for adam": (
+        "training:\n  optimizer: adam\n  momentum: 0.9",
+        3,
+        "training.momentum",
+        "or choose --optimizer sgd",
+    ),
     "open to nobody": ("run:\n  admission: open", 2, "run.admission", "churn.events"),
     "invitations to nobody": ("run:\n  admission: invite", 2, "run.admission", "churn.events"),
     "invitations where all may join": (
@@ -256,7 +261,7 @@ MISTAKES = {
         "run.invited",
         "or use invite",
     ),
-    "caps without joins": ("run:\n  max_joins: 3", 2, "run.max_joins", "or use open or invite"),
+    "caps without joins": ("run:\n  max_joins: 3", 2, "run.max_joins", "--admission invite or open"),
     "fewer trainers than the genesis has": (
         "run:\n  admission: open\n  trainers: 6\n  max_trainers: 4\n"
         "churn:\n  events: [{at: 1s, what: join, trainers: [0]}]",

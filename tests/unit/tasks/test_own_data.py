@@ -209,7 +209,7 @@ def test_parties_with_one_schema_have_the_same_model_and_others_do_not(tmp_path)
 def test_each_trainer_gets_whole_groups(tmp_path):
     rows = [[number * 1.5, f"ward {number % 5}", number % 2] for number in range(200)]
     write(tmp_path / "own.csv", ["x", "ward", "y"], rows)
-    settings = make_settings(task="x", trainers=2, partition="groups", data_directory=tmp_path)
+    settings = make_settings(trainers=2, partition="groups", data_directory=tmp_path)
     task = get_task("data:own.csv?label=y&partition_by=ward")
     shards = build_shards(settings, task)
     assert sorted(len(shard) for shard in shards.trainers) == [48, 72]
