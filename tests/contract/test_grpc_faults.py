@@ -341,6 +341,7 @@ def test_followers_of_a_store_that_is_away_go_elsewhere() -> None:
         server.stop(0)
 
 
+@pytest.mark.slow
 def test_a_slow_follower_holds_no_queue(stores: ServedChain) -> None:
     """The server reads a block when the stream has room for it, however many there are."""
 

@@ -83,6 +83,7 @@ def test_follows_from_a_height_on(ledger: Ledger, start: int) -> None:
     assert next(followed) == drop_body(new)
 
 
+@pytest.mark.slow
 def test_follows_from_a_height_that_is_not_there_yet(ledger: Ledger) -> None:
     with ThreadPoolExecutor(1) as executor:
         first = executor.submit(lambda: next(ledger.peer.follow(2)))

@@ -120,6 +120,7 @@ def test_a_stopped_run_goes_on_to_the_same_head(
         assert data[key] == straight[key], key
 
 
+@pytest.mark.slow
 def test_a_run_in_which_nothing_was_learnt_says_what_to_try(call: Call, tmp_path: Path) -> None:
     options = ["--task", "digits:mlp", "--trainers", "2", "--validators", "1", "--rounds", "1"]
     flip = "sign_flip:factor=40"

@@ -97,6 +97,7 @@ class Interrupting(TrialObserver):
         raise KeyboardInterrupt
 
 
+@pytest.mark.slow
 def test_an_interrupted_experiment_keeps_whole_trials_and_ends_its_workers(tmp_path: Path) -> None:
     experiment_file, options = read_experiment("tiny.yaml", TINY), RunOptions(Overrides(), workers=2)
     with pytest.raises(KeyboardInterrupt):

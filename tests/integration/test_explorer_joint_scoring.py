@@ -76,6 +76,7 @@ def test_a_notice_is_on_the_overview_and_on_its_trainer_s_page(result: RunResult
     assert opening not in httpx.get(f"{address}/trainers/{honest}").text
 
 
+@pytest.mark.slow
 def test_the_browser_verifies_blocks_and_every_kind_of_decision(
     result: RunResult, address: str, browser: Browser
 ) -> None:

@@ -22,7 +22,7 @@ from tests.support.browser import open_browser, open_page
 from tests.support.dialogue import Chain, identities
 from tests.support.explored import Viewer, explored
 
-pytestmark = pytest.mark.slow  # make test verifies blocks in the browser in test_explorer_joint_scoring.py
+pytestmark = pytest.mark.slow
 
 ORDER = 2**252 + 27742317777372353535851937790883648493
 TORSION = bytes.fromhex("c7176a703d4dd84fba3c0b760d10670f2a2053fa2c39ccc64ec7fd7792ac037a")

@@ -31,6 +31,7 @@ from tests.support.chart import (
     yaml,
 )
 from tests.support.command_line import parse_parameters
+from tests.support.selection import slow_except
 
 HERE = Path(__file__).resolve().parent
 FILES = [HERE / "wrong-values.yaml", HERE / "mistakes.yaml"]
@@ -72,7 +73,7 @@ def unchecked_chart(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return chart
 
 
-@pytest.mark.parametrize("wrong", WRONG, ids=lambda wrong: wrong["names"])
+@pytest.mark.parametrize("wrong", slow_except(WRONG, *WRONG[::4]), ids=lambda wrong: wrong["names"])
 def test_invalid_values_are_refused_by_name(wrong: Item) -> None:
     message = refuse(wrong["values"])
     if keys := list_keys(message):

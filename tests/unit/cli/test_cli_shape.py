@@ -17,7 +17,6 @@ from flobc.cli.program import program
 from flobc.config.parameters import PARAMETERS
 from flobc.errors import UsageError
 from tests.support.command_line import list_commands, parse
-from tests.support.selection import slow_except
 
 ROOT = Path(__file__).parents[3]
 COMMANDS = dict(list_commands())
@@ -99,17 +98,15 @@ def test_every_documented_command_and_option_exists() -> None:
     assert mistakes == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "expected"),
-    slow_except(
-        [
-            ("flobc re", ["reconfigure"]),
-            ("flobc chain e", ["export"]),
-            ("flobc run --aggr", ["--aggregator"]),
-            ("flobc run --trainers many --aggregator me", ["median"]),
-        ],
+    [
+        ("flobc re", ["reconfigure"]),
+        ("flobc chain e", ["export"]),
+        ("flobc run --aggr", ["--aggregator"]),
         ("flobc run --trainers many --aggregator me", ["median"]),
-    ),
+    ],
 )
 def test_bash_completes(line: str, expected: list[str], tmp_path: Path) -> None:
     if shutil.which("bash") is None:

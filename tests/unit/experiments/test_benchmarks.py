@@ -60,6 +60,7 @@ def test_three_trainers_and_one_skewed_validator_have_changed_images(small: Spli
     assert set(after.test_groups[is_changed]) == {"site-0", "site-4", "site-8"}
 
 
+@pytest.mark.slow
 @needs_images
 def test_niid_bench_trains_on_all_images_and_tests_on_none_that_validators_have() -> None:
     splits = get_task("flobc_benchmarks:niid_bench").load(DataSource())

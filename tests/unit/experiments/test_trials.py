@@ -11,6 +11,7 @@ from flobc.experiments.runner import RunOptions, require_data_sets, run_experime
 from flobc.experiments.trials import Overrides, Trial, has_trial, list_trials
 from flobc.simulation.scenario_loader import read_simulation
 from tests.support.experiments import TINY
+from tests.support.selection import slow_except
 
 TWO_AXES = """
 title: Two
@@ -94,10 +95,7 @@ def test_a_default_written_out_is_the_same_trial() -> None:
     assert written == [trial.digest for trial in list_all(TINY)]
 
 
-@pytest.mark.parametrize(
-    "name",
-    [pytest.param(name, marks=[pytest.mark.slow] * (name == "byzantine")) for name in sorted(list_experiments())],
-)
+@pytest.mark.parametrize("name", slow_except(sorted(list_experiments()), "leakage", "paper-defaults", "sync"))
 def test_shipped_experiment(name: str) -> None:
     """Each of its simulations can be, and every part has seeds, measures and charts."""
     experiment_file = load_experiment(name)

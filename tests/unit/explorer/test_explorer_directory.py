@@ -45,6 +45,7 @@ def wait_for(condition: Callable[[], bool]) -> None:
         time.sleep(0.005)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("height", [1, 2**64 - 1])
 def test_a_block_in_the_place_of_another_is_broken_and_the_chain_goes_on(tmp_path: Path, height: int) -> None:
     """CHAIN-8."""

@@ -66,6 +66,7 @@ def read_loss(viewer: Viewer) -> int:
     return int(row["loss"])
 
 
+@pytest.mark.slow
 def test_a_later_start_goes_on_where_the_index_ends(simulation: ExploredChain, kept: Path) -> None:
     """It has its pages before any ledger answers, and sums go on too."""
     simulation.shut()

@@ -118,6 +118,7 @@ def test_a_block_that_does_not_hold_is_marked_and_the_chain_goes_on(lie: Callabl
         simulation.shut()
 
 
+@pytest.mark.slow
 def test_a_block_that_the_ledger_has_lost_is_named_and_waited_for() -> None:
     simulation = ExploredChain()
     simulation.grow(4)

@@ -138,6 +138,7 @@ def test_a_trainer_of_which_nothing_is_accepted_says_what_it_knows(
     assert not health_issues.is_reported("trainer 0")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "cause"), [("model", "no ledger has sent it the model"), ("Kafka", "Kafka has acknowledged none")]
 )

@@ -95,6 +95,7 @@ def test_a_validator_that_has_lost_its_keys_reads_again(
     assert caplog.text.count("is lost, so this validator cannot vote") == 1
 
 
+@pytest.mark.slow
 def test_a_key_that_was_stored_but_not_announced_is_used(simulation: ServiceSimulation) -> None:
     """PRIV-7: a crash between the two steps leaves the key; a second one under its number would be lost at once."""
     stores = simulation.open_reading_stores(0)

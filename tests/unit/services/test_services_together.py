@@ -78,7 +78,8 @@ def test_services_make_one_chain(simulation: ServiceSimulation) -> None:
     require_one_chain(simulation, ROUNDS)
 
 
-@pytest.mark.parametrize("simulation", slow_except(["bsp", "bap"], "bsp"), indirect=True)
+@pytest.mark.slow
+@pytest.mark.parametrize("simulation", ["bsp", "bap"], indirect=True)
 def test_the_chain_ends_as_planned_and_goes_on_with_another_plan(
     simulation: ServiceSimulation, caplog: pytest.LogCaptureFixture
 ) -> None:

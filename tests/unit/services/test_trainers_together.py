@@ -145,6 +145,7 @@ def test_trainers_end_although_kafka_never_answers(
     simulation.stop_trainers(0)  # fails if they wait for the answer
 
 
+@pytest.mark.slow
 def test_trainers_that_are_told_to_end_before_kafka_comes_end(
     simulation: ServiceSimulation, caplog: pytest.LogCaptureFixture
 ) -> None:

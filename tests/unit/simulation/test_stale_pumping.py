@@ -52,6 +52,7 @@ def test_the_rest_of_a_quota_weighs_nothing(pumped) -> None:
     assert not any(item.weight for item in superseded)
 
 
+@pytest.mark.slow
 def test_where_nothing_late_is_taken_nothing_is_held_back(tmp_path) -> None:
     # SYNC-11, SYNC-12
     text = SIMULATION.format(sync="bsp").replace(" max_staleness: 3, max_updates_per_round: 2,", "")

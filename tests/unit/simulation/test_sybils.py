@@ -40,6 +40,7 @@ def test_caps_hold_whoever_floods(tmp_path, admission) -> None:
     assert max(admitted.values()) == 3
 
 
+@pytest.mark.slow
 def test_an_invitation_lets_in_as_many_as_it_is_for(tmp_path) -> None:
     # CHAIN-9
     actual, _ = flood(tmp_path, "invite", "invited: 4")
