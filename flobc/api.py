@@ -64,9 +64,8 @@ def run(
     Returns:
         The history, the decision on each update, and the trained model.
 
-    Raises:
-        UsageError: A name or value is invalid, would have no effect, or contradicts the run in ``directory``.
-        DataError: Data is missing or malformed.
+    **Raises** UsageError if a name or value is invalid, would have no effect, or contradicts the run in ``directory``;
+    DataError if data is missing or malformed.
 
     Examples:
         >>> from flobc import run
@@ -119,10 +118,9 @@ def simulate(
     Returns:
         A row for each round and each trainer, and the chain's last state.
 
-    Raises:
-        UsageError: A key or value of the scenario is invalid. The message names it.
-        DataError: The scenario's file or data is missing.
-        FlobcError: The chain stopped before its last round, for example for want of a quorum.
+    **Raises** UsageError if a key or value of the scenario is invalid. The message names it. It raises DataError if the
+    scenario's file or data is missing; FlobcError if the chain stopped before its last round, for example for want of a
+    quorum.
 
     Examples:
         >>> from flobc import simulate
@@ -175,10 +173,9 @@ def verify(
     Returns:
         What was checked.
 
-    Raises:
-        VerificationError: The chain is invalid, or data for a check is missing. ``height`` and ``rule`` say where.
-        DataError: There is no chain at a location.
-        UsageError: An argument is invalid, or a check needs a rule that is not allowed.
+    **Raises** VerificationError if the chain is invalid, or data for a check is missing. ``height`` and ``rule`` say
+    where. It raises DataError if there is no chain at a location; UsageError if an argument is invalid, or a check
+    needs a rule that is not allowed.
 
     Examples:
         >>> from flobc import run, verify

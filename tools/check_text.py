@@ -1,4 +1,4 @@
-"""Check rules that no linter covers: forbidden words, and the length of functions.
+"""Check rules that no linter covers: forbidden words, the form of docstrings, and the length of functions.
 
 The forbidden words are hosts of package registries, and absolute paths that exist only on one machine. Registries are
 forbidden because users may have their own mirrors. In flobc/, services/ and tools/, functions have at most 60 lines.
@@ -69,6 +69,13 @@ def find_sizes(text: str) -> Iterator[tuple[int, str]]:
                 )
 
 
+def find_sections(text: str) -> Iterator[tuple[int, str]]:
+    """Yield line and description of each docstring section that the project writes in bold instead."""
+    for number, line in enumerate(text.splitlines(), start=1):
+        if match := re.fullmatch(r" *(Raises|Shapes|Units|Source):", line):
+            yield number, f"write **{match[1]}** and a sentence, not a section"
+
+
 def check_file(path: Path) -> list[str]:
     """Return a file's findings, each as `path:line: what`; binary files have none."""
     try:
@@ -78,7 +85,7 @@ def check_file(path: Path) -> list[str]:
     name = path.relative_to(ROOT)
     findings = list(find_words(text))
     if path.suffix == ".py" and name.parts[0] in SIZED_FOLDERS and GENERATED not in name.parents:
-        findings += find_sizes(text)
+        findings += [*find_sizes(text), *find_sections(text)]
     return [f"{name}:{line}: {what}" for line, what in findings]
 
 

@@ -135,9 +135,7 @@ def add_own_data(given: Given, own: OwnData, what: str | None = None, *, counts_
         what: A task or a path of data that the user gave without an option.
         counts_trainers: Whether data in groups sets the number of trainers.
 
-    Raises:
-        UsageError: Options contradict each other.
-        DataError: The data cannot be read.
+    **Raises** UsageError if options contradict each other; DataError if the data cannot be read.
     """
     data = own.data
     if what is not None:

@@ -15,8 +15,7 @@ class RunSettings:
     Args:
         **parameters: The parameters of docs/parameters.md, written as for ``run``.
 
-    Raises:
-        UsageError: A name or value is invalid.
+    **Raises** UsageError if a name or value is invalid.
 
     Examples:
         >>> from flobc import RunSettings, run

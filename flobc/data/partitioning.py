@@ -327,8 +327,7 @@ def split_three_ways(examples: Examples, validation: int, test: int) -> Splits:
         validation: The number of examples for the validators.
         test: The number of examples for the test set. The rest is for the trainers.
 
-    Raises:
-        DataError: There are not enough examples.
+    **Raises** DataError if there are not enough examples.
 
     Examples:
         >>> from flobc import Examples, split_three_ways

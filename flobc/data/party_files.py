@@ -101,8 +101,7 @@ def read_examples(path: Path | str, label: str = "label") -> Examples:
         path: A ``.npz`` file with the arrays ``features`` (N, ...) and ``labels`` (N,), or a ``.csv`` file.
         label: The column of a ``.csv`` file that holds the labels.
 
-    Raises:
-        DataError: The file is missing, unreadable, empty, ragged, or contains values that are not finite.
+    **Raises** DataError if the file is missing, unreadable, empty, ragged, or contains values that are not finite.
 
     Examples:
         >>> from pathlib import Path

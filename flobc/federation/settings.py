@@ -79,9 +79,8 @@ def resolve(
         directory: If it holds a chain, the request continues this chain.
         purpose: What the settings are for. Some parameters serve only one purpose.
 
-    Raises:
-        ParameterError: A value would have no effect, or contradicts another value or the stored chain.
-        DataError: The stored chain is damaged.
+    **Raises** ParameterError if a value would have no effect, or contradicts another value or the stored chain;
+    DataError if the stored chain is damaged.
 
     Examples:
         >>> settings, _ = resolve(read_values({"task": "synthetic", "dp_epsilon": 1.0}))

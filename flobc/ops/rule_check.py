@@ -74,8 +74,7 @@ def check_rule(rule: str, kind: str = "aggregator") -> RuleCheck:
     Returns:
         The problems, and a fingerprint to compare with other machines.
 
-    Raises:
-        UsageError: There is no such rule, or it fails.
+    **Raises** UsageError if there is no such rule, or it fails.
 
     Examples:
         >>> from pathlib import Path

@@ -14,8 +14,7 @@ from flobc.report.text_formatting import build_csv
 def write_files(directory: Path, texts: Mapping[str, str]) -> None:
     """Write texts by file name into a directory, which is created if needed. Each file appears whole or not at all.
 
-    Raises:
-        OSError: if a file cannot be written.
+    **Raises** OSError if a file cannot be written.
     """
     directory.mkdir(parents=True, exist_ok=True)
     for name, text in texts.items():

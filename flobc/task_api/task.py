@@ -117,8 +117,7 @@ class Examples:
             :class:`~flobc.task_api.lazy_array.LazyArray`.
         labels: Class numbers of shape (N,), or targets of shape (N, ...).
 
-    Raises:
-        DataError: The arrays differ in length, or the examples differ in shape.
+    **Raises** DataError if the arrays differ in length, or the examples differ in shape.
 
     Examples:
         >>> from flobc import Examples
@@ -229,8 +228,7 @@ class Splits:
         validation_groups: The same for ``validator_partition="groups"``.
         test_groups: The same for the accuracy at each site.
 
-    Raises:
-        DataError: A part is not ``Examples``, or the groups do not have one name for each example.
+    **Raises** DataError if a part is not ``Examples``, or the groups do not have one name for each example.
 
     Examples:
         >>> from flobc import Examples, Splits
@@ -384,8 +382,7 @@ class Task(Protocol):
         Args:
             source: Where the data is.
 
-        Raises:
-            DataError: The data is missing or malformed.
+        **Raises** DataError if the data is missing or malformed.
         """
 
     def train(self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int) -> TrainResult:

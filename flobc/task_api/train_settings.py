@@ -41,8 +41,7 @@ class TrainSettings:
         schedule_rounds: The round at which the schedule ends.
         round: The round that trains, from 1. FLoBC sets it.
 
-    Raises:
-        UsageError: A value is out of range, or both or neither of ``epochs`` and ``steps`` are given.
+    **Raises** UsageError if a value is out of range, or both or neither of ``epochs`` and ``steps`` are given.
 
     Examples:
         >>> from flobc import TrainSettings

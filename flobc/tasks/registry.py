@@ -76,8 +76,7 @@ def get_task(text: str) -> Task:
             folder. ``package.module:object`` is imported; the module may be in the working directory.
             ``folder/mine.py`` is the file's only task, and ``folder/mine.py:object`` any.
 
-    Raises:
-        UsageError: There is no such task. The message suggests the most similar name.
+    **Raises** UsageError if there is no such task. The message suggests the most similar name.
 
     Examples:
         >>> from flobc import get_task

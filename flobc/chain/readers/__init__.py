@@ -34,9 +34,8 @@ def open_chain(path: Path, *, watching: bool = False) -> ChainReader:
     Returns:
         A reader, which the caller must close.
 
-    Raises:
-        DataError: if there is no chain, or if its genesis is damaged.
-        TransientError: if the ledgers of a running system do not answer.
+    **Raises** DataError if there is no chain, or if its genesis is damaged; TransientError if the ledgers of a running
+    system do not answer.
     """
     try:
         if path.is_dir() and is_system_directory(path):

@@ -129,8 +129,7 @@ class ChainReader(ABC):
     def begin(self) -> ChainState:
         """Return the state of the chain before the first of ``records``.
 
-        Raises:
-            VerificationError: if the checkpoint is not proved.
+        **Raises** VerificationError if the checkpoint is not proved.
         """
         return build_start_state(self.genesis, self.checkpoint)
 
@@ -149,8 +148,7 @@ class ChainReader(ABC):
     def find_configuration(self) -> Configuration:
         """Return the validators and params that are in force after the newest stored block.
 
-        Raises:
-            VerificationError: if a reconfiguration is not certified.
+        **Raises** VerificationError if a reconfiguration is not certified.
         """
         block = self.block(self.height) if self.height else None
         if block is None or not (block.header.configured_at or block.header.next_configuration):
@@ -180,8 +178,7 @@ class ChainReader(ABC):
         Returns:
             A new reader, which the caller must close. This reader is unchanged.
 
-        Raises:
-            DataError: if the chain is gone, or another chain has replaced it.
+        **Raises** DataError if the chain is gone, or another chain has replaced it.
         """
         reader = self._open_again()
         if reader.genesis != self.genesis:
@@ -200,8 +197,7 @@ class ChainReader(ABC):
     def read_first(self) -> int:
         """Return the height of the oldest block that is stored now.
 
-        Raises:
-            VerificationError: if a ledger names a block that is not certified.
+        **Raises** VerificationError if a ledger names a block that is not certified.
         """
         with closing(self.reopen()) as reader:
             return reader.first
@@ -235,9 +231,8 @@ class ChainReader(ABC):
             bodies: whether to read the bodies. Without them, a ledger needs no request per block.
             states: whether to add the core state of each block to its body.
 
-        Raises:
-            DataError: if a block is missing, or another chain has replaced the stored files.
-            TransientError: if no ledger answers. The caller can follow again from the next height.
+        **Raises** DataError if a block is missing, or another chain has replaced the stored files; TransientError if no
+        ledger answers. The caller can follow again from the next height.
         """
         replay = _StateReplay()
         while not self._closed.is_set():
@@ -255,8 +250,7 @@ class ChainReader(ABC):
     def follow_blocks(self, height: int) -> Iterator[Block]:
         """Yield the blocks of ``follow`` with their bodies.
 
-        Raises:
-            DataError: also if only a block's body is missing.
+        **Raises** DataError, also if only a block's body is missing.
         """
         for seen in self.follow(height):
             if seen.missing is not None:

@@ -46,10 +46,8 @@ class LedgerReader(ChainReader):
         ledger: the client to use, which this reader closes. By default, a new client connects to ``addresses``.
         pages: a second client for ``read_block``; see ``watch_ledgers``. With it, the snapshot is of height 0.
 
-    Raises:
-        TransientError: if no ledger answers.
-        DataError: if the ledgers' genesis is invalid.
-        UsageError: if a TLS file cannot be read.
+    **Raises** TransientError if no ledger answers; DataError if the ledgers' genesis is invalid; UsageError if a TLS
+    file cannot be read.
     """
 
     is_excerpt = True

@@ -21,8 +21,8 @@ def collect_examples(dataset: Any, label: str = "label") -> Examples:
             ``__key__``. If one other name is left, it is the only input.
         label: The name of the label in a dictionary.
 
-    Raises:
-        DataError: The dataset is empty, an item is neither a pair nor a dictionary, or the items differ in shape.
+    **Raises** DataError if the dataset is empty, an item is neither a pair nor a dictionary, or the items differ in
+    shape.
 
     Examples:
         >>> from flobc import collect_examples

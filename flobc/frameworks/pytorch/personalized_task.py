@@ -37,8 +37,8 @@ class PersonalizedTask(TorchTask):
         train_model: Replaces the loop of trainers. Evaluations fit the local layers with FLoBC's own loop.
         local_layers: Names of layers or tensors in the module's state dict. They may contain ``*``, as in ``*.bn*``.
 
-    Raises:
-        UsageError: A name matches no trained tensor, or no layer is shared. This is found when the model is built.
+    **Raises** UsageError if a name matches no trained tensor, or no layer is shared. This is found when the model is
+    built.
 
     Examples:
         >>> from torch import nn

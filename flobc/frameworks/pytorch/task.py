@@ -95,8 +95,7 @@ class TorchTask(ExportMixin, PerSampleGradientMixin, CustomLoopMixin):
         train_model: Replaces the training loop. It gets the module, the batches and the ``TrainSettings``, and changes
             the module's weights.
 
-    Raises:
-        UsageError: ``loss`` is an unknown name.
+    **Raises** UsageError if ``loss`` is an unknown name.
 
     Examples:
         >>> from sklearn.datasets import load_iris
