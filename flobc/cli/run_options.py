@@ -16,7 +16,6 @@ from typing import Any
 from flobc.cli.click_extensions import Decorator, bundle, flag, option
 from flobc.cli.shared_options import NAME, PATH
 from flobc.config.parameters import OPTIONS, PARAMETERS, Given, Parameter, list_options
-from flobc.config.resolved_settings import Purpose
 from flobc.config.value_types import accept_plain, choice, expand_path, path, text
 from flobc.data.loader import TABLES, DataOptions, count_groups
 from flobc.data.task_uri import IMAGE_MODELS, TUNINGS, VALIDATION_EXAMPLES, TaskUri, is_pretrained
@@ -27,7 +26,7 @@ from flobc.tasks.export_files import read_exported_encoding
 
 _MAX_TRAINERS = 50
 """With more groups, each trainer gets several, unless ``--trainers`` says otherwise."""
-RUN_PARAMETERS = tuple(item for item in list_options("run") if not item.declared.is_rare)
+RUN_PARAMETERS = tuple(item for item in OPTIONS.values() if not item.declared.is_rare)
 SERVICE_PARAMETERS = tuple(item for item in list_options("system") if item.name not in ("rounds", "attack"))
 """Each command for systems has its own ``--rounds``, and only ``flobc up`` starts attackers."""
 CHAIN_PARAMETERS = tuple(item for item in SERVICE_PARAMETERS if item.is_of_chain)
@@ -51,16 +50,15 @@ def _declare(item: Parameter) -> Decorator:
     return option(item.flag, value_type, item.help, item.name, multiple=item.repeatable, section=item.group)
 
 
-def list_refused(purpose: Purpose) -> dict[str, str]:
-    """Return why a command for this purpose lacks an option of the others, and what to do instead, by option."""
-    instead = "use flobc up" if purpose == "run" else "use flobc run"
-    refused = {}
-    for item in OPTIONS.values():
-        if purpose in item.declared.refused:
-            refused[item.flag] = f"{item.declared.refused[purpose]}; leave it out, or {instead}"
-        elif purpose == "run" and item.declared.is_rare:
-            refused[item.flag] = f"few runs need it; set {item.name} in a scenario, or in Python"
-    return refused
+NOT_FOR_RUNS = {
+    item.flag: "few runs need it; flobc up and scenarios take it" for item in OPTIONS.values() if item.declared.is_rare
+}
+NOT_FOR_SYSTEMS = {
+    item.flag: f"{reason}; leave it out, or use flobc run"
+    for item in OPTIONS.values()
+    if (reason := item.declared.refused.get("system"))
+}
+"""Why a command lacks an option of the others, and what to do instead, by option."""
 
 
 @dataclass(frozen=True)

@@ -170,7 +170,7 @@ class ResolvedSettings:
             raise ParameterError(
                 "dp_epsilon",
                 f"No privacy budget holds for a chain without noise, so --dp-epsilon {self.dp_epsilon:g} cannot apply; "
-                "begin a new chain with it, and leave --dp-noise-multiplier out.",
+                "begin a new chain, and let its noise follow from the budget.",
             )
 
 

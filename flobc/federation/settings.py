@@ -193,7 +193,7 @@ def _begin(asked: dict[str, Any], task: Task | None, purpose: Purpose) -> tuple[
         _require_no_end(asked)
     for derived, source in _derive(values.by_name, asked, is_private=is_private):
         values.apply({name: value for name, value in derived.items() if name not in asked}, f"follows from {source}")
-    _validate_combination(values.by_name, asked)
+    _validate_combination(values.by_name, asked, purpose)
     return values, task
 
 
@@ -242,10 +242,12 @@ def _derive(values: Given, asked: Given, *, is_private: bool) -> Iterator[tuple[
         yield privacy_defaults.derive_training(values, asked), "differential privacy"
 
 
-def _validate_combination(values: Given, asked: Given) -> None:
+def _validate_combination(values: Given, asked: Given, purpose: Purpose) -> None:
     """Check what no single value shows. **Raises** ParameterError."""
     if all(name in asked for name in _LENGTHS):
         raise ParameterError("steps", "--steps contradicts --epochs; give only one of them.")
+    if purpose == "run" and values["admission"] != "allowlist":
+        raise ParameterError("admission", "--admission has no effect, because no trainer joins a run; leave it out.")
     for name in ("partition", "validator_partition"):
         try:
             parse_scheme(values[name])

@@ -42,7 +42,6 @@ MAX_VOTES_PER_BATCH = 512
 A batch of this size, with a header for every vote, takes about half of the largest log record (WIRE-11).
 """
 _MAX_U32 = 2**32 - 1
-_NO_JOINS = {"run": "no trainer joins a run"}
 
 
 @dataclass(frozen=True)
@@ -236,7 +235,7 @@ class AdmissionParams:
         "who may train besides the genesis members",
         name="admission",
         choices=("allowlist", "invite", "open"),
-        refused=_NO_JOINS,
+        is_rare=True,
     )
     operator: Key | None = None
     max_trainers: U32 = declare(
@@ -245,7 +244,7 @@ class AdmissionParams:
         minimum=1,
         maximum=MAX_TRAINERS,
         read_if=(unless("admission", "allowlist"),),
-        refused=_NO_JOINS,
+        is_rare=True,
     )
     max_joins_per_block: U32 = declare(
         100,
@@ -253,7 +252,7 @@ class AdmissionParams:
         name="max_joins",
         maximum=_MAX_U32,
         read_if=(unless("admission", "allowlist"),),
-        refused=_NO_JOINS,
+        is_rare=True,
     )
 
 

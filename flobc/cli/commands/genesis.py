@@ -12,10 +12,10 @@ from flobc.chain.run_directory import is_run_directory, load_genesis, validate_r
 from flobc.cli.click_extensions import Group, argument, option
 from flobc.cli.output import Console
 from flobc.cli.run_options import (
+    NOT_FOR_SYSTEMS,
     SERVICE_PARAMETERS,
     OwnData,
     add_own_data,
-    list_refused,
     own_data_options,
     parameter_options,
 )
@@ -65,7 +65,7 @@ def genesis() -> None:
 
 @genesis.command(
     common=COMMON_OPTIONS,
-    refused=list_refused("system") | {"--attack": "services contain no attacks; leave it out, or use flobc up"},
+    refused=NOT_FOR_SYSTEMS | {"--attack": "services contain no attacks; leave it out, or use flobc up"},
     example="genesis new --draft chain.json --task digits --admission invite",
 )
 @option("--dir", DIR, "write genesis, first model and every node's key here", "root")

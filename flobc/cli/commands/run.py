@@ -47,10 +47,10 @@ from flobc.cli.progress import (
 )
 from flobc.cli.run_directories import check_run_directory, claim_run, list_runs, move_aside
 from flobc.cli.run_options import (
+    NOT_FOR_RUNS,
     RUN_PARAMETERS,
     OwnData,
     add_own_data,
-    list_refused,
     own_data_options,
     parameter_options,
 )
@@ -113,7 +113,7 @@ class RunPlan:
 
 @command(
     common=COMMON_OPTIONS,
-    refused=list_refused("run"),
+    refused=NOT_FOR_RUNS,
     example="run fashion-mnist --trainers 10 --partition dirichlet:0.5 --web",
 )
 @argument("what", text("a task or data", metavar="TASK|DATA"), required=False)

@@ -10,10 +10,10 @@ from flobc.chain.run_directory import is_run_directory, load_genesis, validate_r
 from flobc.cli.click_extensions import command, flag, option
 from flobc.cli.output import Console
 from flobc.cli.run_options import (
+    NOT_FOR_SYSTEMS,
     SERVICE_PARAMETERS,
     OwnData,
     add_own_data,
-    list_refused,
     own_data_options,
     parameter_options,
 )
@@ -42,7 +42,7 @@ COMMON_OPTIONS = (
 )
 """What ``flobc up --help`` shows."""
 _SERVICES = "services"
-_REFUSED = {flag: reason for flag, reason in list_refused("system").items() if flag != "--attack"}
+_REFUSED = {flag: reason for flag, reason in NOT_FOR_SYSTEMS.items() if flag != "--attack"}
 
 
 @command(common=COMMON_OPTIONS, refused=_REFUSED, example="up --dir chain --trainers 6 --validators 4")
