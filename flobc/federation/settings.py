@@ -79,9 +79,8 @@ def resolve(
         directory: If it holds a chain, the request continues this chain.
         purpose: What the settings are for. Some parameters serve only one purpose.
 
-    Raises:
-        ParameterError: A value would have no effect, or contradicts another value or the stored chain.
-        DataError: The stored chain is damaged.
+    **Raises** ParameterError if a value would have no effect, or contradicts another value or the stored chain;
+    DataError if the stored chain is damaged.
 
     Examples:
         >>> settings, _ = resolve(read_values({"task": "synthetic", "dp_epsilon": 1.0}))
@@ -194,7 +193,7 @@ def _begin(asked: dict[str, Any], task: Task | None, purpose: Purpose) -> tuple[
         _require_no_end(asked)
     for derived, source in _derive(values.by_name, asked, is_private=is_private):
         values.apply({name: value for name, value in derived.items() if name not in asked}, f"follows from {source}")
-    _validate_combination(values.by_name, asked)
+    _validate_combination(values.by_name, asked, purpose)
     return values, task
 
 
@@ -243,10 +242,12 @@ def _derive(values: Given, asked: Given, *, is_private: bool) -> Iterator[tuple[
         yield privacy_defaults.derive_training(values, asked), "differential privacy"
 
 
-def _validate_combination(values: Given, asked: Given) -> None:
+def _validate_combination(values: Given, asked: Given, purpose: Purpose) -> None:
     """Check what no single value shows. **Raises** ParameterError."""
     if all(name in asked for name in _LENGTHS):
         raise ParameterError("steps", "--steps contradicts --epochs; give only one of them.")
+    if purpose == "run" and values["admission"] != "allowlist":
+        raise ParameterError("admission", "--admission has no effect, because no trainer joins a run; leave it out.")
     for name in ("partition", "validator_partition"):
         try:
             parse_scheme(values[name])
