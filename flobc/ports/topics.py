@@ -63,10 +63,6 @@ class Topic(ReadableTopic, Protocol):
     Any thread may call ``append``. Only the thread that reads the topic may call the other methods.
     """
 
-    @property
-    def partitions(self) -> int:
-        """The number of partitions; a chain's log has one."""
-
     def find_partition(self, key: bytes) -> int:
         """Return the partition that belongs to ``key``."""
 

@@ -103,7 +103,7 @@ def test_trivial_work_may_wait_and_uses_no_processor_meanwhile():
         ("", "digits, mnist, fashion-mnist, synthetic"),
         ("mnist:cn", "did you mean 'cnn'"),
         ("synthetic:example=3", "did you mean 'examples'"),
-        ("synthetic:examples=many", "whole number, not 'many'"),
+        ("synthetic:examples=many", "whole number for examples of the synthetic task, but found 'many'"),
         ("synthetic:examples=3", "examples >= 10"),
         ("synthetic:training_ms=5", "only together with the option parameters"),
         ("synthetic:parameters=9,scoring_ms=-1", "must not be negative"),
