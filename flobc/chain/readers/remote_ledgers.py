@@ -198,14 +198,17 @@ class LedgerReader(ChainReader):
 
 
 def watch_ledgers(
-    addresses: Sequence[str], tls: TlsSettings | None = None, genesis: Genesis | None = None
+    addresses: Sequence[str],
+    tls: TlsSettings | None = None,
+    genesis: Genesis | None = None,
+    timeouts: Timeouts = FOLLOWING,
 ) -> LedgerReader:
     """Return a reader for a viewer that runs for long, and that reports an outage instead of waiting for its end.
 
     If ``genesis`` is given, no ledger has to answer yet. The reader's own snapshot is therefore of height 0: use
     ``follow``, ``reopen`` and the methods ``read_...``. Arguments and errors are those of ``LedgerReader``.
     """
-    ledger = LedgerClient(addresses, tls, FOLLOWING)
+    ledger = LedgerClient(addresses, tls, timeouts)
     return LedgerReader(addresses, tls, genesis, ledger, pages=LedgerClient(addresses, tls, ASKING))
 
 
