@@ -10,6 +10,7 @@ from flobc import (
     Examples,
     ModelInfo,
     Splits,
+    Suggestions,
     TensorInfo,
     TrainResult,
     TrainSettings,
@@ -27,6 +28,12 @@ class SoftmaxRegression:
 
     name = "numpy-softmax"
     default_settings = TrainSettings(learning_rate=0.5, epochs=5)
+
+    def suggest_settings(self, trainers: int) -> Suggestions:
+        """Optional: name the settings that ``train`` ignores, so that FLoBC refuses them."""
+        del trainers
+        ignored = ("optimizer", "momentum", "steps", "proximal_mu", "weight_decay", "clip_norm", "autocast")
+        return Suggestions(unread=dict.fromkeys(ignored, "it runs epochs of plain gradient descent"))
 
     def model_info(self) -> ModelInfo:
         """Return the weights and the bias; the flat vector holds them in this order."""

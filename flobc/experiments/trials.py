@@ -140,6 +140,11 @@ def _iterate_trials(name: str, experiment: Experiment, part: Part, overrides: Ov
             )
             named = tuple(zip(names, (point.name for point in points), strict=True))
             simulation = check_simulation(SourceFile(name), node, data_directory=overrides.data_directory)
+            if centralised and simulation.settings.params.privacy.noise:
+                raise UsageError(
+                    f"{name}: the point {'/'.join(point.name for point in points)} is centralised, so it would train "
+                    "without differential privacy; give dp_epsilon only to the other points, or use trainers: 1."
+                )
             digest = compute_digest(simulation, centralised, leakage)
             kinds = centralised, leakage, position
             yield Trial(part.name, named, seed, write_node(node), *kinds, digest, find_data_set(simulation), attack)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -11,6 +11,7 @@ import numpy as np
 from flobc.data.partitioning import split_three_ways
 from flobc.errors import UsageError
 from flobc.privacy.secret_seed import get_public_seed
+from flobc.task_api.capabilities import Suggestions
 from flobc.task_api.task import (
     DataSource,
     Evaluation,
@@ -107,6 +108,11 @@ class TrivialTask:
     options: SyntheticOptions
     default_settings: TrainSettings = field(default_factory=TrainSettings)
     has_own_loop = False
+
+    def suggest_settings(self, trainers: int) -> Suggestions:
+        """Return that no training setting has an effect, except that ``optimizer`` decides the default codec."""
+        names = (item.name for item in fields(TrainSettings) if item.name != "optimizer")
+        return Suggestions(unread=dict.fromkeys(names, "it only pretends to train"))
 
     def model_info(self) -> ModelInfo:
         """Return one tensor of ``parameters`` values."""

@@ -111,6 +111,7 @@ class WaysIn:
     def load_plan(self, request: Request, root: Path) -> None:
         system = {"task": SMALL["task"], "seed": SMALL["seed"], **request}
         plan = read_plan("p", yaml.safe_dump({"steps": [{"trainers": 3, "validators": 4}], "system": system}))
+        # A plan has no last round, so it refuses a budget and a schedule. All else is what a load test does.
         given = {**plan.given, "trainers": 3, "validators": 4, "rounds": ROUNDS}
         create_system(root, *resolve(given, purpose="system"), 1)
 
@@ -141,9 +142,10 @@ def read_chain(root: Path) -> dict[str, Any]:
 
 APPLIED: list[tuple[Request, Callable[[ChainParams], object]]] = [
     ({"dp_epsilon": 1.0}, lambda params: params.privacy.noise > 5e6 and params.payloads == "encrypted"),
-    (
+    pytest.param(
         {"preset": "fedavg", "aggregator": "trimmed_mean:share=10%", "schedule": "cosine", "steps": 2},
         lambda params: (params.scoring.mode, params.aggregation.trim_ppm) == ("none", 100_000),
+        marks=pytest.mark.slow,
     ),
     pytest.param({}, lambda params: params == ChainParams(codec="int16"), marks=pytest.mark.slow),
     pytest.param(
@@ -338,3 +340,11 @@ def test_only_resolve_makes_or_changes_settings() -> None:
             if name in ("ResolvedSettings", "write_values") or is_change:
                 makers.add(path.relative_to(root).as_posix())
     assert makers == {"federation/settings.py", "chain/run_directory.py"}
+
+
+def test_invalid_privacy_for_a_centralised_point_which_has_no_noise() -> None:
+    axis = {"name": "a", "points": [{"name": "pooled", "centralised": "kept"}]}
+    part = {"name": "part", "title": "t", "axes": [axis], "measures": ["final_accuracy"]}
+    file = {"title": "t", "question": "q", "simulation": write_scenario({"dp_epsilon": 1}), "parts": [part]}
+    with pytest.raises(UsageError, match="pooled is centralised, so it would train without differential privacy"):
+        list_trials("e", read_experiment("e", yaml.safe_dump(file)).experiment, Overrides())
