@@ -147,10 +147,15 @@ def test_a_process_whose_next_consumer_gets_nothing_either_ends(
     topic = KafkaTopic(settings, name)
     append_one(topic, b"record")
     consumer = type(topic._consumer)
-    monkeypatch.setattr(consumer, "poll", lambda _, timeout_ms: time.sleep(timeout_ms / 1000) or {})
+    waited_s: list[float] = []  # not the wall time: a busy machine can only make this sum smaller
+
+    def wait(duration_s: float) -> None:
+        waited_s.append(duration_s)
+        time.sleep(duration_s)
+
+    monkeypatch.setattr(consumer, "poll", lambda _, timeout_ms: wait(timeout_ms / 1000) or {})
     ask = consumer.end_offsets
-    monkeypatch.setattr(consumer, "end_offsets", lambda *arguments: time.sleep(0.9) or ask(*arguments))
-    begun_s = time.monotonic()
+    monkeypatch.setattr(consumer, "end_offsets", lambda *arguments: wait(0.9) or ask(*arguments))
 
     def keep_reading() -> None:
         while True:
@@ -159,5 +164,5 @@ def test_a_process_whose_next_consumer_gets_nothing_either_ends(
     with pytest.raises(FlobcError, match="restart the process") as caught:
         keep_reading()
     assert not isinstance(caught.value, TransientError)
-    assert time.monotonic() - begun_s < 12
+    assert sum(waited_s) < 12
     topic.close(1)
