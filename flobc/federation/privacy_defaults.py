@@ -62,8 +62,8 @@ def derive_noise(values: Given) -> Given:
     return {"dp_noise_multiplier": ceil(noise * MICRO)}
 
 
-def derive_training(values: Given, asked: Given) -> Given:
-    """Return the values that suit private training. Only a budget says that the chain has a last round."""
+def derive_training(values: Given, asked: Given, *, has_end: bool) -> Given:
+    """Return the values that suit private training. The rate falls only with a budget and a last round."""
     derived: dict[str, Any] = {**_FIXED, "scoring.step": min(values["scoring.step"], _SCORE_STEP)}
     derived["server_optimizer"] = "none"  # the learning rate and its schedule were chosen without one
     if _find_table(values["task"]):
@@ -71,7 +71,7 @@ def derive_training(values: Given, asked: Given) -> Given:
     options = _parse_data_task(values["task"])
     has_images = options is not None and not options.schema  # all other private data has one
     rate = IMAGE_LEARNING_RATE if has_images else LEARNING_RATE
-    ends = values["dp_epsilon"] and values["rounds"] > values["warmup_rounds"]
+    ends = has_end and values["dp_epsilon"] and values["rounds"] > values["warmup_rounds"]
     if not ends or asked.get("schedule") == "constant":
         return {**derived, "learning_rate": rate / 2}
     return {**derived, "learning_rate": rate, "schedule": "linear", "schedule_rounds": values["rounds"]}

@@ -177,24 +177,29 @@ def _begin(asked: dict[str, Any], task: Task | None, purpose: Purpose) -> tuple[
     """Return the values of a new chain, and its task."""
     values = _Values(ResolvedSettings())
     known = {**values.by_name, **_read_preset(asked.get("preset", DEFAULT)), **asked}
-    is_private = bool(known["dp_epsilon"] or known["dp_noise_multiplier"])
-    if task is None and is_private and "task" in asked:
+    if task is None and _is_private(known) and "task" in asked:
         asked = {**asked, "task": privacy_defaults.choose_private_task(asked["task"])}
     task = _load_task(asked.get("task", known["task"])) if task is None else task
     suggested = _ask_task(task, known["trainers"], asked)
     preset = asked.get("preset") or suggested.get("preset", DEFAULT)
-    if preset not in ADAPTABLE:
-        suggested = {name: value for name, value in suggested.items() if not PARAMETERS[name].is_of_chain}
+    if preset not in ADAPTABLE:  # it keeps its own rules, but must not take privacy away
+        kept = (name for name in suggested if name.startswith("dp_") or not PARAMETERS[name].is_of_chain)
+        suggested = {name: suggested[name] for name in kept}
     values.apply(_list_training(task), TASK)
     values.apply(_read_preset(preset), f"preset {preset}")
     values.apply(suggested, TASK)
     values.apply(asked, GIVEN)
-    if purpose == "system" and "rounds" not in asked:
-        _require_no_end(asked)
-    for derived, source in _derive(values.by_name, asked, is_private=is_private):
+    has_end = purpose != "system" or "rounds" in asked
+    if not has_end:
+        _require_no_end({name: suggested[name] for name in suggested if name.startswith("dp_")} | asked)
+    for derived, source in _derive(values.by_name, asked, has_end=has_end):
         values.apply({name: value for name, value in derived.items() if name not in asked}, f"follows from {source}")
     _validate_combination(values.by_name, asked, purpose)
     return values, task
+
+
+def _is_private(values: Given) -> bool:
+    return bool(values["dp_epsilon"] or values["dp_noise_multiplier"])
 
 
 def _list_training(task: Task) -> dict[str, Any]:
@@ -230,16 +235,16 @@ def _require_no_end(asked: Given) -> None:
         raise ParameterError("schedule", f"--schedule {asked['schedule']} needs --schedule-rounds or --rounds.")
 
 
-def _derive(values: Given, asked: Given, *, is_private: bool) -> Iterator[tuple[Given, str]]:
+def _derive(values: Given, asked: Given, *, has_end: bool) -> Iterator[tuple[Given, str]]:
     """Yield the values that follow from others, each time with what they follow from."""
     yield {"data_dir": get_data_directory()}, "the environment"
     if values["trainers"] > values["max_trainers"]:
         yield {"max_trainers": values["trainers"]}, "--trainers"
     if asked.get("schedule", "constant") != "constant":
         yield {"schedule_rounds": values["rounds"]}, "--rounds"
-    if is_private:
+    if _is_private(values):
         yield privacy_defaults.derive_noise(values), "--dp-epsilon"
-        yield privacy_defaults.derive_training(values, asked), "differential privacy"
+        yield privacy_defaults.derive_training(values, asked, has_end=has_end), "differential privacy"
 
 
 def _validate_combination(values: Given, asked: Given, purpose: Purpose) -> None:

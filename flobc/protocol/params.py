@@ -243,7 +243,6 @@ class AdmissionParams:
         "largest number of trainers",
         minimum=1,
         maximum=MAX_TRAINERS,
-        read_if=(unless("admission", "allowlist"),),
         is_rare=True,
     )
     max_joins_per_block: U32 = declare(

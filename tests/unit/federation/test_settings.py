@@ -348,3 +348,21 @@ def test_invalid_privacy_for_a_centralised_point_which_has_no_noise() -> None:
     file = {"title": "t", "question": "q", "simulation": write_scenario({"dp_epsilon": 1}), "parts": [part]}
     with pytest.raises(UsageError, match="pooled is centralised, so it would train without differential privacy"):
         list_trials("e", read_experiment("e", yaml.safe_dump(file)).experiment, Overrides())
+
+
+@pytest.mark.parametrize("preset", ["default", "fedavg"])
+@pytest.mark.parametrize("privacy", [{"dp_epsilon": 1}, {"dp_noise_multiplier": 2}], ids=str)
+def test_privacy_that_a_task_suggests_applies_under_every_preset(preset: str, privacy: Request) -> None:
+    suggested = resolve({"preset": preset}, Opinionated(values=privacy)).settings
+    assert suggested == resolve(read_values({"preset": preset, **privacy}), Opinionated()).settings
+    assert suggested.params.privacy.noise
+
+
+def test_the_learning_rate_of_a_private_system_without_a_last_round_does_not_fall() -> None:
+    settings = resolve_keywords("system", task=SMALL["task"], dp_epsilon=8, dp_noise_multiplier=20)
+    assert settings.training.at_round(50).learning_rate == settings.training.at_round(0).learning_rate
+
+
+def test_a_plan_can_raise_the_limit_of_an_allowlist() -> None:
+    """CHAIN-4: the limit holds under every admission."""
+    assert change_params(ChainParams(), {"max_trainers": 20_000}).admission.max_trainers == 20_000
