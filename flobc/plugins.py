@@ -142,8 +142,8 @@ def pin_rule(text: str) -> str:
     pinned = str(PinnedRule(source, ordered, digest or require_code(source).compute_digest().hex()))
     if parse_pinned(pinned) is None:
         raise UsageError(
-            f"A chain cannot hold the name {text!r}; write module:object:key=value in ASCII, without '#', and with at "
-            f"most {MAX_NAME_BYTES - 65} characters."
+            f"A chain cannot hold the name {text!r}; write module:object:key=value in ASCII, without spaces or '#', "
+            f"and with at most {MAX_NAME_BYTES - 65} characters."
         )
     allow_rules([source])
     get_function(pinned)

@@ -170,7 +170,8 @@ def import_current(source: str, code: Code) -> object:
     if is_changed or not contents.keys() >= set(loaded.values()):
         for name in names:
             del sys.modules[name]
-        for file in code.files:  # Python would not notice a change that keeps the size and the second
+    for file in code.files:
+        if _imported.get(file.resolve()) != contents[file.resolve()]:  # bytecode may be that of another version
             with contextlib.suppress(OSError):
                 Path(importlib.util.cache_from_source(str(file))).unlink()
     importlib.invalidate_caches()

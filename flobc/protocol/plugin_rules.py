@@ -16,7 +16,8 @@ from typing import Any, NamedTuple
 
 from flobc.errors import LocalProtocolError, UsageError, describe_origin
 
-_PINNED = re.compile(r"(?P<source>[^#:]+:[\w.]+)(:(?P<arguments>[^#]+))?#(?P<digest>[0-9a-f]{64})")
+# A message tells users to type the module's name, so it must mean nothing to a shell. The folder is not shown.
+_PINNED = re.compile(r"(?P<source>([^#:]*/)?[\w.-]+:[\w.]+)(:(?P<arguments>[^#]+))?#(?P<digest>[0-9a-f]{64})")
 MAX_NAME_BYTES = 320
 """A rule's name is in each header, and in each ready, which must fit into a log record beside the shares (WIRE-11)."""
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+import py_compile
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -111,7 +113,7 @@ def test_a_pinned_name_has_the_sorted_arguments_and_the_digest() -> None:
 
 
 @pytest.mark.parametrize(
-    "name", ["mine:lowest", "mine#" + 64 * "0", "m:r\x1b#" + 64 * "0", 300 * "m" + ":r#" + 64 * "0"]
+    "name", ["mine:lowest", *(f"{name}#{64 * '0'}" for name in ("mine", "m:r\x1b", 300 * "m" + ":r", "a b;m:r"))]
 )
 def test_invalid_names_in_params(name: str) -> None:
     """CHAIN-32."""
@@ -339,6 +341,16 @@ def test_an_edited_rule_is_imported_again() -> None:
     names = [pin_rule(write_rule(f"return np.full(1, {value})")) for value in (1, 2)]
     results = [aggregate_by_plugin(name, np.ones((1, 1), np.float32), np.ones(1)) for name in names]
     assert results == [1, 2]
+
+
+def test_a_new_process_does_not_run_the_bytecode_of_an_earlier_version() -> None:
+    """CHAIN-33: the edit keeps the file's size and time."""
+    write_rule("return np.full(1, 1)")
+    py_compile.compile("mine.py")
+    before = Path("mine.py").stat()
+    rule = write_rule("return np.full(1, 2)")
+    os.utime("mine.py", ns=(before.st_atime_ns, before.st_mtime_ns))
+    assert aggregate_by_plugin(pin_rule(rule), np.ones((1, 1), np.float32), np.ones(1)) == 2
 
 
 def test_a_plugin_cannot_replace_a_library() -> None:
