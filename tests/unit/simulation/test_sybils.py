@@ -12,7 +12,8 @@ from tests.support.simulations import simulate_text
 
 HONEST, SYBILS = 6, 12
 SIMULATION = """
-run: {{trainers: 18, validators: 4, rounds: 10, sync: bsp, round_timeout: 5s, admission: {admission}, {more}}}
+run: {{trainers: 18, validators: 4, rounds: 10, sync: bsp, round_timeout: 5s, admission: {admission}, {more},
+  encryption: false}}
 churn: {{events: [{{at: 1s, what: join, trainers: [6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17]}}]}}
 attacks: {{trainers: ['{attack}@0.6667']}}
 """
