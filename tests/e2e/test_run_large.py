@@ -27,7 +27,7 @@ def test_resnet18_completes_a_round() -> None:
     step = TrainSettings(learning_rate=0.001, epochs=None, steps=1, batch_size=8)
     task = TorchTask("resnet18", build_resnet18, load_noise, step, input_shape=(3, 32, 32))
     settings = build_settings(
-        "bsp", params={"accept_tolerance": 10**6}, trainers=3, rounds=1, chunk_size=131_072, workers=2
+        "bsp", params={"accept_tolerance": 10**6}, trainers=3, rounds=1, chunk_size=131_072, workers=2, training=step
     )
     simulation = Simulation(settings, task)
     simulation.run()
