@@ -14,4 +14,4 @@ TINY = "run: {trainers: 4, validators: 4, rounds: 3, sync: bsp, encryption: fals
 
 def simulate_text(text: str, *, task: Task = numpy_task, workers: int = 2, **options: Any) -> SimulationResult:
     """Simulate the simulation that a text describes."""
-    return run_simulation(read_simulation("simulation.yaml", text), task=task, workers=workers, **options)
+    return run_simulation(read_simulation("simulation.yaml", text, task=task), task=task, workers=workers, **options)
