@@ -232,7 +232,7 @@ def test_a_resnet_trains_privately_and_is_exported_without_its_images(transforme
     options = "--model timm/resnet18.a1_in1k --image-size 32 --trainers 1 --validators 1 --rounds 1 --dp-epsilon 8"
     assert main(f"run images {options} --dir run --json".split()) == 0
     assert 0 < json.loads(capsys.readouterr().out)["epsilon"] <= 8
-    assert load_settings(Path("run"), load_genesis(Path("run")).params).training["learning_rate"] == 1
+    assert load_settings(Path("run"), load_genesis(Path("run")).params).training.learning_rate == 1
     assert main(["model", "export", "run", "--out", "with"]) == 0
     shutil.rmtree("images")
     assert main(["model", "export", "run", "--out", "without"]) == 0
