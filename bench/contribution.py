@@ -25,11 +25,10 @@ from flobc.federation.data_shards import build_shards
 from flobc.node.aggregation import UpdateEngine
 from flobc.node.payload_encryption import PayloadReader
 from flobc.protocol.blocks import FACTOR_ONE, Block
-from flobc.protocol.joint_scoring import list_probed
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.report.machine_info import describe_machine
 from flobc.simulation.run_result import RunResult
-from flobc.task_api.calls import judge_many
+from flobc.task_api.calls import evaluate_many
 from flobc.task_api.task import Examples, Vector
 
 PARTITIONS = ("dirichlet:0.5", "quantity:0.3", "label:2")
@@ -64,10 +63,10 @@ def list_rounds(result: RunResult) -> Iterator[tuple[Block, Vector, list[Vector]
     parent = np.array(result.federation.initial_model)
     for block in result.blocks:
         updates = []
-        for index in list_probed(block.body.passes[0].probes) if block.body.passes else ():
+        for index in block.body.scored:
             item = block.body.decisions[index]
             chunks = engine.read(reader.payload(item.update))
-            updates.append(engine.add(np.zeros_like(parent), chunks, item.discount * item.clip / FACTOR_ONE**2))
+            updates.append(engine.decode(chunks) * np.float32(item.discount * item.clip / FACTOR_ONE**2))
         if updates:
             yield block, parent, updates
         replay.advance(block)
@@ -81,14 +80,13 @@ def measure_exact(result: RunResult, settings: ResolvedSettings) -> dict[str, Co
     pooled = Examples(*(np.concatenate([getattr(shard, name) for shard in shards]) for name in ("features", "labels")))
     totals: dict[str, Counter[bytes]] = {game: Counter() for game in GAMES}
     for block, parent, updates in list_rounds(result):
-        probes = block.body.passes[0].probes
-        indices = list_probed(probes)
-        weights = np.array([abs(probes[index]) for index in indices]) / WEIGHT_ONE
+        indices = block.body.scored
+        weights = np.array([max(block.body.decisions[index].weight, 1) for index in indices]) / WEIGHT_ONE
         members = (np.arange(1, 1 << len(indices))[:, None] >> np.arange(len(indices))) & 1  # (coalitions, players)
         partial = members * weights
         for game, factors in (("mean", partial / partial.sum(axis=1, keepdims=True)), ("partial", partial)):
             models = [parent, *(parent + factors.astype(np.float32) @ np.stack(updates))]
-            losses = [evaluation.loss for evaluation in judge_many(task, models, pooled)]
+            losses = [evaluation.loss for evaluation in evaluate_many(task, models, pooled)]
             shapley = compute_shapley([losses[0] - loss for loss in losses], len(indices))
             for index, value in zip(indices, shapley, strict=True):
                 totals[game][block.body.decisions[index].trainer] += value
@@ -118,12 +116,10 @@ def print_free_riders(options: argparse.Namespace) -> None:
             build_settings(options, trainers=10, partition="dirichlet:0.5", attack=attack, seed=seed)
         ).contribution
         rider = next(row for row in rows if row["attack"])
-        marked = sum(row["replays"] + row["copies"] for row in rows if not row["attack"])
-        by_value = sum(row["contribution"] >= rider["contribution"] for row in rows)
+        median = statistics.median(row["contribution"] for row in rows if not row["attack"])
         print(
-            f"seed {seed}: the free rider has rank {rider['rank']} of {len(rows)} ({by_value} by value alone); "
-            f"{rider['replays']} of its "
-            f"{rider['updates']} updates are marked as replays; {marked} honest updates are marked",
+            f"seed {seed}: the free rider has rank {rider['rank']} of {len(rows)} and the contribution "
+            f"{rider['contribution']:.3f}; the honest median is {median:.3f}",
             flush=True,
         )
 

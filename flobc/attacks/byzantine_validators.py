@@ -23,12 +23,11 @@ from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ChainState, ClosedRound
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.identity import Identity
-from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, encode_loss, list_probed, read_loss
+from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import (
     Assessment,
     Fault,
-    Losses,
-    Mark,
+    Measurement,
     Ready,
     Record,
     RoundResult,
@@ -41,7 +40,6 @@ from flobc.protocol.messages import (
     sign,
 )
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
-from flobc.protocol.trust import WEIGHT_ONE
 
 
 @dataclass(frozen=True)
@@ -80,8 +78,8 @@ class DelegatingScorer:
         """Return honest votes on the updates."""
         return self.scorer.score(duties, elapsed_ms)
 
-    def assess(self, duty: Assess) -> Losses:
-        """Return the true losses."""
+    def assess(self, duty: Assess) -> Measurement:
+        """Return the true measurement."""
         return self.scorer.assess(duty)
 
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
@@ -177,11 +175,9 @@ class _NoScorer(DelegatingScorer):
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
         return [Vote(duty.update, 0, Fault.NONE, elapsed_ms) for duty in duties]
 
-    def assess(self, duty: Assess) -> Losses:
-        probed = len(list_probed(duty.scoring.current.probes))
-        return Losses(
-            0, 0, 0, (0,) * probed, (0,) * len(duty.solo), (Mark.NONE,) * (0 if duty.scoring.number else probed)
-        )
+    def assess(self, duty: Assess) -> Measurement:
+        zeros = (0,) * len(duty.scoring.body.scored)
+        return Measurement(0, 0, zeros, zeros)
 
 
 @dataclass(frozen=True)
@@ -198,7 +194,7 @@ class _CopyLog:
         answer = Future[None]()
 
         def send() -> None:
-            copied = self._copy(own) if isinstance(own, VoteBatch) else self._copy_losses(own)
+            copied = self._copy(own) if isinstance(own, VoteBatch) else self._copy_measurement(own)
             if copied is not None:
                 self.log.append(key, encode_record(sign(copied, self.who.identity)))
             answer.set_result(None)  # the validator votes again later on updates without a vote
@@ -206,14 +202,13 @@ class _CopyLog:
         self.who.clock.call_later(self.wait_ms, send)
         return answer
 
-    def _copy_losses(self, own: Assessment) -> Assessment | None:
-        """Return the assessment with another validator's losses. The solo losses are guessed."""
+    def _copy_measurement(self, own: Assessment) -> Assessment | None:
+        """Return the assessment with another validator's measurement."""
         scoring = self.who.get_state().scoring
         if scoring is None or (scoring.height, scoring.number) != (own.height, own.number):
             return None
-        for key in sorted(set(scoring.current.losses).difference(self.who.validators)):
-            other = scoring.current.losses[key]
-            return replace(own, losses=replace(other, solo=(other.mean,) * len(own.losses.solo)))
+        for key in sorted(set(scoring.current.measurements).difference(self.who.validators)):
+            return replace(own, measurement=scoring.current.measurements[key])
         return None
 
     def _copy(self, batch: VoteBatch) -> VoteBatch | None:
@@ -241,9 +236,9 @@ class FalseVotes(ValidatorAttack):
         """Return the false score of an update in 1e-6 units, or None to keep the true one."""
         raise NotImplementedError
 
-    def falsify_model(self, losses: Losses) -> Losses:
-        """Return the losses with a false loss of the round's model, or unchanged."""
-        return losses
+    def falsify_model(self, measured: Measurement) -> Measurement:
+        """Return the measurement with a false loss of the round's model, or unchanged."""
+        return measured
 
 
 class RandomScores(FalseVotes):
@@ -279,9 +274,9 @@ class Collusion(FalseVotes):
         """Return the highest score for an attacker, and otherwise the lowest."""
         return _find_highest(who) if header.trainer in who.trainers else -_find_highest(who)
 
-    def falsify_model(self, losses: Losses) -> Losses:
-        """Return losses that never ask for the backstop, and that mark no update."""
-        return replace(losses, mean=encode_loss(0), model=encode_loss(0), marks=(Mark.NONE,) * len(losses.marks))
+    def falsify_model(self, measured: Measurement) -> Measurement:
+        """Return a measurement that never objects to the model."""
+        return replace(measured, model=encode_loss(0))
 
 
 def _find_highest(who: AttackerContext) -> int:
@@ -301,22 +296,17 @@ class _FalseScorer(DelegatingScorer):
             for vote, score in zip(votes, scores, strict=True)
         ]
 
-    def assess(self, duty: Assess) -> Losses:
-        """Return losses from which the false scores follow. The highest score is ``_LIE`` times the parent's loss."""
-        losses = self.attack.falsify_model(super().assess(duty))
-        probes = duty.scoring.current.probes
-        mean, parent = (read_loss(bits) / 2**LOSS_UNIT_BITS for bits in (losses.mean, losses.parent))
-        probed = list(losses.probed)
-        for index, position in enumerate(list_probed(probes)):
-            score = self.attack.choose_score(duty.scoring.body.headers[position], self.who)
-            if score is not None:
-                probed[index] = encode_loss(
-                    mean - _LIE * abs(parent) * score / SCORE_ONE * probes[position] / WEIGHT_ONE
-                )
-        return replace(losses, probed=tuple(probed))
+    def assess(self, duty: Assess) -> Measurement:
+        measured = self.attack.falsify_model(super().assess(duty))
+        body = duty.scoring.body
+        lies = [self.attack.choose_score(body.headers[index], self.who) for index in body.scored]
+
+        def falsify(true: Sequence[int]) -> tuple[int, ...]:
+            return tuple(value if lie is None else lie for value, lie in zip(true, lies, strict=True))
+
+        return replace(measured, scores=falsify(measured.scores), novelties=falsify(measured.novelties))
 
 
-_LIE = 100
 VALIDATOR_ATTACKS: dict[str, type[ValidatorAttack]] = {
     "silent": Silent,
     "random": RandomScores,

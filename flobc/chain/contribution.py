@@ -1,10 +1,8 @@
 """The contribution statement: how much of the fall of the validators' loss each trainer brought.
 
-**Theory of operation.** Each round is a game whose players are its updates. A coalition's value is the fall of the loss
-if the model takes the weighted mean of the coalition's updates. Exact Shapley values need 2^n evaluations. A block has
-the validators' losses for the two ends of this range: each update *solo*, and the mean *without* each update. For a
-quadratic loss and equal weights, these two determine how far the Shapley values lie apart. The values are then shifted,
-so that those of the round's mean add up to its gain.
+**Theory of operation.** A block has each validator's losses of the parent and of the block's model, and the *novelty*
+of each update: the part of its score that the chain's last step does not explain. The fall of the loss is divided among
+the updates by novelty, length and share. So what anyone could compute from the public models earns nothing.
 
 Each validator's estimates are summed over the blocks. The statement is the trimmed mean of these sums, so a lying
 validator is either trimmed or near the honest ones. Its uncertainty is the standard error of this mean.
@@ -17,7 +15,6 @@ The input is only certified blocks, so anyone can recompute the statement withou
 from __future__ import annotations
 
 import dataclasses
-import functools
 import itertools
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -29,24 +26,19 @@ import numpy.typing as npt
 from flobc.chain.block_checks import require_certified
 from flobc.chain.readers import ChainReader
 from flobc.errors import UsageError
-from flobc.protocol.blocks import EMPTY_BODY, Backstop, Block, Reason, ScoringPass
+from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.genesis import Genesis, get_chain_id, get_fault_tolerance
-from flobc.protocol.joint_scoring import list_probed, list_solo
-from flobc.protocol.messages import Mark
 from flobc.protocol.params import ChainParams
 from flobc.text_formatting import build_table
 
 Floats = npt.NDArray[np.float64]
 
-TITLES = ("rank", "trainer", "contribution", "standard error", "updates", "used", "replays", "near copies")
+TITLES = ("rank", "trainer", "contribution", "standard error", "updates", "used")
 MEANING = (
-    "A trainer's contribution is its part of the fall of the validators' loss: an estimate of the Shapley values of "
-    "its updates, summed over the blocks. A negative value does not prove bad intent, because an update from unusual "
-    "data can be useful only together with others. Replays earn nothing, and a trainer that mostly replays ranks last. "
-    "A dishonest trainer can game these values, for example by adding noise to a replay."
+    "A trainer's contribution is its part of the fall of the validators' loss, summed over the blocks. Only what is "
+    "new in an update counts: repeating the chain's last step earns nothing, and neither does noise. A low value does "
+    "not prove bad intent, because validators may lack the kind of data that the trainer has."
 )
-_LARGEST_GAIN = 100
-"""A gain counts up to so many times the round's loss."""
 _MAX_SPANS = 5
 _MAX_DRAWN = 20
 
@@ -61,18 +53,11 @@ class Account:
     values: Floats
     updates: int = 0
     used: int = 0
-    replays: int = 0
-    copies: int = 0
     configured_at: int = 0
 
     def __add__(self, other: Account) -> Account:
         return Account(
-            self.values + other.values,
-            self.updates + other.updates,
-            self.used + other.used,
-            self.replays + other.replays,
-            self.copies + other.copies,
-            self.configured_at,
+            self.values + other.values, self.updates + other.updates, self.used + other.used, self.configured_at
         )
 
 
@@ -81,7 +66,7 @@ class Contribution:
     """One trainer's line of a statement.
 
     ``value`` and its standard ``error`` have the unit of the task's loss. With one validator, ``error`` is None.
-    ``used`` counts the updates with a share in a model, ``replays`` and ``copies`` the marked ones (JOINT-10).
+    ``used`` counts the updates with a share in a model.
     """
 
     rank: int
@@ -90,8 +75,6 @@ class Contribution:
     error: float | None
     updates: int
     used: int
-    replays: int
-    copies: int
 
 
 @dataclass(frozen=True)
@@ -122,96 +105,27 @@ def find_obstacle(params: ChainParams) -> str | None:
 def estimate_block(block: Block) -> list[tuple[bytes, Account]]:
     """Return the trainer and the account of each decision of a certified block."""
     decisions = block.body.decisions
-    nothing = np.zeros(len(block.header.validators))
-    has_step = bool(block.body.passes) and block.header.backstop is not Backstop.NO_STEP
-    values = _estimate_values(block) if has_step else np.zeros((len(nothing), len(decisions)))
+    values = np.zeros((len(block.header.validators), len(decisions)))
+    if block.body.passes and block.header.model_step is not None:
+        values[:, block.body.scored] = _estimate_values(block)
     return [
-        (
-            item.trainer,
-            Account(
-                values[:, index] if item.is_scored and item.mark is not Mark.REPLAY else nothing,
-                updates=1,
-                used=int(item.share > 0),
-                replays=int(item.mark is Mark.REPLAY),
-                copies=int(item.mark is Mark.COPY),
-                configured_at=block.header.configured_at,
-            ),
-        )
+        (item.trainer, Account(values[:, index], 1, int(item.share > 0), block.header.configured_at))
         for index, item in enumerate(decisions)
     ]
 
 
 def _estimate_values(block: Block) -> Floats:
-    """Return each validator's estimate of each update's Shapley value. **Shapes**: (validators, decisions)."""
-    decisions = block.body.decisions
-    kept = [index for index, item in enumerate(decisions) if item.is_scored and item.reason is not Reason.LOW_SCORE]
-    # A pass that lacks a kept update tried a rejection that was undone.
-    passes = [item for item in block.body.passes if item.probes and all(item.probes[index] for index in kept)]
-    without = np.zeros((len(block.header.validators), len(decisions)))
-    for scored in passes:  # the last pass that scored an update counts, because earlier ones had harmful updates
-        without[:, list_probed(scored.probes)] = _estimate_without(block.header.validators, scored)
-    weights = tuple(item.weight for item in decisions)
-    last = next(item for item in reversed(block.body.passes) if item.weights == weights)  # the step that was taken
-    gains = _fill_absent(
-        block.header.validators,
-        {key: -np.diff(read_losses((losses.parent, losses.mean))) for key, losses in last.losses.items()},
-    )
-    # Only the updates in the mean share its gain. Otherwise honest trainers would earn from an attacker's harm.
-    inside = [index for index, item in enumerate(decisions) if last.weights[index] and item.mark is not Mark.REPLAY]
-    # A model that diverged has the largest possible loss. One such number would outweigh all other blocks.
-    sizes = [np.abs(read_losses((losses.parent, losses.mean))).max() for losses in last.losses.values()]
-    maximum = _LARGEST_GAIN * np.sort(sizes)[-1 - get_fault_tolerance(len(block.header.validators))]
-    solo = np.clip(_estimate_solo(block), -maximum * len(gains), maximum * len(gains))
-    solo_factor, without_factor = compute_factors(len(list_probed(passes[-1].probes)))
-    values = solo_factor * solo + without_factor * np.clip(without, -maximum, maximum)
-    if not inside:
-        return values
-    return np.asarray(values + (gains - values[:, inside].sum(axis=1, keepdims=True)) / len(inside))
-
-
-@functools.lru_cache(maxsize=64)
-def compute_factors(players: int) -> tuple[float, float]:
-    """Return the factors of an update's solo gain and of its leave-one-out gain in its Shapley value.
-
-    With a quadratic loss, two players' marginal gains in coalitions of k differ by a / k + b / k^2. The gains for k = 1
-    and k = n - 1 determine a and b, and the Shapley values differ by the mean over all k.
-
-    >>> compute_factors(3)
-    (0.5, 0.5)
-    """
-    others = players - 1
-    if others < 2:
-        return 0.0, 1.0
-    linear, square = (sum(size**-power for size in range(1, players)) / others for power in (1, 2))
-    without = (linear - square) / (1 / others - 1 / others**2)
-    return linear - without / others, without
-
-
-def _estimate_without(validators: Sequence[bytes], scored: ScoringPass) -> Floats:
-    """Return how much lower the mean's loss is with each probed update than without. **Shapes**: (validators, n)."""
-    signs = np.sign([probe for probe in scored.probes if probe])  # negative if the probe took the update out
-    estimates = {key: signs * (read_losses([own.mean]) - read_losses(own.probed)) for key, own in scored.losses.items()}
-    return _fill_absent(validators, estimates)
-
-
-def _estimate_solo(block: Block) -> Floats:
-    """Return by how much each update alone beats the round's usual update. **Shapes**: (validators, decisions).
-
-    Only one validator measures an update alone (JOINT-3). Its value is multiplied by the number of validators, so that
-    each validator's sum over many blocks estimates the whole sum.
-    """
-    decisions = block.body.decisions
-    first = block.body.passes[0]
-    count = len(block.header.validators)
-    gains = np.full((count, len(decisions)), np.nan)
-    for index, key in enumerate(block.header.validators):
-        if (losses := first.losses.get(key)) is not None:
-            places = list_solo(decisions, first.probes, block.height + index, count)
-            # The validator's own loss of the mean makes its gains comparable with those on other shards.
-            gains[index, places] = read_losses([losses.mean]) - read_losses(losses.solo)
-    measured = np.sort(np.isfinite(gains).sum(axis=1))[::-1]
-    has_honest_majority = 2 * measured[: get_fault_tolerance(count)].sum() < measured.sum()
-    return np.asarray(count * np.nan_to_num(gains - (np.nanmedian(gains) if has_honest_majority else 0)))
+    """Return each validator's estimate for each scored update. **Shapes**: (validators, updates)."""
+    body = block.body
+    lengths = np.array([float(body.decisions[index].share * body.headers[index].norm) for index in body.scored])
+    estimates = {}
+    for key, measured in body.passes[-1].measurements.items():
+        parent, model = read_losses((measured.parent, measured.model))
+        # A parent without a finite loss has the largest possible one, which would outweigh all other blocks.
+        fall = max(parent - model, 0) if parent < np.finfo(np.float32).max else 0
+        sizes = np.maximum(np.abs(measured.scores), np.abs(measured.novelties))
+        estimates[key] = fall * lengths * measured.novelties / (lengths @ sizes or 1)
+    return _fill_absent(block.header.validators, estimates)
 
 
 def _fill_absent(validators: Sequence[bytes], rows: Mapping[bytes, Floats]) -> Floats:
@@ -246,7 +160,7 @@ class ContributionTotals:
     def rank(self) -> tuple[Contribution, ...]:
         """Return the contribution of each trainer that has an account, from the highest to the lowest."""
         ranked = [_sum_configurations(key, list(own.values())) for key, own in self._accounts.items()]
-        ranked.sort(key=lambda item: (2 * item.replays > item.updates, -item.value, item.trainer))
+        ranked.sort(key=lambda item: (-item.value, item.trainer))
         return tuple(dataclasses.replace(item, rank=rank) for rank, item in enumerate(ranked, 1))
 
     def build_statement(self, first: int, last: int, missing: Iterable[int] = ()) -> Statement:
@@ -267,8 +181,6 @@ def _sum_configurations(trainer: bytes, accounts: Sequence[Account]) -> Contribu
         error=math.hypot(*errors) if errors else None,
         updates=sum(item.updates for item in accounts),
         used=sum(item.used for item in accounts),
-        replays=sum(item.replays for item in accounts),
-        copies=sum(item.copies for item in accounts),
     )
 
 
@@ -325,7 +237,7 @@ def describe_statement(statement: Statement) -> dict[str, object]:
 
 def describe_contribution(item: Contribution) -> dict[str, object]:
     """Return one line of a statement as JSON data."""
-    counts = {"updates": item.updates, "used": item.used, "replays": item.replays, "copies": item.copies}
+    counts = {"updates": item.updates, "used": item.used}
     return {"rank": item.rank, "key": item.trainer.hex(), "contribution": item.value, "error": item.error, **counts}
 
 
@@ -357,7 +269,7 @@ def choose_extremes(contributions: Sequence[Contribution]) -> list[Contribution]
 def list_cells(item: Contribution, name: str) -> tuple[str, ...]:
     """Return a trainer's cells in a table whose columns are ``TITLES``."""
     error = "-" if item.error is None else f"{item.error:.2g}"
-    counts = (item.updates, item.used, item.replays, item.copies)
+    counts = (item.updates, item.used)
     return str(item.rank), name, f"{item.value:.4g}", error, *map(str, counts)
 
 

@@ -11,19 +11,16 @@ module, so they say the same. Notices have no effect on the chain.
 from __future__ import annotations
 
 import json
-import math
-import statistics
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal, get_args
 
 from flobc.chain.block_checks import require_certified
-from flobc.protocol.blocks import EMPTY_BODY, FACTOR_ONE, Backstop, Block, Body, Decision, Reason
+from flobc.protocol.blocks import EMPTY_BODY, FACTOR_ONE, Backstop, Block, Decision, Reason
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.identity import short_id
-from flobc.protocol.joint_scoring import measure_deviations
-from flobc.protocol.messages import Fault, Mark, Treatment
+from flobc.protocol.messages import Fault, Treatment
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.trust import WeightParams, find_claim_limit
@@ -48,7 +45,6 @@ _DEVIATION_FACTOR = 1.5
 _LEFT_OUT = {
     "harm": "they raise the validators' loss. Check its labels, preprocessing and learning rate. If these are right, "
     "its data may be of a kind that too few validators have; give validators some of it",
-    "replay": "they repeat the chain's last step. Check that it really trains on its own data",
     "fault": "their payloads are faulty. Check that it runs the chain's release and task, and that its training does "
     "not diverge",
     "duplicate": "they are identical to other updates. Check that it trains on its own data",
@@ -57,7 +53,6 @@ _LEFT_OUT = {
     "--aggregator with flobc reconfigure",
 }
 _SMALL = {
-    "replay": "they repeat the chain's last step, which lowers its trust. Check that it really trains on its own data",
     "clipped": "they are much longer than the others and are shortened. Check its learning rate and the scale of its "
     "data",
     "stale": "they arrive late and are discounted. Give it a faster machine or fewer training steps",
@@ -148,7 +143,7 @@ def decode_symptoms(text: str) -> BlockSymptoms:
 def _explain_exclusion(item: Decision) -> str | None:
     """Return why an update has no share, or None if the cause is not with its trainer."""
     if item.reason in (Reason.LOW_SCORE, Reason.LOW_TRUST):
-        return "replay" if item.mark is Mark.REPLAY else "harm"
+        return "harm"
     if item.reason is Reason.FAULT:
         return "too_long" if item.fault is Fault.NORM_BOUND else "fault"
     if item.reason is Reason.DUPLICATE:
@@ -177,33 +172,14 @@ def _find_small_shares(params: WeightParams, block: Block) -> dict[bytes, str]:
             "stale": item.discount / FACTOR_ONE,
             "reweighted": item.share * FACTOR_ONE**2 / max(1, item.weight * item.discount * item.clip),
             "claim" if params.weight_by == "examples" else "equal": mass * examples / (masses * claim),
-            "replay" if item.mark is Mark.REPLAY else "trust": item.weight * masses / max(1, weights * mass),
+            "trust": item.weight * masses / max(1, weights * mass),
         }
         notices[item.trainer] = min(factors, key=factors.__getitem__)
     return notices
 
 
 def _find_differing(block: Block) -> tuple[bytes, ...]:
-    """Return the validators whose scores in this block are far from the validators' median scores."""
-    body = block.body
-    scored = [index for index, item in enumerate(body.decisions) if item.is_scored] if body.passes else []
-    accepted = [index for index in scored if not body.decisions[index].is_rejected]
-    differing = _find_distant(body, accepted, _MIN_DEVIATION) | _find_distant(body, scored, _MIN_WITH_REJECTED)
-    return tuple(sorted(differing))
-
-
-def _find_distant(body: Body, indices: Sequence[int], minimum: int) -> set[bytes]:
-    scores: dict[bytes, dict[int, int]] = {}
-    for index in indices:
-        for vote in body.votes[index].votes:
-            scores.setdefault(vote.validator, {})[index] = vote.score
-    complete = {key: own for key, own in scores.items() if len(own) == len(indices)}
-    if not complete:
-        return set()
-    medians = [statistics.median(own[index] for own in complete.values()) for index in indices]
-    limit = max(minimum, _DEVIATION_FACTOR * math.hypot(*medians) / math.sqrt(len(indices)))
-    deviations = measure_deviations(list(complete.values()), indices)
-    return {key for key, deviation in zip(complete, deviations, strict=True) if deviation > limit}
+    return ()
 
 
 def find_notices(params: ChainParams, recent: Sequence[BlockSymptoms]) -> list[Notice]:
@@ -221,10 +197,10 @@ def find_notices(params: ChainParams, recent: Sequence[BlockSymptoms]) -> list[N
     counts = Counter(key for signs in scored for key in signs.differing)
     differing = tuple(key for key in sorted(counts) if _is_repeated(counts[key], len(scored)))
     if differing:
-        choice = params.scoring.lone_validator
+        choice = "x"
         sentences = (
             f"Validators differ: in at least half of the last {len(scored)} rounds, the scores of {{}} were far from "
-            f"the median. The votes cannot tell different data from a lie. {_LONE_VALIDATOR[choice]}"
+            f"the median. The votes cannot tell different data from a lie. "
         )
         notices.append(Notice("validators_differ", choice, differing, sentences))
     return notices + _find_trainer_notices(recent)

@@ -41,7 +41,7 @@ _TREATMENTS = {
 BACKSTOPS = {
     Backstop.NONE: "did not act",
     Backstop.PLAIN_STEP: "step without the server optimiser",
-    Backstop.SHORT_STEP: "a quarter of the step",
+    Backstop.SHORT_STEP: "shorter step",
     Backstop.NO_STEP: "no step",
 }
 """What each level of the backstop means.
@@ -224,11 +224,6 @@ def explain_outcome(decision: Decision) -> str:
     return _TREATMENTS[decision.treatment] if decision.reason is Reason.ACCEPTED else _REASONS[decision.reason]
 
 
-def describe_mark(decision: Decision) -> str | None:
-    """Return ``replay`` or ``copy`` if validators marked the update, and otherwise None (JOINT-10)."""
-    return decision.mark.name.lower() if decision.mark else None
-
-
 def get_trust_shares(state: ChainState) -> dict[bytes, float]:
     """Return each trainer's share of all trust, as a fraction of 1. Use it only for display."""
     return compute_trust_shares(state.params.trust, state.core.trust)
@@ -279,5 +274,4 @@ def describe_decision(decision: Decision) -> dict[str, object]:
         "treatment": decision.treatment.name.lower(),
         "explanation": explain_outcome(decision),
         "clip": decision.clip / FACTOR_ONE,
-        "mark": describe_mark(decision),
     }

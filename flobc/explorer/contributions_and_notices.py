@@ -34,7 +34,7 @@ def read_statement(genesis: Genesis, index: Index, first: int, last: int) -> Sta
     tally.add(
         (trainer, Account(np.frombuffer(values), 1, *counts))
         for trainer, values, *counts in index.select(
-            "SELECT trainer, estimates, used, replays, copies, configured_at FROM accounts"
+            "SELECT trainer, estimates, used, configured_at FROM accounts"
             " WHERE height BETWEEN ? AND ? ORDER BY height, place",
             *(first, last),
         )

@@ -25,7 +25,7 @@ from typing import IO, Any
 from flobc.chain import summary
 from flobc.chain.contribution import estimate_block
 from flobc.chain.problem_notices import encode_symptoms, read_symptoms
-from flobc.chain.summary import describe_mark, explain_outcome
+from flobc.chain.summary import explain_outcome
 from flobc.errors import UsageError
 from flobc.protocol.blocks import Block, Decision, compute_header_digest
 from flobc.protocol.configuration import Configuration, get_first_configuration
@@ -40,7 +40,7 @@ LOCK = "lock"
 PREFIX = "flobc-explorer-"
 YOUNG_S = 60
 """Age below which a temporary directory is never deleted, because its explorer may not have locked it yet."""
-FORMAT = 3
+FORMAT = 4
 """Increase this with every change of the tables or of their content."""
 _MARK = "CREATE TABLE mark (format INTEGER, release TEXT, chain BLOB)"
 
@@ -161,7 +161,7 @@ CREATE INDEX blocks_by_state ON blocks (state);
 CREATE INDEX blocks_defect ON blocks (height) WHERE defect IS NOT NULL;
 CREATE TABLE updates (
   height INTEGER, place INTEGER, id BLOB, trainer BLOB, base INTEGER, k INTEGER, outcome TEXT, score INTEGER,
-  staleness INTEGER, weight INTEGER, size_bytes INTEGER, examples INTEGER, explanation TEXT, mark TEXT,
+  staleness INTEGER, weight INTEGER, size_bytes INTEGER, examples INTEGER, explanation TEXT,
   PRIMARY KEY (height, place)) WITHOUT ROWID;
 CREATE INDEX updates_by_id ON updates (id);
 CREATE INDEX updates_by_trainer ON updates (trainer, height);
@@ -178,7 +178,7 @@ CREATE TABLE works (
   elapsed_ms REAL) WITHOUT ROWID;
 CREATE TABLE signs (height INTEGER PRIMARY KEY, found TEXT);
 CREATE TABLE accounts (
-  height INTEGER, place INTEGER, trainer BLOB, estimates BLOB, used INTEGER, replays INTEGER, copies INTEGER,
+  height INTEGER, place INTEGER, trainer BLOB, estimates BLOB, used INTEGER,
   configured_at INTEGER, PRIMARY KEY (height, place)) WITHOUT ROWID;
 """
 """The tables ``outcomes`` and ``works`` contain sums over all blocks, so that pages need not compute them.
@@ -347,7 +347,6 @@ class Index:
                     item.share,
                     *size,
                     explain_outcome(item),
-                    describe_mark(item),
                 )
                 for index, (item, size) in enumerate(zip(body.decisions, sizes, strict=True))
             ],
@@ -416,8 +415,6 @@ class Index:
                     trainer,
                     item.values.tobytes(),
                     item.used,
-                    item.replays,
-                    item.copies,
                     item.configured_at,
                 )
                 for index, (trainer, item) in enumerate(estimate_block(entry.block))

@@ -10,7 +10,7 @@ from pathlib import Path
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup
 
-from flobc.chain.summary import BACKSTOPS, describe_mark, explain_outcome
+from flobc.chain.summary import BACKSTOPS, explain_outcome
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
 from flobc.protocol.trust import WEIGHT_ONE
@@ -149,7 +149,6 @@ def build_environment() -> Environment:
         "percent": show_percent,
         "size": show_size,
         "explanation": explain_outcome,
-        "mark": describe_mark,
         "backstop": BACKSTOPS.__getitem__,
         "loss": lambda bits: f"{read_loss(bits) / 2**LOSS_UNIT_BITS:.6g}",
         "number": lambda value: f"{value:,}",

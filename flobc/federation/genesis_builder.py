@@ -25,8 +25,8 @@ from flobc.protocol.identity import Identity
 from flobc.protocol.params import ChainParams
 from flobc.task_api.capabilities import DataDependentTask, has_capability
 from flobc.task_api.model_digest import compute_model_digest
-from flobc.task_api.model_spec import build_layout, build_model_spec
-from flobc.task_api.task import Task, TrainSettings, Vector
+from flobc.task_api.model_spec import BUDGET_NAME, build_layout, build_model_spec
+from flobc.task_api.task import Task, Vector
 from flobc.tasks.task_code import compute_code_digest
 
 FEWEST_HIDING = 3
@@ -123,23 +123,12 @@ def _warn_of_small_samples(params: ChainParams, trainers: int) -> None:
         )
 
 
-_BUDGET = "dp_epsilon"
-"""The name of the trainers' privacy budget among the training settings in a genesis."""
-
-
 def state_budget(genesis: Genesis, epsilon: float) -> Genesis:
     """Return the genesis with a privacy budget for all trainers that choose none themselves (PRIV-17)."""
     if not epsilon:
         return genesis
-    training = {**json.loads(genesis.training), _BUDGET: epsilon}
+    training = {**json.loads(genesis.training), BUDGET_NAME: epsilon}
     return dataclasses.replace(genesis, training=json.dumps(training, sort_keys=True, separators=(",", ":")))
-
-
-def read_training(genesis: Genesis) -> tuple[TrainSettings, float]:
-    """Return how the trainers of a chain train, and their privacy budget, which is 0 if the genesis states none."""
-    training = json.loads(genesis.training)
-    budget = float(training.pop(_BUDGET, 0.0))
-    return TrainSettings(**training), budget
 
 
 def compute_first_model(task: Task, spec: ModelSpec, seed: int) -> Vector:

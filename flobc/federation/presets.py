@@ -31,9 +31,9 @@ _PUBLISHED = {
 PRESETS: Mapping[str, Mapping[str, Any]] = {
     "default": {},
     "fedavg": _FEDAVG,
-    # FedAvg, except that validators reject harmful updates. In a round without a rejection, the chain computes Flower's
-    # model. Trust and the backstop would change it even then (docs/adr/0036).
-    "flower": {**_FEDAVG, "scoring": "joint", "max_regression": "0%", "norm_factor": "0%", "trust": "none"},
+    # FedAvg, except that harmful updates lose weight. While all trainers have their initial trust or more, the chain
+    # computes Flower's model. The backstop would change it even then (docs/adr/0036).
+    "flower": {**_FEDAVG, "scoring": "joint", "max_regression": "0%", "norm_factor": "0%"},
     # The paper's best configuration. Every trainer holds all examples, and takes 250 batches of 32 in each round; the
     # paper drew 18,000 of 60,000 digits. If all shards are alike, whole updates show noise best (docs/adr/0003).
     "paper": {
@@ -69,7 +69,7 @@ ADAPTABLE = ("default", "flower")
 """The presets whose rules a task's suggestions may change. The others repeat a published method."""
 
 WARNINGS = {
-    "flower": "To compute Flower's model, the preset flower has no trust, no backstop, and no limit on an update's "
+    "flower": "To compute Flower's model, the preset flower has no backstop, and no limit on an update's "
     "norm or on the examples that a trainer claims. If trainers may be dishonest, use --preset default."
 }
 

@@ -29,11 +29,11 @@ from flobc.numerics.aggregation_rules import (
     apply_rule,
     are_shares_possible,
 )
-from flobc.numerics.codecs.chunking import EncodedSource, decode_update
+from flobc.numerics.codecs.chunking import EncodedSource, decode_chunks, decode_update
+from flobc.numerics.codecs.quantization import compute_norm
 from flobc.numerics.codecs.registry import get_codec
-from flobc.numerics.flat_vectors import BaseModel
+from flobc.numerics.flat_vectors import NO_SUM, BaseModel
 from flobc.numerics.numba_support import Float32s, Float64s
-from flobc.numerics.replay_detection import read_sketch
 from flobc.numerics.server_optimizers import MOMENTS, Moments, OptimizerSpec, apply_optimizer
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import FACTOR_ONE, Block, Body, Decision, Header
@@ -53,15 +53,10 @@ ReadUpdate = Callable[[bytes, UpdateHeader], Sequence[bytes]]
 
 @dataclass(frozen=True)
 class CheckedPayload:
-    """The result of decoding a payload: what validators need to score the update, or its fault.
-
-    If updates are scored alone, validators evaluate the ``candidate`` (ROUND-6). Otherwise they keep only a ``sketch``
-    of the update, to compare it with others (JOINT-10).
-    """
+    """The result of decoding a payload: its fault, and the ``candidate`` if updates are scored alone (ROUND-6)."""
 
     candidate: Vector | None
     fault: Fault
-    sketch: Vector | None = None
 
 
 class WeightedUpdate(NamedTuple):
@@ -81,13 +76,11 @@ class Aggregated:
     - ``result``: what a ready and a block say about it.
     - ``vectors``: the next model, the moments and the residual (float32[D] each) by digest.
     - ``step``: the encoded step from the parent to the next model.
-    - ``mean``: the parent plus the weighted mean of the updates (JOINT-3), if that was asked for.
     """
 
     result: RoundResult
     vectors: dict[bytes, Vector]
     step: bytes
-    mean: Vector | None = None
 
     @property
     def model(self) -> Vector:
@@ -222,16 +215,14 @@ class UpdateEngine:
     def check(self, header: UpdateHeader, base: Vector | None, read: Callable[[], Sequence[bytes]]) -> CheckedPayload:
         """Return the candidate of an update from the model ``base``, or the update's objective fault (ROUND-8).
 
-        Without ``base``, return the update's sketch instead of a candidate. ``read`` returns the update's readable
-        chunks. It may raise PayloadFault.
+        Without ``base``, there is no candidate. ``read`` returns the update's readable chunks, or raises PayloadFault.
 
         **Shapes**: ``base`` and candidate (D,).
         """
         try:
             if base is None:
-                source = EncodedSource([read()], *self._coding)
-                checked = CheckedPayload(None, Fault.NONE, read_sketch(source, self.layout.trained))
-                norm = source.compute_norm(0)
+                checked = CheckedPayload(None, Fault.NONE)
+                norm = compute_norm(decode_chunks(read(), *self._coding, NO_SUM))
             else:
                 base_model = BaseModel(base, find_probe_shift(self.genesis, header.norm))
                 decoded = decode_update(read(), *self._coding, base_model)
@@ -241,13 +232,10 @@ class UpdateEngine:
             return CheckedPayload(None, Fault[error.code.upper()])
         return checked if norm == header.norm else CheckedPayload(None, Fault.NORM_MISMATCH)
 
-    def add(self, model: Vector, chunks: Sequence[bytes], factor: float, out: Vector | None = None) -> Vector:
-        """Return ``model`` plus ``factor`` times an update, in ``out`` if given. This is not exact; it serves scoring.
-
-        **Shapes**: (D,). **Raises** LocalProtocolError if the payload is faulty.
-        """
+    def decode(self, chunks: Sequence[bytes]) -> Vector:
+        """Return an accepted update. **Shapes**: (D,). **Raises** LocalProtocolError if the payload is faulty."""
         try:
-            return decode_update(chunks, *self._coding, BaseModel(model, 0, out, factor)).update
+            return decode_update(chunks, *self._coding).update
         except PayloadFault as fault:
             raise LocalProtocolError("ROUND-8", "an accepted payload without fault", fault.code.upper()) from fault
 
@@ -258,8 +246,6 @@ class UpdateEngine:
         parent: Vector,
         state: OptimizerState | None,
         sources: Sources,
-        *,
-        with_mean: bool = False,
     ) -> Aggregated:
         """Return the result of applying one or more updates to ``parent`` (AGG). No argument is changed.
 
@@ -271,11 +257,6 @@ class UpdateEngine:
         rule = build_rule(params.aggregation, len(inputs))
         plain = self._apply_rule(rule, inputs, parent, sources.read)
         target = plain.model
-        mean = None
-        if with_mean and rule.name == "weighted_mean":
-            mean = target.copy()
-        elif with_mean:
-            mean = self._apply_rule(RuleSpec("weighted_mean"), inputs, parent, sources.read).model
         # No variable holds an old moment or residual, so that each is freed before the next one is loaded.
         moments = Moments()
         if state is not None:
@@ -295,7 +276,7 @@ class UpdateEngine:
             tuple(Treatment[name.upper()] for name in plain.shares.treatments),
             compute_step_digest(step),
         )
-        return Aggregated(result, dict(zip(digests, vectors, strict=True)), step, mean)
+        return Aggregated(result, dict(zip(digests, vectors, strict=True)), step)
 
     def _apply_rule(
         self, rule: RuleSpec, inputs: Sequence[WeightedUpdate], parent: Vector, read: ReadUpdate

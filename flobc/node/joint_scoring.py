@@ -1,97 +1,111 @@
-"""Measure a validator's losses for one pass of joint scoring (JOINT-3).
+"""Compute a validator's measurement for one pass of joint scoring (JOINT-3).
 
-**Theory of operation.** All validators evaluate the same models, each on its own shard. The engine builds the models,
-so validators in one process share them. A model without one update is the round's mean minus this update's part, so it
-costs one pass over the update and no new aggregation. These models are built and evaluated in batches of limited size.
-The memory therefore does not grow with the number of trainers.
+**Theory of operation.** The validator evaluates the model that the block would get, and then trains this model briefly
+on its own shard. The change that this training makes is the *reference*. An update's score is its cosine with the
+reference: positive if the validator's training continues what the update did, and negative if it undoes it.
+
+So a pass costs one evaluation and one short training, however many trainers there are. Each update adds only a dot
+product. A task needs no gradients, because ``train`` is all that is called.
+
+Nothing here has to be exact: validators vote with their results.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import math
+from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from dataclasses import replace
 
 import numpy as np
 
 from flobc.errors import DataError, NotFoundError, TransientError
 from flobc.node.aggregation import get_inputs
 from flobc.node.learning_engine import LearningEngine
-from flobc.numerics.replay_detection import find_copies, find_replays
-from flobc.protocol.blocks import FACTOR_ONE, Backstop
-from flobc.protocol.joint_scoring import encode_loss, list_probed
-from flobc.protocol.messages import Losses, Mark
+from flobc.node.seeds import derive_seed
+from flobc.protocol.blocks import Backstop
+from flobc.protocol.genesis import SCORE_ONE
+from flobc.protocol.joint_scoring import encode_loss
+from flobc.protocol.messages import Measurement
 from flobc.protocol.roles.duty_types import Assess
-from flobc.protocol.trust import WEIGHT_ONE
-from flobc.task_api.calls import judge_many
-from flobc.task_api.task import Evaluation, Examples, Vector
+from flobc.task_api.calls import train_many
+from flobc.task_api.capabilities import PartitionedTask, has_capability
+from flobc.task_api.model_spec import read_training
+from flobc.task_api.task import Evaluation, Examples, Task, TrainSettings, Vector
 
-BATCH_BYTES = 1 << 25
-"""The models of one batch take at most this much memory, unless a single model is larger."""
-MAX_AT_ONCE = 64
-MAX_SKETCHED = 1 << 24
-"""The sketches of a round have at most so many coordinates together. With over 1,024 updates, each is cut shorter."""
+REFERENCE_EXAMPLES = 512
+"""The reference is trained on a new sample of at most so many examples. It limits a pass's cost on a large shard."""
 
 
 def assess(
     engine: LearningEngine, duty: Assess, shard: Examples, evaluate: Callable[[bytes, Vector], Evaluation]
-) -> Losses:
-    """Return the losses that a pass asks of one validator.
+) -> Measurement:
+    """Return what a pass asks of one validator.
 
     ``evaluate`` returns the result of a model, given with its digest, on ``shard``. It may remember results, because
     the round's model is the next round's parent.
 
     **Raises** NotFoundError if a payload, the parent model or one of its moments is not available.
     """
-    body = duty.scoring.body
-    current = duty.scoring.current
+    scoring = duty.scoring
     parent = engine.get_model(duty.parent.model)
-    restart = current.backstop is not Backstop.NONE
-    built = engine.build_round(duty.scoring.params, get_inputs(body), duty.parent, restart=restart)
-    parent_loss = encode_loss(evaluate(duty.parent.model, parent).loss)
-    model_loss = encode_loss(evaluate(built.aggregated.result.model, built.aggregated.model).loss)
-    probed = list_probed(current.probes)
-    size = max(1, min(BATCH_BYTES // parent.nbytes, MAX_AT_ONCE))
-    # Large models use the same memory in turn, because new memory costs as much as building the model.
-    memory = np.empty_like(parent) if size == 1 and probed else None
+    restart = scoring.current.backstop is not Backstop.NONE
+    built = engine.build_round(scoring.params, get_inputs(scoring.body), duty.parent, restart=restart)
+    parent_loss = evaluate(duty.parent.model, parent).loss
+    model_loss = evaluate(built.result.model, built.model).loss
 
-    def build_probe(index: int, start: Vector, weight: float) -> Vector:
-        item = body.decisions[index]
-        factor = weight * item.discount * item.clip / FACTOR_ONE**2
-        return engine.build_probe(built, start, body.headers[index], factor, memory)
-
-    # Each model is built only when its batch is evaluated.
-    builders: list[Callable[[], Vector]] = [
-        *(partial(build_probe, index, built.mean, current.probes[index] / WEIGHT_ONE) for index in probed),
-        *(partial(build_probe, index, parent, 1.0) for index in duty.solo),
-    ]
-    is_mean_the_model = built.mean is built.aggregated.model
-    if not is_mean_the_model:
-        builders.append(lambda: built.mean)
-    losses = [
-        encode_loss(evaluation.loss)
-        for start in range(0, len(builders), size)
-        for evaluation in judge_many(engine.task, [build() for build in builders[start : start + size]], shard)
-    ]
-    mean_loss = model_loss if is_mean_the_model else losses.pop()
-    marks = () if duty.scoring.number else engine.get_marks(built, lambda: _find_marks(engine, duty, probed))
-    return Losses(parent_loss, mean_loss, model_loss, tuple(losses[: len(probed)]), tuple(losses[len(probed) :]), marks)
-
-
-def _find_marks(engine: LearningEngine, duty: Assess, probed: Sequence[int]) -> tuple[Mark, ...]:
-    body = duty.scoring.body
-    width = MAX_SKETCHED // len(probed)
-    # Each cut is copied, because a view would keep the whole sketch in memory.
-    sketches = np.stack(
-        [engine.get_sketch(body.decisions[at].update, body.headers[at])[:width].copy() for at in probed]
+    seed = derive_seed(0, "reference", built.result.model.hex(), scoring.height, scoring.number)
+    settings = _choose_settings(engine, duty.parent.height)
+    reference = train_reference(engine.task, built.model, shard, settings, seed)[: engine.coding.layout.trained]
+    last_step = _get_last_step(engine, duty)
+    pairs = zip(scoring.body.decisions, scoring.body.headers, strict=True)
+    headers = [header for item, header in pairs if item.is_scored]
+    with np.errstate(all="ignore"):  # a reference that diverged has no direction, and gives every update the score 0
+        cosines = engine.compute_cosines(headers, [reference] if last_step is None else [reference, last_step])
+        scores = novelties = cosines[:, 0]
+        if last_step is not None:
+            alignment = np.dot(reference, last_step) / (np.linalg.norm(reference) * np.linalg.norm(last_step))
+            novelties = scores - np.nan_to_num(alignment) * cosines[:, 1]
+    return Measurement(
+        encode_loss(parent_loss), encode_loss(model_loss), tuple(map(_encode, scores)), tuple(map(_encode, novelties))
     )
-    marks = np.where(find_copies(sketches), Mark.COPY, Mark.NONE)
+
+
+def train_reference(task: Task, model: Vector, shard: Examples, settings: TrainSettings, seed: int) -> Vector:
+    """Return how training on a sample of ``shard`` changes ``model``. **Shapes**: (D,).
+
+    A gradient would serve worse. If trainers differ, it is dominated by the few directions in which the loss is steep,
+    and which the next round corrects anyway. Several steps settle these, and leave what lasts (docs/adr/0044).
+
+    **Source**: FLTrust, Cao, Fang, Liu and Gong, NDSS 2021 (arXiv 2012.13995), trains its reference from the parent.
+    """
+    if has_capability(task, PartitionedTask):  # each example stands for a whole partition
+        parts = [shard[index : index + 1] for index in range(len(shard))]
+    elif len(shard) > REFERENCE_EXAMPLES:
+        parts = [shard[np.sort(np.random.default_rng(seed).choice(len(shard), REFERENCE_EXAMPLES, replace=False))]]
+    else:
+        parts = [shard]
+    changes = (train_many(task, [model], [part], settings, [seed])[0].vector - model for part in parts)
+    with np.errstate(all="ignore"):
+        return sum(changes, start=next(changes))
+
+
+def _choose_settings(engine: LearningEngine, height: int) -> TrainSettings:
+    """Return the trainers' settings in this round, for one pass over the examples."""
+    genesis = engine.genesis
+    # The learning rate of a private chain is meant for clipped gradients, and a validator does not clip.
+    settings = engine.task.default_settings if genesis.params.privacy.noise else read_training(genesis)[0]
+    return replace(settings.at_round(height), epochs=1, steps=None, round=0)
+
+
+def _get_last_step(engine: LearningEngine, duty: Assess) -> Vector | None:
+    """Return the last change of the chain's trained parameters, or None if there is none."""
     # A validator that has just started may not get the older model from any peer. The round must not wait for it.
     with suppress(NotFoundError, TransientError, DataError):
-        after = engine.get_model_sketch(duty.parent.model)[:width]
         if duty.previous_model is not None:
-            before = engine.get_model_sketch(duty.previous_model)[:width]
-            last_step = np.subtract(after / 2, before / 2, dtype=np.float32)  # halves cannot overflow
-            shares = np.array([duty.scoring.current.weights[index] for index in probed]) / WEIGHT_ONE
-            marks[find_replays(sketches, last_step, shares)] = Mark.REPLAY
-    return tuple(map(Mark, marks.tolist()))
+            return engine.get_step(duty.previous_model, duty.parent.model)
+    return None
+
+
+def _encode(cosine: float) -> int:
+    return round(max(-1.0, min(cosine, 1.0)) * SCORE_ONE) if math.isfinite(cosine) else 0

@@ -14,10 +14,12 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
-from dataclasses import dataclass, field
+from functools import partial
 from typing import Generic, TypeAlias, TypeVar
 
-from flobc.errors import LocalProtocolError, NotFoundError
+import numpy as np
+
+from flobc.errors import NotFoundError
 from flobc.node.aggregation import (
     Aggregated,
     CheckedPayload,
@@ -30,14 +32,15 @@ from flobc.node.aggregation import (
 )
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
 from flobc.node.payload_encryption import PayloadReader
-from flobc.numerics.replay_detection import take_sketch
+from flobc.numerics.flat_vectors import NORM_BITS
+from flobc.numerics.numba_support import Float64s
 from flobc.numerics.thread_pool import spread
 from flobc.ports.stores import ModelStore, Payload, StepStore
 from flobc.protocol.blocks import Header, compute_header_digest
 from flobc.protocol.consensus.state import ClosedRound
 from flobc.protocol.genesis import SCORE_ONE, Genesis
 from flobc.protocol.individual_scoring import LOSS_LIMIT
-from flobc.protocol.messages import Fault, Mark, RoundResult, UpdateHeader
+from flobc.protocol.messages import Fault, RoundResult, UpdateHeader
 from flobc.protocol.params import ChainParams
 from flobc.task_api.calls import judge_many
 from flobc.task_api.task import Evaluation, Examples, Task, Vector
@@ -127,8 +130,8 @@ CACHE_BYTES = 512 * 1024 * 1024
 """Default size of the cache for candidates. The other caches are smaller."""
 OPTIMIZER_STATE_BYTES = 96 * 1024 * 1024
 """The newest moments and residual stay in memory if they are so small. Larger ones are read in each round."""
-SKETCHES_BYTES = 128 * 1024 * 1024
-KEPT_MODEL_SKETCHES = 4
+KNOWN_FAULTS = 1 << 16
+"""The faults of so many updates are remembered, which is more than a round can have."""
 
 
 def to_micros(evaluation: Evaluation) -> tuple[int, int]:
@@ -146,18 +149,6 @@ def to_micros(evaluation: Evaluation) -> tuple[int, int]:
 
 _Readable: TypeAlias = tuple[int, Sequence[bytes]]
 """The size in bytes and the readable chunks of an update."""
-
-
-@dataclass(frozen=True)
-class BuiltRound:
-    """The models that some weighted updates make from one parent. ``key`` identifies these inputs.
-
-    ``mean`` (float32[D]) is the parent plus the weighted mean; without joint scoring, it is the next model.
-    """
-
-    key: bytes
-    aggregated: Aggregated = field(repr=False)
-    mean: Vector = field(repr=False)
 
 
 class LearningEngine:
@@ -193,14 +184,10 @@ class LearningEngine:
         self._checked: ByteBoundedMemo[CheckedPayload] = ByteBoundedMemo(
             cache_bytes, lambda item: 0 if item.candidate is None else item.candidate.nbytes, minimum=1
         )
-        self._sketches: ByteBoundedMemo[CheckedPayload] = ByteBoundedMemo(
-            SKETCHES_BYTES, lambda item: 64 if item.sketch is None else item.sketch.nbytes
-        )
-        self._model_sketches: ByteBoundedMemo[Vector] = ByteBoundedMemo(KEPT_MODEL_SKETCHES, lambda _: 1)
+        self._faults: ByteBoundedMemo[Fault] = ByteBoundedMemo(KNOWN_FAULTS, lambda _: 1)
         # Validators in one process are at nearly the same pass, so only the newest one is kept.
-        self._built: ByteBoundedMemo[BuiltRound] = ByteBoundedMemo(0, lambda _: 1, minimum=1)
-        self._probes: ByteBoundedMemo[Vector] = ByteBoundedMemo(cache_bytes, lambda vector: vector.nbytes, minimum=0)
-        self._marks: ByteBoundedMemo[tuple[Mark, ...]] = ByteBoundedMemo(0, lambda _: 1, minimum=1)
+        self._built: ByteBoundedMemo[Aggregated] = ByteBoundedMemo(0, lambda _: 1, minimum=1)
+        self._decoded: ByteBoundedMemo[Vector] = ByteBoundedMemo(cache_bytes, lambda vector: vector.nbytes, minimum=0)
         self._readable: ByteBoundedMemo[_Readable] = ByteBoundedMemo(cache_bytes // 4, lambda item: item[0], minimum=0)
         self._results: ByteBoundedMemo[RoundResult] = ByteBoundedMemo(4096, lambda item: 32 + len(item.shares))
 
@@ -254,49 +241,38 @@ class LearningEngine:
 
         return self._checked.get(update, compute)
 
-    def inspect(self, update: bytes, header: UpdateHeader, recipients: Sequence[bytes] = ()) -> CheckedPayload:
-        """Return the sketch of an update, or its objective fault; otherwise like ``check`` (ROUND-8, JOINT-10)."""
-        return self._sketches.get(
-            update, lambda: self._updates.check(header, None, lambda: self._read_update(update, header, recipients))
-        )
+    def find_fault(self, update: bytes, header: UpdateHeader, recipients: Sequence[bytes] = ()) -> Fault:
+        """Return an update's objective fault, without building a candidate; otherwise like ``check`` (ROUND-8)."""
+        read = partial(self._read_update, update, header, recipients)
+        return self._faults.get(update, lambda: self._updates.check(header, None, read).fault)
 
-    def get_sketch(self, update: bytes, header: UpdateHeader) -> Vector:
-        """Return the sketch of an accepted update. **Raises** NotFoundError, and LocalProtocolError if it is faulty."""
-        checked = self.inspect(update, header)
-        if checked.sketch is None:
-            raise LocalProtocolError("ROUND-8", "an accepted payload without fault", checked.fault.name)
-        return checked.sketch
-
-    def get_model_sketch(self, digest: bytes) -> Vector:
-        """Return the sketch of a certified model. It is kept, so that the next round need not load this model again.
-
-        **Raises** like ``get_model``.
-        """
-        return self._model_sketches.get(digest, lambda: take_sketch(self.get_model(digest), self.coding.layout.trained))
-
-    def build_probe(
-        self, built: BuiltRound, start: Vector, header: UpdateHeader, factor: float, out: Vector | None = None
-    ) -> Vector:
-        """Return ``start`` plus ``factor`` times an accepted update, with the running statistics of the round's mean.
-
-        ``start`` is the mean or the parent of ``built``. If ``out`` is given, it receives the result, which is then not
-        cached. **Shapes**: (D,). **Raises** like ``get_sketch``.
-        """
-        update = header.update_id
+    def get_step(self, before: bytes, after: bytes) -> Vector:
+        """Return how the trained parameters of two certified models differ. **Raises** like ``get_model``."""
+        trained = self.coding.layout.trained
 
         def compute() -> Vector:
-            probe = self._updates.add(start, self._read_update(update, header), factor, out)
-            trained = self.coding.layout.trained
-            probe[trained:] = built.mean[trained:]
-            return probe
+            newer = self.get_model(after)
+            with np.errstate(over="ignore"):
+                return newer[:trained] - self._load_model(before)[:trained]
 
-        if out is not None:
-            return compute()
-        return self._probes.get(built.key + update + repr((start is built.mean, factor)).encode(), compute)
+        return self._decoded.get(before + after, compute)
 
-    def get_marks(self, built: BuiltRound, compute: Callable[[], tuple[Mark, ...]]) -> tuple[Mark, ...]:
-        """Return the marks of a round's first pass. ``compute`` is called once for all validators of the process."""
-        return self._marks.get(built.key, compute)
+    def compute_cosines(self, headers: Sequence[UpdateHeader], directions: Sequence[Vector]) -> Float64s:
+        """Return the cosine of each accepted update with each direction, or 0 if one of the two has no length.
+
+        **Shapes**: each direction has one number for each trained parameter; the result is (updates, directions).
+        **Raises** NotFoundError if a payload is not stored, and LocalProtocolError if it is faulty.
+        """
+        products = np.empty((len(headers), len(directions)))
+        for row, header in zip(products, headers, strict=True):
+            update = self._decoded.get(header.update_id, partial(self._decode, header))
+            row[:] = [np.dot(update[: len(direction)], direction) for direction in directions]
+        norms = np.array([header.norm for header in headers], np.float64) / 2**NORM_BITS
+        lengths = np.outer(norms, [np.linalg.norm(direction) for direction in directions])
+        return np.divide(products, lengths, out=np.zeros_like(products), where=lengths > 0)
+
+    def _decode(self, header: UpdateHeader) -> Vector:
+        return self._updates.decode(self._read_update(header.update_id, header))
 
     def _read_update(self, update: bytes, header: UpdateHeader, recipients: Sequence[bytes] = ()) -> Sequence[bytes]:
         """Return the readable chunks of an update. **Raises** PayloadFault, NotFoundError.
@@ -326,9 +302,9 @@ class LearningEngine:
         restart = closed.template.restart
         if not inputs:
             return build_unchanged_result(parent, restart=restart)
-        aggregated = self.build_round(closed.params, inputs, parent, restart=restart).aggregated
+        aggregated = self.build_round(closed.params, inputs, parent, restart=restart)
         self._built.drop(lambda _: True)
-        self._probes.drop(lambda _: True)
+        self._decoded.drop(lambda _: True)
         result = aggregated.result
         if self._steps is not None and result.model_step is not None:
             self._steps.put(result.model_step, aggregated.step)
@@ -342,8 +318,8 @@ class LearningEngine:
 
     def build_round(
         self, params: ChainParams, inputs: Sequence[WeightedUpdate], parent: Header, *, restart: bool
-    ) -> BuiltRound:
-        """Return the models that these updates make from the block ``parent``, and store nothing.
+    ) -> Aggregated:
+        """Return the model that these updates make from the block ``parent``, and store nothing.
 
         The last pass of joint scoring has the same inputs as the block, so the block's model is computed only once.
 
@@ -353,19 +329,15 @@ class LearningEngine:
         described = repr((restart, [(item.update, item.weight, item.discount, item.clip) for item in inputs]))
         key = hashlib.sha256(compute_header_digest(parent) + described.encode()).digest()
 
-        def compute() -> BuiltRound:
+        def compute() -> Aggregated:
             self._built.drop(lambda _: True)  # first, so that the models of two passes are not in memory together
-            self._probes.drop(lambda _: True)
             model = self.get_model(parent.model)
             if not inputs:
-                unchanged = Aggregated(build_unchanged_result(parent, restart=restart), {parent.model: model}, b"")
-                return BuiltRound(key, unchanged, model)
+                return Aggregated(build_unchanged_result(parent, restart=restart), {parent.model: model}, b"")
             state = get_optimizer_state(params, parent, restart=restart)
             sources = Sources(self._read_update, self._load_optimizer_vector)
-            is_joint = params.scoring.mode == "joint"
             with spread():
-                aggregated = self._updates.aggregate(params, inputs, model, state, sources, with_mean=is_joint)
-            return BuiltRound(key, aggregated, aggregated.model if aggregated.mean is None else aggregated.mean)
+                return self._updates.aggregate(params, inputs, model, state, sources)
 
         return self._built.get(key, compute)
 
@@ -379,5 +351,6 @@ class LearningEngine:
     def drop_updates(self, updates: Collection[bytes]) -> None:
         """Evict these updates."""
         self._checked.drop(lambda key: key in updates)
-        self._sketches.drop(lambda key: key in updates)
+        self._faults.drop(lambda key: key in updates)
+        self._decoded.drop(lambda key: key in updates)
         self._readable.drop(lambda key: key in updates)

@@ -13,10 +13,10 @@ from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, to_micro
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ClosedRound
 from flobc.protocol.individual_scoring import compute_score
-from flobc.protocol.messages import BaseReport, Fault, Losses, RoundResult, Vote
+from flobc.protocol.messages import BaseReport, Fault, Measurement, RoundResult, Vote
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
-from flobc.task_api.calls import judge_many
+from flobc.task_api.calls import evaluate_many, sample_validation
 from flobc.task_api.task import Evaluation, Examples, Vector
 
 MAX_AHEAD = 4096
@@ -43,8 +43,8 @@ class Scorer(Protocol):
         A vote is None if the update's payload or its base model is not available.
         """
 
-    def assess(self, duty: Assess) -> Losses:
-        """Return the losses for a pass of joint scoring (JOINT-3). **Raises** like ``aggregate``."""
+    def assess(self, duty: Assess) -> Measurement:
+        """Return the measurement for a pass of joint scoring (JOINT-3). **Raises** like ``aggregate``."""
 
     def aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         """Aggregate a closed round onto its parent block, store model and moments, and return the result (AGG).
@@ -61,9 +61,10 @@ class LocalScorer:
 
     def __init__(self, engine: LearningEngine, shard: Examples) -> None:
         self._engine = engine
-        self._shard = shard
+        self._shard = sample_validation(engine.task, shard)
         self._evaluated: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
         self._by_model: ByteBoundedMemo[Evaluation] = ByteBoundedMemo(KNOWN_MODELS, lambda _: 1)
+        self._judged: ByteBoundedMemo[tuple[int, int]] = ByteBoundedMemo(KNOWN_MODELS, lambda _: 1)
 
     def evaluate_ahead(self, update: bytes, candidate: Vector) -> None:
         """Evaluate the candidate of an update before this validator receives the update.
@@ -80,11 +81,12 @@ class LocalScorer:
         return BaseEvaluation(duty.model, BaseReport(duty.height, loss, accuracy))
 
     def _evaluate_model(self, digest: bytes, model: Vector) -> Evaluation:
+        # With its running statistics, because a block must state what users get (JOINT-3).
         # Never in a batch, which rounds differently: a resumed run must find the same loss without this cache.
-        return self._by_model.get(digest, lambda: judge_many(self._engine.task, [model], self._shard)[0])
+        return self._by_model.get(digest, lambda: evaluate_many(self._engine.task, [model], self._shard)[0])
 
-    def assess(self, duty: Assess) -> Losses:
-        """Return the losses for a pass of joint scoring (JOINT-3)."""
+    def assess(self, duty: Assess) -> Measurement:
+        """Return the measurement for a pass of joint scoring (JOINT-3)."""
         return assess(self._engine, duty, self._shard, self._evaluate_model)
 
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
@@ -113,14 +115,22 @@ class LocalScorer:
             evaluated |= zip(candidates, losses, strict=True)
         for duty in duties:
             if duty.update in evaluated:
-                base = (duty.base.report.loss, duty.base.report.accuracy)
-                score = compute_score(duty.scoring, duty.unit_loss, base, evaluated[duty.update])
+                score = compute_score(duty.scoring, duty.unit_loss, self._judge(duty.base), evaluated[duty.update])
                 votes[duty.update] = rules.build_score_vote(duty.update, score, elapsed_ms)
         return [votes.get(duty.update) for duty in duties]
 
+    def _judge(self, base: BaseEvaluation) -> tuple[int, int]:
+        """Return loss and accuracy of a base as those of candidates are measured: without running statistics."""
+        engine = self._engine
+        if engine.coding.layout.trained == engine.coding.layout.size:
+            return base.report.loss, base.report.accuracy
+        return self._judged.get(
+            base.model, lambda: engine.evaluate_vectors([engine.get_model(base.model)], self._shard)[0]
+        )
+
     def _inspect(self, duty: ScoreUpdate, elapsed_ms: int) -> Vote | None:
         try:
-            fault = self._engine.inspect(duty.update, duty.header, duty.recipients).fault
+            fault = self._engine.find_fault(duty.update, duty.header, duty.recipients)
         except NotFoundError:
             return None
         if fault is Fault.NONE:

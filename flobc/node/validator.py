@@ -33,7 +33,7 @@ from flobc.protocol.consensus.erasure import get_settled_before, is_forgotten
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.identity import Identity
 from flobc.protocol.messages import (
-    Losses,
+    Measurement,
     ReadingKey,
     Record,
     RoundResult,
@@ -58,6 +58,9 @@ from flobc.protocol.roles.duty_types import (
     ScoreUpdate,
 )
 from flobc.protocol.roles.reading_key_duties import find_oldest_number
+
+ASSESSMENT_EVALUATIONS = 4
+"""On the virtual clock, an assessment takes as long as so many evaluations: one is real, and training costs three."""
 
 T = TypeVar("T")
 
@@ -161,8 +164,8 @@ class ValidatorNode:
             self._start(
                 [("assess", scoring.height, scoring.number)],
                 lambda: scorer.assess(duty),
-                durations.score_ms * (1 + len(scoring.current.probes)),
-                lambda losses: self._on_losses(scoring.height, scoring.number, losses),
+                durations.score_ms * ASSESSMENT_EVALUATIONS,
+                lambda measurement: self._on_measurement(scoring.height, scoring.number, measurement),
             )
         elif isinstance(duty, Aggregate):
             height = duty.closed.height
@@ -258,8 +261,8 @@ class ValidatorNode:
         self._busy.difference_update(keys)
         self.wake()  # votes may have waited for this job
 
-    def _on_losses(self, height: int, number: int, losses: Losses) -> None:
-        self._role = rules.on_assessed(self._role, height, number, losses)
+    def _on_measurement(self, height: int, number: int, measurement: Measurement) -> None:
+        self._role = rules.on_assessed(self._role, height, number, measurement)
 
     def _on_result(self, height: int, result: RoundResult) -> None:
         mark("aggregated", height)

@@ -40,13 +40,13 @@ def warm_up_validator(genesis: Genesis) -> None:
     header = UpdateHeader(b"", b"", 0, 0, 1, tiny.params.codec, encoded.norm, b"", len(chunks), len(chunks[0]))
     engine = UpdateEngine(tiny)
     engine.check(header, None if tiny.params.scoring.mode == "joint" else model, lambda: chunks)
-    engine.add(model, chunks, 1.0)
+    engine.decode(chunks)
     inputs = [WeightedUpdate(bytes([index]), header, _WEIGHT, FACTOR_ONE) for index in range(_UPDATES)]
     sources = Sources(lambda *_: chunks, lambda _: model)
     params = tiny.params
     if params.aggregation.rule not in RULES:  # a plug-in has no kernels, and need not work with this model
         params = replace(params, aggregation=replace(params.aggregation, rule="weighted_mean"))
-    engine.aggregate(params, inputs, model, OptimizerState(), sources, with_mean=True)
+    engine.aggregate(params, inputs, model, OptimizerState(), sources)
 
 
 def _shrink(genesis: Genesis) -> tuple[Genesis, Vector]:

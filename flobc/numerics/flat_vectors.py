@@ -126,19 +126,18 @@ NO_SUM = Sum(NOTHING, NO_MODEL, np.float32(1))
 class BaseModel:
     """The model (float32[D]) to which an update is added, after its division by 2^``shift`` (AGG-4).
 
-    The update is also multiplied by ``factor``. The result is written to ``out`` (float32[D]), or else to a new array.
+    The result is written to ``out`` (float32[D]), or else to a new array.
     """
 
     model: Float32s
     shift: int
     out: Float32s | None = None
-    factor: float = 1.0
 
     def build_sum(self, size: int) -> Sum:
         """Return the sum of model and update. **Raises** LocalProtocolError unless ``out`` is float32[``size``]."""
         out = np.empty(size, np.float32) if self.out is None else self.out
         checked(out, np.float32, size, "out")
-        return Sum(out, read_only(self.model), np.float32(self.factor * 2.0**-self.shift))
+        return Sum(out, read_only(self.model), np.float32(2.0**-self.shift))
 
 
 def build_candidate(

@@ -1,7 +1,7 @@
 """Blocks with their certificates and bodies, and inclusion proofs of single decisions (CHAIN).
 
 A block has three parts. The *header* is small and holds digests of everything else. The *certificate* is a quorum of
-validators' seals on the header, which makes the block final. The *body* holds the decisions, votes, losses and evidence
+validators' seals on the header, which makes the block final. The *body* holds the decisions, votes, passes and evidence
 behind the header's digests. A node can delete the body later and get a copy from any other node. The digests in the
 header prove that the copy is correct.
 """
@@ -18,8 +18,7 @@ from flobc.protocol.merkle import inclusion_proof, merkle_root
 from flobc.protocol.messages import (
     Evidence,
     Fault,
-    Losses,
-    Mark,
+    Measurement,
     OptimizerState,
     RoundResult,
     Seal,
@@ -46,20 +45,20 @@ class Reason(enum.IntEnum):
     SUPERSEDED = 3
     DUPLICATE = 4
     LOW_TRUST = 5
-    """The trainer's earlier updates did harm. This one was scored, so that its trust can return (JOINT-1)."""
+    """The trainer's earlier updates did harm. This one was scored, so that its trust can return (JOINT-2)."""
     BACKSTOP = 6
-    """The update was accepted, but the block takes no step (JOINT-11)."""
+    """The update was accepted, but the block takes no step (JOINT-9)."""
 
 
 class Backstop(enum.IntEnum):
-    """Which step the block takes, because validators found each longer one clearly harmful (JOINT-11)."""
+    """Which step the block takes, after validators found that longer steps raise the loss (JOINT-9)."""
 
     NONE = 0
     """The usual step."""
     PLAIN_STEP = 1
     """The aggregate without the server optimiser."""
     SHORT_STEP = 2
-    """A quarter of the aggregate."""
+    """Half of the aggregate or less; the clips say how much."""
     NO_STEP = 3
 
 
@@ -98,13 +97,12 @@ class CountedVotes:
 class Decision:
     """What a block decided about one update. The block's Merkle tree has one leaf for each decision.
 
-    - ``score``: the combination of all counted votes, in 1e-6 units (ROUND-10, JOINT-12).
+    - ``score``: the combination of all counted votes, in 1e-6 units (ROUND-10, JOINT-10).
     - ``weight``: the weight with which the aggregation rule got the update, in units of 2^-20.
     - ``discount``: the staleness discount in units of 2^-16; 65,536 means no discount.
     - ``share``: the factor with which the update really entered the round's aggregate, in units of 2^-20. It includes
       the discount and all that the rule did, but not the server optimiser. ``treatment`` gives the reason (AGG-32).
     - ``clip``: the factor by which the update was shortened before the rule got it, in units of 2^-16 (JOINT-2).
-    - ``mark``: whether validators found the update to be a replay or a near copy (JOINT-10).
     """
 
     update: Digest
@@ -121,7 +119,6 @@ class Decision:
     share: U32 = 0
     treatment: Treatment = Treatment.UNUSED
     clip: U32 = FACTOR_ONE
-    mark: Mark = Mark.NONE
 
     @property
     def is_scored(self) -> bool:
@@ -146,17 +143,14 @@ class Decision:
 
 @dataclasses.dataclass(frozen=True)
 class ScoringPass:
-    """One pass of joint scoring: which models validators evaluated, and their losses by validator (JOINT-3).
+    """One pass of joint scoring: the step that validators assessed, and what each of them measured (JOINT-3).
 
-    ``weights`` has each decision's weight in this pass. ``probes`` has, for each decision, the weight with which its
-    update was added to the mean to score it: negative if it was taken out, and 0 if it was not scored. Both are in
-    units of 2^-20. A pass that only checks the block's model has no probes.
+    ``weights`` has each decision's weight in this pass, in units of 2^-20.
     """
 
     backstop: Backstop
     weights: tuple[U32, ...]
-    probes: tuple[I32, ...]
-    losses: dict[Key, Losses]
+    measurements: dict[Key, Measurement]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -171,7 +165,7 @@ class Header:
     - ``num_decisions``, ``decisions_root``, ``evidence_root``: commitments to the block's body.
     - ``state``, ``model``: the digests of the core state and of the model after this block.
     - ``closing``: why the round closed.
-    - ``backstop``: whether the block takes a shorter step than usual (JOINT-11).
+    - ``backstop``: whether the block takes a shorter step than usual (JOINT-9).
     - ``passes_root``: the Merkle root of the passes of joint scoring.
     - ``rule``: the aggregation rule that ran, which is not the chain's rule if there were too few updates (AGG-26). It
       is empty if there were none.
@@ -240,6 +234,11 @@ class Body:
     votes: tuple[CountedVotes, ...]
     evidence: tuple[Evidence, ...]
     passes: tuple[ScoringPass, ...] = ()
+
+    @property
+    def scored(self) -> list[int]:
+        """The positions of the scored decisions. A ``Measurement`` has one score for each of them."""
+        return [index for index, item in enumerate(self.decisions) if item.is_scored]
 
 
 @dataclasses.dataclass(frozen=True)

@@ -68,16 +68,6 @@ class Treatment(enum.IntEnum):
     """A plug-in got the update. The chain does not know what part the update has in the plug-in's result."""
 
 
-class Mark(enum.IntEnum):
-    """A sign that an update did not come from training (JOINT-10)."""
-
-    NONE = 0
-    REPLAY = 1
-    """The update has nearly the direction of the chain's last step, unlike the other updates of the round."""
-    COPY = 2
-    """The update has nearly the direction of an earlier update of the same round, unlike the other updates."""
-
-
 class Signed(Signable):
     """A message whose last field, ``signature``, covers all other fields.
 
@@ -189,38 +179,31 @@ class Timeout(Signed):
 
 
 @dataclasses.dataclass(frozen=True)
-class Losses:
+class Measurement:
     """What one validator measured on its shard in one pass of joint scoring (JOINT-3).
 
-    Each loss is given as the bits of a finite IEEE 754 binary32.
-
-    - ``parent``: the loss of the newest certified model.
-    - ``mean``: of the parent plus the weighted mean of the updates.
-    - ``model``: of the model that the block would get, after the aggregation rule and the server optimiser.
-    - ``probed``: for each update that the pass scores, of the mean without this update. If the update is not in the
-      mean, of the mean with it.
-    - ``solo``: for some updates, of the parent plus this update alone. Only the first pass has them.
-    - ``marks``: one for each scored update. Only the first pass has them.
+    - ``parent``, ``model``: the loss of the newest certified model, and of the model that the block would get. Each is
+      given as the bits of a finite IEEE 754 binary32.
+    - ``scores``: for each scored update, its cosine with the validator's reference, in 1e-6.
+    - ``novelties``: the part of each score that the chain's last step does not explain. No decision depends on it.
     """
 
     parent: U32
-    mean: U32
     model: U32
-    probed: tuple[U32, ...] = ()
-    solo: tuple[U32, ...] = ()
-    marks: tuple[Mark, ...] = ()
+    scores: tuple[I32, ...] = ()
+    novelties: tuple[I32, ...] = ()
 
 
 @dataclasses.dataclass(frozen=True)
 class Assessment(Signed):
-    """A validator's losses for pass ``number``, counted from 0, of the round that makes block ``height`` (JOINT-4)."""
+    """A validator's measurement for pass ``number``, from 0, of the round that makes block ``height`` (JOINT-4)."""
 
     SENDER = "validator"
     chain: Digest
     validator: Key
     height: U64
     number: U8
-    losses: Losses
+    measurement: Measurement
     signature: Signature = NO_SIGNATURE
 
 

@@ -35,7 +35,7 @@ PICO = 10**12
 MAX_TRAINERS = 50_000
 """Upper limit of ``max_trainers``. A ready takes 5 bytes for each trainer, and must fit into a log record (WIRE-11)."""
 MAX_JOINT_TRAINERS = 25_000
-"""Upper limit of ``max_trainers`` with joint scoring. An assessment takes up to 9 bytes for each trainer."""
+"""Upper limit of ``max_trainers`` with joint scoring. An assessment takes 8 bytes for each trainer."""
 MAX_VOTES_PER_BATCH = 512
 """Upper limit of ``max_votes_per_batch``.
 
@@ -48,7 +48,7 @@ _MAX_U32 = 2**32 - 1
 class ScoringParams:
     """How validators score updates, and which scores are accepted.
 
-    - ``joint``: by what the round's model gains or loses through them (spec/JOINT.md).
+    - ``joint``: by how far a validator's own training of the round's model continues them (spec/JOINT.md).
     - ``alone``: each by itself against a fixed tolerance, as in the FLoBC paper (ROUND-6, ROUND-10). Validators
       multiply an update by 2^-``probe_shift`` before they score it.
     - ``none``: validators only check that payloads are well formed.
@@ -56,22 +56,24 @@ class ScoringParams:
 
     mode: Literal["joint", "alone", "none"] = declare(
         "joint",
-        "how updates are judged; joint: by what the round's model gains through them; alone: each by itself, as in the "
+        "how updates are judged; joint: together, in the round's model; alone: each by itself, as in the "
         "paper; none: not at all",
         name="scoring",
         choices=("joint", "alone", "none"),
     )
-    lone_validator: Literal["protects", "outvoted"] = declare(
-        "protects",
-        "if only one validator finds an update useful; protects: it is kept unless it does great harm, which serves "
-        "minorities but lets a lying validator slow the chain; outvoted: the other validators decide",
-        choices=("protects", "outvoted"),
+    # Three sites with rotated images, which one validator of four knows, need about half (docs/adr/0044).
+    lone_validator_ppm: U32 = declare(
+        550_000,
+        "share of the other updates' progress that may be undone by updates which only one validator finds useful; "
+        "more serves a minority whose data only one validator has, but lets a lying validator slow the chain as much",
+        maximum=PPM,
         read_if=(when("scoring", "joint"),),
     )
+    # Above 0, because the loss of a model that has converged varies a little from round to round.
     max_regression_ppm: U32 = declare(
-        200_000,
-        "how far a model's loss may lie above the best so far, as a share of the first loss, before the block takes a "
-        "shorter step or none; also the share by which the server optimiser may raise the loss; 0%: no limit",
+        10_000,
+        "how far a model's loss may lie above that of the last rounds, before the block takes a shorter step or none; "
+        "0%: no limit, and the server optimiser never starts again",
         maximum=_MAX_U32,
         read_if=(when("scoring", "joint"),),
     )
@@ -93,11 +95,11 @@ class ScoringParams:
     )
     accept_tolerance: U32 = declare(
         0,
-        "harm that an update may do without consequences, as a share of the loss; joint scoring adds the round's own "
-        "sampling error to it; 100%: no update is rejected for its score",
+        "harm that an update may do without consequences, as a share of the loss; 100%: no update is rejected for its "
+        "score",
         maximum=PPM,
         unit="share",
-        read_if=(unless("scoring", "none"), unless("scoring", "alone", otherwise=when("dp_noise_multiplier", "0"))),
+        read_if=(when("scoring", "alone"), when("dp_noise_multiplier", "0")),
     )
     loss_floor: U32 = declare(
         1_000,

@@ -57,7 +57,7 @@ class TrustParams:
     # Above 0, so that no trainer is excluded permanently.
     floor: int = declare(
         100_000,
-        "lowest trust; under flobc_plus, newcomers start with it",
+        "lowest trust; under penalty, it gives no weight; under flobc_plus, newcomers start with it",
         name="trust_floor",
         minimum=1,
         maximum=INITIAL_TRUST,
@@ -164,8 +164,7 @@ class Scored:
         fault: Whether validators agreed on an objective fault in the payload.
         accepted: Whether the update was not rejected.
         used: Whether the update got a weight.
-        evidence: How far the update speaks for or against its trainer, in 1e-6 (JOINT-8).
-        is_severe: Whether the evidence can make its trainer distrusted under the policy ``penalty``.
+        evidence: How far the update speaks for or against its trainer, in 1e-6 (JOINT-7).
     """
 
     trainer: bytes
@@ -176,7 +175,6 @@ class Scored:
     accepted: bool
     used: bool
     evidence: int = 0
-    is_severe: bool = False
 
 
 def build_entries(entries: Mapping[bytes, TrustEntry]) -> dict[bytes, TrustEntry]:

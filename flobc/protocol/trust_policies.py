@@ -36,14 +36,13 @@ from flobc.protocol.trust import (
 _COHORT = 3
 _DISCOUNT_BITS = 16
 
-DISTRUSTED_BELOW = 350_000
-"""Under ``penalty``, an update starts outside of the round's mean if its trainer has less trust (TRUST-22)."""
-RECOVERY_EVIDENCE = PPM // 20
-"""The least evidence for an update whose score is within the tolerance (TRUST-20)."""
+EVIDENCE_RATE_PPM = 250_000
+"""Under ``penalty``, one unit of evidence changes trust by this share of the initial trust (TRUST-20).
+
+So the worst evidence takes the initial trust in two passes, and the scores' random variation rarely takes the reserve.
+"""
 _NEWCOMER_TRUST = 500_000
-"""Above ``DISTRUSTED_BELOW``, so that a newcomer's first update counts, and below the trust of a member."""
-_DISTRUSTED_GAIN_PPM = 250_000
-"""The largest gain of a distrusted trainer in a round, so that one good update does not make up for a rejection."""
+"""Above the floor, so that a newcomer's first update counts, and below the trust of a member."""
 
 
 @dataclass(frozen=True)
@@ -54,15 +53,13 @@ class TrustPolicy:
     - ``divides_whole``: whether all trust sums to ``TRUST_ONE``. If not, each trainer has a trust of its own, and
       newcomers are on probation.
     - ``newcomer_trust``: the trust of a newcomer on probation, if that is above the floor.
-    - ``distrusted_below``: with less trust, an update starts outside of the round's mean.
-    - ``has_reserve``: whether trust above the initial value gives no more weight.
+    - ``limits_weight``: whether trust above the initial value gives no more weight, and trust at the floor none.
     """
 
     credit: Callable[[TrustParams, TrustState, Sequence[Scored], int], TrustState]
     divides_whole: bool = False
     newcomer_trust: int = 0
-    distrusted_below: int = 0
-    has_reserve: bool = False
+    limits_weight: bool = False
 
 
 def get_policy(params: TrustParams) -> TrustPolicy:
@@ -72,14 +69,14 @@ def get_policy(params: TrustParams) -> TrustPolicy:
 
 def is_distrusted(params: TrustParams, entry: TrustEntry) -> bool:
     """Return whether joint scoring gives this trainer's updates no weight until they have shown use (TRUST-22)."""
-    return entry.trust < get_policy(params).distrusted_below
+    return get_policy(params).limits_weight and entry.trust <= params.floor
 
 
 def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Scored], _height: int) -> TrustState:
     """Return the trust of all trainers after a round under the policy ``penalty`` (TRUST-20, TRUST-21).
 
-    Trust changes by a factor, and waiting earns nothing. Trust above the initial value gives no more weight. It is a
-    reserve, because an honest update's score can change its sign from round to round while the model oscillates.
+    Trust is the sum of the evidence, so even small harm adds up, and waiting earns nothing. Trust above the initial
+    value gives no more weight. It is a reserve, because an honest update's score can change its sign from round to round.
     """
     entries = dict(state.entries)
     for trainer, result in _select_counted(results).items():
@@ -87,13 +84,7 @@ def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Sc
         if result.fault:
             entries[trainer] = _penalise(params, entry)
             continue
-        if result.evidence < 0:
-            trust = entry.trust * PPM // (PPM - result.evidence)
-            if not result.is_severe:  # being different may cost weight, but never all of it
-                trust = max(trust, min(entry.trust, DISTRUSTED_BELOW))
-        else:
-            maximum = _DISTRUSTED_GAIN_PPM if is_distrusted(params, entry) else PPM
-            trust = entry.trust * (PPM + min(result.evidence, maximum)) // PPM
+        trust = entry.trust + result.evidence * EVIDENCE_RATE_PPM // PPM
         entries[trainer] = _set_trust(params, entry, trust, _count_down(params, entry, result.used))
     return TrustState(entries)
 
@@ -158,9 +149,7 @@ _POLICIES = {
     "none": TrustPolicy(_keep_equal, divides_whole=True),
     "flobc": TrustPolicy(_add_scores, divides_whole=True),
     "flobc_plus": TrustPolicy(credit_members),
-    "penalty": TrustPolicy(
-        apply_penalties, newcomer_trust=_NEWCOMER_TRUST, distrusted_below=DISTRUSTED_BELOW, has_reserve=True
-    ),
+    "penalty": TrustPolicy(apply_penalties, newcomer_trust=_NEWCOMER_TRUST, limits_weight=True),
 }
 _PLUGIN = TrustPolicy(_ask_plugin, newcomer_trust=_NEWCOMER_TRUST)
 
@@ -171,7 +160,7 @@ def limit_probation(params: TrustParams, state: TrustState, trainers: Sequence[b
     The trust of trainers on probation is scaled down if together they would hold more than ``probation_share_ppm`` of
     the sum. Nothing is scaled if all of ``trainers`` are on probation.
     """
-    maximum = INITIAL_TRUST if get_policy(params).has_reserve else params.cap
+    maximum = INITIAL_TRUST if get_policy(params).limits_weight else params.cap
     trust = {trainer: min(state.entries[trainer].trust, maximum) for trainer in sorted(trainers)}
     on_probation = [trainer for trainer in trust if state.entries[trainer].probation]
     probation = sum(trust[trainer] for trainer in on_probation)

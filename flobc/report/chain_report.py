@@ -23,7 +23,6 @@ from flobc.chain.summary import (
     BlockSummary,
     TrainerSummary,
     TrainerTotals,
-    describe_mark,
     explain_outcome,
     get_trust_shares,
     summarize_block,
@@ -49,7 +48,7 @@ _S_MS = 1000
 class ChainSummary:
     """All data of the report.
 
-    ``outcomes`` and ``marks`` count the updates. ``statement`` is a sentence if the chain can have no statement.
+    ``outcomes`` counts the updates. ``statement`` is a sentence if the chain can have no statement.
     ``trust`` has each trainer's share of all trust after each block, with None before it joined. ``epsilons`` has what
     each trainer spent, if the chain uses differential privacy. ``virtual_ms`` has the virtual time at which each block
     of a simulation was certified.
@@ -65,7 +64,6 @@ class ChainSummary:
     blocks: tuple[BlockSummary, ...]
     trainers: tuple[TrainerSummary, ...]
     outcomes: dict[str, int]
-    marks: dict[str, int]
     notices: tuple[str, ...]
     statement: contribution.Statement | str
     annotations: Annotations
@@ -93,7 +91,6 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
     trust: list[dict[bytes, float]] = []
     totals = TrainerTotals()
     outcomes: Counter[str] = Counter()
-    marks: Counter[str] = Counter()
     watch = NoticeWatch(state.params)
     tally = contribution.ContributionTotals(genesis)
     start = state.height
@@ -111,7 +108,6 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
         trust.append(get_trust_shares(state))
         totals.add(block)
         outcomes.update(map(explain_outcome, block.body.decisions))
-        marks.update(filter(None, map(describe_mark, block.body.decisions)))
         watch.add(block)
         tally.add(contribution.estimate_block(block))
         log_bytes = 0
@@ -130,7 +126,6 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
         blocks=tuple(rows),
         trainers=tuple(totals.summarize(state, keys)),
         outcomes=dict(outcomes.most_common()),
-        marks=dict(sorted(marks.items())),
         notices=tuple(list_sentences(watch.list_notices(), annotations.names)),
         statement=_build_statement(tally, state, start),
         annotations=annotations,
@@ -220,7 +215,6 @@ def _describe(summary: ChainSummary, blocks: list[dict[str, Any]], trainers: lis
         "trainers": [row | {"trust": curve} for row, curve in zip(trainers, curves, strict=True)],
         "sites": summary.sites and asdict(summary.sites),
         "outcomes": summary.outcomes,
-        "marks": summary.marks,
         "notices": summary.notices,
         "statement": None if isinstance(summary.statement, str) else contribution.describe_statement(summary.statement),
     }
@@ -387,7 +381,7 @@ def _build_summary(summary: ChainSummary) -> list[str]:
 
 
 def _build_outcomes(summary: ChainSummary) -> list[str]:
-    rows = [*summary.outcomes.items(), *((f"also marked as a {mark}", count) for mark, count in summary.marks.items())]
+    rows = list(summary.outcomes.items())
     lines = ["## What happened to the updates", ""]
     lines += [*build_table(("outcome", "updates"), [(name, str(count)) for name, count in rows]), ""]
     levels = Counter(Backstop[row.backstop.upper()] for row in summary.blocks)

@@ -22,7 +22,6 @@ from flobc.protocol.messages import (
     Assessment,
     BaseReport,
     Evidence,
-    Mark,
     Ready,
     RoundResult,
     Seal,
@@ -301,8 +300,6 @@ class ChainMetrics:
             self._meter.add("flobc_updates_decided_total", 0, reason=reason.name.lower())
         for level in list(Backstop)[1:]:
             self._meter.add("flobc_backstops_total", 0, level=level.name.lower())
-        for mark in list(Mark)[1:]:
-            self._meter.add("flobc_updates_marked_total", 0, mark=mark.name.lower())
 
     def on_record(self, step: Step) -> None:
         """Update metrics after a record that changed the chain's state. Ignore records that are read again."""
@@ -414,8 +411,6 @@ class ChainMetrics:
             meter.add("flobc_backstops_total", level=block.header.backstop.name.lower())
         for decision in block.body.decisions:
             meter.add("flobc_updates_decided_total", reason=decision.reason.name.lower())
-            if decision.mark is not Mark.NONE:
-                meter.add("flobc_updates_marked_total", mark=decision.mark.name.lower())
             meter.observe("flobc_update_staleness_rounds", decision.staleness)
         for seal in block.certificate:
             meter.add("flobc_seals_total", validator=self._names[seal.validator])

@@ -19,7 +19,6 @@ from flobc.chain.round_observers import TestReport
 from flobc.chain.run_directory import Stores
 from flobc.chain.summary import (
     BlockSummary,
-    describe_mark,
     describe_outcome,
     explain_outcome,
     get_trust_shares,
@@ -119,7 +118,7 @@ class RunResult:
         ``weight`` is the update's real share of the round's aggregate, from which the server optimiser computes the new
         model. ``trust`` is the trainer's share of all trust after the round. The outcome is ``accepted``, or the reason
         why the update was not used. ``treatment`` says what the aggregation rule ``rule`` did with the update (AGG-32).
-        ``explanation`` says both in plain words. ``mark`` is ``replay``, ``copy`` or None, and ``backstop`` is the
+        ``explanation`` says both in plain words. ``backstop`` is the
         level of the block's backstop.
         """
         rows = []
@@ -140,7 +139,6 @@ class RunResult:
                         "outcome": describe_outcome(decision),
                         "treatment": decision.treatment.name.lower(),
                         "explanation": explain_outcome(decision),
-                        "mark": describe_mark(decision),
                         "backstop": step.committed.header.backstop.name.lower(),
                         "rule": step.committed.header.rule or None,
                         "staleness": decision.staleness,

@@ -23,7 +23,8 @@ from flobc.frameworks.thread_limits import prepare_worker, renew_default_generat
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, load_nothing, train_updates
 from flobc.process_memory import keep_freed_memory
 from flobc.process_pool import ProcessPool
-from flobc.task_api.calls import evaluate_many, judge_many, measure, prefers_many, train_many
+from flobc.task_api.calls import evaluate_many, judge_many, measure, prefers_many, sample_validation, train_many
+from flobc.task_api.capabilities import PartitionedTask, has_capability
 from flobc.task_api.task import Evaluation, Examples, Task, TrainResult, TrainSettings, Vector
 
 _NICENESS = 10
@@ -64,6 +65,9 @@ class TaskInProcesses:
         self.train = task.train
         self.evaluate = task.evaluate
         self.prefers_many = functools.partial(prefers_many, task)
+        self.sample_validation = functools.partial(sample_validation, task)
+        if has_capability(task, PartitionedTask):
+            self.load_partitions = task.load_partitions
 
     def train_many(
         self, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]

@@ -5,7 +5,14 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from flobc.task_api.capabilities import BatchedTask, FeedbackTask, JudgingTask, MeasuringTask, has_capability
+from flobc.task_api.capabilities import (
+    BatchedTask,
+    FeedbackTask,
+    JudgingTask,
+    MeasuringTask,
+    SamplingTask,
+    has_capability,
+)
 from flobc.task_api.task import Evaluation, Examples, Task, TrainResult, TrainSettings, Vector
 
 
@@ -49,6 +56,11 @@ def judge_many(task: Task, vectors: Sequence[Vector], examples: Examples) -> lis
     if has_capability(task, JudgingTask) and not is_replaced(type(task), "evaluate", "judge_many"):
         return task.judge_many(vectors, examples)
     return evaluate_many(task, vectors, examples)
+
+
+def sample_validation(task: Task, examples: Examples) -> Examples:
+    """Return the examples that a validator with this shard uses: all, unless the task chooses some."""
+    return task.sample_validation(examples) if has_capability(task, SamplingTask) else examples
 
 
 def measure(task: Task, vector: Vector, examples: Examples) -> dict[str, float]:

@@ -172,10 +172,18 @@ class FeedbackTask(Protocol):
         """Evaluate the model of the round after those in ``feedback``, with each trainer's state. **Shapes**: (D,)."""
 
 
+class SamplingTask(Protocol):
+    """A task whose model is so slow that validators should use only some of their examples."""
+
+    def sample_validation(self, examples: Examples) -> Examples:
+        """Return the examples of a validator's shard on which it measures all models. They must always be the same."""
+
+
 class JudgingTask(Protocol):
     """A task that can score a model without its running statistics.
 
-    Validators use this score. The test accuracy that people see always comes from ``evaluate``.
+    Only ``--scoring alone`` compares models by this score. What blocks state, and the test accuracy, always come from
+    ``evaluate``.
     """
 
     def judge_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:

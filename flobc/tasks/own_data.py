@@ -53,7 +53,7 @@ from flobc.frameworks.pytorch.objectives import OBJECTIVES, Objective, find_scor
 from flobc.frameworks.pytorch.task import TorchTask
 from flobc.protocol.genesis import ModelSpec
 from flobc.task_api.capabilities import Suggestions
-from flobc.task_api.task import DataSource, Evaluation, Examples, Splits, TrainSettings, Vector
+from flobc.task_api.task import DataSource, Examples, Splits, TrainSettings, Vector
 from flobc.tasks.export_files import load_exported_tensors, read_exported_encoding
 from flobc.tasks.models import build_image_cnn, build_mlp, build_resnet18, build_softmax
 from flobc.tasks.pretrained import (
@@ -183,11 +183,9 @@ class DataTask(TorchTask):
                 self._pretrained = PretrainedModel(self._options.model, source.directory, size)
             return self._pretrained
 
-    def judge_many(self, vectors: Sequence[Vector], examples: Examples) -> list[Evaluation]:
-        """Score each vector; those of a pretrained model on a sample, because a round has about ten of them."""
-        if is_pretrained(self._options.model):
-            examples = sample_evenly(examples, self._validation_examples)
-        return super().judge_many(vectors, examples)
+    def sample_validation(self, examples: Examples) -> Examples:
+        """Return a sample with every class if the model is pretrained, and otherwise all examples."""
+        return sample_evenly(examples, self._validation_examples) if is_pretrained(self._options.model) else examples
 
     def require_gradients(self) -> None:
         """Check also that no example affects how the others are encoded. **Raises** UsageError.

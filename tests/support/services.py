@@ -20,7 +20,8 @@ from flobc.adapters.redis.stores import LedgerStores
 from flobc.chain.model_history import ModelHistory
 from flobc.config.resolved_settings import ResolvedSettings
 from flobc.federation.data_shards import build_shards
-from flobc.federation.genesis_builder import build_federation, read_training
+from flobc.federation.genesis_builder import build_federation
+from flobc.task_api.model_spec import read_training
 from flobc.frameworks.thread_limits import prepare_worker
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.chain_followers import LightFollower

@@ -153,12 +153,6 @@ CONTRIBUTION = Row(
         Query(f"avg by (namespace, release, trainer) ({pick('flobc_trainer_contribution')})", "{{trainer}}"),
     ),
     Panel(
-        "Marked updates",
-        "Normally none. A replay repeats the chain's last step, and a copy nearly repeats another update.",
-        Query(chain_max(increase("flobc_updates_marked_total"), "mark"), "{{mark}}"),
-        kind="stack",
-    ),
-    Panel(
         "Epsilon spent by trainer",
         "Only with differential privacy. Grows with every update. A trainer stops when its budget is spent.",
         Query(chain_max(pick("flobc_trainer_epsilon"), "trainer"), "{{trainer}}"),

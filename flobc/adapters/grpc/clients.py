@@ -28,10 +28,10 @@ from flobc.errors import DataError, RemoteProtocolError, UsageError
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import EMPTY_BODY, Block, UpdateProof
 from flobc.protocol.configuration import Configuration
-from flobc.protocol.consensus.scoring_phase import MAX_PASSES
 from flobc.protocol.consensus.state import compute_state_digest
 from flobc.protocol.encoding import encode, find_end
 from flobc.protocol.genesis import Genesis, decode_genesis, has_other_version
+from flobc.protocol.joint_scoring import MAX_PASSES
 from flobc.protocol.merkle import verify_inclusion
 from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.task_api.task import Vector
@@ -40,7 +40,7 @@ NUM_DECISIONS_AT = 112
 HEADER_BYTES = 249
 """Size of a block's header up to the loss, which is the first field that varies in size."""
 SEAL_BYTES = 168
-DECISION_BYTES = 134
+DECISION_BYTES = 133
 VOTE_BYTES = 41
 CODEC_AT = 82
 AFTER_CODEC_BYTES = 120
@@ -124,23 +124,22 @@ def require_block_layout(data: bytes) -> None:
 def _require_passes(walk: _Walk, decisions: int) -> None:
     """Check that a block has few scoring passes, and that none of their lists is longer than its decisions."""
 
-    def skip_list(item_bytes: int) -> None:
+    def skip_list() -> None:
         length = walk.count()
         if length > decisions:
             raise DataError(f"a scoring pass lists {length} values for the block's {decisions} decisions")
-        walk.skip(length * item_bytes)
+        walk.skip(length * 4)
 
     passes = walk.count()
     if passes > MAX_PASSES:
         raise DataError(f"the block claims {passes} scoring passes, but a round has at most {MAX_PASSES}")
     for _ in range(passes):
         walk.skip(1)
-        skip_list(4)
-        skip_list(4)
+        skip_list()  # the weights
         for _ in range(walk.count()):
-            walk.skip(DIGEST_BYTES + 3 * 4)
-            for item_bytes in (4, 4, 1):
-                skip_list(item_bytes)
+            walk.skip(DIGEST_BYTES + 2 * 4)
+            skip_list()  # the scores
+            skip_list()  # the novelties
 
 
 DEFAULT_TIMEOUTS = Timeouts()

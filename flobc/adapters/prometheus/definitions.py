@@ -111,7 +111,6 @@ LEARNING = (
         "A trainer's part of the fall of the validators' loss in the last 50 blocks that this service has seen.",
         ("trainer",),
     ),
-    Metric("flobc_updates_marked_total", "Updates that validators marked as a replay or a near copy.", ("mark",)),
     Metric("flobc_backstops_total", "Blocks in which the backstop shortened or cancelled the step.", ("level",)),
     Metric(
         "flobc_notices",

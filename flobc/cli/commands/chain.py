@@ -65,7 +65,7 @@ if TYPE_CHECKING:
 LAST_BLOCKS = 5
 """Number of existing blocks that ``flobc chain watch`` prints before new ones, if it does not use a live display."""
 _WIDTHS = (6, 9, 8, 8, 9, 8, 5, 16, 16)
-_DECISION_TITLES = ("update", "trainer", "base", "k", "score", "reason", "staleness", "weight", "mark", "explanation")
+_DECISION_TITLES = ("update", "trainer", "base", "k", "score", "reason", "staleness", "weight", "explanation")
 EXIT_LATE = 1
 
 
@@ -116,7 +116,6 @@ def print_block(block: dict[str, Any]) -> None:
                 item["reason"],
                 str(item["staleness"]),
                 show_share(item["weight"]),
-                item["mark"] or "-",
                 item["explanation"],
             )
             for name in lists

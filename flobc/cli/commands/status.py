@@ -108,7 +108,7 @@ def describe_chain(reader: ChainReader, path: Path | None) -> dict[str, object]:
         "aggregator": params.aggregation.rule,
         "codec": params.codec,
         "scoring": params.scoring.mode,
-        **({"lone_validator": params.scoring.lone_validator} if params.scoring.mode == "joint" else {}),
+        **({"lone_validator": params.scoring.lone_validator_ppm / PPM} if params.scoring.mode == "joint" else {}),
         "score_metric": params.scoring.metric,
         **describe_state(reader),
         "path": reader.name if path is None else str(path),

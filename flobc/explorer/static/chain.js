@@ -11,7 +11,6 @@ const FAULTS = ["none", "bad length", "bad encoding", "non finite", "out of rang
 const TREATMENTS = [
   "unused", "used", "shortened", "reweighted", "per coordinate", "left out", "too long", "undisclosed",
 ];
-const MARKS = ["-", "replay", "copy"];
 // The same words as in flobc/chain/summary.py, by reason, by treatment, and by level.
 const BY_REASON = [
   null, "rejected for its score", "rejected for a fault", "replaced by a newer update", "identical to another update",
@@ -21,7 +20,7 @@ const BY_TREATMENT = [
   "has no weight", "used", "used, but shortened", "used, but reweighted by the rule", "used per coordinate",
   "left out by the rule", "left out by the rule for its length", "given to a plug-in rule",
 ];
-const BACKSTOPS = ["did not act", "step without the server optimiser", "a quarter of the step", "no step"];
+const BACKSTOPS = ["did not act", "step without the server optimiser", "shorter step", "no step"];
 const WEIGHT_ONE = 2 ** 20, FACTOR_ONE = 2 ** 16;
 
 export const isScored = ({ reason }) => !["fault", "superseded", "duplicate"].includes(REASONS[reason]);
@@ -81,20 +80,19 @@ export function readDecision(hex) {
     update: reader.digest(), trainer: reader.digest(), base_height: reader.u64(), k: reader.u16(), reason: reader.u8(),
     fault: reader.u8(), score: reader.i32(), staleness: reader.u32(), discount: reader.u32(), weight: reader.u32(),
     votes: reader.digest(), share: reader.u32(), treatment: TREATMENTS[reader.u8()], clip: reader.u32(),
-    mark: MARKS[reader.u8()],
   };
   const explanation = BY_REASON[decision.reason] ?? BY_TREATMENT[TREATMENTS.indexOf(decision.treatment)];
   return reader.end({ ...decision, explanation });
 }
 
-// Read what pages show of a scoring pass: for each validator, the losses of the parent, the mean and the model.
+// Read what pages show of a scoring pass: for each validator, the losses of the parent and the model.
 export function readPass(hex) {
   const reader = new Reader(hexToBytes(hex)), backstop = BACKSTOPS[reader.u8()], rows = [];
   reader.skipList(4); // weights
-  reader.skipList(4); // probes
   for (let left = reader.u32(); left > 0; left--) {
-    rows.push({ backstop, validator: reader.digest(), losses: [reader.f32(), reader.f32(), reader.f32()] });
-    for (const itemBytes of [4, 4, 1]) reader.skipList(itemBytes); // probed losses, solo losses, marks
+    rows.push({ backstop, validator: reader.digest(), losses: [reader.f32(), reader.f32()] });
+    reader.skipList(4); // scores
+    reader.skipList(4); // novelties
   }
   return reader.end(rows);
 }

@@ -33,11 +33,11 @@ function requireRows(decisions) {
   require(rows.length === decisions.length, "this page shows another number of updates than the signed block");
   rows.forEach((row, place) => {
     const decision = decisions[place];
-    const [update, , base, outcome, score, weight, staleness, explanation, marked] = [...row.cells].map((cell) => cell.textContent.trim());
+    const [update, , base, outcome, score, weight, staleness, explanation] = [...row.cells].map((cell) => cell.textContent.trim());
     const trainer = row.cells[1].querySelector("code").textContent; // its name is not part of the chain
     const same = decision.update.startsWith(update) && decision.trainer.startsWith(trainer) && base === decision.base_height
       && outcome === describeOutcome(decision) && isMillionths(score, decision.score) && isWeight(weight, decision.share)
-      && staleness === String(decision.staleness) && explanation === decision.explanation && marked === decision.mark;
+      && staleness === String(decision.staleness) && explanation === decision.explanation;
     require(same, `this page shows update ${update} with other values than the signed block`);
   });
 }
@@ -94,7 +94,7 @@ function checkVotes(hex, decision, header) {
   const shown = Array.from(document.querySelectorAll("[data-vote]"), (row) => row.dataset.vote);
   require(votes.map((vote) => `${vote.validator}:${vote.score}`).join() === shown.join(), "this page shows other votes");
   if (header.passes_root !== computeRoot([]) && isScored(decision)) {
-    // joint scoring takes the highest vote that cannot be a lie (JOINT-12)
+    // joint scoring takes the highest vote that cannot be a lie (JOINT-10)
     const faulty = Math.floor((header.validators.length - 1) / 3);
     const ranked = votes.map((vote) => vote.score).sort((a, b) => b - a);
     require(ranked[faulty] === decision.score, "the score does not follow from the votes");

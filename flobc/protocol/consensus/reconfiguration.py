@@ -203,8 +203,7 @@ def carry_out(state: ChainState, scheduled: ScheduledPlan, core: CoreState) -> C
         pending=pending,
         oldest_base=oldest_base,
         norm_bounds=bounds,
-        # Other validators measure other losses.
-        loss_history=core.loss_history if validators == state.validators else None,
+        recent_losses={key: losses for key, losses in core.recent_losses.items() if key in validators},
         absent=tuple(key for key in core.absent if key in validators),
         forgotten={key: number for key, number in core.forgotten.items() if key in validators},
         forgotten_before=get_agreed_height(state),

@@ -9,7 +9,7 @@ every update on which a quorum has voted is decided, in this order:
 - The weights of accepted updates are computed from the trust *before* this round (``update_weights.py``).
 - If the chain scores updates jointly, validators now assess them together (``scoring_phase.py``). This takes more
   records.
-- The trust policy rewards and penalises trainers, which gives the trust for the next round.
+- The trust policy rewards and penalises trainers, which gives the trust for the next round (``trust_credit.py``).
 - If a plan is due, the block carries it out (``reconfiguration.py``).
 - If only some trainers take part in each round, those of the next round are drawn (``sampling.py``).
 
@@ -50,16 +50,14 @@ from flobc.protocol.consensus.state import (
     is_decided,
 )
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
+from flobc.protocol.consensus.trust_credit import credit_round
 from flobc.protocol.consensus.update_weights import clip, weigh
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.individual_scoring import compute_tolerance
-from flobc.protocol.joint_scoring import GROSS_EVIDENCE
-from flobc.protocol.messages import Fault, Mark
+from flobc.protocol.messages import Fault
 from flobc.protocol.parameter_fields import PPM, compute_lower_median
 from flobc.protocol.sync_schemes import compute_discount, decide, is_base_allowed
-from flobc.protocol.trust import Scored
-from flobc.protocol.trust_policies import RECOVERY_EVIDENCE, credit
 
 MAX_NORM = 2**64 - 1
 
@@ -183,37 +181,6 @@ def _decide_updates(state: ChainState) -> Body:
     return Body(tuple(_supersede(_mark_copies(core, decisions))), tuple(headers), tuple(votes), ())
 
 
-def _credit_trust(state: ChainState, decisions: Sequence[Decision], evidence: Mapping[int, int]) -> CoreState:
-    """Apply the trust policy (ROUND-12). A convicted trainer is treated as if it had sent only one faulty update.
-
-    With scoring alone, an update above the norm bound counts as rejected, not as a fault, because the bound depends on
-    other trainers' norms.
-
-    ``evidence`` is that of joint scoring, by position. Without it, only acceptance and rejection are evidence.
-    """
-    convicted = state.core.convicted
-    height = state.core.height + 1
-    results = [
-        Scored(
-            trainer=item.trainer,
-            base_height=item.base_height,
-            score=item.score,
-            discount=item.discount,
-            fault=item.reason is Reason.FAULT and item.fault is not Fault.NORM_BOUND,
-            accepted=not item.is_rejected,
-            used=item.weight > 0 or item.reason is Reason.BACKSTOP,
-            evidence=evidence.get(index, GROSS_EVIDENCE if item.is_rejected else RECOVERY_EVIDENCE),
-            is_severe=evidence.get(index, GROSS_EVIDENCE) == GROSS_EVIDENCE or item.mark is not Mark.NONE,
-        )
-        for index, item in enumerate(decisions)
-        if item.trainer not in convicted
-    ]
-    results += [
-        Scored(key, state.core.height, -SCORE_ONE, 0, fault=True, accepted=False, used=False) for key in convicted
-    ]
-    return replace(state.core, trust=credit(state.params.trust, state.core.trust, results, height))
-
-
 def _update_norm_bounds(state: ChainState, body: Body) -> dict[int, int]:
     """Return the norm bound for each base height, including the height of the block that this round makes (ROUND-7).
 
@@ -323,7 +290,7 @@ def _close(
     decisions = body.decisions
     reports = [report for _, report in sorted(core.reports.items())]
     loss = compute_lower_median([report.loss for report in reports]) if reports else None
-    next_core = _open_next_round(state, _credit_trust(state, decisions, evidence), body)
+    next_core = _open_next_round(state, replace(core, trust=credit_round(state, decisions, evidence)), body)
     if core.initial_loss is None:
         next_core = replace(next_core, initial_loss=loss)
     scheduled = core.scheduled if closing is Closing.RECONFIGURATION or is_due(state) else None

@@ -1,15 +1,13 @@
 """The scoring phase of a round: validators assess the round's model until it can become a block (JOINT).
 
 **Theory of operation.** When a round has its updates, they are fixed in a ``ScoringRound``. It then runs *passes*. In
-each pass, every validator evaluates some models on its shard and publishes the losses in one ``Assessment``. When a
-pass ends, ``joint_scoring.py`` judges the losses, and one of three things follows:
+each pass, every validator measures the model that the block would get and scores each update, and publishes this in one
+``Assessment``. When a pass ends, ``joint_scoring.py`` turns the scores into evidence for the trust policy. Then:
 
-- Harmful updates are rejected, and the next pass assesses the rest. An attacker can hide behind a worse one, so the
-  second pass scores each update again. A third pass only checks the result. If the mean has become worse through a
-  rejection, the rejection is undone.
-- The model is clearly worse than the chain's best. The next pass tries a shorter step, and finally there is none.
-  If only the server optimiser makes the model clearly worse, the next pass tries the step without it.
-- Otherwise the round closes. With honest trainers, this is nearly always so after the first pass.
+- If validators do not object to the model, and the evidence hardly changes the weights, the round closes. With honest
+  trainers, this is nearly always so.
+- Otherwise the next pass has the weights that the evidence so far gives. After an objection, its step is also shorter.
+- If validators object in the last pass too, the block takes no step.
 
 A pass waits for all validators, because the only one that knows a minority's data must be heard. If a quorum has
 answered and its timers expire, the missing validators are *absent*. No pass waits for them until they write again.
@@ -17,137 +15,96 @@ answered and its timers expire, the missing validators are *absent*. No pass wai
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Backstop, Body, Closing, CountedVote, CountedVotes, Reason, ScoringPass
-from flobc.protocol.consensus.state import ChainState, ScoringRound, get_active_trainers
+from flobc.protocol.consensus.state import ChainState, ScoringRound
+from flobc.protocol.consensus.trust_credit import credit_round
 from flobc.protocol.consensus.update_weights import clip, select_established, set_decisions, weigh
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import (
-    MARK_EVIDENCE,
-    MILD_EVIDENCE,
-    Judgement,
-    LossHistory,
-    combine_marks,
-    compute_scores,
-    extend_history,
-    has_backfired,
-    has_overshot,
+    MAX_BACKOFF,
+    MAX_PASSES,
+    compute_evidence,
+    extend_losses,
+    has_risen,
+    has_settled,
     is_finite,
     is_regression,
-    judge_updates,
-    list_probed,
-    list_solo,
-    read_loss,
 )
-from flobc.protocol.messages import Assessment, Fault, Mark, Timeout
+from flobc.protocol.messages import Assessment, Fault, Timeout
 from flobc.protocol.parameter_fields import compute_lower_median
-from flobc.protocol.trust import WEIGHT_ONE
 from flobc.protocol.trust_policies import is_distrusted
 
-SCORING_PASSES = 2
-"""So many passes of a round can score its updates. This limits a validator's evaluations to about twice the updates."""
-MAX_PASSES = SCORING_PASSES + 3
-"""After the passes that score, one checks the usual step, and one each the two shorter steps."""
 GRACE_DIVISOR = 10
 """After a quorum has assessed, a pass waits for the other validators for one of so many parts of a round timeout."""
-_SMALLEST_PROBE_DIVISOR = 16
-"""An update is probed with at least one of so many parts of an equal weight. Less would drown in rounding errors."""
-_SHORT_STEP_DIVISOR = 4
-"""A round has only one short step to try before it takes none, so this step is much shorter than the usual one."""
-_OUTSIDE_PROBE_DIVISOR = 2
-"""An update without weight is probed with one of so many parts of an equal weight, about what it could regain."""
-_WAITING_HARM_DIVISOR = 2
-"""An update with less than one of so many parts of the greatest harm may only look harmful beside the worst one."""
 
 
 def start_scoring(state: ChainState, body: Body, closing: Closing) -> ScoringRound:
     """Return the first pass for a round with these decided updates, of which at least one is accepted (JOINT-1)."""
-    entries = [state.core.trust.entries[item.trainer] for item in body.decisions]
-    distrusted = sorted(
-        (entries[index].trust, index)
-        for index, item in enumerate(body.decisions)
-        if item.reason is Reason.ACCEPTED and is_distrusted(state.params.trust, entries[index])
-    )
-    outside = _limit_exclusions(state, body, [index for _, index in distrusted])
+    updates = clip(state, body)
+    planned = _weigh_trusted(state, updates, Reason.LOW_TRUST)
+    return ScoringRound(state.core.height + 1, state.params, closing, updates, *_plan_pass(state, planned), {})
+
+
+def _weigh_trusted(state: ChainState, body: Body, reason: Reason) -> Body:
+    """Return the body with weights. The accepted updates of distrusted trainers get none, for ``reason`` (JOINT-2)."""
+    entries = state.core.trust.entries
     decisions = [
-        replace(item, reason=Reason.LOW_TRUST) if index in outside else item
-        for index, item in enumerate(body.decisions)
+        replace(item, reason=reason)
+        if item.reason is Reason.ACCEPTED and is_distrusted(state.params.trust, entries[item.trainer])
+        else item
+        for item in body.decisions
     ]
-    body = clip(state, weigh(state, set_decisions(body, decisions)))
-    return ScoringRound(state.core.height + 1, state.params, closing, body, _plan_pass(body, Backstop.NONE), {})
+    return weigh(state, set_decisions(body, decisions))
 
 
-def _limit_exclusions(state: ChainState, body: Body, indices: Sequence[int]) -> set[int]:
-    """Return those of ``indices``, from the first on, whose updates may be left out (JOINT-9).
-
-    Fewer than half of the established trainers are left out, because the measure is wrong if more look harmful.
-    """
-    scored = {item.trainer for item in body.decisions if item.is_scored}
-    established = select_established(state, scored.union(get_active_trainers(state)))
-    excluded = sum(item.trainer in established and item.is_scored and item.is_rejected for item in body.decisions)
-    limited = [index for index in indices if body.decisions[index].trainer in established]
-    return set(indices).difference(limited[max(0, (len(established) - 1) // 2 - excluded) :])
-
-
-def _plan_pass(body: Body, backstop: Backstop) -> ScoringPass:
-    """Return the next pass for this body, without losses (JOINT-3)."""
+def _plan_pass(state: ChainState, body: Body) -> tuple[Body, ScoringPass]:
+    """Return the weighed body with the step that the backoff allows, and the pass that assesses it (JOINT-9)."""
+    backoff = state.core.backoff
     weights = tuple(item.weight for item in body.decisions)
-    if backstop is not Backstop.NONE or len(body.passes) >= SCORING_PASSES:
-        return ScoringPass(backstop, weights, (), {})
-    count = sum(item.is_scored for item in body.decisions)
-    smallest = max(1, WEIGHT_ONE // (_SMALLEST_PROBE_DIVISOR * count))
-    outside = max(1, WEIGHT_ONE // (_OUTSIDE_PROBE_DIVISOR * count))
-
-    def probe(reason: Reason, weight: int) -> int:
-        if weight:
-            return -max(weight, smallest)
-        return outside if reason in (Reason.ACCEPTED, Reason.LOW_TRUST) else 0
-
-    return ScoringPass(backstop, weights, tuple(probe(item.reason, item.weight) for item in body.decisions), {})
-
-
-def get_solo(state: ChainState, scoring: ScoringRound, validator: bytes) -> list[int]:
-    """Return the positions of the decisions whose updates this validator evaluates alone in the current pass."""
-    if scoring.number:
-        return []
-    validators = state.validators
-    turn = scoring.height + validators.index(validator)
-    return list_solo(scoring.body.decisions, scoring.current.probes, turn, len(validators))
+    if backoff > 1:
+        shortened = [
+            replace(item, clip=item.clip >> (backoff - 1)) if item.is_aggregated else item for item in body.decisions
+        ]
+        return set_decisions(body, shortened), ScoringPass(Backstop.SHORT_STEP, weights, {})
+    is_plain = backoff == 1 and state.params.optimizer.name != "none"
+    return body, ScoringPass(Backstop.PLAIN_STEP if is_plain else Backstop.NONE, weights, {})
 
 
 def apply_assessment(state: ChainState, assessment: Assessment) -> ChainState:
-    """Count a validator's losses for the current pass (JOINT-4).
+    """Count a validator's measurement for the current pass (JOINT-4).
 
-    **Raises** RemoteProtocolError if they belong to another pass, if they are not the losses that the pass asks for, or
-    if the validator is muted or has already assessed this pass.
+    **Raises** RemoteProtocolError if it belongs to another pass, if it is not what the pass asks for, or if the
+    validator is muted or has already assessed this pass.
     """
     scoring = state.scoring
     key = assessment.validator
-    losses = assessment.losses
+    measured = assessment.measurement
     if scoring is None or (assessment.height, assessment.number) != (scoring.height, scoring.number):
         running = "none" if scoring is None else f"height {scoring.height}, pass {scoring.number}"
         actual = f"height {assessment.height}, pass {assessment.number}"
         raise RemoteProtocolError("JOINT-5", f"the current pass ({running})", actual)
-    if key in scoring.current.losses or key in state.core.muted:
+    if key in scoring.current.measurements or key in state.core.muted:
         raise RemoteProtocolError("JOINT-4", "one assessment per pass, from an unconvicted validator", "another")
-    probed = len(list_probed(scoring.current.probes))
-    expected = (probed, len(get_solo(state, scoring, key)), 0 if scoring.number else probed)
-    counts = (len(losses.probed), len(losses.solo), len(losses.marks))
-    if counts != expected:
-        raise RemoteProtocolError("JOINT-4", f"{expected} probed losses, solo losses and marks", str(counts))
-    if not all(map(is_finite, (losses.parent, losses.mean, losses.model, *losses.probed, *losses.solo))):
+    count = len(scoring.body.scored)
+    counts = (len(measured.scores), len(measured.novelties))
+    if counts != (count, count):
+        raise RemoteProtocolError("JOINT-4", f"{count} scores and as many novelties", str(counts))
+    if max(map(abs, measured.scores + measured.novelties)) > SCORE_ONE:
+        raise RemoteProtocolError("JOINT-4", f"scores and novelties within +-{SCORE_ONE}", "a larger one")
+    if not (is_finite(measured.parent) and is_finite(measured.model)):
         raise RemoteProtocolError("JOINT-4", "finite losses", "one that is not finite")
-    current = replace(scoring.current, losses=dict(sorted({**scoring.current.losses, key: losses}.items())))
-    return replace(state, scoring=replace(scoring, current=current))
+    measurements = dict(sorted({**scoring.current.measurements, key: measured}.items()))
+    return replace(state, scoring=replace(scoring, current=replace(scoring.current, measurements=measurements)))
 
 
 def get_timer_step(state: ChainState, scoring: ScoringRound) -> int | None:
     """Return the step that Timeouts for the current pass name, or None if no timer runs yet (JOINT-5)."""
-    return state.core.step + 1 + scoring.number if len(scoring.current.losses) >= state.quorum else None
+    return state.core.step + 1 + scoring.number if len(scoring.current.measurements) >= state.quorum else None
 
 
 def apply_scoring_timeout(state: ChainState, scoring: ScoringRound, timeout: Timeout) -> ChainState:
@@ -169,117 +126,88 @@ def end_pass_if_due(state: ChainState, scoring: ScoringRound) -> tuple[ChainStat
     If it can, the body in the state's ``scoring`` is final.
     """
     core = state.core
-    assessed = scoring.current.losses
+    assessed = scoring.current.measurements
     missing = tuple(key for key in state.validators if key not in assessed and key not in core.muted)
     is_awaited = len(scoring.timeouts) < state.quorum and any(key not in core.absent for key in missing)
     if len(assessed) < state.quorum or is_awaited:
         return state, False
-    history = extend_history(core.loss_history, assessed.values(), state.faulty)
-    scoring, is_final = _end_pass(state, scoring, history)
-    return replace(state, core=replace(core, absent=missing, loss_history=history), scoring=scoring), is_final
+    return _end_pass(replace(state, core=replace(core, absent=missing)), scoring)
 
 
-def _end_pass(state: ChainState, scoring: ScoringRound, history: LossHistory) -> tuple[ScoringRound, bool]:
+def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, bool]:
+    """Return the state with the next pass or with the final body, and whether it is the final body (JOINT-9)."""
     done = scoring.current
-    params = state.params
-    body = replace(scoring.body, passes=(*scoring.body.passes, done))
-    evidence = scoring.evidence
-
-    def follow(body: Body, backstop: Backstop) -> ScoringRound:
-        return ScoringRound(scoring.height, params, scoring.closing, body, _plan_pass(body, backstop), evidence)
-
-    if scoring.unfiltered is not None and has_backfired(body.passes[-2], done, state.faulty):
-        done = body.passes[-2]
-        body = replace(scoring.unfiltered, passes=body.passes)
-        # This includes harmful updates that waited for this pass. They must not fare worse than the restored ones.
-        used = [index for index, item in enumerate(body.decisions) if item.is_aggregated]
-        evidence = evidence | {index: max(evidence[index], MILD_EVIDENCE) for index in used}
-    elif done.probes:
-        pairs = zip(body.decisions, body.headers, strict=True)
-        lengths = [header.norm * item.discount * item.clip for item, header in pairs]
-        trainers = select_established(state, {item.trainer for item in body.decisions})
-        established = {index for index, item in enumerate(body.decisions) if item.trainer in trainers}
-        judgements = judge_updates(params.scoring, done, lengths, established, history, state.faulty)
-        body = _record_scores(state, body, judgements, history)
-        rejected = _choose_rejected(state, body, judgements)
-        evidence = evidence | {
-            index: _add_marks(body.decisions[index].mark, item) for index, item in judgements.items()
-        }
-        if rejected:
-            decisions = [
-                replace(item, reason=Reason.LOW_SCORE) if index in rejected else item
-                for index, item in enumerate(body.decisions)
-            ]
-            return replace(follow(weigh(state, set_decisions(body, decisions)), Backstop.NONE), unfiltered=body), False
-    results = ((losses.parent, losses.model) for losses in done.losses.values())
-    regresses = is_regression(params.scoring, history, results, state.faulty)
-    is_optimized = done.backstop is Backstop.NONE and params.optimizer.name != "none"
-    if is_optimized and (regresses or has_overshot(params.scoring, done.losses.values(), state.faulty)):
-        return follow(body, Backstop.PLAIN_STEP), False
-    if not regresses:
-        return follow(body, done.backstop), True
-    if done.backstop is not Backstop.SHORT_STEP:
-        shortened = [
-            replace(item, clip=item.clip // _SHORT_STEP_DIVISOR) if item.is_aggregated else item
-            for item in body.decisions
+    params = state.params.scoring
+    evidence = _add_evidence(state, scoring)
+    body = _record_scores(state, replace(scoring.body, passes=(*scoring.body.passes, done)))
+    recent = extend_losses(state.core.recent_losses, done.measurements)
+    is_refused = is_regression(params, recent, done.measurements, state.faulty)
+    if is_refused:
+        shortest = 1 if state.params.optimizer.name != "none" else 2  # without an optimiser, 1 is the usual step
+        state = _set_backoff(state, min(max(state.core.backoff + 1, shortest), MAX_BACKOFF))
+    if len(body.passes) < MAX_PASSES:
+        planned, following = _plan_pass(state, _reweigh(state, scoring, body, evidence))
+        if is_refused or not has_settled(done.weights, following.weights):
+            scoring = replace(scoring, body=planned, current=following, evidence=evidence, timeouts=())
+            return replace(state, scoring=scoring), False
+    if is_refused:
+        unused = [
+            replace(item, reason=Reason.BACKSTOP, weight=0) if item.is_aggregated else item for item in body.decisions
         ]
-        return follow(set_decisions(body, shortened), Backstop.SHORT_STEP), False
-    # If no step was good enough, no update has shown use. Otherwise trainers that all attack would gain trust.
-    evidence = {
-        index: min(value, 0) if body.decisions[index].is_aggregated else value for index, value in evidence.items()
-    }
-    unused = [
-        replace(item, reason=Reason.BACKSTOP, weight=0) if item.is_aggregated else item for item in body.decisions
-    ]
-    return follow(set_decisions(body, unused), Backstop.NO_STEP), True
+        body = set_decisions(body, unused)
+        done = replace(done, backstop=Backstop.NO_STEP)
+    elif has_risen(params, done.measurements, state.faulty):
+        state = _set_backoff(state, max(state.core.backoff, 1))
+    else:
+        state = _set_backoff(state, max(state.core.backoff - 1, 0))
+    final = replace(scoring, body=body, current=done, evidence=evidence)
+    return replace(state, core=replace(state.core, recent_losses=recent), scoring=final), True
 
 
-def _add_marks(mark: Mark, judgement: Judgement) -> int:
-    """Return the evidence, lowered for a marked update (JOINT-10).
-
-    Several trainers that send the same harmful update can each stay within the tolerance. A near copy that validators
-    find useful is not penalised, because it may be the original.
-    """
-    is_penalised = mark is Mark.REPLAY or (mark is Mark.COPY and judgement.score < 0)
-    return min(judgement.evidence, MARK_EVIDENCE) if is_penalised else judgement.evidence
+def _set_backoff(state: ChainState, backoff: int) -> ChainState:
+    return replace(state, core=replace(state.core, backoff=backoff))
 
 
-def _choose_rejected(state: ChainState, body: Body, judgements: Mapping[int, Judgement]) -> set[int]:
-    """Return the positions of the updates that this pass rejects (JOINT-9).
-
-    A very harmful update distorts the scores of all others. So those with less than half of its harm wait for the next
-    pass, if that scores them again.
-    """
-    harmful = sorted(
-        (-item.harm, index) for index, item in judgements.items() if item.harm and body.decisions[index].is_aggregated
+def _add_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
+    """Return the evidence of all passes including the current one, by the position of the decision (JOINT-7)."""
+    updates = scoring.updates
+    indices = updates.scored
+    decisions = [updates.decisions[index] for index in indices]
+    norms = [updates.headers[index].norm for index in indices]
+    established = select_established(state, {item.trainer for item in decisions})
+    evidence = compute_evidence(
+        state.params.scoring,
+        [measured.scores for measured in scoring.current.measurements.values()],
+        lengths=[norm * item.discount * item.clip for norm, item in zip(norms, decisions, strict=True)],
+        weights=[scoring.current.weights[index] for index in indices],
+        is_established=[item.trainer in established for item in decisions],
+        faulty=state.faulty,
     )
-    is_last = len(body.passes) >= SCORING_PASSES
-    chosen = [index for negative, index in harmful if is_last or _WAITING_HARM_DIVISOR * negative <= harmful[0][0]]
-    return _limit_exclusions(state, body, chosen)
+    return {index: scoring.evidence.get(index, 0) + value for index, value in zip(indices, evidence, strict=True)}
 
 
-def _record_scores(state: ChainState, body: Body, judgements: Mapping[int, Judgement], history: LossHistory) -> Body:
-    """Return the body with the scores of its last pass in the decisions and votes, and with the marks (JOINT-12)."""
-    done = body.passes[-1]
-    parent = sorted(read_loss(losses.parent) for losses in done.losses.values())[state.faulty]
-    unit = max(1, abs(parent), abs(read_loss(history.first)))
-    by_validator = {key: compute_scores(done.probes, losses) for key, losses in done.losses.items()}
-    marks = combine_marks(body.passes[0], state.faulty)
+def _reweigh(state: ChainState, scoring: ScoringRound, body: Body, evidence: Mapping[int, int]) -> Body:
+    """Return the body for a full step, with the weights of the trust that the round would leave if it closed now."""
+    assumed = replace(state, core=replace(state.core, trust=credit_round(state, body.decisions, evidence)))
+    decisions = [
+        replace(item, reason=item.reason if item.reason is Reason.LOW_TRUST else first.reason, clip=first.clip)
+        for item, first in zip(body.decisions, scoring.updates.decisions, strict=True)
+    ]
+    return _weigh_trusted(assumed, set_decisions(body, decisions), Reason.LOW_SCORE)
 
-    def show(score: int) -> int:
-        return max(-SCORE_ONE, min(score * SCORE_ONE // unit, SCORE_ONE))
 
+def _record_scores(state: ChainState, body: Body) -> Body:
+    """Return the body with the scores of its last pass in the decisions and votes (JOINT-10)."""
+    measurements = body.passes[-1].measurements
     decisions = list(body.decisions)
     votes = list(body.votes)
-    for index, judgement in judgements.items():
+    for place, index in enumerate(body.scored):
         arrivals = {vote.validator: vote.elapsed_ms for vote in votes[index].votes}
         usual_ms = compute_lower_median(list(arrivals.values()))
+        scores = {key: measured.scores[place] for key, measured in measurements.items()}
         votes[index] = CountedVotes(
-            tuple(
-                CountedVote(key, show(scores[index]), Fault.NONE, arrivals.get(key, usual_ms))
-                for key, scores in by_validator.items()
-            )
+            tuple(CountedVote(key, score, Fault.NONE, arrivals.get(key, usual_ms)) for key, score in scores.items())
         )
-        digest = compute_digest(votes[index])
-        decisions[index] = replace(decisions[index], score=show(judgement.score), votes=digest, mark=marks[index])
+        score = sorted(scores.values(), reverse=True)[state.faulty]
+        decisions[index] = replace(decisions[index], score=score, votes=compute_digest(votes[index]))
     return replace(body, decisions=tuple(decisions), votes=tuple(votes))

@@ -42,9 +42,8 @@ from flobc.protocol.certificates import find_configuration, get_configured_at
 from flobc.protocol.configuration import Configuration, Plan, get_first_configuration
 from flobc.protocol.consensus.sampling import draw_next_sample, is_available
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
-from flobc.protocol.encoding import I32, I64, U16, U32, U64, Digest, Key, compute_digest, decode, tagged
+from flobc.protocol.encoding import I32, I64, U8, U16, U32, U64, Digest, Key, compute_digest, decode, tagged
 from flobc.protocol.genesis import Genesis, get_chain_id, validate_genesis
-from flobc.protocol.joint_scoring import LossHistory
 from flobc.protocol.messages import (
     BaseReport,
     Evidence,
@@ -163,10 +162,15 @@ class CoreState:
     validators' median loss of the untrained model. Scores are measured relative to it (ROUND-6). ``reading_keys``
     contains the keys that each validator announced, oldest first. ``forgets`` contains each member's request to forget
     updates, and ``forgotten`` the number of the newest request that each validator has carried out. ``grants`` contains
-    each validator's newest approval for an auditor. Joint scoring keeps three things from round to round:
-    ``loss_history`` for the backstop, the ``absent`` validators, for which no pass waits, and ``previous_model``, the
-    model from which the last closed round started. ``samples`` has the trainers that may train from each base height,
+    each validator's newest approval for an auditor. ``samples`` has the trainers that may train from each base height,
     if the params draw only some of them (SYNC-17).
+
+    Joint scoring keeps these fields from round to round:
+
+    - ``recent_losses``: each validator's losses of the last parents, oldest first, as bits of binary32 (JOINT-8).
+    - ``backoff``: how far the next step is shortened (JOINT-9).
+    - ``absent``: the validators for which no pass waits (JOINT-5).
+    - ``previous_model``: the model from which the last closed round started (JOINT-3).
 
     The other fields serve reconfiguration:
 
@@ -200,7 +204,8 @@ class CoreState:
     forgets: dict[Key, ForgetEntry] = dataclasses.field(default_factory=dict)
     forgotten: dict[Key, U32] = dataclasses.field(default_factory=dict)
     grants: dict[Key, GrantEntry] = dataclasses.field(default_factory=dict)
-    loss_history: LossHistory | None = None
+    recent_losses: dict[Key, tuple[U32, ...]] = dataclasses.field(default_factory=dict)
+    backoff: U8 = 0
     absent: tuple[Key, ...] = ()
     previous_model: Digest | None = None
     approvals: dict[Key, ApprovalEntry] = dataclasses.field(default_factory=dict)
@@ -216,19 +221,19 @@ class CoreState:
 class ScoringRound:
     """A round whose updates are fixed, and whose decisions still depend on the validators' assessments (JOINT-1).
 
-    ``body`` is the block's body as the ``current`` pass assumes it, with the passes that have ended. ``evidence`` has
-    the input of the trust policy by the position of the decision. ``timeouts`` are the validators that no longer wait
-    for missing assessments. If the last pass rejected updates, ``unfiltered`` is the body before this.
+    ``updates`` is the body with the clips of a full step, before any pass. ``body`` is the block's body as the
+    ``current`` pass assumes it, with the passes that have ended. ``evidence`` is the sum over these passes, by the
+    position of the decision. ``timeouts`` are the validators that no longer wait for missing assessments.
     """
 
     height: int
     params: ChainParams
     closing: Closing
+    updates: Body
     body: Body
     current: ScoringPass
     evidence: dict[int, int]
     timeouts: tuple[bytes, ...] = ()
-    unfiltered: Body | None = None
 
     @property
     def number(self) -> int:

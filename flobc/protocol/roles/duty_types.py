@@ -76,16 +76,14 @@ class ScoreUpdate:
 
 @dataclass(frozen=True)
 class Assess:
-    """Measure the losses for the current pass of joint scoring, on the validator's own shard (JOINT-3).
+    """Measure the model and the updates of the current pass of joint scoring on the validator's shard (JOINT-3).
 
-    ``parent`` is the newest certified header, and ``previous_model`` the model before it. ``solo`` are the positions of
-    the decisions whose updates this validator also evaluates alone.
+    ``parent`` is the newest certified header, and ``previous_model`` the model before it.
     """
 
     scoring: ScoringRound
     parent: Header
     previous_model: bytes | None
-    solo: tuple[int, ...]
 
 
 @dataclass(frozen=True)

@@ -23,7 +23,7 @@ from flobc.errors import RemoteProtocolError, UsageError
 from flobc.protocol.blocks import Header, compute_header_digest
 from flobc.protocol.consensus.joins_and_equivocation import apply_evidence, build_evidence, is_equivocation
 from flobc.protocol.consensus.key_rotation import get_recipients
-from flobc.protocol.consensus.scoring_phase import GRACE_DIVISOR, get_solo, get_timer_step
+from flobc.protocol.consensus.scoring_phase import GRACE_DIVISOR, get_timer_step
 from flobc.protocol.consensus.state import (
     ChainState,
     ClosedRound,
@@ -39,7 +39,7 @@ from flobc.protocol.messages import (
     Assessment,
     Evidence,
     Fault,
-    Losses,
+    Measurement,
     Ready,
     RoundResult,
     Seal,
@@ -81,7 +81,7 @@ class ValidatorRole:
     - ``bases``: its evaluations of certified models, by height.
     - ``headers``: updates with a complete payload, in order of arrival; ``identities`` finds them by identity.
     - ``votes``: its votes, by update; ``unlogged``: the votes that may not be in the log yet.
-    - ``losses``: its newest losses for joint scoring, by (height, number of the pass).
+    - ``measurements``: its newest measurement for joint scoring, by (height, number of the pass).
     - ``results``: the result of its aggregation, by height.
     - ``expired``: its expired timers, as (height, step).
     - ``evidence``: conflicting records that it found, by update identity or sealing key.
@@ -98,7 +98,7 @@ class ValidatorRole:
     identities: dict[bytes, bytes] = field(default_factory=dict)
     votes: dict[bytes, Vote] = field(default_factory=dict)
     unlogged: dict[bytes, Vote] = field(default_factory=dict)
-    losses: dict[tuple[int, int], Losses] = field(default_factory=dict)
+    measurements: dict[tuple[int, int], Measurement] = field(default_factory=dict)
     results: dict[int, RoundResult] = field(default_factory=dict)
     expired: tuple[tuple[int, int], ...] = ()
     evidence: dict[bytes, Evidence] = field(default_factory=dict)
@@ -190,11 +190,11 @@ def forget_logged(role: ValidatorRole, state: ChainState) -> ValidatorRole:
     return role if len(left) == len(role.unlogged) else replace(role, unlogged=left)
 
 
-def on_assessed(role: ValidatorRole, height: int, number: int, losses: Losses) -> ValidatorRole:
-    """Return the role after the validator measured the losses for a pass. A result that comes too late is dropped."""
-    if any(known > (height, number) for known in role.losses):
+def on_assessed(role: ValidatorRole, height: int, number: int, measurement: Measurement) -> ValidatorRole:
+    """Return the role after the validator measured a pass. A result that comes too late is dropped."""
+    if any(known > (height, number) for known in role.measurements):
         return role
-    return replace(role, losses={(height, number): losses})
+    return replace(role, measurements={(height, number): measurement})
 
 
 def on_aggregated(role: ValidatorRole, height: int, result: RoundResult) -> ValidatorRole:
@@ -204,7 +204,7 @@ def on_aggregated(role: ValidatorRole, height: int, result: RoundResult) -> Vali
 
 def on_recovered(role: ValidatorRole) -> ValidatorRole:
     """Return the role after the log continued from a later round. What the log had of its votes is void (CHAIN-21)."""
-    return replace(role, unlogged=role.votes, losses={}, results={}, expired=())
+    return replace(role, unlogged=role.votes, measurements={}, results={}, expired=())
 
 
 def on_timer_expired(role: ValidatorRole, height: int, step: int) -> ValidatorRole:
@@ -438,13 +438,12 @@ def _is_evidence_due(state: ChainState, evidence: Evidence) -> bool:
 
 
 def _get_assessing_duties(role: ValidatorRole, state: ChainState, scoring: ScoringRound) -> list[Duty]:
-    if role.key in scoring.current.losses or role.key in state.core.muted:
+    if role.key in scoring.current.measurements or role.key in state.core.muted:
         return []
-    losses = role.losses.get((scoring.height, scoring.number))
-    if losses is None:
-        solo = tuple(get_solo(state, scoring, role.key))
-        return [Assess(scoring, state.head.header, state.core.previous_model, solo)]
-    return [Publish(Assessment(state.chain, role.key, scoring.height, scoring.number, losses))]
+    measurement = role.measurements.get((scoring.height, scoring.number))
+    if measurement is None:
+        return [Assess(scoring, state.head.header, state.core.previous_model)]
+    return [Publish(Assessment(state.chain, role.key, scoring.height, scoring.number, measurement))]
 
 
 def _get_sealing_duties(role: ValidatorRole, state: ChainState, closed: ClosedRound) -> list[Duty]:

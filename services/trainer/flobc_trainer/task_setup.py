@@ -9,7 +9,7 @@ from math import inf
 from flobc.adapters.filesystem.local_states import FileLocalStates
 from flobc.errors import UsageError
 from flobc.federation.data_shards import load_training_shards
-from flobc.federation.genesis_builder import read_training, validate_same_model
+from flobc.federation.genesis_builder import validate_same_model
 from flobc.frameworks.pytorch.device import set_device
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.learning_engine import LearningEngine
@@ -22,6 +22,7 @@ from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import TrainerSettings
 from flobc.task_api.calls import describe_missing_feedback, prefers_many
 from flobc.task_api.capabilities import StatefulTask, has_capability
+from flobc.task_api.model_spec import read_training
 from flobc.task_api.task import Examples, Task
 from flobc.tasks import get_task
 from flobc.tasks.task_code import validate_same_code

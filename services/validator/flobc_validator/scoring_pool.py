@@ -40,7 +40,7 @@ from flobc.protocol.blocks import Block, Header
 from flobc.protocol.consensus.state import ClosedRound, build_closed_round
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.individual_scoring import LOSS_LIMIT
-from flobc.protocol.messages import Losses, RoundResult, Vote
+from flobc.protocol.messages import Measurement, RoundResult, Vote
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.duty_types import Assess, BaseEvaluation, EvaluateBase, ScoreUpdate
 from flobc.protocol.roles.optimizer_access import build_credential
@@ -128,8 +128,8 @@ class ScoringProcesses:
         """Return a vote for each update, or None if the model or payload is missing. **Raises** TransientError."""
         return self._call(_score, tuple(duties), elapsed_ms, frozenset().union(*self._settled))
 
-    def assess(self, duty: Assess) -> Losses:
-        """Return the losses for a pass of joint scoring. **Raises** NotFoundError, TransientError."""
+    def assess(self, duty: Assess) -> Measurement:
+        """Return the measurement for a pass of joint scoring. **Raises** NotFoundError, TransientError."""
         self._catch_up()
         return self._call(_assess, duty)
 
@@ -352,7 +352,7 @@ def _score(duties: tuple[ScoreUpdate, ...], elapsed_ms: int, settled: frozenset[
     return _Worker.scorer.score(duties, elapsed_ms)
 
 
-def _assess(duty: Assess) -> Losses:
+def _assess(duty: Assess) -> Measurement:
     return _Worker.scorer.assess(duty)
 
 

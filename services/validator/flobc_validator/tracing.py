@@ -14,7 +14,7 @@ from flobc.ports.topics import Entry
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ClosedRound
 from flobc.protocol.messages import (
-    Losses,
+    Measurement,
     Ready,
     Record,
     RoundResult,
@@ -73,7 +73,7 @@ class TracedScorer:
                 spans.enter_context(spanning(span))
             return self._scorer.score(duties, elapsed_ms)
 
-    def assess(self, duty: Assess) -> Losses:
+    def assess(self, duty: Assess) -> Measurement:
         """Call the scorer within a span."""
         scoring = duty.scoring
         traces = self._traces

@@ -10,7 +10,7 @@ from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
-from flobc.federation.genesis_builder import read_training
+from flobc.task_api.model_spec import read_training
 from flobc.protocol.genesis import get_chain_id
 from tests.support.dialogue import identity
 

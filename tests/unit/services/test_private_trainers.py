@@ -10,7 +10,8 @@ import pytest
 from examples.numpy_task import task
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.errors import UsageError
-from flobc.federation.genesis_builder import build_federation, read_training, state_budget
+from flobc.federation.genesis_builder import build_federation, state_budget
+from flobc.task_api.model_spec import read_training
 from flobc.node.chain_followers import Environment, Follower
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
