@@ -18,9 +18,11 @@ from typing import Literal, get_args
 
 from flobc.chain.block_checks import require_certified
 from flobc.protocol.blocks import EMPTY_BODY, FACTOR_ONE, Backstop, Block, Decision, Reason
-from flobc.protocol.genesis import SCORE_ONE
+from flobc.protocol.genesis import get_fault_tolerance
 from flobc.protocol.identity import short_id
+from flobc.protocol.joint_scoring import compute_gains, is_lone
 from flobc.protocol.messages import Fault, Treatment
+from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.trust import WeightParams, find_claim_limit
@@ -35,16 +37,11 @@ FEWEST_BLOCKS = 3
 MAX_SHOWN = 5
 _SMALL_SHARE = 1 / 3
 """A share is small if it is below this part of the share that the trainer's examples would give."""
-_MIN_DEVIATION = SCORE_ONE // 5
-"""A validator differs only if its scores are this far from the median. Their unit is about the chain's first loss."""
-_MIN_WITH_REJECTED = SCORE_ONE // 2
-"""The same if rejected updates count too. Honest validators agree less on how much harm an update does."""
-_DEVIATION_FACTOR = 1.5
-"""The distance must also be this many times the size of the scores, because large scores have large sampling errors."""
 
 _LEFT_OUT = {
-    "harm": "they raise the validators' loss. Check its labels, preprocessing and learning rate. If these are right, "
-    "its data may be of a kind that too few validators have; give validators some of it",
+    "harm": "they, or its earlier ones, did harm on the validators' data. Check its labels and "
+    "preprocessing. If these are right, its data may be of a kind that too few validators have; give "
+    "validators some of it",
     "fault": "their payloads are faulty. Check that it runs the chain's release and task, and that its training does "
     "not diverge",
     "duplicate": "they are identical to other updates. Check that it trains on its own data",
@@ -62,13 +59,8 @@ _SMALL = {
     "flobc reconfigure",
     "claim": "the chain limits how much the largest claims of examples count. To change that, raise --claims-share "
     "with flobc reconfigure",
-    "trust": "its trust is low or it is on probation. If this lasts, check its labels, preprocessing and learning rate",
-}
-_LONE_VALIDATOR = {
-    "protects": "This chain has --lone-validator protects: one validator can keep an update that the others find "
-    "harmful, which serves a minority but lets a liar slow the chain. The other choice is outvoted.",
-    "outvoted": "This chain has --lone-validator outvoted: the other validators decide, which stops a liar but can "
-    "leave out trainers whose data only one validator has. The other choice is protects.",
+    "trust": "it is on probation, or validators' scores have lowered its trust. This also happens to an honest site "
+    "whose kind of data is common among the trainers, or rare among the validators",
 }
 
 
@@ -77,8 +69,8 @@ class BlockSymptoms:
     """The findings of one block.
 
     ``left_out`` and ``small``: the causes for trainers without a share, or with a small one. ``served``: the trainers
-    with a usual share. ``differing``: the validators whose scores are far from the median. ``is_scored``: whether
-    validators assessed the block's model.
+    with a usual share. ``opposed``: the trainers with a negative score. ``lone``: each validator that alone finds an
+    update useful (JOINT-7), with this update's trainer. ``is_scored``: whether validators assessed the block's model.
     """
 
     height: int
@@ -87,7 +79,8 @@ class BlockSymptoms:
     left_out: Mapping[bytes, str]
     small: Mapping[bytes, str]
     served: tuple[bytes, ...]
-    differing: tuple[bytes, ...]
+    opposed: tuple[bytes, ...]
+    lone: tuple[tuple[bytes, bytes], ...]
 
 
 @dataclass(frozen=True)
@@ -120,7 +113,10 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
     small = _find_small_shares(params.weights, block) if shares else {}
     served = tuple(key for key in shares if key not in small)
     has_backstop = block.header.backstop > Backstop.PLAIN_STEP  # a plain step is what FedAvg would take
-    return BlockSymptoms(block.height, bool(body.passes), has_backstop, left_out, small, served, _find_differing(block))
+    opposed = tuple(item.trainer for item in body.decisions if item.is_scored and item.score < 0)
+    is_scored = bool(body.passes)
+    lone = _find_lone(block) if is_scored else ()
+    return BlockSymptoms(block.height, is_scored, has_backstop, left_out, small, served, opposed, lone)
 
 
 def encode_symptoms(signs: BlockSymptoms) -> str:
@@ -128,7 +124,7 @@ def encode_symptoms(signs: BlockSymptoms) -> str:
     causes = [
         {key.hex(): cause for key, cause in causes_by_key.items()} for causes_by_key in (signs.left_out, signs.small)
     ]
-    keys = [[key.hex() for key in causes_by_key] for causes_by_key in (signs.served, signs.differing)]
+    keys = [[key.hex() for key in group] for group in (signs.served, signs.opposed, *signs.lone)]
     return json.dumps([signs.height, signs.is_scored, signs.has_backstop, causes, keys])
 
 
@@ -136,8 +132,9 @@ def decode_symptoms(text: str) -> BlockSymptoms:
     """Return the findings that ``encode_symptoms`` wrote."""
     height, is_scored, has_backstop, causes, keys = json.loads(text)
     left_out, small = ({bytes.fromhex(key): cause for key, cause in causes_by_key.items()} for causes_by_key in causes)
-    served, differing = (tuple(map(bytes.fromhex, causes_by_key)) for causes_by_key in keys)
-    return BlockSymptoms(height, is_scored, has_backstop, left_out, small, served, differing)
+    served, opposed, *pairs = (tuple(map(bytes.fromhex, group)) for group in keys)
+    lone = tuple((validator, trainer) for validator, trainer in pairs)
+    return BlockSymptoms(height, is_scored, has_backstop, left_out, small, served, opposed, lone)
 
 
 def _explain_exclusion(item: Decision) -> str | None:
@@ -178,8 +175,22 @@ def _find_small_shares(params: WeightParams, block: Block) -> dict[bytes, str]:
     return notices
 
 
-def _find_differing(block: Block) -> tuple[bytes, ...]:
-    return ()
+def _find_lone(block: Block) -> tuple[tuple[bytes, bytes], ...]:
+    """Return the validator and the trainer for each update that only this validator finds useful in the last pass."""
+    body = block.body
+    pairs = [(body.decisions[index], body.headers[index]) for index in body.scored]
+    lengths = [header.norm * item.discount * item.clip for item, header in pairs]
+    gains = {
+        key: compute_gains(own.scores, lengths, [True] * len(pairs))
+        for key, own in body.passes[-1].measurements.items()
+    }
+    faulty = get_fault_tolerance(len(block.header.validators))
+    lone = []
+    for place, (item, _) in enumerate(pairs):
+        ranked = sorted(((own[place], key) for key, own in gains.items()), reverse=True)
+        if is_lone([gain for gain, _ in ranked], faulty):
+            lone.append((ranked[0][1], item.trainer))
+    return tuple(lone)
 
 
 def find_notices(params: ChainParams, recent: Sequence[BlockSymptoms]) -> list[Notice]:
@@ -189,20 +200,23 @@ def find_notices(params: ChainParams, recent: Sequence[BlockSymptoms]) -> list[N
     stopped = sum(signs.has_backstop for signs in scored)
     if _is_repeated(stopped, len(scored)):
         sentences = (
-            f"The backstop shortened or cancelled the step in {stopped} of the last {len(scored)} rounds, because "
-            "validators found the new model clearly worse than the best so far. Lower --learning-rate or "
-            "--server-learning-rate. If that does not help, look for attackers and for validators that differ."
+            f"The backstop shortened or cancelled the step in {stopped} of the last {len(scored)} rounds, because a "
+            "quorum of validators found that a longer step raises their loss. Unless another notice names trainers, "
+            "this concerns all of them: the model has converged, or --learning-rate is too high."
         )
         notices.append(Notice("backstop", "regression", (), sentences))
-    counts = Counter(key for signs in scored for key in signs.differing)
-    differing = tuple(key for key in sorted(counts) if _is_repeated(counts[key], len(scored)))
-    if differing:
-        choice = "x"
+    counts = Counter(pair for signs in scored for pair in signs.lone)
+    lone = [pair for pair in counts if _is_repeated(counts[pair], len(scored))]
+    if lone:
+        trainers = sorted({short_id(trainer) for _, trainer in lone})
+        more = f" and {len(trainers) - MAX_SHOWN} more" if len(trainers) > MAX_SHOWN else ""
         sentences = (
-            f"Validators differ: in at least half of the last {len(scored)} rounds, the scores of {{}} were far from "
-            f"the median. The votes cannot tell different data from a lie. "
+            f"Validators differ: in at least half of the last {len(scored)} rounds, {{}} alone found updates useful "
+            f"that the other validators found harmful (trainers: {', '.join(trainers[:MAX_SHOWN])}{more}). The votes "
+            "cannot tell different data from a lie. Such updates keep their weight while they undo at most "
+            f"{params.scoring.lone_validator_ppm / PPM:.0%} of the others' progress (--lone-validator)."
         )
-        notices.append(Notice("validators_differ", choice, differing, sentences))
+        notices.append(Notice("validators_differ", "lone", tuple(sorted({key for key, _ in lone})), sentences))
     return notices + _find_trainer_notices(recent)
 
 
@@ -224,6 +238,9 @@ def _find_trainer_notices(recent: Sequence[BlockSymptoms]) -> list[Notice]:
             what = f"had less than a third of the share that its examples would give in {out.total() + small.total()}"
             why = _SMALL[cause]
         sentences = f"The updates of {{}} {what} of its last {rounds[key]} rounds, because {why}."
+        if cause in ("harm", "trust"):
+            opposed = sum(key in signs.opposed for signs in recent)
+            sentences += f" Its score was negative in {opposed} of these rounds."
         notices.append(Notice(kind, cause, (key,), sentences))
     return notices
 

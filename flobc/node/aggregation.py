@@ -110,7 +110,7 @@ def build_rule(params: AggregationParams, num_updates: int) -> RuleSpec:
     """Return the aggregation rule for a round that uses ``num_updates`` updates."""
     byzantine = params.byzantine_ppm * num_updates // PPM
     plugin = None if params.rule in RULES else partial(aggregate_by_plugin, params.rule)
-    return RuleSpec(params.rule, params.trim_ppm, byzantine, params.krum_m, plugin)
+    return RuleSpec(params.rule, params.trim_ppm, byzantine, params.krum_m, plugin, bool(params.norm_factor_ppm))
 
 
 def aggregate_by_plugin(name: str, updates: Float32s, weights: Float64s) -> Vector | None:

@@ -23,6 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Literal
 
 import numpy as np
@@ -63,6 +64,8 @@ class RuleSpec:
     """``multi_krum``: how many updates to average (m). 0 means the number of updates minus ``byzantine``."""
     plugin: Callable[[Float32s, Float64s], Float32s | None] | None = None
     """The function of a rule that is not shipped, from updates (n, D) and weights (n,) to their aggregate (AGG-36)."""
+    clips_statistics: bool = True
+    """Whether the most extreme running statistics are clipped first (AGG-16)."""
 
 
 @dataclass(frozen=True)
@@ -159,17 +162,18 @@ def apply_rule(
             raise LocalProtocolError("AGG-24", f"{len(updates)} {name}", str(len(given)))
     check_weights(weights, discounts, len(updates))
     mixture = _mix_by_norms(rule, weights, discounts, norms, clips)
-    rows = tabulate(updates, mixture.weights, mixture.discounts, layout)
+    arrange = partial(tabulate, layout=layout, clips_statistics=rule.clips_statistics)
+    rows = arrange(updates, mixture.weights, mixture.discounts)
     steps = _get_steps(mixture.name)
     ties = [(keys[at] if keys else b"", at) for at in rows.positions]
     if steps.reweigh is not None:
         products = inner_products(rows, max(norms[at] for at in rows.positions))
         mixture = _reweigh(mixture, rows, steps.reweigh(rule, products, rows.weights.tolist(), ties))
-        rows = tabulate(rows.source, mixture.weights, mixture.discounts, layout)
+        rows = arrange(rows.source, mixture.weights, mixture.discounts)
     result = steps.combine(rule, model, rows, ties)
     if result is None:
         mixture = _mix_by_norms(RuleSpec(CLIPPED_MEAN), weights, discounts, norms, clips)
-        result = mean_of_rows(model, tabulate(rows.source, mixture.weights, mixture.discounts, layout))
+        result = mean_of_rows(model, arrange(rows.source, mixture.weights, mixture.discounts))
     return RuleResult(result, mixture.get_shares())
 
 

@@ -219,7 +219,6 @@ def _has_fault(values: Float32s) -> int:
 
 WEIGHT_ONE = 1 << 20
 DISCOUNT_ONE = 1 << 16
-CLIPPING = 4
 
 
 class Entries(NamedTuple):
@@ -277,16 +276,16 @@ Updates: TypeAlias = Sequence[Float32s] | Float32s | UpdateSource
 """A list of float32[D] arrays, one float32[n, D] matrix, or a source that is read part by part."""
 
 
-def _clip_statistics(values: Float32s) -> Float32s:
-    """Clip running statistics (float32[n, S]) to 4 times their lower median magnitude (AGG-16).
+def _winsorise(values: Float32s) -> Float32s:
+    """Return running statistics (float32[n, S]) in which each column's highest and lowest third are clipped (AGG-16).
 
-    Otherwise a single variance of 10^30 could silence a neuron permanently. Scores would not reveal it, because it does
-    not increase the loss of an untrained model. The median is not weighted, because one false claim of examples can
-    give a trainer most of the weight.
+    So a third of the trainers cannot move a statistic further than an honest trainer does. Neither norms nor scores
+    cover running statistics, and one enormous variance would silence a neuron. Weights do not count here, because a
+    false claim of examples can raise them.
     """
-    median = np.sort(np.abs(values), axis=0)[(len(values) - 1) // 2]
-    limit = median * np.float32(CLIPPING)
-    clipped: Float32s = np.clip(values, -limit, limit)
+    ordered = np.sort(values, axis=0)
+    third = len(values) // 3
+    clipped: Float32s = np.clip(values, ordered[third], ordered[-1 - third])
     return np.ascontiguousarray(clipped)
 
 
@@ -326,6 +325,8 @@ class UpdateRows:
     discounts: Int32s
     undiscounted: int
     """The number of rows without a discount, whose discount factor is 65536. They are the first rows."""
+    clips_statistics: bool
+    """Whether running statistics are clipped (AGG-16)."""
 
     @property
     def mass(self) -> int:
@@ -338,8 +339,8 @@ class UpdateRows:
         matrix = np.empty((len(order), self.layout.size), np.float32)
         for index, (start, stop) in enumerate(self.source.parts):
             np.stack(self.source.read(index, positions), out=matrix[:, start:stop])
-        trained = self.layout.trained
-        matrix[:, trained:] = _clip_statistics(matrix[:, trained:])
+        if self.clips_statistics:
+            matrix[:, self.layout.trained :] = _winsorise(matrix[:, self.layout.trained :])
         matrix *= (self.discounts[order] / DISCOUNT_ONE).astype(np.float32)[:, None]
         return matrix
 
@@ -360,8 +361,8 @@ class UpdateRows:
             trained = np.array([array.ctypes.data for array in arrays], dtype=np.int64) - 4 * start
             statistics = trained
             border = self.layout.find_border(start, stop)
-            if arrays and border < stop:
-                clipped = _clip_statistics(np.stack([array[border - start :] for array in arrays]))
+            if self.clips_statistics and arrays and border < stop:
+                clipped = _winsorise(np.stack([array[border - start :] for array in arrays]))
                 statistics = clipped.ctypes.data + np.arange(len(clipped)) * clipped.strides[0] - 4 * border
             work(start, stop, Addresses(trained, statistics))  # while the arrays exist
 
@@ -393,7 +394,14 @@ def check_weights(weights: Sequence[int], discounts: Sequence[int], count: int) 
         )
 
 
-def tabulate(updates: Updates, weights: Sequence[int], discounts: Sequence[int], layout: Layout) -> UpdateRows:
+def tabulate(
+    updates: Updates,
+    weights: Sequence[int],
+    discounts: Sequence[int],
+    layout: Layout,
+    *,
+    clips_statistics: bool = False,
+) -> UpdateRows:
     """Return the rows of all ``updates`` with a positive weight (AGG-7).
 
     **Raises** LocalProtocolError if an array, a weight or a discount is invalid.
@@ -409,4 +417,5 @@ def tabulate(updates: Updates, weights: Sequence[int], discounts: Sequence[int],
         weights=np.array([weights[position] for position in positions], dtype=np.int32),
         discounts=np.array([discounts[position] for position in positions], dtype=np.int32),
         undiscounted=sum(discounts[position] == DISCOUNT_ONE for position in positions),
+        clips_statistics=clips_statistics,
     )

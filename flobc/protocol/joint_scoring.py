@@ -1,11 +1,11 @@
 """The rule of joint scoring: what validators' measurements say about the updates and about the model (JOINT-6..9).
 
 **Theory of operation.** If parties differ, each update alone can raise the loss although their mean lowers it. So
-validators look at the model that all updates make together. Each trains it briefly on its own shard, and scores an update
-by how far this training continues it or undoes it. This module answers two questions from those measurements.
+validators look at the model that all updates make together. Each trains it briefly on its own shard, and scores an
+update by how far this training continues it or undoes it. This module answers two questions from those measurements.
 
-- *Which trainers do harm?* ``compute_evidence`` has no tolerance: every negative score counts, and the trust policy adds
-  them up. An honest score changes its sign from round to round, and these changes cancel. Lasting harm does not.
+- *Which trainers do harm?* ``compute_evidence`` has no tolerance: every negative score counts, and the trust policy
+  adds them up. An honest score changes its sign from round to round, and these changes cancel. Lasting harm does not.
 - *May the block take this step?* ``is_regression`` compares the model's loss with the losses of the last rounds.
 
 Up to f validators may lie. So a statement needs f + 1 of them, and then lies between two honest ones. The exception is
@@ -100,10 +100,10 @@ def compute_evidence(
     >>> compute_evidence(ScoringParams(), scores, **shared)[2] > 0
     True
     """
-    rows = [_compute_gains(own, lengths, is_established) for own in scores]
+    rows = [compute_gains(own, lengths, is_established) for own in scores]
     ranked = [sorted(column, reverse=True) for column in zip(*rows, strict=True)]
     gains = [column[faulty] for column in ranked]
-    lone = [index for index, column in enumerate(ranked) if column[faulty] < 0 and column[0] >= PPM]
+    lone = [index for index, column in enumerate(ranked) if is_lone(column, faulty)]
     progress = sum(weight * gain for weight, gain in zip(weights, gains, strict=True) if gain > 0)
     budget = progress * params.lone_validator_ppm // PPM
     if budget:
@@ -114,17 +114,26 @@ def compute_evidence(
     return [max(-MAX_HARM, min(gain, PPM)) for gain in gains]
 
 
-def _compute_gains(scores: Sequence[int], lengths: Sequence[int], is_established: Sequence[bool]) -> list[int]:
+def compute_gains(scores: Sequence[int], lengths: Sequence[int], is_established: Sequence[bool]) -> list[int]:
     """Return one validator's gain of each update, in 1e-6 of the usual size (JOINT-6).
 
     Only established trainers say what is usual, because anyone may bring a crowd of newcomers.
     """
     products = [score * length for score, length in zip(scores, lengths, strict=True)]
     usual = list(itertools.compress(products, is_established))
-    # If the step is too long, or the validator lacks most kinds of data, it undoes most updates. That is nobody's fault.
+    # If the step is too long, or the validator lacks most kinds of data, it undoes most updates through no fault
+    # of theirs.
     shared = min(0, _upper_median(usual))
     size = max(1, _upper_median(map(abs, usual)))
     return [(product - shared) * PPM // size for product in products]
+
+
+def is_lone(ranked: Sequence[int], faulty: int) -> bool:
+    """Return whether an update is useful for a validator, but harmful for all except ``faulty`` (JOINT-7).
+
+    ``ranked`` are the validators' gains of the update, from the highest on.
+    """
+    return ranked[0] >= PPM and ranked[faulty] < 0
 
 
 def has_settled(before: Sequence[int], after: Sequence[int]) -> bool:

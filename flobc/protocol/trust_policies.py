@@ -76,7 +76,7 @@ def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Sc
     """Return the trust of all trainers after a round under the policy ``penalty`` (TRUST-20, TRUST-21).
 
     Trust is the sum of the evidence, so even small harm adds up, and waiting earns nothing. Trust above the initial
-    value gives no more weight. It is a reserve, because an honest update's score can change its sign from round to round.
+    value gives no more weight. It is a reserve, because an honest score can change its sign from round to round.
     """
     entries = dict(state.entries)
     for trainer, result in _select_counted(results).items():

@@ -5,6 +5,7 @@ Simulating a simulation includes verifying its chain.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -19,10 +20,9 @@ from flobc.errors import DataError, TransientError
 from flobc.node import joint_scoring
 from flobc.node.aggregation import UpdateEngine
 from flobc.node.payload_encryption import PayloadReader
-from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Reason
-from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, list_solo, read_loss
-from flobc.protocol.messages import Mark
-from flobc.protocol.trust import WEIGHT_ONE
+from flobc.node.seeds import derive_seed
+from flobc.protocol.blocks import Backstop, Block
+from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
 from tests.support.embedded import Simulation, build_settings
 from tests.support.simulations import simulate_text
 
@@ -44,34 +44,70 @@ def to_float(bits: int) -> float:
     return read_loss(bits) / 2**LOSS_UNIT_BITS
 
 
-def test_the_losses_in_a_block_are_those_of_the_models_that_the_spec_names(monkeypatch: pytest.MonkeyPatch) -> None:
-    """JOINT-2, JOINT-3: computed again with numpy, for a clipped update and a rule that is not the mean."""
-    monkeypatch.setattr(joint_scoring, "MAX_AT_ONCE", 2)
-    params = {"codec": "float32", "rule": "median", "accept_tolerance": 1_000_000}
-    simulation = Simulation(build_settings(params=params, rounds=1, attacks=("sign_flip:factor=8@0.25",)))
+def cosine(first: np.ndarray, second: np.ndarray) -> float:
+    return float(first @ second / np.linalg.norm(first) / np.linalg.norm(second))
+
+
+def test_the_measurements_in_a_block_are_those_that_the_spec_names() -> None:
+    """JOINT-3: computed again with numpy, for a rule that is not the mean."""
+    simulation = Simulation(build_settings(params={"codec": "float32", "rule": "median"}, rounds=2))
     simulation.run()
-    genesis, parent, block = simulation.federation.genesis, simulation.federation.initial_model, simulation.get_block(1)
-    engine, decisions, first = (
-        UpdateEngine(genesis, PayloadReader(genesis, ())),
-        block.body.decisions,
-        block.body.passes[0],
-    )
-    assert sum(item.clip < FACTOR_ONE for item in decisions) == 1
-    payloads = [engine.read(simulation.stores.payloads.get(item.update)) for item in decisions]
-    updates = [
-        np.frombuffer(b"".join(chunks), "<f4") * item.clip / FACTOR_ONE
-        for chunks, item in zip(payloads, decisions, strict=True)
-    ]
-    parts = [update * item.weight / WEIGHT_ONE for update, item in zip(updates, decisions, strict=True)]
-    mean = parent + sum(parts)
+    genesis, block = simulation.federation.genesis, simulation.get_block(2)
+    parent, model = (simulation.stores.models.get(simulation.get_block(at).header.model) for at in (1, 2))
+    last_step = parent - simulation.federation.initial_model
+    engine = UpdateEngine(genesis, PayloadReader(genesis, ()))
+    payloads = [engine.read(simulation.stores.payloads.get(item.update)) for item in block.body.decisions]
+    updates = [np.frombuffer(b"".join(chunks), "<f4") for chunks in payloads]
+    settings = replace(simulation.federation.settings.training, epochs=1, steps=None)
+    seed = derive_seed(0, "reference", block.header.model.hex(), 2, len(block.body.passes) - 1)
     for identity, shard in zip(simulation.federation.validators, simulation.shards.validators, strict=True):
-        solo = list_solo(decisions, first.probes, 1 + genesis.validators.index(identity.public_key), 4)
-        models = [parent, mean, simulation.stores.models.get(block.header.model), *(mean - part for part in parts)]
-        models += [parent + updates[place] for place in solo]
-        own = first.losses[identity.public_key]
-        stated = [to_float(bits) for bits in (own.parent, own.mean, own.model, *own.probed, *own.solo)]
-        assert stated == pytest.approx([task.evaluate(model, shard).loss for model in models], rel=1e-4)
-        assert own.mean != own.model
+        own = block.body.passes[-1].measurements[identity.public_key]
+        losses = [task.evaluate(vector, shard).loss for vector in (parent, model)]
+        assert [to_float(own.parent), to_float(own.model)] == pytest.approx(losses)
+        reference = task.train(model, shard, settings, seed).vector - model
+        assert own.scores == pytest.approx([1e6 * cosine(update, reference) for update in updates], abs=100)
+        new = reference - last_step * (reference @ last_step) / (last_step @ last_step)
+        share = np.linalg.norm(new) / np.linalg.norm(reference)
+        assert own.novelties == pytest.approx([1e6 * share * cosine(update, new) for update in updates], abs=100)
+
+
+@pytest.mark.parametrize("trainers", [2, 12])
+def test_a_validators_work_does_not_grow_with_the_trainers(trainers: int) -> None:
+    """JOINT-3: one evaluation and one training in each round, and one evaluation of the first model."""
+    calls: list[tuple[str, int]] = []
+
+    class Counting(type(task)):
+        def train(self, vector, examples, settings, seed):
+            calls.append(("train", len(examples)))
+            return super().train(vector, examples, settings, seed)
+
+        def evaluate(self, vector, examples):
+            calls.append(("evaluate", len(examples)))
+            return super().evaluate(vector, examples)
+
+    result = flobc.run(task=Counting(), trainers=trainers, validators=1, rounds=3, workers=1)
+    size = len(task.load(flobc.DataSource()).validation)
+    tests = 4 * (size == len(task.load(flobc.DataSource()).test))
+    assert [len(block.body.passes) for block in result.blocks] == [1] * 3
+    assert calls.count(("train", size)) == 3
+    assert 4 <= calls.count(("evaluate", size)) <= 4 + tests
+
+
+def test_a_large_shard_gives_a_sample_for_the_reference() -> None:
+    """JOINT-3."""
+    seen = []
+
+    class Noting(type(task)):
+        def train(self, vector, examples, settings, seed):
+            seen.append(examples.labels.tolist())
+            return flobc.TrainResult(vector + 1, len(examples), 0.0)
+
+    shard = flobc.Examples(np.zeros((600, 1), np.float32), np.arange(600))
+    for seed in (1, 2):
+        change = joint_scoring.train_reference(Noting(), np.ones(3, np.float32), shard, task.default_settings, seed)
+        assert change.tolist() == [1, 1, 1]
+    assert [len(set(labels)) for labels in seen] == [512, 512]
+    assert seen[0] != seen[1]
 
 
 @pytest.mark.parametrize("scheme", SCHEMES)
@@ -91,28 +127,28 @@ def test_late_updates_are_used_and_only_an_attacker_is_rejected(tmp_path: Path, 
 
 @pytest.mark.parametrize("attack", VALIDATOR_ATTACKS)
 def test_one_lying_validator_and_a_minority_of_trainers_do_not_stop_learning(tmp_path: Path, attack: str) -> None:
-    """JOINT-5, JOINT-6, JOINT-8, JOINT-11."""
+    """JOINT-5, JOINT-7, JOINT-8."""
     blocks = simulate_blocks(
         tmp_path,
         "run: {trainers: 7, validators: 4, rounds: 5, sync: bsp}\n"
         f"attacks: {{trainers: ['sign_flip:factor=4@0.3'], validators: ['{attack}@0.25']}}",
     )
-    honest = [own for key, own in blocks[0].body.passes[0].losses.items() if key != LAST_VALIDATOR]
-    last = [own for key, own in blocks[-1].body.passes[-1].losses.items() if key != LAST_VALIDATOR]
+    honest = [own for key, own in blocks[0].body.passes[0].measurements.items() if key != LAST_VALIDATOR]
+    last = [own for key, own in blocks[-1].body.passes[-1].measurements.items() if key != LAST_VALIDATOR]
     assert max(to_float(own.model) for own in last) < min(to_float(own.parent) for own in honest) / 2
     assert {item.trainer for block in blocks for item in block.rejected} == list_trainers(5, 6)
 
 
 def test_the_backstop_holds_the_model_if_all_trainers_attack_and_a_validator_helps_them(tmp_path: Path) -> None:
-    """JOINT-11: the loss stays within ``max_regression`` of the first one, and the same chain without it is lost."""
+    """JOINT-8: the loss stays below twice the first one, and the same chain without the backstop is lost."""
     text = (
-        "run: {{trainers: 4, validators: 4, rounds: 4, sync: bsp, max_regression: {}}}\n"
+        "run: {{trainers: 4, validators: 4, rounds: 7, sync: bsp, max_regression: {}}}\n"
         "attacks: {{trainers: ['sign_flip:factor=10'], validators: ['collusion@0.25']}}"
     )
-    held, lost = (simulate_blocks(tmp_path / limit, text.format(limit)) for limit in ("20%", "0%"))
+    held, lost = (simulate_blocks(tmp_path / limit, text.format(limit)) for limit in ("1%", "0%"))
     assert held[-1].header.backstop is Backstop.NO_STEP
     assert held[-1].header.model == held[-2].header.model
-    assert held[-1].header.loss <= 1.25 * held[0].header.loss < lost[-1].header.loss / 5
+    assert held[-1].header.loss <= 2 * held[0].header.loss < lost[-1].header.loss / 5
 
 
 @pytest.mark.parametrize("at_ms", [1_500, 2_500])
@@ -126,7 +162,7 @@ def test_a_validator_that_crashes_delays_one_round_and_is_heard_again(tmp_path: 
     )
     times = [0, *(row.virtual_ms for row in actual.results.rounds)]
     assert np.count_nonzero(np.diff(times) > 4_000) == 1
-    assert LAST_VALIDATOR in actual.state.head.body.passes[0].losses
+    assert LAST_VALIDATOR in actual.state.head.body.passes[0].measurements
     assert actual.state.core.absent == ()
 
 
@@ -134,7 +170,7 @@ def test_a_validator_that_crashes_delays_one_round_and_is_heard_again(tmp_path: 
 def test_a_round_does_not_wait_for_the_model_before_its_parent(
     monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
-    """JOINT-10: after a restart, validators may have to ask their peers for it."""
+    """JOINT-3: after a restart, validators may have to ask their peers for it."""
     simulation = Simulation(build_settings())
     simulation.run(2)
     old, get, asked = simulation.get_block(1).header.model, simulation.stores.models.get, []
@@ -151,16 +187,14 @@ def test_a_round_does_not_wait_for_the_model_before_its_parent(
     assert asked
 
 
-def test_a_resumed_run_equals_an_uninterrupted_one_and_both_mark_a_replay(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """JOINT-10, JOINT-11: marks need the model before the parent, which a resumed run must still have."""
-    monkeypatch.setattr(joint_scoring, "MAX_SKETCHED", 5 * 600)  # as short as with the most trainers
+def test_a_resumed_run_equals_an_uninterrupted_one_and_a_replay_has_no_novelty(tmp_path: Path) -> None:
+    """JOINT-3: novelties need the model before the parent, which a resumed run must still have."""
     options = {"task": "digits:mlp", "trainers": 5, "epochs": 1, "attack": "free_rider:std=0@0.2", "workers": 1}
     straight = flobc.run(**options, rounds=5)
     for rounds in (3, 4, 5):
         resumed = flobc.run(**options, rounds=rounds, directory=tmp_path / "run")
     assert [block.header for block in resumed.blocks] == [block.header for block in straight.blocks]
-    marked = [{item.trainer for item in block.body.decisions if item.mark is Mark.REPLAY} for block in straight.blocks]
-    assert marked == [set(), *[list_trainers(4)] * 4]
-    assert [item.reason for item in straight.blocks[-1].rejected] == [Reason.LOW_TRUST]
+    body = straight.blocks[1].body
+    (place,) = (at for at, item in enumerate(body.decisions) if item.trainer in list_trainers(4))
+    for own in body.passes[-1].measurements.values():
+        assert abs(own.novelties[place]) < 1_000 < 100_000 < own.scores[place]

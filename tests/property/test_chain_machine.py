@@ -9,16 +9,15 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Reason, compute_header_digest, find_body_defect
-from flobc.protocol.consensus.scoring_phase import MAX_PASSES
 from flobc.protocol.consensus.state import build_identity_key, build_initial_state
 from flobc.protocol.consensus.state_machine import apply_record
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import SCORE_ONE
-from flobc.protocol.joint_scoring import LossHistory, encode_loss
+from flobc.protocol.joint_scoring import MAX_PASSES, encode_loss
 from flobc.protocol.messages import (
     NO_SIGNATURE,
     Fault,
-    Mark,
+    Measurement,
     Ready,
     Vote,
     VoteBatch,
@@ -413,10 +412,9 @@ class AttackedJointChain(AttackedChain):
     @rule(data=st.data())
     def liar_assesses(self, data):
         true = self.chain.build_assessment(LIAR)
-        parent, mean, model, *probed = (data.draw(any_bits) for _ in range(3 + len(true.losses.probed)))
-        marks = (Mark.REPLAY,) * len(true.losses.marks)
-        losses = replace(true.losses, parent=parent, mean=mean, model=model, probed=tuple(probed), marks=marks)
-        self.attempt_say(replace(true, losses=losses), self.chain.validators[LIAR])
+        scores = tuple(data.draw(st.integers(-SCORE_ONE, SCORE_ONE + 1)) for _ in true.measurement.scores)
+        lie = Measurement(data.draw(any_bits), data.draw(any_bits), scores, scores)
+        self.attempt_say(replace(true, measurement=lie), self.chain.validators[LIAR])
 
     @rule()
     def updates_are_fixed(self):
@@ -428,14 +426,16 @@ class AttackedJointChain(AttackedChain):
 
     @invariant()
     def the_liar_alone_decides_nothing(self):
-        """JOINT-10, JOINT-11: it marks no update, and the honest loss of the parent is the first and the best."""
+        """JOINT-8, JOINT-9: it changes no honest validator's limit, and cannot make a round last."""
         if not hasattr(self, "chain"):
             return
         state = self.chain.state
         assert state.scoring is None or state.closed is None
-        assert state.core.loss_history in (None, LossHistory(encode_loss(1.0), encode_loss(1.0)))
+        for validator in HONEST:
+            assert set(state.core.recent_losses.get(self.chain.validators[validator].public_key, ())) <= {
+                encode_loss(1.0)
+            }
         assert len(state.head.body.passes) <= MAX_PASSES
-        assert all(item.mark is Mark.NONE for item in state.head.body.decisions)
 
 
 AttackedChain.TestCase.settings = settings(max_examples=settings().max_examples * 2 // 5, stateful_step_count=30)

@@ -14,12 +14,11 @@ from hypothesis import strategies as st
 
 from flobc.errors import PayloadFault
 from flobc.numerics.aggregation_rules import RULE_NAMES, RuleSpec, apply_rule
-from flobc.numerics.codecs.chunking import EncodedSource, chunk_bounds, decode_update, encode_update
+from flobc.numerics.codecs.chunking import EncodedSource, chunk_bounds, decode_chunks, decode_update, encode_update
 from flobc.numerics.codecs.registry import CODEC_NAMES, get_codec
 from flobc.numerics.codecs.sparsification import BLOCK, SparseCodec
 from flobc.numerics.codecs.steps import StepCoding
-from flobc.numerics.flat_vectors import LARGEST, SMALLEST, Layout
-from flobc.numerics.replay_detection import read_sketch, take_sketch
+from flobc.numerics.flat_vectors import LARGEST, NO_SUM, SMALLEST, Layout
 from flobc.numerics.thread_pool import inline, spread
 from flobc.protocol.genesis import ModelSpec, TensorSpec
 from tests.support.selection import slow_except
@@ -171,7 +170,7 @@ def test_a_malformed_payload_allocates_nothing_large(content: bytes) -> None:
     tracemalloc.start()
     try:
         with inline(), pytest.raises(PayloadFault) as fault:
-            read_sketch(EncodedSource([chunks], layout, get_codec("sparse"), chunk_size), size)
+            decode_chunks(chunks, layout, get_codec("sparse"), chunk_size, NO_SUM)
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
@@ -201,7 +200,6 @@ def test_rules_give_the_same_bytes_from_entries_as_from_whole_vectors(
     expected = apply_rule(RuleSpec(rule, byzantine=0), model, arrays, **given)
     assert apply_rule(RuleSpec(rule, byzantine=0), model, source, **given).model.tobytes() == expected.model.tobytes()
     assert [source.compute_norm(at) for at in range(5)] == given["norms"]
-    assert read_sketch(source, layout.trained).tolist() == take_sketch(arrays[0], layout.trained).tolist()
 
 
 def test_the_memory_of_the_mean_hardly_grows_with_the_updates() -> None:

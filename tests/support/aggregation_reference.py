@@ -27,9 +27,9 @@ def count_units(values: list[float], unit: Fraction) -> list[int]:
 
 def clip_statistic(column: list[float], weights: list[int]) -> list[float]:
     """AGG-16."""
-    sizes = sorted(abs(value) for value, weight in zip(column, weights, strict=True) if weight)
-    size = sizes[(len(sizes) - 1) // 2] if sizes else 0
-    return [min(max(value, -4 * size), 4 * size) for value in column]
+    used = sorted(value for value, weight in zip(column, weights, strict=True) if weight)
+    kept = used[len(used) // 3 : len(used) - len(used) // 3] or [0]
+    return [min(max(value, kept[0]), kept[-1]) for value in column]
 
 
 def leave_out_far(lengths: list[int], weights: list[int]) -> list[int]:

@@ -17,13 +17,13 @@ import pytest
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import FACTOR_ONE, Block, Header, compute_header_digest
 from flobc.protocol.consensus.joins_and_equivocation import build_evidence
-from flobc.protocol.consensus.scoring_phase import get_solo, get_timer_step
+from flobc.protocol.consensus.scoring_phase import get_timer_step
 from flobc.protocol.consensus.state import ChainState, ClosedRound, build_initial_state
 from flobc.protocol.consensus.state_machine import apply_record
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import PROTOCOL_VERSION, SCORE_ONE, Genesis, ModelSpec, TensorSpec
 from flobc.protocol.identity import Identity
-from flobc.protocol.joint_scoring import encode_loss, list_probed
+from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import (
     Assessment,
     BaseReport,
@@ -31,8 +31,7 @@ from flobc.protocol.messages import (
     Fault,
     Invitation,
     Join,
-    Losses,
-    Mark,
+    Measurement,
     Ready,
     Record,
     RoundResult,
@@ -50,7 +49,6 @@ from flobc.protocol.messages import (
 )
 from flobc.protocol.params import AdmissionParams, ChainParams
 from flobc.protocol.sync_schemes import SyncParams
-from flobc.protocol.trust import WEIGHT_ONE
 from tests.support.settings import SIMPLE
 
 MODEL = ModelSpec((TensorSpec("w", (4,), "float32", "train"),), size=4, chunk_size=4)
@@ -90,9 +88,9 @@ def build_params(scheme: str = "bap", *, scoring: Any = "alone", **changes: Any)
 
 
 def build_joint_params(scheme: str = "bsp", **changes: Any) -> ChainParams:
-    """Params with joint scoring, the policy ``penalty`` and no allowance, unless ``scoring`` asks for another mode."""
+    """Params with joint scoring and the policy ``penalty``, unless ``scoring`` asks for another mode."""
     if changes.get("scoring", "joint") == "joint":
-        changes = {"scoring": "joint", "policy": "penalty", "accept_tolerance": 0, **changes}
+        changes = {"scoring": "joint", "policy": "penalty", **changes}
     return build_params(scheme, **changes)
 
 
@@ -221,32 +219,24 @@ class Chain:
         self,
         validator: int,
         scores: Mapping[int, float] | None = None,
-        marks: Mapping[int, Mark] | None = None,
         **losses: float,
     ) -> Assessment:
-        """An unsigned assessment of the current pass. ``scores`` and ``marks`` go by the trainer's index.
+        """An unsigned assessment of the current pass. ``scores`` go by the trainer's index, or -1 for newcomers.
 
-        ``losses`` may name ``parent`` (default 1), ``mean`` (0.875) and ``model`` (the mean's).
+        ``losses`` may name ``parent`` (default 1) and ``model`` (0.875). The novelties equal the scores.
         """
         scoring, key = self.state.scoring, self.validators[validator].public_key
         assert scoring is not None, "no round is being scored"
-        indices, probes = {one.public_key: at for at, one in enumerate(self.trainers)}, scoring.current.probes
-        probed = [(indices.get(scoring.body.decisions[at].trainer, -1), probes[at]) for at in list_probed(probes)]
-        mean = losses.get("mean", 0.875)
-        measured = Losses(
-            parent=encode_loss(losses.get("parent", 1.0)),
-            mean=encode_loss(mean),
-            model=encode_loss(losses.get("model", mean)),
-            probed=tuple(encode_loss(mean - (scores or {}).get(at, USEFUL) * p / WEIGHT_ONE) for at, p in probed),
-            solo=(encode_loss(mean),) * len(get_solo(self.state, scoring, key)),
-            marks=() if scoring.number else tuple((marks or {}).get(at, Mark.NONE) for at, _ in probed),
-        )
+        indices = {one.public_key: at for at, one in enumerate(self.trainers)}
+        trainers = [indices.get(scoring.body.decisions[at].trainer, -1) for at in scoring.body.scored]
+        cosines = tuple(round((scores or {}).get(at, USEFUL) * SCORE_ONE) for at in trainers)
+        parent, model = encode_loss(losses.get("parent", 1.0)), encode_loss(losses.get("model", 0.875))
+        measured = Measurement(parent, model, cosines, cosines)
         return Assessment(self.state.chain, key, scoring.height, scoring.number, measured)
 
     def assess(
         self,
         scores: Mapping[int, float] | None = None,
-        marks: Mapping[int, Mark] | None = None,
         by: Iterable[int] | None = None,
         **losses: float,
     ) -> None:
@@ -254,10 +244,10 @@ class Chain:
         if by is None:
             core, scoring = self.state.core, self.state.scoring
             assert scoring is not None, "no round is being scored"
-            done = (*core.muted, *core.absent, *scoring.current.losses)
+            done = (*core.muted, *core.absent, *scoring.current.measurements)
             by = [at for at, one in enumerate(self.validators) if one.public_key not in done]
         for validator in by:
-            self.say(self.build_assessment(validator, scores, marks, **losses), self.validators[validator])
+            self.say(self.build_assessment(validator, scores, **losses), self.validators[validator])
 
     def expire(self) -> None:
         """A quorum's timers for the current step run out."""

@@ -21,7 +21,6 @@ from flobc.chain.model_history import ModelHistory
 from flobc.config.resolved_settings import ResolvedSettings
 from flobc.federation.data_shards import build_shards
 from flobc.federation.genesis_builder import build_federation
-from flobc.task_api.model_spec import read_training
 from flobc.frameworks.thread_limits import prepare_worker
 from flobc.node.batched_training import BatchedTraining
 from flobc.node.chain_followers import LightFollower
@@ -40,6 +39,7 @@ from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.runtime.event_loop import UPDATE_PARTITIONS, EventLoop, Topics
 from flobc.runtime.log_start_position import Snapshots, find_validator_start
 from flobc.runtime.metrics import StopHeight
+from flobc.task_api.model_spec import read_training
 from flobc.tasks import get_task
 from flobc_ledger.pruning import Pruner
 from flobc_ledger.recorder import Recorder

@@ -34,7 +34,6 @@ from flobc.protocol.messages import (  # noqa: E402
     Grant,
     Invitation,
     Join,
-    Mark,
     ReadingKey,
     Ready,
     RecoveryPiece,
@@ -139,12 +138,12 @@ def build_values() -> dict[str, Any]:
 
 
 def build_joint_scoring() -> dict[str, Any]:
-    """Give an assessment, and the block and the state after a round with a clip, a mark and a short step."""
+    """Give an assessment, and the block and the state after a round with a clip and a short step."""
     chain = Chain(validators=2, trainers=2, params=build_joint_params())
     chain.fix_updates(chain.update(0), chain.update(1, norm=10_000))
-    assessment = sign(chain.build_assessment(0, {0: 0.25}, {1: Mark.COPY}, model=2.0), chain.validators[0])
+    assessment = sign(chain.build_assessment(0, {0: 0.25}, model=2.0), chain.validators[0])
     chain.send(assessment)
-    chain.assess(marks={1: Mark.COPY}, model=2.0)
+    chain.assess(model=2.0)
     chain.assess()
     return {"assessment": assessment, "block with passes": chain.commit(), "state with losses": chain.state.core}
 

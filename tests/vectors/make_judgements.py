@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-
 from flobc.numerics.replay_detection import find_copies, find_replays, take_sketch
+
 from flobc.protocol.blocks import Backstop, ScoringPass
 from flobc.protocol.genesis import PROTOCOL_VERSION, get_fault_tolerance
 from flobc.protocol.joint_scoring import LossHistory, encode_loss, judge_updates

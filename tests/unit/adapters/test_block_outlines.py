@@ -13,7 +13,7 @@ from flobc.adapters.grpc.clients import require_block_layout
 from flobc.errors import DataError
 from flobc.protocol.blocks import EMPTY_BODY, Backstop, Block, Body, CountedVotes, ScoringPass
 from flobc.protocol.encoding import encode
-from flobc.protocol.messages import Evidence, Losses
+from flobc.protocol.messages import Evidence, Measurement
 from tests.support.dialogue import Chain, build_joint_params
 from tests.support.explored import ExploredChain
 from tests.support.made_chain import MadeChain
@@ -40,9 +40,9 @@ LIES = {
     "votes": with_body(votes=(CountedVotes(()),) * MANY),
     "evidence": with_body(evidence=(Evidence(b"", b""),) * MANY),
     "only votes": lambda block: replace(block, body=Body((), (), (CountedVotes(()),) * MANY, ())),
-    "passes": with_body(passes=(ScoringPass(Backstop.NONE, (), (), {}),) * MANY),
-    "probes": with_body(passes=(ScoringPass(Backstop.NONE, (), (0,) * MANY, {}),)),
-    "losses": with_body(passes=(ScoringPass(Backstop.NONE, (), (), {bytes(32): Losses(0, 0, 0, (0,) * MANY)}),)),
+    "passes": with_body(passes=(ScoringPass(Backstop.NONE, (), {}),) * MANY),
+    "weights": with_body(passes=(ScoringPass(Backstop.NONE, (0,) * MANY, {}),)),
+    "scores": with_body(passes=(ScoringPass(Backstop.NONE, (), {bytes(32): Measurement(0, 0, (0,) * MANY)}),)),
     "headers": with_body(headers=()),
     "count": lambda block: replace(block, header=replace(block.header, num_decisions=7)),
 }

@@ -3,26 +3,23 @@
 from __future__ import annotations
 
 import dataclasses
-import itertools
 import json
 import math
 from collections.abc import Callable
 from pathlib import Path
 
-import numpy as np
 import pytest
 
 from examples.numpy_task import task
 from flobc import RunResult, run
 from flobc.adapters.grpc import LedgerServer
 from flobc.adapters.memory_stores import MemoryBlocks, MemoryModels
-from flobc.chain import contribution
-from flobc.chain.contribution import ContributionTotals, compute_factors, describe_range, estimate_block, read_statement
+from flobc.chain.contribution import ContributionTotals, describe_range, estimate_block, read_statement
 from flobc.cli.main import main
 from flobc.errors import UsageError, VerificationError
 from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.joint_scoring import encode_loss
-from flobc.protocol.messages import Losses
+from flobc.protocol.messages import Measurement
 from tests.support.dialogue import Chain, build_joint_params
 from tests.support.empty_reader import EmptyReader
 from tests.support.memory_stores import MemoryStates
@@ -49,15 +46,15 @@ class ChangedReader(EmptyReader):
         return self._blocks[height]
 
 
-def change_losses(block: Block, validator: bytes, change: Callable[[Losses], Losses | None]) -> Block:
+def change_losses(block: Block, validator: bytes, change: Callable[[Measurement], Measurement | None]) -> Block:
     passes = []
     for item in block.body.passes:
-        actual = {key: change(losses) if key == validator else losses for key, losses in item.losses.items()}
-        passes.append(dataclasses.replace(item, losses={key: losses for key, losses in actual.items() if losses}))
+        actual = {key: change(losses) if key == validator else losses for key, losses in item.measurements.items()}
+        passes.append(dataclasses.replace(item, measurements={key: losses for key, losses in actual.items() if losses}))
     return dataclasses.replace(block, body=dataclasses.replace(block.body, passes=tuple(passes)))
 
 
-def sum_blocks(result: RunResult, change: Callable[[Losses], Losses | None]) -> dict[bytes, float]:
+def sum_blocks(result: RunResult, change: Callable[[Measurement], Measurement | None]) -> dict[bytes, float]:
     genesis = result.state.genesis
     tally = ContributionTotals(genesis)
     for block in result.blocks:
@@ -65,65 +62,18 @@ def sum_blocks(result: RunResult, change: Callable[[Losses], Losses | None]) -> 
     return {item.trainer: item.value for item in tally.rank()}
 
 
-@pytest.mark.parametrize("players", [2, 3, 6])
-def test_the_factors_give_the_shapley_values_of_a_quadratic_loss(players: int) -> None:
-    updates = np.random.default_rng(players).normal(size=(players, 5))
-
-    def gain(members: tuple[int, ...]) -> float:
-        return 5 - float(np.sum((updates[list(members)].mean(axis=0) - 1) ** 2)) if members else 0.0
-
-    exact = np.zeros(players)
-    for order in itertools.permutations(range(players)):
-        for size, player in enumerate(order):
-            exact[player] += (gain(order[: size + 1]) - gain(order[:size])) / math.factorial(players)
-    solo, without = compute_factors(players)
-    actual = np.array(
-        [solo * gain((one,)) - without * gain(tuple({*range(players)} - {one})) for one in range(players)]
-    )
-    assert actual - actual.mean() == pytest.approx(exact - exact.mean())
-
-
-def test_the_updates_in_the_mean_share_its_gain(result: RunResult) -> None:
-    genesis = result.state.genesis
-    for block in result.blocks:
-        weights = tuple(item.weight for item in block.body.decisions)
-        last = next(item for item in block.body.passes if item.weights == weights)
-        actual = zip(estimate_block(block), last.weights, strict=True)
-        total = sum(account.values for (_, account), weight in actual if weight)
-        losses = [
-            contribution.read_losses((last.losses[key].parent, last.losses[key].mean)) for key in genesis.validators
-        ]
-        assert total == pytest.approx([parent - mean for parent, mean in losses])
-
-
-def test_a_free_rider_is_marked_and_ranks_last(result: RunResult) -> None:
+def test_a_free_rider_earns_less_than_every_honest_trainer(result: RunResult) -> None:
     *honest, last = result.contribution
     assert (last["attack"], last["rank"], last["updates"]) == ("free_rider", TRAINERS, ROUNDS)
-    assert last["replays"] > ROUNDS / 2
-    assert not any(row["replays"] for row in honest)
-    assert {row["trainer"] for row in result.updates if row["mark"] == "replay"} == {last["trainer"]}
+    assert abs(last["contribution"]) < honest[-1]["contribution"] / 10
 
 
-@pytest.mark.parametrize("loss", [1e30, -1e30])
-def test_the_size_of_a_lie_does_not_move_the_statement(result: RunResult, loss: float) -> None:
-    def lie(size: float) -> Callable[[Losses], Losses]:
-        def falsify(losses: Losses) -> Losses:
-            probed = tuple(encode_loss(size * (1 + place) ** 2) for place in range(len(losses.probed)))
-            return dataclasses.replace(losses, probed=probed, solo=(encode_loss(size),) * len(losses.solo))
+@pytest.mark.parametrize("sign", [1, -1])
+def test_the_size_of_a_lie_does_not_move_the_statement(result: RunResult, sign: int) -> None:
+    def lie(size: float) -> Callable[[Measurement], Measurement]:
+        return lambda own: dataclasses.replace(own, parent=encode_loss(size), novelties=(sign,) * len(own.scores))
 
-        return falsify
-
-    assert sum_blocks(result, lie(loss)) == pytest.approx(sum_blocks(result, lie(loss / 1e20)))
-
-
-def test_a_pass_whose_rejection_was_undone_does_not_count(result: RunResult) -> None:
-    block = next(block for block in result.blocks if len(block.body.passes) == 1)
-    (first,) = block.body.passes
-    losses = {key: dataclasses.replace(own, mean=0, probed=own.probed[1:]) for key, own in first.losses.items()}
-    tried = dataclasses.replace(first, weights=(0, *first.weights[1:]), probes=(0, *first.probes[1:]), losses=losses)
-    undone = dataclasses.replace(block, body=dataclasses.replace(block.body, passes=(first, tried)))
-    actual = [[item.values.tolist() for _, item in estimate_block(one)] for one in (block, undone)]
-    assert actual[0] == actual[1]
+    assert sum_blocks(result, lie(1e30)) == pytest.approx(sum_blocks(result, lie(1e20)))
 
 
 def test_an_absent_validator_leaves_finite_values(result: RunResult) -> None:
@@ -133,7 +83,7 @@ def test_an_absent_validator_leaves_finite_values(result: RunResult) -> None:
 def test_invalid_changed_losses(result: RunResult) -> None:
     def change(block: Block) -> Block:
         validator = result.state.genesis.validators[0]
-        return change_losses(block, validator, lambda losses: dataclasses.replace(losses, mean=0))
+        return change_losses(block, validator, lambda losses: dataclasses.replace(losses, model=0))
 
     with pytest.raises(VerificationError, match="scoring passes"):
         read_statement(ChangedReader(result, change))
@@ -192,7 +142,6 @@ def test_the_model_card_and_the_report_have_it(result: RunResult, tmp_path: Path
     assert main(["chain", "report", str(result.directory), "--out", str(tmp_path / "report")]) == 0
     page = (tmp_path / "report" / "report.html").read_text()
     assert 'aria-label="Contribution by trainer"' in page
-    assert "also marked as a replay" in page
     stated = json.loads((tmp_path / "report" / "report.json").read_text())["statement"]["contributions"]
     assert stated[0].items() <= best.items()
 
@@ -207,11 +156,16 @@ def sum_round(*passes: dict) -> list[float]:
 
 
 def test_a_block_without_a_step_credits_nothing():
-    assert sum_round(*[{"mean": 0.5, "model": 5.0}] * 2) == [0] * 5
+    assert sum_round(*[{"model": 5.0}] * 4) == [0] * 5
 
 
 def test_a_block_shares_the_gain_of_the_step_that_it_took():
     """The usual step diverged, and the short one lowered the loss from 1 to 0.75."""
-    values = sum_round({"mean": math.inf}, {"mean": 0.75})
+    values = sum_round({"model": math.inf}, {"model": 0.75})
     assert sum(values) == pytest.approx(0.25)
     assert max(map(abs, values)) < 1_000
+
+
+def test_a_round_is_divided_by_novelty_and_a_rise_of_the_loss_is_not():
+    assert sum_round({"scores": {0: 0.6}, "model": 0.5}) == pytest.approx([0.3, 0.05, 0.05, 0.05, 0.05])
+    assert sum_round({"model": 1.25}) == [0] * 5

@@ -28,7 +28,7 @@ from flobc.ops.doctor import check_notices, check_run
 from flobc.ports.telemetry import Meter
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Reason
 from flobc.protocol.consensus.state_machine import fold_log
-from flobc.protocol.messages import Fault, Mark, Treatment
+from flobc.protocol.messages import Fault, Treatment
 from flobc.protocol.roles.light_client import LightClient
 from flobc.runtime.metrics import ChainMetrics
 from flobc.runtime.participation_monitor import ShareReview
@@ -86,7 +86,6 @@ def test_honest_parties_that_are_alike_get_no_notice(honest: RunResult) -> None:
     ("changes", "kind", "cause"),
     [
         ({"share": 0, "reason": Reason.LOW_SCORE}, "left_out", "harm"),
-        ({"share": 0, "reason": Reason.LOW_TRUST, "mark": Mark.REPLAY}, "left_out", "replay"),
         ({"share": 0, "reason": Reason.FAULT, "fault": Fault.NON_FINITE}, "left_out", "fault"),
         ({"share": 0, "reason": Reason.DUPLICATE}, "left_out", "duplicate"),
         ({"share": 0, "treatment": Treatment.LEFT_OUT}, "left_out", "rule"),
@@ -144,10 +143,10 @@ def test_validators_with_other_labels_are_noticed() -> None:
     result = run(rounds=ROUNDS, partition="label:2", validator_partition="label:3", **OPTIONS | {"task": "digits:mlp"})
     (message,) = [row["message"] for row in result.notices if row["kind"] == "validators_differ"]
     assert "cannot tell different data from a lie" in message
-    assert "--lone-validator protects" in message
+    assert "55% of the others' progress (--lone-validator)" in message
 
 
-@pytest.mark.parametrize("lie", slow_except(["random", "inflation", "collusion"], "collusion"))
+@pytest.mark.parametrize("lie", slow_except(["inflation", "collusion"], "collusion"))
 def test_a_lying_validator_is_named(lie: str, tmp_path: Path) -> None:
     text = (
         "run: {trainers: 6, validators: 4, rounds: 6, sync: bsp}\n"
@@ -164,6 +163,7 @@ def test_the_operator_is_told(attacked: RunResult, capsys: pytest.CaptureFixture
     (row,) = attacked.notices
     assert (row["kind"], row["cause"]) == ("left_out", "harm")
     assert "trainer 5" in row["message"]
+    assert row["message"].endswith(f"Its score was negative in {ROUNDS} of these rounds.")
     assert attacked.directory is not None
     assert [(item.level, item.message) for item in check_run(attacked.directory)] == [("warning", row["message"])]
     assert main(["status", str(attacked.directory), "--json"]) == 0

@@ -1,4 +1,4 @@
-"""The stored chains and judgements pin the rules of this protocol version (CHAIN-31).
+"""The stored chains pin the rules of this protocol version (CHAIN-31).
 
 If one of these tests fails, a rule has changed, and existing chains no longer verify. Undo the change, or raise
 ``PROTOCOL_VERSION`` and make the chains again (CONTRIBUTING.md).
@@ -22,14 +22,12 @@ from flobc.chain.verification import verify_chain
 from flobc.errors import DataError
 from flobc.protocol.blocks import Backstop, Block, Closing, Reason
 from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis
-from flobc.protocol.messages import Mark
 from flobc.protocol.parameter_fields import CODECS
 from flobc.protocol.params import OPTIMIZERS, RULES
 from flobc.protocol.sync_schemes import SCHEMES
 from flobc.protocol.trust import POLICIES
 from tests.chains import make_chains
 from tests.support.served_chain import ServedChain
-from tests.vectors import make_judgements
 
 HEADS = json.loads((make_chains.FOLDER / "heads.json").read_text())
 CHAINS = {path.name.removesuffix(".flobc.zip"): path for path in make_chains.FOLDER.glob("*.flobc.zip")}
@@ -69,20 +67,11 @@ def test_the_stored_chains_contain_every_kind_of_judgement() -> None:
     decisions = [item for block in blocks for item in block.body.decisions]
     jointly = {item.reason for block in blocks if block.body.passes for item in block.body.decisions}
     assert jointly == set(Reason) - {Reason.DUPLICATE}
-    assert {item.mark for item in decisions} == set(Mark)
     assert {block.header.backstop for block in blocks} == set(Backstop)
     assert {block.header.closing for block in blocks} >= {Closing.COMPLETE, Closing.MAJORITY, Closing.DEADLINE}
     assert any(block.header.next_configuration for block in blocks)
     assert any(block.body.evidence for block in blocks)
     assert any(item.discount < 1 << 16 and item.is_aggregated for item in decisions)
-
-
-@pytest.mark.parametrize("rule", make_judgements.RULES)
-def test_judgements_equal_their_vectors(rule: str) -> None:
-    """JOINT-7, JOINT-8, JOINT-9, JOINT-10, TRUST-20."""
-    vectors = json.loads(make_judgements.PATH.read_text())
-    assert vectors["version"] == PROTOCOL_VERSION
-    assert [make_judgements.RULES[rule](case) for case in vectors[rule]] == [case["result"] for case in vectors[rule]]
 
 
 def test_a_chain_of_this_version_is_never_replaced(tmp_path: Path) -> None:

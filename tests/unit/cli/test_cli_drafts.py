@@ -10,8 +10,8 @@ from flobc.adapters.filesystem.key_files import create_key_file
 from flobc.adapters.filesystem.stores import FileModels
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.main import main
-from flobc.task_api.model_spec import read_training
 from flobc.protocol.genesis import get_chain_id
+from flobc.task_api.model_spec import read_training
 from tests.support.dialogue import identity
 
 TASK = ["--task", "synthetic:examples=50", "--quiet"]

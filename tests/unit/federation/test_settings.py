@@ -204,7 +204,7 @@ def test_every_way_in_gives_the_same_refusal(ways: WaysIn, tmp_path: Path, reque
         "trust=none trust_floor=50%",
         "preset=fedavg fault_penalty=10%",
         "preset=fedavg accept_tolerance=5%",
-        "scoring=alone lone_validator=outvoted",
+        "scoring=alone lone_validator=0%",
         "scoring=alone dp_epsilon=1 accept_tolerance=5%",
         "scoring=none max_regression=5%",
         "weight_by=equal claims_share=60%",

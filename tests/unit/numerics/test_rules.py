@@ -208,11 +208,13 @@ def test_one_enormous_variance_does_not_silence_a_neuron():
     layout = Layout(1, 1, 2)
     updates = [np.array([1.0, value], np.float32) for value in (2.0, 2.5, 3.0, 1e30)]
     for name in RULE_NAMES:
-        assert apply(RuleSpec(name, byzantine=0), updates, layout=layout).model[1] <= 12
+        assert apply(RuleSpec(name, byzantine=0), updates, layout=layout).model[1] <= 3
     weights = [2**20 // 10] * 3 + [2**20 * 7 // 10]  # as with a false claim of examples
-    assert apply(RuleSpec("weighted_mean"), updates, layout=layout, weights=weights).model[1] <= 12
+    assert apply(RuleSpec("weighted_mean"), updates, layout=layout, weights=weights).model[1] <= 3
     raw = [np.array([1.0, value], np.float32) for value in (6.4e9, 5e9, 7e9)]
-    assert apply(RuleSpec("weighted_mean"), raw, layout=layout).model[1] == pytest.approx(6.13e9, rel=0.01)
+    assert apply(RuleSpec("weighted_mean"), raw, layout=layout).model[1] == pytest.approx(6.4e9, rel=0.01)
+    unbounded = RuleSpec("weighted_mean", clips_statistics=False)
+    assert apply(unbounded, raw, layout=layout).model[1] == pytest.approx(6.13e9, rel=0.01)
 
 
 @pytest.mark.parametrize("name", ["krum", "multi_krum", "geometric_median", "centered_clipping"])

@@ -63,7 +63,7 @@ def test_the_old_validators_certify_the_change_and_the_new_ones_the_next_block()
     assert change.header.next_configuration == chain.state.configuration
     assert (after.header.chain, after.header.parent) == (change.header.chain, compute_header_digest(change.header))
     assert (after.header.configured_at, len(after.header.validators), len(after.certificate)) == (2, 7, 5)
-    assert len(after.body.passes[0].losses) == 7
+    assert len(after.body.passes[0].measurements) == 7
 
 
 def test_a_plan_needs_a_quorum_for_the_same_plan() -> None:

@@ -11,7 +11,6 @@ from examples.numpy_task import task
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.errors import UsageError
 from flobc.federation.genesis_builder import build_federation, state_budget
-from flobc.task_api.model_spec import read_training
 from flobc.node.chain_followers import Environment, Follower
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import TrainedUpdate, Training
@@ -26,6 +25,7 @@ from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.params import ChainParams, PrivacyParams
 from flobc.runtime.settings import TrainerSettings
+from flobc.task_api.model_spec import read_training
 from flobc.task_api.task import DataSource
 from flobc_trainer.task_setup import build_learning, load_task
 from tests.support.dialogue import Chain, build_genesis, build_params
