@@ -11,6 +11,7 @@ module, so they say the same. Notices have no effect on the chain.
 from __future__ import annotations
 
 import json
+import statistics
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -18,9 +19,7 @@ from typing import Literal, get_args
 
 from flobc.chain.block_checks import require_certified
 from flobc.protocol.blocks import EMPTY_BODY, FACTOR_ONE, Backstop, Block, Decision, Reason
-from flobc.protocol.genesis import get_fault_tolerance
 from flobc.protocol.identity import short_id
-from flobc.protocol.joint_scoring import compute_gains, is_lone
 from flobc.protocol.messages import Fault, Treatment
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ChainParams
@@ -37,6 +36,8 @@ FEWEST_BLOCKS = 3
 MAX_SHOWN = 5
 _SMALL_SHARE = 1 / 3
 """A share is small if it is below this part of the share that the trainer's examples would give."""
+_CLEAR_HARM = -0.5
+"""A score is disputed only if it is this far below 0, relative to the usual size. Small shards differ by chance."""
 
 _LEFT_OUT = {
     "harm": "they, or its earlier ones, did harm on the validators' data. Check its labels and "
@@ -69,8 +70,8 @@ class BlockSymptoms:
     """The findings of one block.
 
     ``left_out`` and ``small``: the causes for trainers without a share, or with a small one. ``served``: the trainers
-    with a usual share. ``opposed``: the trainers with a negative score. ``lone``: each validator that alone finds an
-    update useful (JOINT-7), with this update's trainer. ``is_scored``: whether validators assessed the block's model.
+    with a usual share. ``opposed``: the trainers with a negative score. ``disputes``: pairs of a validator and a
+    trainer whose update most other validators find harmful. ``is_scored``: whether validators assessed the block's model.
     """
 
     height: int
@@ -80,7 +81,7 @@ class BlockSymptoms:
     small: Mapping[bytes, str]
     served: tuple[bytes, ...]
     opposed: tuple[bytes, ...]
-    lone: tuple[tuple[bytes, bytes], ...]
+    disputes: tuple[tuple[bytes, bytes], ...]
 
 
 @dataclass(frozen=True)
@@ -115,8 +116,8 @@ def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
     has_backstop = block.header.backstop > Backstop.PLAIN_STEP  # a plain step is what FedAvg would take
     opposed = tuple(item.trainer for item in body.decisions if item.is_scored and item.score < 0)
     is_scored = bool(body.passes)
-    lone = _find_lone(block) if is_scored else ()
-    return BlockSymptoms(block.height, is_scored, has_backstop, left_out, small, served, opposed, lone)
+    disputes = _find_disputes(body) if is_scored else ()
+    return BlockSymptoms(block.height, is_scored, has_backstop, left_out, small, served, opposed, disputes)
 
 
 def encode_symptoms(signs: BlockSymptoms) -> str:
@@ -124,7 +125,7 @@ def encode_symptoms(signs: BlockSymptoms) -> str:
     causes = [
         {key.hex(): cause for key, cause in causes_by_key.items()} for causes_by_key in (signs.left_out, signs.small)
     ]
-    keys = [[key.hex() for key in group] for group in (signs.served, signs.opposed, *signs.lone)]
+    keys = [[key.hex() for key in group] for group in (signs.served, signs.opposed, *signs.disputes)]
     return json.dumps([signs.height, signs.is_scored, signs.has_backstop, causes, keys])
 
 
@@ -133,8 +134,8 @@ def decode_symptoms(text: str) -> BlockSymptoms:
     height, is_scored, has_backstop, causes, keys = json.loads(text)
     left_out, small = ({bytes.fromhex(key): cause for key, cause in causes_by_key.items()} for causes_by_key in causes)
     served, opposed, *pairs = (tuple(map(bytes.fromhex, group)) for group in keys)
-    lone = tuple((validator, trainer) for validator, trainer in pairs)
-    return BlockSymptoms(height, is_scored, has_backstop, left_out, small, served, opposed, lone)
+    disputes = tuple((validator, trainer) for validator, trainer in pairs)
+    return BlockSymptoms(height, is_scored, has_backstop, left_out, small, served, opposed, disputes)
 
 
 def _explain_exclusion(item: Decision) -> str | None:
@@ -175,22 +176,18 @@ def _find_small_shares(params: WeightParams, block: Block) -> dict[bytes, str]:
     return notices
 
 
-def _find_lone(block: Block) -> tuple[tuple[bytes, bytes], ...]:
-    """Return the validator and the trainer for each update that only this validator finds useful in the last pass."""
-    body = block.body
-    pairs = [(body.decisions[index], body.headers[index]) for index in body.scored]
-    lengths = [header.norm * item.discount * item.clip for item, header in pairs]
-    gains = {
-        key: compute_gains(own.scores, lengths, [True] * len(pairs))
-        for key, own in body.passes[-1].measurements.items()
-    }
-    faulty = get_fault_tolerance(len(block.header.validators))
-    lone = []
-    for place, (item, _) in enumerate(pairs):
-        ranked = sorted(((own[place], key) for key, own in gains.items()), reverse=True)
-        if is_lone([gain for gain, _ in ranked], faulty):
-            lone.append((ranked[0][1], item.trainer))
-    return tuple(lone)
+def _find_disputes(body: Body) -> tuple[tuple[bytes, bytes], ...]:
+    """Return each validator that finds an update useful although most others find it harmful, with its trainer."""
+    relative = {}
+    for key, own in body.passes[-1].measurements.items():
+        usual = statistics.median_high(map(abs, own.scores)) or 1
+        relative[key] = [score / usual for score in own.scores]
+    disputes = []
+    for place, index in enumerate(body.scored):
+        *lower, (highest, key) = sorted((own[place], key) for key, own in relative.items())
+        if len(lower) > 1 and highest >= 1 and statistics.median_high(lower)[0] <= _CLEAR_HARM:
+            disputes.append((key, body.decisions[index].trainer))
+    return tuple(disputes)
 
 
 def find_notices(params: ChainParams, recent: Sequence[BlockSymptoms]) -> list[Notice]:
@@ -205,18 +202,18 @@ def find_notices(params: ChainParams, recent: Sequence[BlockSymptoms]) -> list[N
             "this concerns all of them: the model has converged, or --learning-rate is too high."
         )
         notices.append(Notice("backstop", "regression", (), sentences))
-    counts = Counter(pair for signs in scored for pair in signs.lone)
-    lone = [pair for pair in counts if _is_repeated(counts[pair], len(scored))]
-    if lone:
-        trainers = sorted({short_id(trainer) for _, trainer in lone})
+    counts = Counter(pair for signs in scored for pair in signs.disputes)
+    disputes = [pair for pair in counts if _is_repeated(counts[pair], len(scored))]
+    if disputes:
+        trainers = sorted({short_id(trainer) for _, trainer in disputes})
         more = f" and {len(trainers) - MAX_SHOWN} more" if len(trainers) > MAX_SHOWN else ""
         sentences = (
-            f"Validators differ: in at least half of the last {len(scored)} rounds, {{}} alone found updates useful "
-            f"that the other validators found harmful (trainers: {', '.join(trainers[:MAX_SHOWN])}{more}). The votes "
-            "cannot tell different data from a lie. Such updates keep their weight while they undo at most "
+            f"Validators differ: in at least half of the last {len(scored)} rounds, {{}} found updates useful "
+            f"that most other validators found harmful (trainers: {', '.join(trainers[:MAX_SHOWN])}{more}). The votes "
+            "cannot tell different data from a lie. Updates that only one validator finds useful may undo up to "
             f"{params.scoring.lone_validator_ppm / PPM:.0%} of the others' progress (--lone-validator)."
         )
-        notices.append(Notice("validators_differ", "lone", tuple(sorted({key for key, _ in lone})), sentences))
+        notices.append(Notice("validators_differ", "dispute", tuple(sorted({key for key, _ in disputes})), sentences))
     return notices + _find_trainer_notices(recent)
 
 
@@ -231,7 +228,7 @@ def _find_trainer_notices(recent: Sequence[BlockSymptoms]) -> list[Notice]:
         kind: Kind = "left_out" if out.total() >= small.total() else "small_share"
         if kind == "left_out":
             ((cause, _),) = out.most_common(1)
-            what = f"were left out in {out.total()}"
+            what = f"were left out in {out.total()}" + (f" and had a small share in {small.total()}" if small else "")
             why = _LEFT_OUT[cause]
         else:
             ((cause, _),) = small.most_common(1)

@@ -100,10 +100,10 @@ def compute_evidence(
     >>> compute_evidence(ScoringParams(), scores, **shared)[2] > 0
     True
     """
-    rows = [compute_gains(own, lengths, is_established) for own in scores]
+    rows = [_compute_gains(own, lengths, is_established) for own in scores]
     ranked = [sorted(column, reverse=True) for column in zip(*rows, strict=True)]
     gains = [column[faulty] for column in ranked]
-    lone = [index for index, column in enumerate(ranked) if is_lone(column, faulty)]
+    lone = [index for index, column in enumerate(ranked) if column[0] >= PPM and column[faulty] < 0]
     progress = sum(weight * gain for weight, gain in zip(weights, gains, strict=True) if gain > 0)
     budget = progress * params.lone_validator_ppm // PPM
     if budget:
@@ -114,7 +114,7 @@ def compute_evidence(
     return [max(-MAX_HARM, min(gain, PPM)) for gain in gains]
 
 
-def compute_gains(scores: Sequence[int], lengths: Sequence[int], is_established: Sequence[bool]) -> list[int]:
+def _compute_gains(scores: Sequence[int], lengths: Sequence[int], is_established: Sequence[bool]) -> list[int]:
     """Return one validator's gain of each update, in 1e-6 of the usual size (JOINT-6).
 
     Only established trainers say what is usual, because anyone may bring a crowd of newcomers.
@@ -126,14 +126,6 @@ def compute_gains(scores: Sequence[int], lengths: Sequence[int], is_established:
     shared = min(0, _upper_median(usual))
     size = max(1, _upper_median(map(abs, usual)))
     return [(product - shared) * PPM // size for product in products]
-
-
-def is_lone(ranked: Sequence[int], faulty: int) -> bool:
-    """Return whether an update is useful for a validator, but harmful for all except ``faulty`` (JOINT-7).
-
-    ``ranked`` are the validators' gains of the update, from the highest on.
-    """
-    return ranked[0] >= PPM and ranked[faulty] < 0
 
 
 def has_settled(before: Sequence[int], after: Sequence[int]) -> bool:

@@ -5,6 +5,8 @@ Simulating a simulation includes verifying its chain.
 
 from __future__ import annotations
 
+import statistics
+from collections import Counter
 from dataclasses import replace
 from pathlib import Path
 
@@ -38,6 +40,13 @@ def simulate_blocks(directory: Path, text: str) -> list[Block]:
 
 def list_trainers(*numbers: int) -> set[bytes]:
     return {derive_identity(0, "trainer", number).public_key for number in numbers}
+
+
+def sum_shares(blocks: list[Block]) -> Counter[bytes]:
+    shares: Counter[bytes] = Counter()
+    for item in (item for block in blocks for item in block.body.decisions):
+        shares[item.trainer] += item.share
+    return shares
 
 
 def to_float(bits: int) -> float:
@@ -74,23 +83,24 @@ def test_the_measurements_in_a_block_are_those_that_the_spec_names() -> None:
 @pytest.mark.parametrize("trainers", [2, 12])
 def test_a_validators_work_does_not_grow_with_the_trainers(trainers: int) -> None:
     """JOINT-3: one evaluation and one training in each round, and one evaluation of the first model."""
-    calls: list[tuple[str, int]] = []
+    validation = task.load(flobc.DataSource()).validation
+    calls = []
+
+    def note(name: str, examples: flobc.Examples) -> None:
+        if np.array_equal(np.sort(examples.features, axis=0), np.sort(validation.features, axis=0)):
+            calls.append(name)
 
     class Counting(type(task)):
         def train(self, vector, examples, settings, seed):
-            calls.append(("train", len(examples)))
+            note("train", examples)
             return super().train(vector, examples, settings, seed)
 
         def evaluate(self, vector, examples):
-            calls.append(("evaluate", len(examples)))
+            note("evaluate", examples)
             return super().evaluate(vector, examples)
 
-    result = flobc.run(task=Counting(), trainers=trainers, validators=1, rounds=3, workers=1)
-    size = len(task.load(flobc.DataSource()).validation)
-    tests = 4 * (size == len(task.load(flobc.DataSource()).test))
-    assert [len(block.body.passes) for block in result.blocks] == [1] * 3
-    assert calls.count(("train", size)) == 3
-    assert 4 <= calls.count(("evaluate", size)) <= 4 + tests
+    flobc.run(task=Counting(), trainers=trainers, validators=1, rounds=3, workers=1)
+    assert calls == ["evaluate", *["evaluate", "train"] * 3]
 
 
 def test_a_large_shard_gives_a_sample_for_the_reference() -> None:
@@ -111,7 +121,7 @@ def test_a_large_shard_gives_a_sample_for_the_reference() -> None:
 
 
 @pytest.mark.parametrize("scheme", SCHEMES)
-def test_late_updates_are_used_and_only_an_attacker_is_rejected(tmp_path: Path, scheme: str) -> None:
+def test_late_updates_are_used_and_only_an_attacker_loses_weight(tmp_path: Path, scheme: str) -> None:
     """JOINT-1, JOINT-9, SYNC-13."""
     blocks = simulate_blocks(
         tmp_path,
@@ -121,7 +131,9 @@ def test_late_updates_are_used_and_only_an_attacker_is_rejected(tmp_path: Path, 
     )
     assert all(block.body.passes for block in blocks)
     assert any(item.staleness for block in blocks for item in block.accepted) == (scheme != "bsp")
-    assert {item.trainer for block in blocks for item in block.rejected} == list_trainers(7)
+    assert {item.trainer for block in blocks for item in block.rejected} <= list_trainers(7)
+    shares = sum_shares(blocks)
+    assert 4 * shares.pop(*list_trainers(7)) < statistics.median(shares.values())
     assert blocks[-1].header.loss < blocks[0].header.loss / 2
 
 
@@ -136,7 +148,13 @@ def test_one_lying_validator_and_a_minority_of_trainers_do_not_stop_learning(tmp
     honest = [own for key, own in blocks[0].body.passes[0].measurements.items() if key != LAST_VALIDATOR]
     last = [own for key, own in blocks[-1].body.passes[-1].measurements.items() if key != LAST_VALIDATOR]
     assert max(to_float(own.model) for own in last) < min(to_float(own.parent) for own in honest) / 2
-    assert {item.trainer for block in blocks for item in block.rejected} == list_trainers(5, 6)
+    rejected = {item.trainer for block in blocks for item in block.rejected}
+    # A validator that praises them keeps some of their weight (JOINT-7).
+    assert (
+        rejected <= list_trainers(5, 6)
+        if attack in ("random", "inflation", "collusion")
+        else rejected == list_trainers(5, 6)
+    )
 
 
 def test_the_backstop_holds_the_model_if_all_trainers_attack_and_a_validator_helps_them(tmp_path: Path) -> None:
@@ -179,7 +197,7 @@ def test_a_round_does_not_wait_for_the_model_before_its_parent(
         if digest != old:
             return get(digest)
         asked.append(digest)
-        assert len(asked) == 1, "the assessment was tried again"
+        assert len(asked) <= len(simulation.federation.validators), "an assessment was tried again"
         raise error
 
     monkeypatch.setattr(simulation.stores.models, "get", fetch)

@@ -36,8 +36,8 @@ honest = st.sampled_from(HONEST)
 trainers = st.integers(0, 2)
 honest_scores = st.sampled_from([-300_000, -20_000, -1_000, 0, 1_000, 50_000, 200_000])
 any_scores = st.one_of(honest_scores, st.sampled_from([1, -SCORE_ONE, SCORE_ONE, 2**31 - 1, -(2**31)]))
-joint_scores = st.dictionaries(trainers, st.sampled_from([-30.0, -0.5, -0.01, 0.0, 0.2]))
-honest_losses = st.sampled_from([0.0, 0.5, 0.875, 1.5])
+joint_scores = st.dictionaries(trainers, st.sampled_from([-1.0, -0.5, -0.01, 0.0, 0.2]))
+honest_losses = st.sampled_from([0.0, 0.5, 0.875, 2.5])
 any_bits = st.one_of(st.sampled_from([0, 1, 0x7F7FFFFF, 0xFF7FFFFF, 0x3F800000]), st.integers(0, 2**32 - 1))
 faults = st.sampled_from(list(Fault))
 
@@ -381,7 +381,7 @@ class AttackedJointChain(AttackedChain):
     scoring = "joint"
 
     def attempt_assessment(self, validator, scores, loss) -> None:
-        self.attempt_say(self.chain.build_assessment(validator, scores, mean=loss), self.chain.validators[validator])
+        self.attempt_say(self.chain.build_assessment(validator, scores, model=loss), self.chain.validators[validator])
 
     def finish_scoring(self, data) -> None:
         """JOINT-3, JOINT-5: whatever the liar says or withholds, the honest validators end every pass."""

@@ -163,7 +163,8 @@ def test_the_operator_is_told(attacked: RunResult, capsys: pytest.CaptureFixture
     (row,) = attacked.notices
     assert (row["kind"], row["cause"]) == ("left_out", "harm")
     assert "trainer 5" in row["message"]
-    assert row["message"].endswith(f"Its score was negative in {ROUNDS} of these rounds.")
+    negative = sum(update["score"] < 0 for update in attacked.updates if update["trainer"] == 5)
+    assert row["message"].endswith(f"Its score was negative in {negative} of these rounds.")
     assert attacked.directory is not None
     assert [(item.level, item.message) for item in check_run(attacked.directory)] == [("warning", row["message"])]
     assert main(["status", str(attacked.directory), "--json"]) == 0

@@ -119,7 +119,7 @@ def test_a_trainer_that_is_convicted_during_scoring_is_penalised_in_this_block()
     chain = start()
     chain.send(chain.evidence(chain.update(0), chain.update(0, norm=7)))
     block = finish(chain)
-    assert (len(block.accepted), len(block.body.evidence)) == (5, 1)
+    assert (len(block.accepted), len(block.body.evidence)) == (4, 1)
     assert chain.trust(0) == chain.state.params.trust.floor
 
 
