@@ -100,7 +100,7 @@ def test_a_validators_work_does_not_grow_with_the_trainers(trainers: int) -> Non
             return super().evaluate(vector, examples)
 
     flobc.run(task=Counting(), trainers=trainers, validators=1, rounds=3, workers=1)
-    assert calls == ["evaluate", *["evaluate", "train"] * 3]
+    assert calls == ["evaluate", *["evaluate", "train", "evaluate"] * 3]  # this task's training evaluates its result
 
 
 def test_a_large_shard_gives_a_sample_for_the_reference() -> None:
