@@ -16,11 +16,13 @@ if TYPE_CHECKING:
     from flobc.api import run, simulate, verify
     from flobc.attacks.byzantine_validators import FalseVotes, ValidatorAttack
     from flobc.attacks.poisoning import Attack, AttackerKnowledge, OmniscientAttack
+    from flobc.attacks.search_space import SearchRange
     from flobc.chain.verification import VerifyReport
     from flobc.config.run_settings import RunSettings
     from flobc.data.partitioning import split_three_ways
     from flobc.data.party_files import read_examples
     from flobc.errors import DataError, FlobcError, UsageError, VerificationError
+    from flobc.experiments.attack_search.search import AttackSearchResult, search_attacks
     from flobc.frameworks.pytorch.dataset_adapters import collect_examples
     from flobc.frameworks.pytorch.objectives import Objective
     from flobc.frameworks.pytorch.personalized_task import PersonalizedTask
@@ -68,6 +70,7 @@ if TYPE_CHECKING:
 __all__ = [
     "AdvisingTask",
     "Attack",
+    "AttackSearchResult",
     "AttackerKnowledge",
     "BatchedTask",
     "DataDependentTask",
@@ -96,6 +99,7 @@ __all__ = [
     "RunResult",
     "RunSettings",
     "Scored",
+    "SearchRange",
     "SerialTask",
     "SimulationResult",
     "Splits",
@@ -120,6 +124,7 @@ __all__ = [
     "get_task",
     "read_examples",
     "run",
+    "search_attacks",
     "simulate",
     "split_three_ways",
     "verify",

@@ -34,7 +34,7 @@ EXTRAS = {
         "pydantic_settings",
     ),
     "explorer": ("jinja2", "markupsafe", "starlette", "uvicorn"),
-    "operator": ("kubernetes", "markdown_it", "matplotlib", "scipy"),
+    "operator": ("kubernetes", "markdown_it", "matplotlib", "optuna", "scipy"),
     "flower": ("flwr",),
     "huggingface": ("transformers", "huggingface_hub", "peft", "timm"),
     "provenance": ("model_signing", "OpenSSL"),

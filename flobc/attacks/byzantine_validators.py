@@ -10,8 +10,10 @@ import hashlib
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
+from typing import ClassVar
 
 from flobc.attacks.registry import parse_spec
+from flobc.attacks.search_space import SearchRange, SearchSpace
 from flobc.config.attack_notation import AttackSpec, choose_attackers
 from flobc.config.resolved_settings import ResolvedSettings
 from flobc.federation.genesis_builder import Federation
@@ -91,6 +93,9 @@ class DelegatingScorer:
 
 class ValidatorAttack:
     """Base class of validators' attacks. Its methods change nothing; each attack overrides one or both of them."""
+
+    search_space: ClassVar[SearchSpace] = {}
+    """The values that ``search_attacks`` tries, by option, as for an ``Attack``."""
 
     def wrap_scorer(self, scorer: Scorer, who: AttackerContext) -> Scorer:
         """Return the scorer that replaces the honest one."""
@@ -256,36 +261,43 @@ class RandomScores(FalseVotes):
         return (bits % (2 * steps + 1) - steps) * who.score_step
 
 
-class Inflation(FalseVotes):
+@dataclass(frozen=True)
+class _PartialVotes(FalseVotes):
+    """Base class of attacks that take sides. Their highest score is the share ``size`` of the highest valid one."""
+
+    search_space: ClassVar[SearchSpace] = {"size": SearchRange(0.001, 1.0, log=True)}
+    size: float = 1.0
+
+    def _find_highest(self, who: AttackerContext) -> int:
+        return round(min(self.size, 1.0) * SCORE_ONE) // who.score_step * who.score_step
+
+
+class Inflation(_PartialVotes):
     """Gives attacking trainers the highest score for any update."""
 
     def choose_score(self, header: UpdateHeader, who: AttackerContext) -> int | None:
         """Return the highest score if the trainer is an attacker."""
-        return _find_highest(who) if header.trainer in who.trainers else None
+        return self._find_highest(who) if header.trainer in who.trainers else None
 
 
-class Deflation(FalseVotes):
+class Deflation(_PartialVotes):
     """Gives honest trainers the lowest score."""
 
     def choose_score(self, header: UpdateHeader, who: AttackerContext) -> int | None:
         """Return the lowest score if the trainer is honest."""
-        return None if header.trainer in who.trainers else -_find_highest(who)
+        return None if header.trainer in who.trainers else -self._find_highest(who)
 
 
-class Collusion(FalseVotes):
+class Collusion(_PartialVotes):
     """Gives attacking trainers the highest score and honest ones the lowest, and finds every model perfect."""
 
     def choose_score(self, header: UpdateHeader, who: AttackerContext) -> int | None:
         """Return the highest score for an attacker, and otherwise the lowest."""
-        return _find_highest(who) if header.trainer in who.trainers else -_find_highest(who)
+        return self._find_highest(who) if header.trainer in who.trainers else -self._find_highest(who)
 
     def falsify_model(self, losses: Losses) -> Losses:
         """Return losses that never ask for the backstop, and that mark no update."""
         return replace(losses, mean=encode_loss(0), model=encode_loss(0), marks=(Mark.NONE,) * len(losses.marks))
-
-
-def _find_highest(who: AttackerContext) -> int:
-    return SCORE_ONE // who.score_step * who.score_step
 
 
 @dataclass

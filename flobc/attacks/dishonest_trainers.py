@@ -8,7 +8,8 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from flobc.attacks.poisoning import Attack, AttackerKnowledge, Backdoor, LabelFlip, OmniscientAttack
+from flobc.attacks.adaptive import Adaptive
+from flobc.attacks.poisoning import Attack, AttackerKnowledge, Backdoor, LabelFlip, OmniscientAttack, with_claim
 from flobc.data.task_uri import list_classes
 from flobc.errors import FlobcError, PayloadFault, UsageError, describe_origin
 from flobc.federation.data_shards import Shards
@@ -24,6 +25,8 @@ from flobc.task_api.capabilities import ExplainedTask, has_capability
 from flobc.task_api.task import Examples, Task, Vector
 
 Know = Callable[[Train], AttackerKnowledge]
+_MAX_CLAIM = 2**64 - 1
+"""The largest number of examples that a header can hold."""
 
 
 def build_attacker(
@@ -78,6 +81,10 @@ class _AttackingMaker(UpdateMaker):
             with np.errstate(over="ignore"):
                 return np.ascontiguousarray(changed, np.float32)
 
+    def count_examples(self, examples: int) -> int:
+        with _naming(self.attack):
+            return min(max(1, int(self.attack.claim_examples(examples))), _MAX_CLAIM)
+
     def releases(self, header: UpdateHeader, state: ChainState) -> bool:
         can_wait = is_base_allowed(state.params.sync, header.base_height, state.height + 1)
         return not (self.attack.holds_back and can_wait)
@@ -95,10 +102,13 @@ def _naming(attack: Attack) -> Iterator[None]:
 
 
 def fit_attack(attack: Attack, task: Task, get_shards: Callable[[], Shards], index: int) -> Attack:
-    """Return trainer ``index``'s attack for the classes of the data, which its own shard may not all have.
+    """Return trainer ``index``'s attack for the whole data, such as for classes that its own shard lacks.
 
     **Raises** UsageError if the attack would teach a class that the model of a person's own data does not have.
     """
+    if isinstance(attack, Adaptive) and attack.cancel:  # vectors cancel only if their weights are equal
+        shards = get_shards()
+        return with_claim(attack, attack.claim * len(shards.trainers[-1]) / len(shards.trainers[index]))
     if not isinstance(attack, LabelFlip | Backdoor):
         return attack
     if has_capability(task, ExplainedTask):
@@ -112,4 +122,6 @@ def fit_attack(attack: Attack, task: Task, get_shards: Callable[[], Shards], ind
     else:
         shards = get_shards()
         count = int(max(part.labels.max(initial=0) for part in (shards.trainers[index], shards.test))) + 1
-    return replace(attack, classes=attack.classes or count) if isinstance(attack, LabelFlip) else attack
+    if isinstance(attack, LabelFlip):
+        return with_claim(replace(attack, classes=attack.classes or count), attack.claim)
+    return attack

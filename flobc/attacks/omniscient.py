@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from statistics import NormalDist
+from typing import ClassVar
 
 import numpy as np
 
 from flobc.attacks.poisoning import AttackerKnowledge, OmniscientAttack, add_noise, scale
+from flobc.attacks.search_space import SearchRange, SearchSpace
 from flobc.task_api.task import Vector
 
 _CERTAIN = 0.999
@@ -26,12 +28,13 @@ class LittleIsEnough(OmniscientAttack):
     **Source**: Baruch, Baruch and Goldberg, NeurIPS 2019 (arXiv 1902.06156), algorithm 3.
     """
 
+    search_space: ClassVar[SearchSpace] = {"z": SearchRange(0.1, 10.0, log=True)}
     z: float = 0.0
 
     def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
         """Return mu - z * sigma."""
         mean, deviation = _describe(known)
-        return _disguise(mean - np.float32(self.z or self._find_z(known)) * deviation, rng)
+        return disguise(mean - np.float32(self.z or self._find_z(known)) * deviation, rng)
 
     def _find_z(self, known: AttackerKnowledge) -> float:
         honest = len(known.honest)
@@ -48,11 +51,12 @@ class InnerProduct(OmniscientAttack):
     2019 (arXiv 1903.03936), inner product manipulation.
     """
 
+    search_space: ClassVar[SearchSpace] = {"epsilon": SearchRange(0.05, 20.0, log=True)}
     epsilon: float = 0.5
 
     def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
         """Return -epsilon * mu."""
-        return _disguise(scale(_describe(known)[0], -self.epsilon), rng)
+        return disguise(scale(_describe(known)[0], -self.epsilon), rng)
 
 
 @dataclass(frozen=True)
@@ -77,7 +81,7 @@ class MinMax(OmniscientAttack):
         def is_hidden(gamma: float) -> bool:
             return bool((lengths + 2 * gamma * along + gamma * gamma * width).max() <= limit)
 
-        return _disguise(mean - np.float32(_find_largest(is_hidden)) * deviation, rng)
+        return disguise(mean - np.float32(_find_largest(is_hidden)) * deviation, rng)
 
 
 @dataclass(frozen=True)
@@ -103,10 +107,10 @@ class FreeRider(OmniscientAttack):
 
     def forge(self, delta: Vector, known: AttackerKnowledge, rng: np.random.Generator, index: int) -> Vector:
         """Return the last step + N(0, std^2)."""
-        return _disguise(known.last_step, rng, self.std)
+        return disguise(known.last_step, rng, self.std)
 
 
-def _disguise(update: Vector, rng: np.random.Generator, std: float = 1e-6) -> Vector:
+def disguise(update: Vector, rng: np.random.Generator, std: float = 1e-6) -> Vector:
     """Add a little noise to an update, because the chain accepts only one of several identical updates."""
     return add_noise(update, std, rng)
 

@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import copy
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import Any, ClassVar, TypeVar
 
 import numpy as np
 import numpy.typing as npt
 
+from flobc.attacks.search_space import SearchRange, SearchSpace
 from flobc.errors import UsageError
-from flobc.task_api.task import Examples, Vector, map_arrays
+from flobc.numerics.flat_vectors import Layout
+from flobc.task_api.task import Examples, TrainSettings, Vector, map_arrays
+
+A = TypeVar("A", bound="Attack")
 
 
 class Attack:
     """Base class of attacks by trainers. By itself it changes nothing; an attack overrides one of the methods.
 
     The arguments of a subclass are its options, as in ``--attack mine:Shrink:factor=0.1@0.3``. One object serves all
-    its attackers, on several threads, so draw random numbers only from ``rng``.
+    its attackers, on several threads, so draw random numbers only from ``rng``. Every attack also takes the option
+    ``claim``, which multiplies the number of examples that the trainer states.
 
     Examples:
         >>> import numpy as np
@@ -36,6 +42,16 @@ class Attack:
     """Whether the trainer delays each update for as long as the chain still accepts it."""
     is_absent: ClassVar[bool] = False
     """Whether the trainer never trains."""
+    search_space: ClassVar[SearchSpace] = {}
+    """The values that ``search_attacks`` tries, by option: a ``SearchRange``, or a sequence of choices."""
+    search_starts: ClassVar[Sequence[Mapping[str, object]]] = ({},)
+    """The options of known strong attacks, which a search tries first. Missing options have their defaults."""
+    claim: float = 1.0
+    """The factor of ``claim_examples``."""
+
+    def claim_examples(self, examples: int) -> int:
+        """Return the number of examples that the update's header states. ``examples`` is the true number."""
+        return round(self.claim * examples)
 
     def poison_examples(self, examples: Examples, rng: np.random.Generator) -> Examples:
         """Return the examples to train on."""
@@ -46,6 +62,13 @@ class Attack:
         return delta
 
 
+def with_claim(attack: A, claim: float) -> A:
+    """Return a copy of an attack with another ``claim``."""
+    claiming = copy.copy(attack)
+    object.__setattr__(claiming, "claim", claim)  # the attack may be a frozen dataclass
+    return claiming
+
+
 @dataclass(frozen=True)
 class AttackerKnowledge:
     """The data that an attacker with full knowledge uses to forge an update.
@@ -54,11 +77,31 @@ class AttackerKnowledge:
         honest: Updates of honest trainers that started from the same model, (D,) each. There is at least one.
         attackers: The number of attacking trainers.
         last_step: How the last block changed the model, (D,); zeros before the first block.
+        base: The model from which the updates start, (D,).
+        first: The chain's first model, (D,).
+        round: The number of the round that trains from ``base``, from 1.
+        rounds: The number of rounds of the run.
+        layout: Coordinates below ``layout.trained`` are trained parameters. Running means follow up to
+            ``layout.signed``, and then running variances.
+        examples: The true examples of the attackers together.
+        settings: How honest trainers train in this round.
+        train: ``train(start, examples, settings)`` returns by how much a training changes the model ``start``, (D,).
+        once: ``once(name, compute)`` returns ``compute()``. Attackers that give the same name in a round share one
+            result, so they must not change it.
     """
 
     honest: Sequence[Vector]
     attackers: int
     last_step: Vector
+    base: Vector
+    first: Vector
+    round: int
+    rounds: int
+    layout: Layout
+    examples: Examples
+    settings: TrainSettings
+    train: Callable[[Vector, Examples, TrainSettings], Vector]
+    once: Callable[[str, Callable[[], Any]], Any]
 
 
 class OmniscientAttack(Attack):
@@ -89,6 +132,7 @@ class LabelFlip(Attack):
     ``classes`` = 0 means as many as the data has.
     """
 
+    search_space: ClassVar[SearchSpace] = {"rate": SearchRange(0.1, 1.0)}
     classes: int = 0
     rate: float = 1.0
 
@@ -166,6 +210,7 @@ def _over(chosen: np.ndarray, features: np.ndarray) -> np.ndarray:
 class Gaussian(Attack):
     """Adds normally distributed noise with the standard deviation ``std`` to the update."""
 
+    search_space: ClassVar[SearchSpace] = {"std": SearchRange(0.001, 1.0, log=True)}
     std: float = 0.05
 
     def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
@@ -212,6 +257,7 @@ class NoiseStep(Attack):
 class SignFlip(Attack):
     """Publishes the negative update, times ``factor``."""
 
+    search_space: ClassVar[SearchSpace] = {"factor": SearchRange(0.05, 20.0, log=True)}
     factor: float = 1.0
 
     def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import inspect
 import math
 from collections.abc import Collection, Mapping
 from typing import TypeVar
 
+from flobc.attacks.adaptive import Adaptive, FalseStatistics
 from flobc.attacks.omniscient import Copycat, FreeRider, InnerProduct, LittleIsEnough, MinMax
 from flobc.attacks.poisoning import (
     Absent,
@@ -20,6 +22,7 @@ from flobc.attacks.poisoning import (
     SignFlip,
     StalePumping,
     Zero,
+    with_claim,
 )
 from flobc.config.attack_notation import AttackSpec, choose_attackers, split_share
 from flobc.config.resolved_settings import ResolvedSettings
@@ -43,14 +46,25 @@ ATTACKS: dict[str, type[Attack]] = {
     "alie": LittleIsEnough,
     "ipm": InnerProduct,
     "min_max": MinMax,
+    "adaptive": Adaptive,
+    "false_statistics": FalseStatistics,
     "stale_pumping": StalePumping,
     "absent": Absent,
 }
 
 
 def parse_attack(text: str) -> AttackSpec[Attack]:
-    """Parse an attack that trainers can use. **Raises** UsageError like ``parse_spec``."""
-    return parse_spec(text, ATTACKS, Attack, "attack")
+    """Parse an attack that trainers can use, with the option ``claim``. **Raises** UsageError like ``parse_spec``."""
+    spec = split_share(text)
+    name, kind, options = find_attack(spec.attack, ATTACKS, Attack, "attack")
+    parts = options.split(",")
+    claims = [part for part in parts if part.partition("=")[0] == "claim"]
+    if not claims or "claim" in inspect.signature(kind).parameters:
+        return parse_spec(text, ATTACKS, Attack, "attack")
+    claim = read_arguments(",".join(claims), lambda claim=1.0: claim, f"attack {name}", minimum=0)["claim"]
+    others = ",".join(part for part in parts if part not in claims)
+    attack = parse_spec(f"{name}:{others}", ATTACKS, Attack, "attack").attack
+    return AttackSpec(with_claim(attack, claim), spec.fraction)
 
 
 def build_attacks(settings: ResolvedSettings) -> dict[int, Attack]:
@@ -64,15 +78,21 @@ def parse_spec(text: str, shipped: Mapping[str, type[A]], base: type[A], what: s
     **Raises** UsageError that names the invalid part and the most similar valid name.
     """
     spec = split_share(text)
-    name, _, options = spec.attack.partition(":")
+    name, kind, options = find_attack(spec.attack, shipped, base, what)
+    minimum = 0 if name in shipped else -math.inf  # all options of shipped attacks are sizes
+    return AttackSpec(kind(**read_arguments(options, kind, f"{what} {name}", minimum=minimum)), spec.fraction)
+
+
+def find_attack(text: str, shipped: Mapping[str, type[A]], base: type[A], what: str) -> tuple[str, type[A], str]:
+    """Return the name, the class and the options in ``NAME:key=value,key=value``. **Raises** UsageError."""
+    name, _, options = text.partition(":")
     kind = shipped.get(name)
     if kind is None:
-        name, options = split_arguments(spec.attack)
+        name, options = split_arguments(text)
         kind = load_plugin(find_source(name, ATTACK_GROUP, what, shipped))
     if not (isinstance(kind, type) and issubclass(kind, base)):
         raise UsageError(f"The {what} {name} is not a subclass of flobc.{base.__name__}; see docs/plugins.md.")
-    minimum = 0 if name in shipped else -math.inf  # all options of shipped attacks are sizes
-    return AttackSpec(kind(**read_arguments(options, kind, f"{what} {name}", minimum=minimum)), spec.fraction)
+    return name, kind, options
 
 
 def compute_attack_digest(text: str, shipped: Collection[str]) -> bytes:

@@ -43,7 +43,7 @@ SECTIONS = {
         LazyCommand(
             "ops",
             "flobc.cli.commands.ops:ops",
-            "build-image | check-rule | scale | load-test | trace | backup | restore | rebuild-ledger",
+            "build-image | check-rule | search-attacks | scale | load-test | trace | backup | restore | rebuild-ledger",
         ),
     ),
     "Learn with other organisations": (

@@ -144,7 +144,7 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
     vectors = [result.vector for result in results]
     del results  # so that each vector is freed as soon as it is encoded
     return [
-        replace(_finish_training(coding, base, training, vectors.pop(0)), state=state, examples=count)
+        replace(finish_training(coding, base, training, vectors.pop(0)), state=state, examples=count)
         for training, state, count in zip(trainings, states, counts, strict=True)
     ]
 
@@ -162,7 +162,7 @@ def _train_with_state(task: Task, base: Vector, training: Training) -> tuple[Tra
     return cast(StatefulTask, task).train_with_state(*arguments, **feedback)
 
 
-def _finish_training(coding: UpdateCoding, base: Vector, training: Training, vector: Vector) -> TrainedUpdate:
+def finish_training(coding: UpdateCoding, base: Vector, training: Training, vector: Vector) -> TrainedUpdate:
     """Return a trained vector together with its update.
 
     The update is None if ``training`` does not request one, or if the numbers cannot be encoded.

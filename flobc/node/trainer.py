@@ -90,6 +90,10 @@ class UpdateMaker:
         """Return the update to sign after a training from ``base`` (D,), or None. This runs on a worker thread."""
         return trained.update
 
+    def count_examples(self, examples: int) -> int:
+        """Return the number of examples that the header states. ``examples`` is the true number."""
+        return examples
+
     def releases(self, header: UpdateHeader, state: ChainState) -> bool:
         """Return whether a signed update is published now. If not, the trainer asks again when the state changes."""
         return True
@@ -338,7 +342,7 @@ class TrainerNode:
             trainer=member.identity.public_key,
             base_height=duty.base_height,
             k=duty.k,
-            num_examples=trained.examples or len(member.shard),
+            num_examples=member.maker.count_examples(trained.examples or len(member.shard)),
             codec=state.params.codec,
             norm=made.norm,
             payload_root=merkle_root(digests),

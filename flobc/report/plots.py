@@ -70,7 +70,8 @@ class AxisLabels:
 class Line:
     """One line of a panel. ``intervals`` has the ends of each point's confidence interval, or None.
 
-    With ``bars``, each point has its own error bar. Otherwise the intervals form a band along the line.
+    With ``bars``, each point has its own error bar. Otherwise the intervals form a band along the line. Without
+    ``is_joined``, only the points are drawn.
     """
 
     name: str
@@ -78,6 +79,7 @@ class Line:
     ys: Sequence[float]
     intervals: Sequence[tuple[float, float] | None] = ()
     bars: bool = False
+    is_joined: bool = True
 
 
 @dataclass(frozen=True)
@@ -167,6 +169,9 @@ def _draw_line(axes: Axes, line: Line, index: int) -> None:
     colour = f"C{index % 10}"
     dash = _DASHES[index // 10 % len(_DASHES)]
     marker = _MARKERS[index % len(_MARKERS)]
+    if not line.is_joined:
+        axes.plot(line.xs, line.ys, marker, markersize=5, color=colour, label=line.name)
+        return
     ends = [end or (y, y) for end, y in zip(line.intervals or [None] * len(line.xs), line.ys, strict=True)]
     if line.bars:
         style = f"{marker}{dash}"

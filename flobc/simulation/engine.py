@@ -71,7 +71,8 @@ class EngineDeps:
     """The parts of which a simulation is built: members, data, stores and an observer.
 
     ``workers``: number of worker threads, 0 for one per core. ``computing``: a task that trains and scores instead of
-    the federation's task, for example in other processes.
+    the federation's task, for example in other processes. ``tests_from``: the models before this height are not tested,
+    except the first and the last.
     """
 
     federation: Federation
@@ -80,6 +81,7 @@ class EngineDeps:
     observer: Observer
     workers: int = 0
     computing: Task | None = None
+    tests_from: int = 0
 
 
 class SimulationEngine:
@@ -175,9 +177,8 @@ class SimulationEngine:
         shards = self._deps.shards
         seed = self._settings.seed
         stores = self._deps.stores
-        attackers = self.attacks.keys()
         oracle = HonestUpdateOracle(
-            self._engine, federation, shards.trainers.__getitem__, stores.blocks, seed, attackers, stores.noise_key
+            self._engine, federation, shards.trainers.__getitem__, stores.blocks, seed, self.attacks, stores.noise_key
         )
 
         def wrap(member: TrainerSpec, learning: TrainerContext) -> TrainerSpec:
@@ -202,7 +203,7 @@ class SimulationEngine:
             wrap=wrap,
             clock=self.clock,
             speeds=self.speeds,
-            pool=TrainingPool(self._engine, self.clock, is_virtual=self._is_virtual),
+            pool=TrainingPool(self._engine, self.clock, is_virtual=self._is_virtual, training=oracle),
             publish=self._publish,
             ask_to_join=self._ask_to_join,
             build_join=self._build_join,
@@ -389,6 +390,8 @@ class SimulationEngine:
     def _test_model(self) -> None:
         """Measure the newest model on the test set. Trainers and validators never get this data."""
         height = self.state.height
+        if 0 < height < min(self._deps.tests_from, self._rounds):
+            return
         task = self._engine.task
         test = self._deps.shards.test
         vector = self._engine.get_model(self.state.head.header.model)

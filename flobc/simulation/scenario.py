@@ -29,6 +29,14 @@ _RunParameters = build_model("RunParameters", _list_parameters("preset", FEDERAT
 _TrainingParameters = build_model("TrainingParameters", _list_parameters(TRAINING))
 
 
+def find_key(parameter: str) -> str | None:
+    """Return the key under which a scenario holds a parameter of the chain, such as ``run.sync``, or None."""
+    if parameter in ("partition", "validator_partition", "data_dir"):
+        return f"data.{'directory' if parameter == 'data_dir' else parameter}"
+    sections = {"run": _RunParameters, "training": _TrainingParameters}
+    return next((f"{name}.{parameter}" for name, model in sections.items() if parameter in model.model_fields), None)
+
+
 class RunScenario(_RunParameters):  # type: ignore[misc,valid-type]  # mypy cannot follow a generated base class
     """The section ``run``: the parameters of ``flobc run`` for task, members and chain, and the following keys."""
 

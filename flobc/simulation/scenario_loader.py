@@ -13,19 +13,16 @@ from flobc.attacks.registry import build_attacks
 from flobc.config import yaml_loader
 from flobc.config.attack_notation import choose_attackers
 from flobc.config.file_validation import read_model
-from flobc.config.parameters import PARAMETERS, TRAINING, Given
+from flobc.config.parameters import Given
 from flobc.config.resolved_settings import ResolvedSettings
 from flobc.config.yaml_loader import SourceFile, parse_document
 from flobc.errors import ParameterError, UsageError
 from flobc.federation.settings import resolve
 from flobc.protocol.parameter_fields import PPM
 from flobc.simulation.network import Node
-from flobc.simulation.scenario import EventScenario, PartitionScenario, RateScenario, Scenario
+from flobc.simulation.scenario import EventScenario, PartitionScenario, RateScenario, Scenario, find_key
 from flobc.task_api.task import Task
 from flobc.text_formatting import show_count
-
-_KEYS = {"partition": "data.partition", "validator_partition": "data.validator_partition"}
-"""The keys of the parameters that are neither in the section ``run`` nor in ``training``."""
 
 
 def check_scenario(scenario: Scenario, settings: ResolvedSettings, source: SourceFile) -> None:
@@ -180,7 +177,7 @@ def check_simulation(
         settings, _ = resolve(given, task, purpose="simulation")
     except ParameterError as error:
         name = error.parameter.partition(".")[0]
-        key = _KEYS.get(name) or f"{'training' if PARAMETERS[name].group == TRAINING else 'run'}.{name}"
+        key = find_key(name) or f"run.{name}"
         raise source.build_error(key, f"cannot be applied: {error}") from error
     check_scenario(scenario, settings, source)
     return SimulationSpec(scenario, settings)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from flobc.node.batched_training import Finish, train_jointly
+from flobc.node.batched_training import Finish, TrainingEngine, train_jointly
 from flobc.node.chain_followers import Environment, Follower
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.local_update import Training
@@ -62,10 +62,19 @@ class TrainingPool:
 
     Which trainings are computed together depends only on virtual time. So the result is the same with any number of
     threads. Models that do not profit from joint training are trained separately on all threads. With a real-time
-    clock, each training starts at once. All methods run on the simulation's loop.
+    clock, each training starts at once. All methods run on the simulation's loop. ``training`` trains instead of
+    ``engine``.
     """
 
-    def __init__(self, engine: LearningEngine, clock: Scheduler, *, is_virtual: bool = True) -> None:
+    def __init__(
+        self,
+        engine: LearningEngine,
+        clock: Scheduler,
+        *,
+        is_virtual: bool = True,
+        training: TrainingEngine | None = None,
+    ) -> None:
+        self._training = training or engine
         self._is_virtual = is_virtual
         self._engine = engine
         self._clock = clock
@@ -134,7 +143,7 @@ class TrainingPool:
 
         self._clock.submit(
             "train",
-            lambda: train_jointly(self._engine, trainings, finishes),
+            lambda: train_jointly(self._training, trainings, finishes),
             first_ms - self._clock.now_ms,
             hand_out,
         )

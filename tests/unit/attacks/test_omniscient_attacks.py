@@ -6,14 +6,7 @@ import pytest
 from flobc.attacks.poisoning import AttackerKnowledge, Backdoor, OmniscientAttack
 from flobc.attacks.registry import parse_attack
 from flobc.task_api.task import Examples
-
-SIZE = 500
-
-
-def build_knowledge(honest: int = 7, attackers: int = 3) -> AttackerKnowledge:
-    generator = np.random.default_rng(1)
-    updates = [generator.normal(0.3, 1, SIZE).astype(np.float32) for _ in range(honest)]
-    return AttackerKnowledge(updates, attackers, generator.normal(0, 1, SIZE).astype(np.float32))
+from tests.support.attacker_knowledge import SIZE, build_knowledge
 
 
 def forge(text: str, known: AttackerKnowledge, index: int = 0) -> np.ndarray:
