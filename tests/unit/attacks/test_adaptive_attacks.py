@@ -1,6 +1,7 @@
 """Each option of the attacks that a search tunes does what docs/adversary.md says."""
 
 from collections import Counter
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -137,10 +138,11 @@ def list_claims(*attacks: str) -> list[int]:
     return [claims[identity.public_key] for identity in result.federation.trainers]
 
 
-def test_every_attack_can_claim_more_examples() -> None:
+def test_every_attack_can_claim_more_examples(tmp_path: Path) -> None:
+    (tmp_path / "plain.py").write_text("import flobc\nclass Plain(flobc.Attack): pass\n")
     true = list_claims()
     assert len(set(true[-3:])) == 3
-    attacks = ("label_flip:claim=3,rate=0.5@0.1", "flobc.attacks.poisoning:Attack:claim=5@0.1")
+    attacks = ("label_flip:claim=3,rate=0.5@0.1", f"{tmp_path}/plain.py:Plain:claim=5@0.1")
     assert list_claims(*attacks) == [*true[:4], 5 * true[4], 3 * true[5]]
     assert list_claims("adaptive:cancel=1,claim=2@0.5") == true[:3] + [2 * true[5]] * 3
 

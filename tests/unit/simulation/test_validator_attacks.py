@@ -121,6 +121,7 @@ def test_random_scores_are_votes_that_the_chain_counts() -> None:
     ("attack", "friend", "rival"),
     [
         (Inflation(), (1_000_000, Fault.NONE), (7_000, Fault.NONE)),
+        (Inflation(size=0.0257), (25_000, Fault.NONE), (7_000, Fault.NONE)),
         (Deflation(), (-1_000_000, Fault.NON_FINITE), (-1_000_000, Fault.NONE)),
     ],
 )
