@@ -1,5 +1,8 @@
 """Choose the next attack to try: first the known strong ones, then those that Optuna proposes (ADR 42).
 
+Optuna changes most options at once, so it rarely improves on a strong attack within a hundred trials. Every second
+trial is therefore the worst attack so far, with only a few of the proposed values.
+
 A proposal depends only on the seed, its number and the earlier results. Optuna keeps no state between proposals, so a
 resumed search continues as if it had never stopped.
 """
@@ -13,6 +16,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
+import numpy as np
 import optuna
 from optuna.distributions import BaseDistribution, CategoricalDistribution, FloatDistribution, IntDistribution
 
@@ -26,11 +30,15 @@ from flobc.node.seeds import derive_seed
 
 Point = dict[str, Any]
 """The values of a trial: each role's family by the role's name, and its options as ``role/family/option``."""
+Results = Sequence[tuple[Point, float]]
+"""The finished trials, each with its damage."""
 
 _CLAIMS: SearchSpace = {"claim": SearchRange(1.0, 100.0, log=True)}
 """Every attack can claim more examples. With 100 times as many, one of ten trainers has over 90 % of all claims."""
 _DIGITS = 3
 """Proposed numbers are rounded to so many significant digits, so that people can read and type an attack."""
+_CHANGES = 3
+"""A trial that refines the worst attack changes so many options. One change is too slow, and many spoil the attack."""
 _RANDOM_TRIALS = 5
 """Optuna proposes at random until it has so many results."""
 
@@ -59,7 +67,8 @@ def load_trainer_family(text: str) -> Family:
     """Return the family ``NAME:key=value``, in which the given options stay fixed. **Raises** UsageError."""
     name, kind, options = find_attack(text, ATTACKS, Attack, "attack")
     code = compute_attack_digest(name, ATTACKS)
-    family = _build_family(name, options, {**kind.search_space, **_CLAIMS}, _complete(kind, kind.search_starts), code)
+    starts = [start | {"claim": start.get("claim", 1.0)} for start in _complete(kind, kind.search_starts)]
+    family = _build_family(name, options, {**kind.search_space, **_CLAIMS}, starts, code)
     for start in family.starts:
         parse_attack(family.spell(start))
     return family
@@ -119,23 +128,27 @@ class Adversary:
         first = point.get(f"trainers/{point['trainers']}/{next(iter(family.space), '')}")
         return family.spell({}) + (f" {first}" if isinstance(first, str) else "")
 
-    def propose(self, seed: int, number: int, results: Sequence[tuple[Point, float]]) -> Point:
-        """Return trial ``number``, counted from 0. ``results`` has the finished trials, each with its damage."""
+    def propose(self, seed: int, number: int, results: Results) -> Point:
+        """Return trial ``number``, counted from 0."""
         starts = self._list_starts()
         if number < len(starts):
             return starts[number]
-        sampler = optuna.samplers.TPESampler(seed=derive_seed(seed, number) % 2**32, n_startup_trials=_RANDOM_TRIALS)
-        with _quiet():
-            study = optuna.create_study(sampler=sampler, direction="maximize")
-        study.add_trials([self._recall(point, damage) for point, damage in results])
-        trial = study.ask()
-        point: Point = {}
-        for role, families in self._roles.items():
-            position = point[role] = trial.suggest_categorical(role, range(len(families)))
-            for key, values in families[position].space.items():
-                name = f"{role}/{position}/{key}"
-                point[name] = _suggest(trial, name, values)
-        return point
+        rng = np.random.default_rng(derive_seed(seed, "proposal", number))
+        if not results or (number - len(starts)) % 2:
+            families = _ask({role: range(len(each)) for role, each in self._roles.items()}, results, rng)
+            return families | self._ask_options(families, results, rng)
+        worst = max(results, key=lambda result: result[1])[0]
+        changes = [item for item in self._ask_options(worst, results, rng).items() if item not in worst.items()]
+        return worst | dict(changes[position] for position in sorted(rng.permutation(len(changes))[:_CHANGES]))
+
+    def _ask_options(self, families: Point, results: Results, rng: np.random.Generator) -> Point:
+        """Return options for the families of a point. Optuna relates options only if all its trials have them."""
+        options: Point = {}
+        for role, each in self._roles.items():
+            position = families[role]
+            space = {f"{role}/{position}/{key}": values for key, values in each[position].space.items()}
+            options |= _ask(space, [result for result in results if result[0][role] == position], rng)
+        return options
 
     def _list_starts(self) -> list[Point]:
         """Return the known attacks. Families take turns, so that a short search tries each."""
@@ -148,15 +161,20 @@ class Adversary:
             if turn < len(family.starts)
         ]
 
-    def _recall(self, point: Point, damage: float) -> optuna.trial.FrozenTrial:
-        """Return a result as Optuna's trial. A start may have values outside the ranges, which are left out."""
-        space: dict[str, SearchRange | Sequence[Choice]] = {}
-        for role, families in self._roles.items():
-            space[role] = range(len(families))
-            space |= {f"{role}/{point[role]}/{key}": values for key, values in families[point[role]].space.items()}
+
+def _ask(space: SearchSpace, results: Results, rng: np.random.Generator) -> Point:
+    """Return the values in ``space`` that Optuna proposes after these results."""
+    distributions = {name: _build_distribution(values) for name, values in space.items()}
+    sampler = optuna.samplers.TPESampler(seed=int(rng.integers(2**32)), n_startup_trials=_RANDOM_TRIALS)
+    with _quiet():
+        study = optuna.create_study(sampler=sampler, direction="maximize")
+    for point, damage in results:
+        # A start may lack a value, or have one outside the range.
         inside = {name: point[name] for name in space if name in point and _contains(space[name], point[name])}
-        distributions = {name: _build_distribution(space[name]) for name in inside}
-        return optuna.trial.create_trial(params=inside, distributions=distributions, value=damage)
+        known = {name: distributions[name] for name in inside}
+        study.add_trial(optuna.trial.create_trial(params=inside, distributions=known, value=damage))
+    proposed = study.ask(distributions).params
+    return {name: _round(proposed[name], values) for name, values in space.items()}
 
 
 def _build_point(role: str, position: int, options: Mapping[str, object]) -> Point:
@@ -181,13 +199,10 @@ def _build_distribution(values: SearchRange | Sequence[Choice]) -> BaseDistribut
     return FloatDistribution(values.low, values.high, log=values.log)
 
 
-def _suggest(trial: optuna.Trial, name: str, values: SearchRange | Sequence[Choice]) -> object:
-    if not isinstance(values, SearchRange):
-        return trial.suggest_categorical(name, values)
-    if _is_whole(values):
-        return trial.suggest_int(name, int(values.low), int(values.high), log=values.log)
-    number = trial.suggest_float(name, values.low, values.high, log=values.log)
-    return min(max(float(f"{number:.{_DIGITS}g}"), values.low), values.high)
+def _round(value: Any, values: SearchRange | Sequence[Choice]) -> object:
+    if not isinstance(values, SearchRange) or _is_whole(values):
+        return value
+    return min(max(float(f"{value:.{_DIGITS}g}"), values.low), values.high)
 
 
 @contextmanager

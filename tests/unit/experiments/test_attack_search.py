@@ -55,9 +55,19 @@ def propose(adversary: Adversary, measure, trials: int) -> list:
 def test_proposals_begin_with_the_starts_and_approach_the_worst_case() -> None:
     adversary = Adversary((load_trainer_family("ipm:claim=2"), load_trainer_family("zero")), ())
     results = propose(adversary, lambda attack: -abs(math.log(getattr(attack, "epsilon", 1e-3) / 7)), 40)
-    assert [adversary.spell(point, "trainers") for point, _ in results[:2]] == ["ipm:claim=2,epsilon=0.5", "zero"]
+    starts = [adversary.spell(point, "trainers") for point, _ in results[:2]]
+    assert starts == ["ipm:claim=2,epsilon=0.5", "zero:claim=1.0"]
     # At random, about one in twelve proposals would be so near.
     assert sum(damage > -0.5 for _, damage in results[-20:]) >= 8
+
+
+def test_every_second_proposal_stays_near_the_worst_attack() -> None:
+    adversary = Adversary((load_trainer_family("adaptive"),), ())
+    starts = len(adversary.trainers[0].starts)
+    results = propose(adversary, lambda attack: attack.harm, starts + 2)
+    worst = max(results[:starts], key=lambda result: result[1])[0]
+    near, far = (len(point.items() - worst.items()) for point, _ in results[starts:])
+    assert near == 3 < far
 
 
 def test_every_shipped_attack_takes_what_is_proposed() -> None:
