@@ -85,6 +85,8 @@ class Comparison:
             "baseline": round(self.metric.measure(self.baseline), 6),
             "weight": round(self.attacked.weight, 4),
             "notices": len(self.attacked.notices),
+            "named": self.attacked.named,
+            "accused": self.attacked.accused,
             "stopped": self.attacked.stopped,
             "attack": self.run.attack,
             "validator_attack": self.run.validator_attack,
@@ -143,13 +145,15 @@ def _describe_worst(chain: str, finding: Finding) -> list[str]:
     false_alarms = sum(bool(each.baseline.notices) for each in finding.repeated)
     return [
         "# The worst attack that the search found\n",
-        f"{chain} Each figure is the loss against the same run with the attackers absent and all validators honest, in "
+        f"{chain} Each figure is what is lost against the same run with absent attackers and honest validators, in "
         f"{worst.metric.unit} on the test set, as a mean of the last {LAST_ROUNDS} rounds.\n",
         f"**The worst attack costs {show_damage(finding.damage)}**, as a mean of {seeds} that the search did not use. "
         f"In the search it cost {show_damage(finding.found.damage)}. Attacks that were not tried may cost more.\n",
         f"- Trainers: `{run.attack}`",
         f"- Validators: {f'`{run.validator_attack}`' if run.validator_attack else 'honest'}",
-        f"- Runs with a notice: {finding.noticed} of {len(finding.repeated)}; without the attackers: {false_alarms}\n",
+        f"- Runs with a notice: {finding.noticed} of {len(finding.repeated)}",
+        f"- Runs in which a notice names an attacker: {sum(bool(each.attacked.named) for each in finding.repeated)}",
+        f"- Baselines with a notice: {false_alarms}\n",
         f"`flobc simulate {WORST}` repeats its worst run, which has the seed {run.seed}.\n",
         *(f"> {sentence}\n" for sentence in (worst.attacked.stopped, *worst.attacked.notices) if sentence),
         "![The worst attack and the baseline](curves.png)\n",
@@ -178,7 +182,7 @@ def _describe_search(trials: Sequence[Comparison], findings: Sequence[Finding]) 
         f"The search ran {show_count(len(trials), 'trial')} with the seed {trials[0].run.seed}. The chain stopped "
         f"early in {stopped} of them. [trials.csv](trials.csv) has each trial, and "
         "[confirmations.csv](confirmations.csv) each repetition.\n",
-        "![The loss in each trial](trials.png)",
+        "![The damage in each trial](trials.png)",
     ]
 
 
@@ -188,7 +192,7 @@ def _draw_trials(directory: Path, trials: Sequence[Comparison]) -> None:
         Line(name, [each.number for each in group], [each.damage for each in group], is_joined=False)
         for name, group in groups.items()
     )
-    labels = AxisLabels("The loss in each trial", "trial", f"lost ({trials[0].metric.unit})", whole_x=True)
+    labels = AxisLabels("The damage in each trial", "trial", f"lost ({trials[0].metric.unit})", whole_x=True)
     draw_lines(labels, [Panel("", lines)], directory / "trials")
 
 

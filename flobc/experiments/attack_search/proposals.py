@@ -1,7 +1,7 @@
 """Choose the next attack to try: first the known strong ones, then those that Optuna proposes (ADR 42).
 
-Optuna changes most options at once, so it rarely improves on a strong attack within a hundred trials. Every second
-trial is therefore the worst attack so far, with only a few of the proposed values.
+Optuna changes most options at once, and one wrong option can spoil a strong attack. So every second trial is the worst
+attack so far, with only a few of the proposed values.
 
 A proposal depends only on the seed, its number and the earlier results. Optuna keeps no state between proposals, so a
 resumed search continues as if it had never stopped.

@@ -13,6 +13,7 @@ import cloudpickle  # type: ignore[import-untyped]
 
 from flobc.chain.problem_notices import WINDOW, NoticeWatch
 from flobc.chain.round_observers import Observer
+from flobc.config.attack_notation import choose_attackers, split_share
 from flobc.config.yaml_loader import build_node, merge, parse_document, write_node
 from flobc.errors import FlobcError, UsageError
 from flobc.federation.data_shards import Shards, build_shards
@@ -54,6 +55,8 @@ class Outcome:
         tests: The loss and the metrics of each of these models.
         weight: The attackers' share of a round's weight, as a mean over all rounds.
         notices: The notices about the last rounds, as ``flobc run`` prints them.
+        named: How many attackers these notices name, trainers and validators together.
+        accused: How many honest members they name.
         stopped: Why the chain stopped before its last round, or no text.
         seconds: How long the run took.
     """
@@ -62,6 +65,8 @@ class Outcome:
     tests: list[dict[str, float]]
     weight: float
     notices: list[str]
+    named: int
+    accused: int
     stopped: str
     seconds: float
 
@@ -116,12 +121,19 @@ class Simulator:
         attackers = {federation.trainers[index].public_key for index in engine.attacks}
         shares = sum(item.share for block in blocks for item in block.body.decisions if item.trainer in attackers)
         notices = NoticeWatch(engine.state.params, blocks[-WINDOW:]).list_notices()
+        parties = {key for notice in notices for key in notice.parties}
+        lies = map(split_share, simulation.scenario.attacks.validators)
+        liars = {
+            federation.validators[at].public_key for at in choose_attackers(lies, settings.validators, "validator")
+        }
         tests = dict(sorted(engine.collector.tests.items()))
         return Outcome(
             heights=list(tests),
             tests=[test.values for test in tests.values()],
             weight=shares / WEIGHT_ONE / max(1, len(blocks)),
             notices=[notice.describe(names) for notice in notices],
+            named=len(parties & (attackers | liars)),
+            accused=len(parties - attackers - liars),
             stopped=stopped,
             seconds=time.monotonic() - started_s,
         )

@@ -63,9 +63,9 @@ class AttackSearchResult:
     """What ``search_attacks`` returns. docs/adversary.md describes the columns of its tables.
 
     Attributes:
-        unit: What losses are measured in: points of accuracy, or the task's first metric.
-        lost: The mean loss by the worst attack, with seeds that the search did not use.
-        lost_in_search: The loss by the same attack in the search.
+        unit: What the damage is measured in: points of accuracy, or the task's first metric.
+        lost: The mean damage of the worst attack, with seeds that the search did not use.
+        lost_in_search: The damage of the same attack in the search.
         attack: The trainers' attack, as for ``--attack``.
         validator_attack: The validators' attack, or no text if they are honest.
         noticed: How many of its runs with other seeds gave a notice.

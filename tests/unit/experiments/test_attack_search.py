@@ -8,9 +8,10 @@ from pathlib import Path
 from statistics import fmean
 
 import pytest
+from torch import nn
 
 from examples.numpy_task import SoftmaxRegression, task
-from flobc import Evaluation, search_attacks, simulate
+from flobc import Evaluation, TorchTask, TrainSettings, search_attacks, simulate
 from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS, parse_validator_attack
 from flobc.attacks.registry import ATTACKS, parse_attack
 from flobc.cli.main import main
@@ -88,7 +89,7 @@ def test_every_shipped_attack_takes_what_is_proposed() -> None:
     ],
 )
 def test_the_first_metric_counts_in_the_direction_in_which_training_moves_it(first, last, expected) -> None:
-    metric = choose_metric(Outcome([0, 1], [{"loss": 2.0} | first, {"loss": 1.0} | last], 0, [], "", 0))
+    metric = choose_metric(Outcome([0, 1], [{"loss": 2.0} | first, {"loss": 1.0} | last], 0, [], 0, 0, "", 0))
     assert (metric.name, metric.sign) == expected
 
 
@@ -155,6 +156,17 @@ def test_a_chain_that_liars_stop_is_a_result(tmp_path: Path) -> None:
     assert found.validator_attack == "silent@0.5"
     assert "stopped at height 0" in found.trials[0]["stopped"]
     assert found.lost > 20
+
+
+@pytest.mark.slow
+def test_false_statistics_are_searched_if_the_model_has_statistics(tmp_path: Path) -> None:
+    def build() -> nn.Module:
+        return nn.Sequential(nn.Linear(2, 8), nn.BatchNorm1d(8), nn.ReLU(), nn.Linear(8, 3))
+
+    normalising = TorchTask("normalising", build, task.load, TrainSettings(learning_rate=0.1))
+    found = search_attacks(task=normalising, out=tmp_path, **CHAIN | {"trials": 4})
+    assert [row["family"] for row in found.trials] == ["adaptive rollback", "false_statistics"] * 2
+    assert found.trials[3]["lost"] > 20
 
 
 @pytest.mark.slow
