@@ -81,7 +81,7 @@ def up(
     if rounds:  # 0 means no end, and no privacy budget can last for that
         given = {**given, "rounds": rounds}
     if is_run_directory(root):
-        require_same(root, given, ledgers, together)
+        require_same(root, given, ledgers, together, keep_blocks, forget_updates=forget_updates)
     else:
         create_system(root, *resolve(given, purpose="system"), ledgers or 1)
     try:
@@ -116,7 +116,9 @@ def up(
     console.answer(data, "\n".join(lines))
 
 
-def require_same(root: Path, given: Given, ledgers: int | None, together: int | None) -> None:
+def require_same(
+    root: Path, given: Given, ledgers: int | None, together: int | None, keep_blocks: int | None, *, forget_updates: bool
+) -> None:
     """Check that a stored system has the requested settings. **Raises** UsageError."""
     if not (root / "nodes").is_dir():
         raise UsageError(f"The directory {root} holds a run of flobc run, not a system; choose another --dir.")
@@ -124,13 +126,17 @@ def require_same(root: Path, given: Given, ledgers: int | None, together: int | 
     if not is_system_directory(root):
         return
     plan = load_plan(root)
-    if ledgers not in (None, 1, len(plan.ledgers)):
+    if ledgers not in (None, len(plan.ledgers)):
         raise UsageError(f"The system in {root} has {show_count(len(plan.ledgers), 'ledger')}; leave --ledgers out.")
-    if together not in (None, 1, plan.trainers_per_process):
+    if together not in (None, plan.trainers_per_process):
         raise UsageError(
             f"The system in {root} has {show_count(plan.trainers_per_process, 'trainer')} in a process; "
             "leave --trainers-per-process out."
         )
+    if keep_blocks not in (None, plan.keep_blocks):
+        raise UsageError(f"The system in {root} keeps {plan.keep_blocks or 'all'} blocks; leave --keep-blocks out.")
+    if forget_updates and plan.keeps_updates:
+        raise UsageError(f"The system in {root} keeps its updates; leave --forget-updates out.")
 
 
 @command(example="down --dir chain")

@@ -7,7 +7,9 @@ import pytest
 
 from flobc.adapters.filesystem.key_files import create_key_file, load_key_file
 from flobc.adapters.filesystem.stores import FileModels
+from flobc.chain.local_system_directory import SystemPlan, save_plan
 from flobc.chain.run_directory import load_genesis, load_settings
+from flobc.cli.commands import up_down
 from flobc.cli.main import main
 from flobc.protocol.genesis import get_chain_id
 
@@ -85,3 +87,14 @@ def test_a_system_that_could_not_run_is_not_begun(
     assert main(["up", "--dir", str(root), "--task", "synthetic", *options]) == 2
     assert why in capsys.readouterr().err
     assert not root.exists()
+
+
+@pytest.mark.parametrize("option", ["--ledgers 1", "--trainers-per-process 1", "--keep-blocks 5", "--forget-updates"])
+def test_invalid_option_that_only_the_first_start_of_a_system_applies(
+    option: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(up_down, "start_system", lambda *_, **__: pytest.fail("the option was ignored"))
+    assert main(["genesis", "new", "--dir", str(tmp_path), *SMALL]) == 0
+    save_plan(tmp_path, SystemPlan("kafka:1", "redis:1", ("a:1", "b:1"), ("c:1",), 3, trainers_per_process=2))
+    assert main(["up", "--dir", str(tmp_path), *option.split()]) == 2
+    assert f"leave {option.split()[0]} out" in capsys.readouterr().err
