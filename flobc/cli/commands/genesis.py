@@ -94,10 +94,11 @@ def new(
     given = add_own_data(given, own, counts_trainers=draft is None)  # the trainers of a draft are its keys
     if rounds is not None:
         given = {**given, "rounds": rounds}
-    if "rounds" in given and given.keys().isdisjoint(("dp_epsilon", "schedule")):
+    ends_schedule = given.get("schedule", "constant") != "constant" and "schedule_rounds" not in given
+    if "rounds" in given and not (given.get("dp_epsilon") or ends_schedule):
         raise UsageError(
-            "flobc genesis new takes --rounds only with --dp-epsilon or --schedule, because flobc up sets when "
-            "services stop training; leave it out."
+            "flobc genesis new takes --rounds only for --dp-epsilon, or as the length of a --schedule that changes the "
+            "rate, because flobc up sets when services stop training; leave it out."
         )
     settings, task = resolve(given, purpose="system")
     if operator is not None:

@@ -98,3 +98,19 @@ def test_invalid_option_that_only_the_first_start_of_a_system_applies(
     save_plan(tmp_path, SystemPlan("kafka:1", "redis:1", ("a:1", "b:1"), ("c:1",), 3, trainers_per_process=2))
     assert main(["up", "--dir", str(tmp_path), *option.split()]) == 2
     assert f"leave {option.split()[0]} out" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("options", "code"),
+    [
+        ("--schedule constant", 2),
+        ("--schedule linear --schedule-rounds 9", 2),
+        ("--dp-epsilon 0", 2),
+        ("--schedule linear", 0),
+    ],
+)
+def test_a_genesis_takes_rounds_only_if_something_follows_from_them(
+    options: str, code: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["genesis", "new", "--dir", str(tmp_path), *SMALL, "--rounds", "5", *options.split()]) == code
+    assert ("takes --rounds only" in capsys.readouterr().err) == bool(code)
