@@ -62,9 +62,14 @@ def derive_noise(values: Given) -> Given:
     return {"dp_noise_multiplier": ceil(noise * MICRO)}
 
 
+def derive_scoring(values: Given) -> Given:
+    """Return the values that suit the scores of private updates."""
+    return {"scoring.step": min(values["scoring.step"], _SCORE_STEP)}
+
+
 def derive_training(values: Given, asked: Given, *, has_end: bool) -> Given:
     """Return the values that suit private training. The rate falls only with a budget and a last round."""
-    derived: dict[str, Any] = {**_FIXED, "scoring.step": min(values["scoring.step"], _SCORE_STEP)}
+    derived: dict[str, Any] = {**_FIXED, **derive_scoring(values)}
     derived["server_optimizer"] = "none"  # the learning rate and its schedule were chosen without one
     if _find_table(values["task"]):
         derived["dp_clip"] = round(TABLE_CLIP * MICRO)

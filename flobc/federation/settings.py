@@ -303,6 +303,11 @@ def change_params(params: ChainParams, given: Given) -> ChainParams:
     before = ResolvedSettings(params=params)
     values = _Values(before)
     values.apply(asked, GIVEN)
+    # A new rule has brought the defaults of its arguments, but no plan may change the scale (CHAIN-13).
+    derived = {"scoring.scale": params.scoring.probe_shift}
+    if params.privacy.noise and values.by_name["scoring"] != params.scoring.mode:
+        derived |= privacy_defaults.derive_scoring(values.by_name)
+    values.apply({name: value for name, value in derived.items() if name not in asked}, "the chain")
     _require_read(values, asked)
     return write_values(before, values.by_name).params
 

@@ -315,6 +315,15 @@ def test_a_rule_brings_its_own_values_and_takes_them_away_again() -> None:
         change_params(ChainParams(), parse_parameters(["run", "--majority-ratio", "50%"]))
 
 
+def test_a_plan_that_scores_alone_keeps_what_suits_the_chain() -> None:
+    """CHAIN-13, PRIV-18."""
+    private = resolve_keywords(dp_epsilon=2).params
+    assert change_params(private, {"scoring": "alone"}) == resolve_keywords(dp_epsilon=2, scoring="alone").params
+    assert change_params(private, {"scoring": "alone:step=1%"}).scoring.score_step == 10_000
+    joint = change_params(resolve_keywords(scoring="alone:scale=1").params, {"scoring": "joint"})
+    assert change_params(joint, {"scoring": "alone"}).scoring.probe_shift == 0
+
+
 def test_the_declared_defaults_are_the_default_preset() -> None:
     assert resolve_keywords().params == ChainParams()
 
