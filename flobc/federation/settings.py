@@ -50,7 +50,8 @@ from flobc.tasks import get_task
 DEFAULT = "default"
 TASK = "the task"
 GIVEN = "given"
-"""Three of the sources of a value."""
+_MODEL = "follows from the model"
+"""Four of the sources of a value."""
 
 COMPRESS_FROM = 500_000
 """From this number of trained parameters on, an update of ``int16`` has a megabyte, and ``auto`` compresses more."""
@@ -87,24 +88,52 @@ def resolve(
         >>> settings.params.privacy.noise > 0, settings.sources["dp_noise_multiplier"]
         (True, 'follows from --dp-epsilon')
     """
-    asked = _expand(given) | ({} if task is None else {"task": task.name})
-    for name in asked:
-        if reason := PARAMETERS[name].declared.refused.get(purpose):
-            raise ParameterError(name, f"{PARAMETERS[name].flag} has no effect here, because {reason}; leave it out.")
+    asked = _read_request(given, purpose) | ({} if task is None else {"task": task.name})
     if directory is not None and is_run_directory(directory):
         validate_no_simulation(directory)
         stored = load_settings(directory, load_genesis(directory).params)
-        values, task = _continue(stored, asked, task, directory, purpose)
+        values = _continue(stored, asked, task, directory, purpose)
+        load_own_rules(stored.params)
+        task = _load_task(stored.task) if task is None else task
+        _ask_task(task, stored.trainers, asked)
     else:
         stored = ResolvedSettings()
         values, task = _begin(asked, task, purpose)
+    return Resolution(_finish(stored, values, asked, purpose), task)
+
+
+def resolve_stored(given: Given, directory: Path) -> ResolvedSettings:
+    """Return the settings with which a stored run would continue, without importing the code that it names.
+
+    So unlike ``resolve``, this does not notice a value that the task ignores. **Raises** like ``resolve``.
+    """
+    asked = _read_request(given, "run")
+    validate_no_simulation(directory)
+    genesis = load_genesis(directory)
+    stored = load_settings(directory, genesis.params)
+    settings = _finish(stored, _continue(stored, asked, None, directory, "run"), asked, "run")
+    sources = {"codec": _MODEL, "chunk_size": _MODEL, **settings.sources}
+    return dataclasses.replace(settings, chunk_size=genesis.model.chunk_size, sources=sources)
+
+
+def _read_request(given: Given, purpose: Purpose) -> dict[str, Any]:
+    """Return the user's values as a chain holds them. **Raises** ParameterError if one does not serve the purpose."""
+    asked = _expand(given)
+    for name in asked:
+        if reason := PARAMETERS[name].declared.refused.get(purpose):
+            raise ParameterError(name, f"{PARAMETERS[name].flag} has no effect here, because {reason}; leave it out.")
+    return asked
+
+
+def _finish(stored: ResolvedSettings, values: _Values, asked: Given, purpose: Purpose) -> ResolvedSettings:
+    """Return the values as settings. **Raises** ParameterError if one has no effect, or the budget is too small."""
     _require_read(values, asked)
     if purpose != "system" or "rounds" in asked:  # otherwise services train until their budget is spent
         privacy_defaults.validate_budget(values.by_name)
     settings = dataclasses.replace(write_values(stored, values.by_name), sources=values.sources)
     if purpose == "simulation" and settings.params.admission.mode == "invite":
         settings = set_members(settings, operator=derive_operator(settings.seed).public_key)
-    return Resolution(settings, task)
+    return settings
 
 
 def _expand(given: Given) -> dict[str, Any]:
@@ -264,8 +293,8 @@ def _validate_combination(values: Given, asked: Given, purpose: Purpose) -> None
 
 def _continue(
     stored: ResolvedSettings, asked: dict[str, Any], task: Task | None, directory: Path, purpose: Purpose
-) -> tuple[_Values, Task]:
-    """Return the values with which a stored chain continues, and its task."""
+) -> _Values:
+    """Return the values with which a stored chain continues."""
     values = _Values(stored)
     if "task" in asked and stored.params.privacy.noise and task is None:
         asked = {**asked, "task": privacy_defaults.choose_private_task(asked["task"])}
@@ -284,10 +313,7 @@ def _continue(
                 f"{item.flag} {item.show(value)}; leave {item.flag} out to resume it, or choose another --dir{anew}.",
             )
     values.apply({name: value for name, value in asked.items() if PARAMETERS[name].node}, GIVEN)
-    load_own_rules(stored.params)
-    task = _load_task(stored.task) if task is None else task
-    _ask_task(task, stored.trainers, asked)
-    return values, task
+    return values
 
 
 def _require_read(values: _Values, asked: Given) -> None:
@@ -359,7 +385,7 @@ def fit_to_model(settings: ResolvedSettings, task: Task, model: ModelSpec) -> Re
     has_few_statistics = model.size - model.count("train") <= CHUNK_SIZE
     fitting = SPARSE_CHUNK_SIZE if params.codec == "sparse" and has_few_statistics else CHUNK_SIZE
     is_open = {"codec": settings.params.codec == AUTO, "chunk_size": not settings.chunk_size}
-    sources = {**settings.sources, **{name: "follows from the model" for name in is_open if is_open[name]}}
+    sources = {**settings.sources, **{name: _MODEL for name in is_open if is_open[name]}}
     return dataclasses.replace(settings, params=params, chunk_size=settings.chunk_size or fitting, sources=sources)
 
 

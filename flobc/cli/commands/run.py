@@ -61,8 +61,7 @@ from flobc.config.value_types import text
 from flobc.errors import DataError, UsageError
 from flobc.extras import require_extras
 from flobc.federation.genesis_builder import build_federation
-from flobc.federation.settings import describe_settings, fit_to_model, resolve
-from flobc.federation.stored_encoding import restore_encoding
+from flobc.federation.settings import describe_settings, fit_to_model, resolve, resolve_stored
 from flobc.process_memory import keep_freed_memory
 from flobc.protocol.blocks import Reason, compute_header_digest
 from flobc.simulation.run_result import Row, RunResult
@@ -179,11 +178,14 @@ def run(
 
 
 def print_settings(given: Given, root: Path | None, console: Console) -> None:
-    """Print the values with which a run would begin or continue. This builds the model, because the codec needs it."""
-    settings, task = resolve(given, directory=root)
-    build_attacks(settings)
-    restore_encoding(root, task)
-    rows = describe_settings(build_federation(settings, task).settings)
+    """Print the values with which a run would begin or continue. No code that a directory names is imported."""
+    if root is not None and is_run_directory(root):
+        settings = resolve_stored(given, root)
+    else:
+        settings, task = resolve(given)
+        build_attacks(settings)
+        settings = build_federation(settings, task).settings  # the codec follows from the model
+    rows = describe_settings(settings)
     console.answer({"settings": rows}, table=(tuple(rows[0]), [tuple(row.values()) for row in rows]))
 
 

@@ -3,6 +3,7 @@
 import ast
 import dataclasses
 import json
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -23,6 +24,7 @@ from flobc.federation.presets import PRESETS
 from flobc.federation.settings import change_params, resolve
 from flobc.ops.load_test.plan import read_plan
 from flobc.ops.local.system import create_system
+from flobc.protocol import plugin_rules
 from flobc.protocol.params import ChainParams
 from tests.support.chart import get_pod, refuse, render
 from tests.support.command_line import parse_parameters
@@ -304,6 +306,20 @@ def test_a_run_prints_each_value_with_its_source_and_does_not_train(ways: WaysIn
     assert {"parameter": "dp_epsilon", "value": "2", "source": "given"} in rows
     assert not {"batch_size", "majority_ratio", "max_joins"} & {row["parameter"] for row in rows}
     assert flobc.run(dp_epsilon=2, **SMALL).settings == rows
+
+
+def test_showing_a_stored_run_imports_none_of_its_code(
+    ways: WaysIn, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("shown_task.py").write_text("from examples.numpy_task import task\n")
+    Path("shown_rule.py").write_text("def lowest(updates, weights):\n    return updates.min(axis=0)\n")
+    result = flobc.run(task="shown_task.py", aggregator="shown_rule:lowest", rounds=1, directory="run")
+    for name in ("shown_task", "shown_rule"):
+        Path(f"{name}.py").write_text("raise RuntimeError('imported')\n")
+        monkeypatch.delitem(sys.modules, name)
+    monkeypatch.setattr(plugin_rules, "_functions", {})
+    assert json.loads(ways.call("run", "--dir", "run", "--show-settings", "--json"))["settings"] == result.settings
 
 
 def test_a_rule_brings_its_own_values_and_takes_them_away_again() -> None:
