@@ -129,9 +129,10 @@ def write_context(context: Path, folder: Path, code: Code, files: Sequence[Path]
     for file in files:
         (context / "task" / file).parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(folder / file, context / "task" / file)
-    # One file instead of all that it includes; nodes compute the same digest from it.
-    beside = context / "task" / os.path.relpath(code.folder, folder) / "requirements.txt"
-    beside.write_text("".join(f"{line}\n" for line in read_requirements(code.folder)), "utf-8")
+    # The digest of a task or a rule covers the requirements beside it. One file stands for all that it includes.
+    for inner in {parent for file in files if file.suffix == ".py" or file.name == PROJECT for parent in file.parents}:
+        if lines := read_requirements(folder / inner):
+            (context / "task" / inner / "requirements.txt").write_text("".join(f"{line}\n" for line in lines), "utf-8")
     make_readable(context)
 
 

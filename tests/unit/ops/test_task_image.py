@@ -14,6 +14,7 @@ from flobc.cli.main import EXIT_USAGE, main
 from flobc.ops.task_image.context import find_code, list_files, list_requirements, write_context
 from flobc.ops.task_image.trial import Measurement
 from flobc.ops.task_image.values import MIB, build_values
+from flobc.plugins import require_code
 from flobc.tasks.task_code import find_task_code
 from tests.support.chart import ROOT, get_pod, render
 from tools import sizing
@@ -67,6 +68,19 @@ def test_only_code_and_named_files_enter_the_image(folder: Path, tmp_path: Path)
     in_image = find_task_code(task, inside)
     assert in_image is not None
     assert in_image.compute_digest() == code.compute_digest()
+
+
+@pytest.mark.parametrize("rule", ["median:rule", "rules/median.py:rule"])
+def test_a_rule_in_the_folder_has_its_digest_in_the_image(folder: Path, tmp_path: Path, rule: str) -> None:
+    """CHAIN-32."""
+    (folder / "rules").mkdir()
+    for name in ("median.py", "rules/median.py"):
+        (folder / name).write_text("def rule(updates, weights): ...\n")
+    (folder / "rules" / "requirements.txt").write_text("-r ../base.txt\n")
+    _, code = find_code(folder, None)
+    write_context(tmp_path / "context", folder, code, list_files(folder, code, [], None))
+    in_image = require_code(rule, tmp_path / "context" / "task")
+    assert in_image.compute_digest() == require_code(rule, folder).compute_digest()
 
 
 def test_pip_gets_the_packages_of_flobc_but_never_flobc_itself(folder: Path) -> None:
