@@ -88,3 +88,9 @@ def test_a_new_project_trains_and_its_test_passes(tmp_path: Path, capsys: pytest
     assert get_task(str(tmp_path / "heart" / "task.py")).name == "heart"
     assert main(["init", str(tmp_path / "heart")]) == 2
     assert "never overwritten" in capsys.readouterr().err
+
+
+def test_a_new_project_never_asks_a_package_index_for_flobc(tmp_path: Path) -> None:
+    assert main(["init", str(tmp_path / "heart")]) == 0
+    assert "flobc" not in (tmp_path / "heart" / "requirements.txt").read_text()
+    assert "pip install 'path/to/flobc[torch]'" in (tmp_path / "heart" / "README.md").read_text()

@@ -11,7 +11,6 @@ from flobc.cli.run_directories import require_unused
 from flobc.config.value_types import path
 from flobc.data.party_files import new_directory
 from flobc.errors import UsageError
-from flobc.version import __version__
 
 _TASK = '''"""The model and the data of {name}. Change both; everything else is up to FLoBC.
 
@@ -60,9 +59,11 @@ _README = """# {name}
 `task.py` defines the model and the data. To train it with six trainers and four validators on this machine:
 
 ```
-pip install -r requirements.txt
+pip install 'path/to/flobc[torch]' -r requirements.txt
 flobc run task.py
 ```
+
+`path/to/flobc` is FLoBC's source folder. Do not install FLoBC by name: a package index may not have it.
 
 `python -m pytest` trains for three rounds and checks the accuracy.
 
@@ -73,7 +74,7 @@ _FILES = {
     "task.py": _TASK,
     "test_task.py": _TEST,
     "README.md": _README,
-    "requirements.txt": "flobc[torch]>={version}\npytest\n",
+    "requirements.txt": "pytest\n",
     "pytest.ini": "[pytest]\npythonpath = .\n",
 }
 
@@ -87,7 +88,6 @@ def init(folder: Path, console: Console) -> None:
         raise UsageError(f"{folder.name!r} cannot be a project's name; use letters, digits, - and _.")
     with new_directory(folder) as partial:
         for name, text in _FILES.items():
-            filled = text.replace("{name}", folder.name).replace("{version}", __version__)
-            (partial / name).write_text(filled, encoding="utf-8")
+            (partial / name).write_text(text.replace("{name}", folder.name), encoding="utf-8")
     hint = f"Train it with: cd {folder} && flobc run task.py   Then edit task.py."
     console.answer({"directory": str(folder), "files": sorted(_FILES)}, str(folder), hint=hint)
