@@ -6,9 +6,10 @@ Nothing here needs a key or the chain's state, so it can run in another process 
 from __future__ import annotations
 
 import math
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Protocol, cast
+from typing import cast
 
 import numpy as np
 
@@ -23,7 +24,7 @@ from flobc.protocol.individual_scoring import find_probe_shift
 from flobc.protocol.merkle import chunk_digest
 from flobc.protocol.parameter_fields import PPM as MICRO
 from flobc.task_api.calls import train_many
-from flobc.task_api.capabilities import PartitionedTask, StatefulTask, has_capability
+from flobc.task_api.capabilities import FeedbackTask, PartitionedTask, StatefulTask, has_capability
 from flobc.task_api.model_spec import build_step_coding
 from flobc.task_api.task import Examples, Task, TrainResult, TrainSettings, Vector
 
@@ -113,9 +114,10 @@ class TrainedUpdate:
     examples: int | None = None
 
 
-class UpdateTask(Protocol):
-    """Optional interface of a task that trains and encodes in other processes."""
+class RemoteTraining(ABC):
+    """Stands in for a task, and trains and encodes in other processes. It is no capability that a task can have."""
 
+    @abstractmethod
     def train_updates(self, coding: UpdateCoding, base: Vector, trainings: Sequence[Training]) -> list[TrainedUpdate]:
         """Return the result of the module's function ``train_updates`` for this task."""
 
@@ -125,8 +127,8 @@ def train_updates(task: Task, coding: UpdateCoding, base: Vector, trainings: Seq
 
     **Raises** UsageError if the task returns another number of results.
     """
-    if hasattr(task, "train_updates"):  # isinstance with a protocol would take 20 us
-        return cast(UpdateTask, task).train_updates(coding, base, trainings)
+    if isinstance(task, RemoteTraining):
+        return task.train_updates(coding, base, trainings)
     states = [b""] * len(trainings)
     if coding.mechanism is not None:
         results = [_train_privately(task, coding.mechanism, base, each) for each in trainings]
@@ -158,8 +160,9 @@ def _train_privately(task: Task, mechanism: Mechanism, base: Vector, training: T
 def _train_with_state(task: Task, base: Vector, training: Training) -> tuple[TrainResult, bytes]:
     seed = training.build_task_seed()
     arguments = (training.get_start(base), training.shard, training.settings, seed, training.state or b"")
-    feedback: Any = {"feedback": training.feedback} if training.feedback else {}  # only a FeedbackTask has any
-    return cast(StatefulTask, task).train_with_state(*arguments, **feedback)
+    if training.feedback and has_capability(task, FeedbackTask):
+        return task.train_with_feedback(*arguments, feedback=training.feedback)
+    return cast(StatefulTask, task).train_with_state(*arguments)
 
 
 def _finish_training(coding: UpdateCoding, base: Vector, training: Training, vector: Vector) -> TrainedUpdate:

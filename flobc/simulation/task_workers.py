@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 import cloudpickle  # type: ignore[import-untyped]
 
 from flobc.frameworks.thread_limits import prepare_worker, renew_default_generators
-from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, load_nothing, train_updates
+from flobc.node.local_update import RemoteTraining, TrainedUpdate, Training, UpdateCoding, load_nothing, train_updates
 from flobc.process_memory import keep_freed_memory
 from flobc.process_pool import ProcessPool
 from flobc.task_api.calls import evaluate_many, judge_many, measure, prefers_many, train_many
@@ -38,7 +38,7 @@ _worker_task: Task
 """In a worker process: its task."""
 
 
-class TaskInProcesses:
+class TaskInProcesses(RemoteTraining):
     """A :class:`~flobc.task_api.task.Task` that uses ``count`` worker processes to train and score many models at once.
 
     Each worker calls ``build_task`` to get a task that equals ``task``. A call waits while all workers are busy.

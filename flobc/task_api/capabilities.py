@@ -161,8 +161,8 @@ class FeedbackTask(Protocol):
     """A stateful task whose training may depend on the evaluations of earlier rounds, as a learning rate may.
 
     When a block is certified, a run in one process lets the task evaluate its model, and stores the results before any
-    trainer gets this model. ``train_with_state`` then gets those of the rounds 1, 2 and so on as the keyword argument
-    ``feedback``; a round without results has no bytes. No service has the data of all trainers, so there it gets none.
+    trainer gets this model. ``feedback`` holds those of the rounds 1, 2 and so on; a round without results has no
+    bytes. No service has the data of all trainers, so services call ``train_with_state``, as the first round does.
     """
 
     def get_feedback_receiver(self) -> str | None:
@@ -170,6 +170,18 @@ class FeedbackTask(Protocol):
 
     def compute_feedback(self, vector: Vector, feedback: Sequence[bytes], states: Sequence[bytes]) -> bytes:
         """Evaluate the model of the round after those in ``feedback``, with each trainer's state. **Shapes**: (D,)."""
+
+    def train_with_feedback(
+        self,
+        vector: Vector,
+        examples: Examples,
+        settings: TrainSettings,
+        seed: int,
+        state: bytes,
+        *,
+        feedback: Sequence[bytes],
+    ) -> tuple[TrainResult, bytes]:
+        """Train like ``train_with_state``, with the results of the earlier rounds."""
 
 
 class JudgingTask(Protocol):

@@ -222,6 +222,12 @@ class FlowerTask:
         return self._plans[clients]
 
     def train_with_state(
+        self, vector: Vector, examples: Examples, settings: TrainSettings, seed: int, state: bytes
+    ) -> tuple[TrainResult, bytes]:
+        """Let the ClientApp train with this ``context.state``, as if no evaluation had had results."""
+        return self.train_with_feedback(vector, examples, settings, seed, state, feedback=[b""] * (settings.round - 1))
+
+    def train_with_feedback(
         self,
         vector: Vector,
         examples: Examples,
@@ -229,7 +235,7 @@ class FlowerTask:
         seed: int,
         state: bytes,
         *,
-        feedback: Sequence[bytes] = (),
+        feedback: Sequence[bytes],
     ) -> tuple[TrainResult, bytes]:
         """Let the ClientApp train with this ``context.state``, as the strategy wants it after the earlier ``feedback``.
 
@@ -237,7 +243,7 @@ class FlowerTask:
         """
         (node,) = _list_nodes(examples)
         with _calling(seed):
-            plan = self._follow(node["num-partitions"], feedback or [b""] * (settings.round - 1))
+            plan = self._follow(node["num-partitions"], feedback)
             instructions = plan.get_training(settings.round or 1, node["partition-id"])
             arrays, metrics, state = self._app.train(self._unpack(vector), instructions, node, state)
         count = round(metrics[plan.weighted_by]) if plan.weighted_by in metrics else count_examples(metrics)

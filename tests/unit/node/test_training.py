@@ -88,3 +88,11 @@ def test_a_task_may_keep_the_list_of_its_results() -> None:
 def test_invalid_number_of_results_is_named(count: int) -> None:
     with pytest.raises(UsageError, match=f"several trained {count} models instead of 1"):
         train(Several(count))
+
+
+def test_a_method_of_a_task_is_never_called_for_its_name_alone() -> None:
+    class Named(Halving):
+        def train_updates(self) -> None:
+            pytest.fail("no capability declares this method")
+
+    assert train(Named()).update is not None

@@ -43,7 +43,7 @@ def test_invalid_half_in_a_file_that_a_service_loads(tmp_path: Path) -> None:
 
 def test_invalid_feedback_without_a_state() -> None:
     with pytest.raises(UsageError, match="lacks train_with_state"):
-        validate_capabilities(extend("get_feedback_receiver", "compute_feedback"))
+        validate_capabilities(extend("get_feedback_receiver", "compute_feedback", "train_with_feedback"))
 
 
 def test_asking_computes_no_property() -> None:

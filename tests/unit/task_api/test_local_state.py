@@ -84,7 +84,10 @@ class CountingTask(TorchTask):
         self.published = Counter()
         self.seen = []
 
-    def train_with_state(self, vector, examples, settings, seed, state, *, feedback=()):
+    def train_with_state(self, vector, examples, settings, seed, state):
+        return self.train_with_feedback(vector, examples, settings, seed, state, feedback=())
+
+    def train_with_feedback(self, vector, examples, settings, seed, state, *, feedback):
         assert list(feedback) == [b"%d" % height for height in range(1, settings.round)]
         return self.train(vector, examples, settings, seed), state + b"."
 
