@@ -6,9 +6,10 @@ from pkgutil import resolve_name
 import pytest
 
 from flobc.cli.main import main
-from flobc.config.parameters import PARAMETERS
+from flobc.config.parameters import PARAMETERS, expand_arguments
 from flobc.ops.k8s_jobs.__main__ import JOBS
 from tests.support.chart import get_environment, get_pod, refuse, render
+from tests.support.command_line import parse_parameters
 from tests.support.settings import resolve_keywords
 from tools.chart_programs import SET_BY_THE_CHART, list_flags
 
@@ -22,6 +23,15 @@ def test_every_option_may_be_given_with_its_default() -> None:
     assert len(options) > 45
     arguments = get_pod(render({"chain": {"options": options}}), "r1-flobc-genesis")["containers"][0]["args"]
     assert arguments[-len(options) :] == options
+
+
+@pytest.mark.parametrize("name", [name for name, item in PARAMETERS.items() if item.owner])
+def test_every_argument_of_a_rule_may_be_given_with_its_default(name: str) -> None:
+    item = PARAMETERS[name]
+    rule = item.declared.read_if[0].values[0]
+    options = [PARAMETERS[item.owner].flag, f"{rule}:{name.partition('.')[2]}={item.kind.show(item.default)}"]
+    arguments = get_pod(render({"chain": {"options": options}}), "r1-flobc-genesis")["containers"][0]["args"]
+    assert expand_arguments(parse_parameters(["genesis", "new", *arguments]))[name] == item.default
 
 
 def test_parameters_that_the_chart_sets_are_refused_as_options() -> None:
