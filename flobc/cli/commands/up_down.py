@@ -117,7 +117,13 @@ def up(
 
 
 def require_same(
-    root: Path, given: Given, ledgers: int | None, together: int | None, keep_blocks: int | None, *, forget_updates: bool
+    root: Path,
+    given: Given,
+    ledgers: int | None,
+    together: int | None,
+    keep_blocks: int | None,
+    *,
+    forget_updates: bool,
 ) -> None:
     """Check that a stored system has the requested settings. **Raises** UsageError."""
     if not (root / "nodes").is_dir():
