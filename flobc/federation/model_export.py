@@ -120,7 +120,7 @@ def export_folder(
     block, model = _load_model(reader, height, rebuild=True)
     manifest = _build_manifest(reader, block, model, task)
     with new_directory(out) as partial:
-        if has_capability(task, ExportableTask):
+        if task is not None and has_capability(task, ExportableTask):
             task.save_folder(model, reader.genesis.model, partial)
         else:
             write_atomically(partial / "model.safetensors", [_encode_tensors(reader.genesis, model, None)])
@@ -193,7 +193,7 @@ def _encode_tensors(
     genesis: Genesis, model: Vector, task: Task | None, encoding: Mapping[str, Any] | None = None
 ) -> bytes:
     """Return the contents of the safetensors file."""
-    if has_capability(task, ExportableTask):
+    if task is not None and has_capability(task, ExportableTask):
         return task.encode_model(model, genesis.model)
     places = place_tensors(genesis.model.tensors)
     frozen = {} if encoding is None else {ENCODING: np.frombuffer(format_encoding(encoding), np.uint8)}
@@ -211,7 +211,7 @@ def _build_manifest(
     height = 0 if block is None else block.height
     known = reader.light_client.reconfigurations  # all before the block, because the client has checked it
     validators = genesis.validators if block is None else block.header.validators
-    encoding = task.get_encoding() if has_capability(task, ExplainedTask) else encoding
+    encoding = task.get_encoding() if task is not None and has_capability(task, ExplainedTask) else encoding
     return {
         "format": "flobc-model",
         "version": 1,
@@ -248,7 +248,7 @@ def _build_manifest(
             if each.kind == "frozen"
         ],
         "how_to_check": list(HOW_TO_CHECK),
-        "holds_frozen_tensors": has_capability(task, ExportableTask) or (task is None and encoding is not None),
+        "holds_frozen_tensors": encoding is not None if task is None else has_capability(task, ExportableTask),
         **({} if encoding is None else {"encoding": dict(encoding)}),
     }
 
