@@ -24,7 +24,7 @@ from bench import arrays
 from bench.machine import format_machine, get_machine
 from flobc.numerics.aggregation_rules import RuleSpec, apply_rule
 from flobc.numerics.codecs.chunking import decode_update, encode_update
-from flobc.numerics.codecs.quantization import INT8, INT16
+from flobc.numerics.codecs.quantization import INT16
 from flobc.numerics.flat_vectors import Layout, build_candidate, check_model
 from flobc.protocol.merkle import chunk_digest
 
@@ -132,7 +132,6 @@ class Workload:
             "int16_decode_s": lambda: decode_update(encoded.chunks, layout, INT16, CHUNK_SIZE),
             "int16_encode_s": lambda: encode_update(delta, layout, INT16, CHUNK_SIZE),
             "int16_encode_hash_s": lambda: encode_update(delta, layout, INT16, CHUNK_SIZE, digest=chunk_digest),
-            "int8_encode_hash_s": lambda: encode_update(delta, layout, INT8, CHUNK_SIZE, digest=chunk_digest),
         }
 
     def krum(self) -> Calls:
@@ -197,8 +196,7 @@ def measure(repeats: int) -> Report:
     report |= time_in_turns(workload.coordinate_wise(), repeats)
     vectors = workload.vectors()
     report |= time_in_turns(vectors, 10 * repeats)
-    for codec in ("int16", "int8"):
-        report[f"{codec}_encode_hash_gb_s"] = workload.floats[0].nbytes / report[f"{codec}_encode_hash_s"] / 1e9
+    report["int16_encode_hash_gb_s"] = workload.floats[0].nbytes / report["int16_encode_hash_s"] / 1e9
     workload.floats = workload.floats[:1]
     return report | time_in_turns(workload.krum(), repeats) | measure_cold_start()
 
@@ -211,8 +209,7 @@ def print_table(report: Report) -> None:
             f"{name:44}{report[ours] * 1e3:7.1f} ms{report[theirs] * 1e3:7.1f} ms"
             f"{report[ours] / report[theirs]:8.2f}{report[f'{ours}_min'] / report[f'{theirs}_min']:9.2f}"
         )
-    for codec in ("int16", "int8"):
-        print(f"{codec + ' encode and hash':44}{report[f'{codec}_encode_hash_gb_s']:5.2f} GB/s")
+    print(f"{'int16 encode and hash':44}{report['int16_encode_hash_gb_s']:5.2f} GB/s")
     for name in ("mean_and_codec", "all_rules"):
         cold = report[f"cold_{name}_s"]
         warm = report[f"warm_{name}_s"]

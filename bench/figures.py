@@ -127,7 +127,6 @@ FIGURES = (
     Figure("verify --full, 1,000 blocks", VERIFY, None, "s", "lower"),
     Figure("round / Flower, 5 ms poll", ROUND, Source("flower_simulation", ("round_fast_poll_s",)), "s", "lower"),
     Figure("services' round, int16", SERVICES, None, "s", "lower"),
-    Figure("services' round, int8", Source("bench_services", ("int8_round_s",)), None, "s", "lower"),
     Figure(
         "services' round, encrypted / open updates",
         SERVICES,

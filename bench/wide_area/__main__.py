@@ -154,7 +154,7 @@ def parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     add("--passes", type=int, default=5, help="how often the two sides take turns; default: %(default)s")
     add("--out", type=Path, metavar="FILE.json", help="file to write all measurements to, after each pass")
     add("--keep", type=Path, metavar="DIR", help="keep the data and FedAvg's accuracies there, for the next run")
-    add("--options", type=shlex.split, default=[], help="for flobc up in this checkout: --options='--codec int8'")
+    add("--options", type=shlex.split, default=[], help="for flobc up in this checkout: --options='--codec sign'")
     add("--congestion-control", default=Link.congestion_control, help="of TCP; default: %(default)s, as in Linux")
     add("--parameters", type=int, default=11_000_000, help="in the parts links and cpu; default: %(default)s")
     add("--fedavg-rounds", type=int, default=10, help="after which FedAvg's accuracy is final; default: %(default)s")

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import dataclasses
 import time
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
 from flobc.chain.block_checks import read_certified_state
+from flobc.chain.influence import describe_influence
 from flobc.errors import DataError, RemoteProtocolError, TransientError, UsageError
 from flobc.ports.ledger_client import LedgerPeer
 from flobc.ports.topics import Topic
@@ -21,7 +22,7 @@ from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity, short_id
 from flobc.protocol.messages import Approve, encode_record, sign
-from flobc.protocol.params import ChainParams
+from flobc.protocol.params import ChainParams, get_sizes, set_sizes
 
 ACKNOWLEDGED_S = 60.0
 POLL_S = 0.5
@@ -31,16 +32,19 @@ Say = Callable[[str], None]
 
 @dataclass(frozen=True)
 class Changes:
-    """Validators and trainers to add and to remove, as public keys."""
+    """Validators and trainers to add and to remove, as public keys, and new agreed sizes; 0 ends an agreement."""
 
     add_validators: Collection[bytes] = ()
     remove_validators: Collection[bytes] = ()
     add_trainers: Collection[bytes] = ()
     remove_trainers: Collection[bytes] = ()
+    sizes: Mapping[bytes, int] = dataclasses.field(default_factory=dict)
 
 
 def build_plan(state: ChainState, changes: Changes, params: ChainParams) -> Plan:
     """Return the plan that makes these changes to the chain in ``state``, and gives it these params.
+
+    The agreed sizes are the chain's with the changes, whichever ``params`` has.
 
     **Raises** UsageError if a member to remove is none, if a member to add is one, or if the chain could not run.
     """
@@ -56,7 +60,7 @@ def build_plan(state: ChainState, changes: Changes, params: ChainParams) -> Plan
     plan = Plan(
         chain=state.chain,
         configured_at=state.configured_at,
-        configuration=Configuration(tuple(sorted(validators)), params),
+        configuration=Configuration(tuple(sorted(validators)), _change_sizes(state, changes, params)),
         admitted=tuple(sorted(set(changes.add_trainers))),
         removed=tuple(sorted(set(changes.remove_trainers))),
     )
@@ -64,6 +68,17 @@ def build_plan(state: ChainState, changes: Changes, params: ChainParams) -> Plan
     if len(encode_record(Approve(state.chain, state.validators[0], 0, plan))) > MAX_RECORD_BYTES:
         raise UsageError("The plan names too many trainers for one record of the log; divide it into several plans.")
     return plan
+
+
+def _change_sizes(state: ChainState, changes: Changes, params: ChainParams) -> ChainParams:
+    """Return the params with the agreed sizes after the changes. **Raises** UsageError if a size would be unused."""
+    trainers = {*state.core.trainers, *changes.add_trainers}.difference(changes.remove_trainers)
+    for key, size in changes.sizes.items():
+        if size and key not in trainers:
+            raise UsageError(f"{key.hex()} would be no trainer of this chain, so it cannot have a size; check the key.")
+        if size and params.weights.weight_by == "equal":
+            raise UsageError("--sizes has no effect with --weight-by equal; leave it out, or add --weight-by examples.")
+    return set_sizes(params, {**get_sizes(state.params), **dict.fromkeys(changes.remove_trainers, 0), **changes.sizes})
 
 
 def send_approvals(log: Topic, state: ChainState, plan: Plan | None, validators: Sequence[Identity]) -> None:
@@ -160,7 +175,11 @@ def approve_validators(
 def describe_plan(state: ChainState, plan: Plan) -> dict[str, object]:
     """Return the changes that a plan makes to the chain in ``state``, as JSON data."""
     validators = plan.configuration.validators
-    before, after = (dataclasses.asdict(params) for params in (state.params, plan.configuration.params))
+    both = (state.params, plan.configuration.params)
+    before, after = (dataclasses.asdict(set_sizes(params, {})) for params in both)
+    old, new = map(get_sizes, both)
+    resized = [key for key in sorted(old | new) if old.get(key) != new.get(key)]
+    trainers = {*state.core.trainers, *plan.admitted}.difference(plan.removed)
     return {
         "chain": plan.chain.hex(),
         "validators": len(validators),
@@ -170,6 +189,8 @@ def describe_plan(state: ChainState, plan: Plan) -> dict[str, object]:
         "added_trainers": [key.hex() for key in plan.admitted],
         "removed_trainers": [key.hex() for key in plan.removed],
         "changed_params": _list_changes("", before, after),
+        "changed_sizes": [f"{key.hex()}: {old.get(key, 'claimed')} -> {new.get(key, 'claimed')}" for key in resized],
+        "influence": describe_influence(plan.configuration.params, trainers),
     }
 
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
 from flobc.cli.click_extensions import flag, option, stack
-from flobc.config.value_types import digest, number, path, text, whole
+from flobc.config.value_types import NO_SIZES, SHARD_SIZES, digest, number, path, text, whole
+from flobc.errors import UsageError
 
 DIR = path("DIR")
 FILE = path("FILE")
@@ -34,3 +36,15 @@ chain_id_option = option("--chain-id", digest(), "the expected chain id; get it 
 data_dir_option = option("--data-dir", PATH, "directory of the data sets (also FLOBC_DATA_DIR)")
 force_option = flag("--force", "overwrite the file")
 range_options = stack(option("--from", HEIGHT, "first height", "first"), option("--to", HEIGHT, "last height", "last"))
+
+
+def match_sizes(trainers: Sequence[bytes], given: str | None) -> dict[bytes, int]:
+    """Return the numbers of ``--sizes`` by the keys of ``--trainer``, or 0 for each. **Raises** UsageError."""
+    if given in (None, NO_SIZES):
+        return dict.fromkeys(trainers, 0)
+    numbers = str(given).split(",")
+    if given == SHARD_SIZES or not len(numbers) == len(trainers) == len(set(trainers)):
+        raise UsageError(
+            f"--sizes {given} does not fit the keys; give one number for each --trainer, and each key once."
+        )
+    return dict(zip(trainers, map(int, numbers), strict=True))

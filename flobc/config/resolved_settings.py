@@ -9,9 +9,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal, get_args
 
-from flobc.config.value_types import ValueType, choice, path, text
+from flobc.config.value_types import NO_SIZES, ValueType, choice, path, text
+from flobc.config.value_types import sizes as sizes_kind
 from flobc.errors import ParameterError
-from flobc.protocol.parameter_fields import declare, unless, validate_parameters
+from flobc.protocol.parameter_fields import declare, unless, validate_parameters, when
 from flobc.protocol.params import ChainParams
 from flobc.task_api.train_settings import TrainSettings
 
@@ -67,6 +68,14 @@ class ResolvedSettings:
         _RUN, 6, "number of trainers, each with its own shard of the data", minimum=1, maximum=1_000_000
     )
     validators: int = _set(_RUN, 4, "number of validators; 4 tolerate one faulty validator", minimum=1, maximum=10_000)
+    sizes: str = _set(
+        _RUN,
+        NO_SIZES,
+        "numbers of examples on which the members agree, one per trainer, such as 9000,500,500; they count in full, "
+        "while mere claims are truncated; 0: only claimed; shards: the true sizes, in a run or simulation",
+        sizes_kind(),
+        read_if=(when("weight_by", "examples"),),
+    )
     rounds: int = _set(
         _RUN,
         10,

@@ -246,6 +246,25 @@ def digest(metavar: str = "DIGEST") -> ValueType:
     return ValueType(metavar, "64 hex digits", parse, bytes.hex)
 
 
+NO_SIZES = "none"
+SHARD_SIZES = "shards"
+_SIZE = whole(0, 10**15)
+
+
+def sizes() -> ValueType:
+    """Return the kind for the trainers' numbers of examples, in their order. Values are texts such as ``900,100``."""
+
+    def parse(given: str) -> str:
+        if given in (NO_SIZES, SHARD_SIZES):
+            return given
+        parts = given.strip("[]()").split(",")  # a list of a Python program arrives with its brackets
+        return ",".join(str(_SIZE.parse(part.strip())) for part in parts)
+
+    return ValueType(
+        "SIZES", f"a whole number for each trainer, such as 900,100, or {SHARD_SIZES} or {NO_SIZES}", parse
+    )
+
+
 def path(metavar: str = "PATH") -> ValueType:
     """Return the kind for paths. Values are absolute, and ``~`` is replaced by the user's home directory."""
 

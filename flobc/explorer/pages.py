@@ -13,6 +13,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, JSONResponse, RedirectResponse, Response
 
 from flobc.chain.contribution import MEANING, TITLES, choose_extremes, describe_range, find_obstacle, list_cells
+from flobc.chain.influence import describe_influence
 from flobc.errors import VerificationError
 from flobc.explorer.contributions_and_notices import count_summable, read_statement
 from flobc.explorer.queries import MIN_PREFIX, SearchResult
@@ -111,7 +112,11 @@ class Pages:
 
     async def overview(self, _: Request) -> Response:
         """Height, charts, health and the newest blocks and updates."""
-        return self._answer("overview.html", live=self._explorer.render_live())
+        explorer = self._explorer
+        core = explorer.follower.core
+        trainers = explorer.reader.genesis.trainers if core is None else core.trainers
+        influence = describe_influence(explorer.configuration.params, trainers)
+        return self._answer("overview.html", live=explorer.render_live(), influence=influence)
 
     async def blocks(self, request: Request) -> Response:
         """All blocks, in pages."""

@@ -6,23 +6,24 @@ import dataclasses
 import hashlib
 import json
 import logging
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from flobc.chain.sandbox_keys import derive_identity
 from flobc.config.resolved_settings import ResolvedSettings, encode_train_settings
+from flobc.config.value_types import NO_SIZES, SHARD_SIZES
 from flobc.data.task_uri import ENCODING
 from flobc.errors import UsageError
-from flobc.federation.data_shards import find_source
+from flobc.federation.data_shards import build_shards, find_source
 from flobc.federation.presets import WARNINGS
 from flobc.federation.settings import CHUNK_SIZE, fit_to_model
 from flobc.node.seeds import derive_seed
 from flobc.numerics.flat_vectors import check_model
 from flobc.privacy.dp_sgd import require_gradients
 from flobc.protocol.consensus.sampling import count_sample
-from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, ModelSpec, TensorSpec, validate_codec
+from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis, ModelSpec, TensorSpec, validate_codec, validate_sizes
 from flobc.protocol.identity import Identity
-from flobc.protocol.params import ChainParams
+from flobc.protocol.params import ChainParams, set_sizes
 from flobc.task_api.capabilities import DataDependentTask, has_capability
 from flobc.task_api.model_digest import compute_model_digest
 from flobc.task_api.model_spec import build_layout, build_model_spec
@@ -64,9 +65,8 @@ def build_federation(
     **Raises** UsageError if no chain can run with these parameters.
     """
     trainers, validators = keys or derive_identities(settings)
-    genesis, initial = build_genesis(
-        settings, task, [key.public_key for key in trainers], [key.public_key for key in validators]
-    )
+    members = [key.public_key for key in trainers], [key.public_key for key in validators]
+    genesis, initial = build_genesis(settings, task, *members, list_sizes(settings, task, trainers))
     if settings.training.steps == 1 and not settings.params.privacy.noise:
         logger.warning(
             "After a single step, updates reveal most examples from which they were learnt, and public models reveal "
@@ -75,10 +75,23 @@ def build_federation(
     return Federation(task, fit_to_model(settings, task, genesis.model), genesis, initial, trainers, validators)
 
 
+def list_sizes(settings: ResolvedSettings, task: Task, trainers: Sequence[Identity]) -> dict[bytes, int]:
+    """Return the sizes that the settings give to the trainers, by public key. ``trainers`` are in their own order."""
+    if settings.sizes == NO_SIZES:
+        return {}
+    is_measured = settings.sizes == SHARD_SIZES
+    sizes = map(len, build_shards(settings, task).trainers) if is_measured else map(int, settings.sizes.split(","))
+    return {key.public_key: size for key, size in zip(trainers, sizes, strict=True)}
+
+
 def build_genesis(
-    settings: ResolvedSettings, task: Task, trainers: Iterable[bytes], validators: Iterable[bytes]
+    settings: ResolvedSettings,
+    task: Task,
+    trainers: Iterable[bytes],
+    validators: Iterable[bytes],
+    sizes: Mapping[bytes, int] | None = None,
 ) -> tuple[Genesis, Vector]:
-    """Return the genesis for these public keys, and the first model.
+    """Return the genesis for these public keys and agreed sizes, and the first model.
 
     **Shapes**: (D,). **Raises** UsageError if the settings do not fit the model.
     """
@@ -88,8 +101,9 @@ def build_genesis(
         require_gradients(task)
     spec = build_model_spec(task.model_info(), CHUNK_SIZE)
     settings = fit_to_model(settings, task, spec)
-    params = settings.params
+    params = set_sizes(settings.params, sizes or {})
     validate_codec(params)  # now, so that nothing is written for a chain that cannot run
+    validate_sizes(params, "genesis")
     spec = dataclasses.replace(spec, chunk_size=settings.chunk_size)
     initial = compute_first_model(task, spec, settings.seed)
     genesis = Genesis(

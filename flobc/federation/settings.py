@@ -28,6 +28,7 @@ from flobc.chain.sandbox_keys import derive_operator
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS, TRAINING, Given, expand_arguments, read_values, write_values
 from flobc.config.resolved_settings import Purpose, ResolvedSettings
+from flobc.config.value_types import NO_SIZES, SHARD_SIZES
 from flobc.data.partitioning import parse_scheme
 from flobc.did_you_mean import suggest
 from flobc.errors import DataError, MissingExtraError, ParameterError, UsageError
@@ -46,6 +47,7 @@ from flobc.task_api.capabilities import (
 )
 from flobc.task_api.task import Task
 from flobc.tasks import get_task
+from flobc.text_formatting import show_count
 
 DEFAULT = "default"
 TASK = "the task"
@@ -242,6 +244,10 @@ def _ask_task(task: Task, trainers: int, asked: Given) -> Given:
     unread = dict(suggestions.unread)
     if has_capability(task, PartitionedTask):
         unread |= dict.fromkeys(("partition", "validator_partition"), "it divides its data itself")
+        if asked.get("sizes") == SHARD_SIZES:
+            raise ParameterError(
+                "sizes", f"{task.name} divides its data itself; give --sizes a number for each trainer."
+            )
     for name in asked:
         if name in unread:
             flag = PARAMETERS[name].flag
@@ -289,6 +295,23 @@ def _validate_combination(values: Given, asked: Given, purpose: Purpose) -> None
             raise ParameterError(name, str(error)) from error
     if values["dp_noise_multiplier"]:
         privacy_defaults.validate_private(values)
+    _validate_sizes(values["sizes"], values["trainers"], purpose)
+
+
+def _validate_sizes(sizes: str, trainers: int, purpose: Purpose) -> None:
+    """Check that ``sizes`` gives one size to each trainer. **Raises** ParameterError."""
+    if sizes == NO_SIZES:
+        return
+    if sizes == SHARD_SIZES and purpose == "system":
+        raise ParameterError(
+            "sizes", "Only its trainer knows a service's shard; give --sizes a number for each trainer."
+        )
+    count = len(sizes.split(","))
+    if sizes != SHARD_SIZES and count != trainers:
+        raise ParameterError(
+            "sizes",
+            f"--sizes has {show_count(count, 'number')}, but --trainers is {trainers}; give one for each.",
+        )
 
 
 def _continue(

@@ -16,6 +16,7 @@ from pydantic import ConfigDict, TypeAdapter, ValidationError
 
 from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
 from flobc.adapters.filesystem.stores import FileModels
+from flobc.chain.influence import describe_influence
 from flobc.chain.run_directory import (
     load_genesis_file,
     save_genesis_and_settings,
@@ -34,7 +35,8 @@ from flobc.protocol.genesis import (
 )
 from flobc.protocol.identity import short_id, validate_public_key
 from flobc.protocol.parameter_fields import PPM
-from flobc.protocol.params import ChainParams
+from flobc.protocol.params import ChainParams, get_sizes, set_sizes
+from flobc.protocol.trust import AgreedSize
 from flobc.task_api.task import Task
 from flobc.tasks import get_task
 from flobc.tasks.task_code import validate_same_code
@@ -55,6 +57,12 @@ class Draft:
     validators: tuple[bytes, ...] = ()
     trainers: tuple[bytes, ...] = ()
     code: bytes = b""
+    sizes: tuple[AgreedSize, ...] = ()
+
+    @property
+    def params(self) -> ChainParams:
+        """The params of the drafted chain, with the agreed sizes."""
+        return set_sizes(self.settings.params, {item.trainer: item.examples for item in self.sizes})
 
     @property
     def operator(self) -> bytes | None:
@@ -69,8 +77,11 @@ def build_draft(settings: ResolvedSettings, task: Task) -> Draft:
     return Draft(settled, genesis.initial_model, code=genesis.code)
 
 
-def add_member(draft: Draft, role: Role, key: bytes) -> Draft:
-    """Return the draft with one more public key. **Raises** UsageError when the key cannot be added."""
+def add_member(draft: Draft, role: Role, key: bytes, size: int = 0) -> Draft:
+    """Return the draft with one more public key. ``size`` is a trainer's agreed size, or 0.
+
+    **Raises** UsageError when the key cannot be added.
+    """
     try:
         validate_public_key(key)
     except RemoteProtocolError as error:
@@ -87,7 +98,10 @@ def add_member(draft: Draft, role: Role, key: bytes) -> Draft:
             )
     if role == "validator":
         return dataclasses.replace(draft, validators=tuple(sorted((*draft.validators, key))))
-    return dataclasses.replace(draft, trainers=tuple(sorted((*draft.trainers, key))))
+    if size and draft.params.weights.weight_by == "equal":
+        raise UsageError("--sizes has no effect, because the draft has --weight-by equal; leave it out.")
+    sizes = set_sizes(draft.params, {**get_sizes(draft.params), key: size}).weights.sizes
+    return dataclasses.replace(draft, trainers=tuple(sorted((*draft.trainers, key))), sizes=sizes)
 
 
 def _set_operator(draft: Draft, key: bytes) -> Draft:
@@ -103,7 +117,8 @@ def seal_draft(draft: Draft, root: Path) -> Genesis:
     different first model.
     """
     validate_room_for_system(root)
-    genesis, initial = build_genesis(draft.settings, get_task(draft.settings.task), draft.trainers, draft.validators)
+    task = get_task(draft.settings.task)
+    genesis, initial = build_genesis(draft.settings, task, draft.trainers, draft.validators, get_sizes(draft.params))
     validate_same_code(dataclasses.replace(genesis, code=draft.code))
     if genesis.initial_model != draft.initial_model:
         raise UsageError(
@@ -145,6 +160,7 @@ def _describe(draft: Draft) -> dict[str, Any]:
     """Return a draft as the JSON data of its file."""
     data = dataclasses.asdict(draft)
     settings = data.pop("settings")
+    del settings["params"]["weights"]["sizes"]  # they are listed beside the trainers
     agreed = {"settings": {name: settings[name] for name in AGREED}, "params": settings["params"]}
     whole = {"format": FORMAT, "version": VERSION, **agreed, **data}
     return dict(json.loads(json.dumps(whole, default=bytes.hex)))
@@ -176,7 +192,7 @@ _DRAFTS = TypeAdapter(list[Draft], config=ConfigDict(strict=True, extra="forbid"
 
 def _read_draft(data: dict[str, Any]) -> Draft:
     settings = {**data["settings"], "params": data["params"]}
-    members = {name: data[name] for name in ("initial_model", "validators", "trainers", "code")}
+    members = {name: data[name] for name in ("initial_model", "validators", "trainers", "code", "sizes")}
     try:
         (draft,) = _DRAFTS.validate_json(json.dumps([{"settings": settings, **members}]))
     except ValidationError as error:
@@ -186,6 +202,8 @@ def _read_draft(data: dict[str, Any]) -> Draft:
         raise ValueError("some fields are missing or unknown")
     for key in (*draft.validators, *draft.trainers):
         validate_public_key(key)
+    if not get_sizes(draft.params).keys() <= set(draft.trainers):
+        raise ValueError("a size belongs to none of its trainers")
     return draft
 
 
@@ -223,8 +241,7 @@ def load_genesis_summary(path: Path) -> GenesisSummary:
     if is_draft(file):
         draft = load_draft(file)
         task = draft.settings.task
-        params = draft.settings.params
-        return GenesisSummary(None, task, task, params, draft.initial_model, draft.validators, draft.trainers)
+        return GenesisSummary(None, task, task, draft.params, draft.initial_model, draft.validators, draft.trainers)
     genesis = load_genesis_file(file)
     validate_genesis(genesis)
     members = (genesis.validators, genesis.trainers)
@@ -264,6 +281,8 @@ def describe_genesis(summary: GenesisSummary) -> dict[str, object]:
         "max_regression": params.scoring.max_regression_ppm / PPM,
         "norm_factor": params.aggregation.norm_factor_ppm / PPM,
         "claims_share": params.weights.claims_share_ppm / PPM,
+        "influence": describe_influence(params, summary.trainers),
+        "sizes": [{"trainer": key.hex(), "examples": size} for key, size in get_sizes(params).items()],
         "validators": [key.hex() for key in validators],
         "trainers": [key.hex() for key in summary.trainers],
     }

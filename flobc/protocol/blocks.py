@@ -103,7 +103,7 @@ class Decision:
     - ``discount``: the staleness discount in units of 2^-16; 65,536 means no discount.
     - ``share``: the factor with which the update really entered the round's aggregate, in units of 2^-20. It includes
       the discount and all that the rule did, but not the server optimiser. ``treatment`` gives the reason (AGG-32).
-    - ``clip``: the factor by which the update was shortened before the rule got it, in units of 2^-16 (JOINT-2).
+    - ``clip``: the factor by which the update was shortened before the rule got it, in units of 2^-16 (AGG-W10).
     - ``mark``: whether validators found the update to be a replay or a near copy (JOINT-10).
     """
 

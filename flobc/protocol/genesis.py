@@ -15,10 +15,10 @@ from flobc.errors import DataError, RemoteProtocolError, UsageError
 from flobc.protocol.encoding import U16, U32, U64, Digest, Key, compute_digest, decode
 from flobc.protocol.identity import validate_public_key
 from flobc.protocol.parameter_fields import validate_parameters
-from flobc.protocol.params import AUTO, COORDINATE_RULES, MAX_JOINT_TRAINERS, ChainParams
+from flobc.protocol.params import AUTO, COORDINATE_RULES, MAX_AGREED_SIZES, MAX_JOINT_TRAINERS, ChainParams
 from flobc.protocol.sync_schemes import get_scheme
 
-PROTOCOL_VERSION = 4
+PROTOCOL_VERSION = 5
 """Raise it with each change of a rule that can change a block (CHAIN-31). tests/chains pins this version's rules."""
 MAX_VALIDATORS = 1000
 """Largest number of validators. It limits the keys that an encrypted update contains (PRIV-2)."""
@@ -193,6 +193,17 @@ def validate_genesis(genesis: Genesis) -> None:
     validate_admission(genesis.params, len(genesis.trainers))
     validate_parameters(genesis.params)
     validate_codec(genesis.params)
+    validate_sizes(genesis.params, "genesis")
+
+
+def validate_sizes(params: ChainParams, where: str) -> None:
+    """Check the agreed sizes of a genesis or a plan; ``where`` says which (AGG-W9). **Raises** UsageError."""
+    sizes = params.weights.sizes
+    if len(sizes) > MAX_AGREED_SIZES:
+        raise UsageError(f"The {where} has {len(sizes)} agreed sizes, but the limit is {MAX_AGREED_SIZES}; name fewer.")
+    validate_keys("trainers with sizes", [item.trainer for item in sizes], where)
+    if not all(item.examples for item in sizes):
+        raise UsageError(f"The {where} has an agreed size of 0; leave that trainer's size out.")
 
 
 def validate_codec(params: ChainParams) -> None:

@@ -11,7 +11,7 @@ from flobc.errors import UsageError
 from flobc.protocol.plugin_rules import parse_pinned
 
 PPM = 1_000_000
-CodecName = Literal["float32", "int16", "int8", "sign", "sparse"]
+CodecName = Literal["float32", "int16", "sign", "sparse"]
 CODECS: tuple[CodecName, ...] = get_args(CodecName)
 
 

@@ -8,13 +8,14 @@ declared defaults are those of the preset ``default``.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
 from flobc.protocol.encoding import U8, U16, U32, U64, Key
 from flobc.protocol.parameter_fields import CODECS, PPM, WITH_NOISE, CodecName, declare, unless, when
 from flobc.protocol.sync_schemes import SyncParams
-from flobc.protocol.trust import TrustParams, WeightParams
+from flobc.protocol.trust import AgreedSize, TrustParams, WeightParams
 
 RULES = (
     "weighted_mean",
@@ -36,6 +37,8 @@ MAX_TRAINERS = 50_000
 """Upper limit of ``max_trainers``. A ready takes 5 bytes for each trainer, and must fit into a log record (WIRE-11)."""
 MAX_JOINT_TRAINERS = 25_000
 """Upper limit of ``max_trainers`` with joint scoring. An assessment takes up to 9 bytes for each trainer."""
+MAX_AGREED_SIZES = 2_000
+"""Largest number of agreed sizes. Each takes 40 bytes of a plan, which must fit into a log record (WIRE-11)."""
 MAX_VOTES_PER_BATCH = 512
 """Upper limit of ``max_votes_per_batch``.
 
@@ -124,7 +127,7 @@ class AggregationParams:
 
     The largest norm of an update is ``norm_factor_ppm`` (in 1e-6) times a median. If updates are scored alone, it is
     the median of the update's base block, and a longer update is rejected (ROUND-7). Otherwise it is the median of the
-    update's own round, and a longer update is shortened (JOINT-2).
+    update's own round, and a longer update is shortened (AGG-W10).
     """
 
     rule: str = declare(
@@ -151,8 +154,9 @@ class AggregationParams:
         name="aggregator.m",
         read_if=(when("aggregator", "multi_krum"),),
     )
+    # With it, a third of the trainers of equal size cannot pull further than all others together (docs/adr/0043).
     norm_factor_ppm: U32 = declare(
-        4 * PPM, "largest norm of an update, relative to the median norm; 0%: no limit", maximum=_MAX_U32
+        2 * PPM, "largest norm of an update, relative to the median norm; 0%: no limit", maximum=_MAX_U32
     )
     norm_cap: U64 = declare(
         0,
@@ -327,3 +331,14 @@ class ChainParams:
     max_votes_per_batch: U16 = declare(
         64, "largest number of votes in one record", minimum=1, maximum=MAX_VOTES_PER_BATCH, is_option=False
     )
+
+
+def set_sizes(params: ChainParams, sizes: Mapping[bytes, int]) -> ChainParams:
+    """Return the params with exactly these agreed sizes, by trainer. A size of 0 stands for none (AGG-W9)."""
+    agreed = tuple(AgreedSize(key, sizes[key]) for key in sorted(sizes) if sizes[key])
+    return replace(params, weights=replace(params.weights, sizes=agreed))
+
+
+def get_sizes(params: ChainParams) -> dict[bytes, int]:
+    """Return the sizes that the params hold, by trainer, even if the chain weighs all trainers equally."""
+    return {item.trainer: item.examples for item in params.weights.sizes}

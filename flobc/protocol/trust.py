@@ -7,15 +7,17 @@ the trust for the next round. All values are integers, so all nodes compute the 
 Under the policies ``none`` and ``flobc``, trust is stored as shares that always sum to exactly ``TRUST_ONE``. Shares
 are rounded down, and the missing units go to the shares with the largest remainders, one unit each.
 
-**Source**: spec/TRUST.md, TRUST-4 to TRUST-9; spec/WEIGHTS.md, AGG-W1 to AGG-W8.
+**Source**: spec/TRUST.md, TRUST-4 to TRUST-9; spec/WEIGHTS.md, AGG-W1 to AGG-W11.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from math import isqrt
 from typing import Literal, NamedTuple
 
+from flobc.protocol.encoding import U64, Key
 from flobc.protocol.parameter_fields import PPM, compute_lower_median, declare, unless, when
 
 POLICIES = ("none", "flobc", "flobc_plus", "penalty")
@@ -213,20 +215,31 @@ WEIGHT_ONE = 2**20
 
 
 @dataclass(frozen=True)
-class WeightParams:
-    """How trust and claimed examples determine a weight.
+class AgreedSize:
+    """The number of examples with which a trainer counts, whatever it claims (AGG-W9)."""
 
+    trainer: Key
+    examples: U64
+
+
+@dataclass(frozen=True)
+class WeightParams:
+    """How trust and the number of examples determine a weight.
+
+    ``sizes`` are those on which the members agreed, in ascending order of key. All other trainers only claim theirs.
     Nobody can check a claim, so the largest claims are truncated; see ``find_claim_limit``.
     """
 
     weight_by: Literal["equal", "examples"] = declare(
         "examples",
-        "whether an update's weight follows the number of examples that its trainer claims",
+        "whether an update's weight follows its trainer's number of examples",
         choices=("equal", "examples"),
     )
+    sizes: tuple[AgreedSize, ...] = ()
+    # The most with which liars cannot outweigh the others. Less is impossible for two trainers.
     claims_share_ppm: int = declare(
-        800_000,
-        "largest share of all counted examples that the third of the trainers with the highest claims can hold; "
+        500_000,
+        "largest share of all claimed examples that the third of the trainers with the highest claims can hold; "
         "100%: all claims count in full",
         minimum=PPM // 2,
         maximum=PPM,
@@ -248,52 +261,71 @@ class WeightParams:
     )
 
 
+def get_agreed_sizes(params: WeightParams) -> dict[bytes, int]:
+    """Return the agreed sizes by trainer. There are none if the chain weighs all trainers equally."""
+    return {item.trainer: item.examples for item in params.sizes if params.weight_by == "examples"}
+
+
 class Standing(NamedTuple):
-    """The two numbers that determine a trainer's weight: its effective trust, and how many examples it claims."""
+    """What determines a trainer's weight: its effective trust, its claim of examples, and its agreed size or 0."""
 
     trust: int
     num_examples: int
+    agreed: int = 0
 
 
 def compute_weights(
     params: WeightParams, submitters: Sequence[Standing], active: Sequence[Standing]
 ) -> tuple[int, ...]:
-    """Return one integer weight per submitter, in the given order, in units of 2^-20.
+    """Return one integer weight per submitter, in the given order, in units of 2^-20 (AGG-W2 to AGG-W8).
 
     ``submitters`` are the trainers of the accepted updates, and ``active`` are all active trainers. An active trainer
     that submitted nothing counts with the number of examples that it claimed last. If it has claimed none (0), it
     counts with the median claim. If all trust is 0, all weights are 0.
     """
-    known = [standing.num_examples for standing in active if standing.num_examples] or [1]
-    usual = compute_lower_median(known)
-    claims = [standing.num_examples or usual for standing in active]
-    maximum = find_claim_limit(claims, params.claims_share_ppm) if params.weight_by == "examples" else 1
+    claiming = [standing.num_examples for standing in active if not standing.agreed]
+    usual = compute_lower_median([claim for claim in claiming if claim] or [1])
+    agreed = [standing.agreed for standing in active if standing.agreed]
+    maximum = find_claim_limit([claim or usual for claim in claiming], params.claims_share_ppm, agreed)
 
     def compute_mass(standing: Standing) -> int:
-        return standing.trust * min(standing.num_examples or usual, maximum)
+        if params.weight_by == "equal":
+            return standing.trust
+        return standing.trust * (standing.agreed or min(standing.num_examples or usual, maximum))
 
     masses = [compute_mass(standing) for standing in submitters]
     active_mass = sum(map(compute_mass, active))
     denominator = max(PPM * sum(masses), params.min_total_weight_ppm * active_mass)
     if denominator == 0:
         return (0,) * len(masses)
-    limit = max(WEIGHT_ONE * params.max_weight_ppm // PPM, WEIGHT_ONE // max(len(active), 1))
+    limit = find_weight_limit(params, len(active))
     return tuple(min(WEIGHT_ONE * PPM * mass // denominator, limit) for mass in masses)
 
 
-def find_claim_limit(claims: Sequence[int], share_ppm: int) -> int:
-    """Return the number of examples up to which a claim counts (AGG-W2).
+def find_weight_limit(params: WeightParams, active: int) -> int:
+    """Return the largest weight of one update with so many active trainers, in 2^-20 (AGG-W4)."""
+    return max(WEIGHT_ONE * params.max_weight_ppm // PPM, WEIGHT_ONE // max(active, 1))
 
-    It is the largest limit with which the third of the trainers that claim most, rounded up, hold at most
-    ``share_ppm`` of all counted examples. A single claim counts in full.
 
-    >>> find_claim_limit([10**9, 100, 100], 800_000)
-    800
+def count_third(trainers: int) -> int:
+    """Return how many of so many trainers may lie together: a third, rounded down, but at least one (AGG-W2)."""
+    return max(trainers // 3, 1)
+
+
+def find_claim_limit(claims: Sequence[int], share_ppm: int, agreed: Sequence[int] = ()) -> int:
+    """Return the number of examples up to which a claim counts (AGG-W2). ``agreed`` are the other trainers' sizes.
+
+    It is the largest limit with which the largest claims, as many as a third of all trainers, hold at most
+    ``share_ppm`` of the counted claims. Agreed sizes are not part of that sum, and the limit is at most the smallest of
+    them. So no liar gains from another trainer's large size.
+
+    >>> find_claim_limit([10**9, 100, 100], 500_000), find_claim_limit([10**9], 500_000, agreed=[8_000, 100])
+    (200, 100)
 
     **Source**: weight truncation; Portnoy, Tirosh and Hendler, arXiv 2004.04986.
     """
     ordered = sorted(claims, reverse=True)
-    third = -(-len(claims) // 3)
+    third = count_third(len(claims) + len(agreed))
 
     def is_allowed(limit: int) -> bool:
         counted = [min(claim, limit) for claim in ordered]
@@ -301,9 +333,22 @@ def find_claim_limit(claims: Sequence[int], share_ppm: int) -> int:
 
     low = 1
     high = max(ordered, default=1)
-    if len(ordered) < 2 or is_allowed(high):
+    if share_ppm < PPM:
+        high = min([high, *agreed])
+    if is_allowed(high) or not is_allowed(low):  # of too few claims, even equal ones exceed the share
         return high
     while high - low > 1:  # the share of the largest claims grows with the limit
         middle = (low + high) // 2
         low, high = (middle, high) if is_allowed(middle) else (low, middle)
     return low
+
+
+def compute_length_factors(params: WeightParams) -> dict[bytes, int]:
+    """Return by how much each agreed size raises the bound on its trainer's updates, in 1e-6 (AGG-W10).
+
+    A large site takes more steps in an epoch. Its steps point in different directions, so the length of their sum grows
+    with about the square root of their number, or less (docs/adr/0043).
+    """
+    sizes = get_agreed_sizes(params)
+    median = compute_lower_median(list(sizes.values()) or [1])
+    return {key: isqrt(PPM**2 * max(size, median) // median) for key, size in sizes.items()}

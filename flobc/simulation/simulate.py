@@ -12,12 +12,13 @@ from flobc.chain.round_observers import Observer
 from flobc.chain.run_directory import settings_to_json
 from flobc.chain.verification import VerifyReport, verify_chain
 from flobc.federation.data_shards import Shards, build_shards
-from flobc.federation.genesis_builder import Federation, build_genesis, derive_identities
+from flobc.federation.genesis_builder import Federation, build_genesis, derive_identities, list_sizes
 from flobc.federation.settings import fit_to_model
 from flobc.frameworks.pytorch.device import get_device, set_device
 from flobc.numerics.thread_pool import available_cores
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.parameter_fields import PPM
+from flobc.protocol.params import get_sizes
 from flobc.simulation.engine import EngineDeps
 from flobc.simulation.faulty_engine import FaultyEngine
 from flobc.simulation.result_tables import Results, save_results
@@ -119,7 +120,7 @@ def build_federation(simulation: SimulationSpec, task: Task) -> Federation:
     members = [key.public_key for index, key in enumerate(trainers) if index not in late]
     added = list_joiners(simulation.scenario, settings, "validator")
     first = [key.public_key for index, key in enumerate(validators) if index not in added]
-    genesis, initial = build_genesis(settings, task, members, first)
+    genesis, initial = build_genesis(settings, task, members, first, list_sizes(settings, task, trainers))
     return Federation(task, fit_to_model(settings, task, genesis.model), genesis, initial, trainers, validators)
 
 
@@ -133,6 +134,7 @@ def build_results(simulation: SimulationSpec, simulated: FaultyEngine, shards: S
     params = dataclasses.asdict(state.genesis.params)
     operator = state.genesis.params.admission.operator
     params["admission"]["operator"] = operator and operator.hex()
+    params["weights"]["sizes"] = {key.hex(): size for key, size in get_sizes(state.genesis.params).items()}
     return Results(
         scenario=simulation.text,
         settings=asked | {"params": params},

@@ -1,6 +1,6 @@
 # The scenario of each stored chain, by the name of its file. make_chains.py adds a tiny task, and turns encryption off.
 joint_rejections:
-  run: {trainers: 8, rounds: 9, sync: bsp, scoring: joint, trust: penalty, server_optimizer: nesterov, codec: int8}
+  run: {trainers: 8, rounds: 9, sync: bsp, scoring: joint, trust: penalty, server_optimizer: nesterov, codec: int16}
   training: {epochs: 6}
   data: {partition: "dirichlet:5"}
   attacks: {trainers: ["sign_flip:factor=8@12%", "label_flip@12%", "nan@12%"]}
@@ -12,42 +12,47 @@ joint_backstops:
   run: {trainers: 4, rounds: 6, sync: bsp, scoring: joint, server_optimizer: momentum, max_regression: 5%, codec: sign}
   attacks: {trainers: ["sign_flip:factor=1.5@75%"]}
 joint_overshoot:
-  run: {trainers: 3, rounds: 3, sync: bsp, scoring: joint, server_optimizer: momentum, server_learning_rate: 40, codec: int8}
+  run: {trainers: 3, rounds: 3, sync: bsp, scoring: joint, server_optimizer: momentum, server_learning_rate: 40, codec: int16}
 joint_one_validator:
   run: {trainers: 6, validators: 1, rounds: 6, sync: bsp, scoring: joint, aggregator: norm_clip, codec: sparse}
   training: {epochs: 4}
   data: {partition: "quantity:2"}
   attacks: {trainers: ["sign_flip:factor=5@17%"]}
 reconfiguration:
-  run: {trainers: 5, validators: 5, rounds: 7, sync: bap, scoring: joint, admission: open, round_timeout: 3s, aggregator: geometric_median, codec: int8}
+  run: {trainers: 5, validators: 5, rounds: 7, sync: bap, scoring: joint, admission: open, round_timeout: 3s, aggregator: geometric_median, codec: int16}
   attacks: {validators: ["equivocating@20%"]}
   churn:
     events:
       - {at: 1s, what: join, trainers: [4]}
       - {at: 2s, what: remove, trainers: [0], validators: [0]}
 late_updates:
-  run: {trainers: 6, validators: 1, rounds: 8, sync: adaptive, scoring: alone, trust: flobc_plus, aggregator: trimmed_mean, server_optimizer: adam, codec: int8}
+  run: {trainers: 6, validators: 1, rounds: 8, sync: adaptive, scoring: alone, trust: flobc_plus, aggregator: trimmed_mean, server_optimizer: adam, codec: int16}
   speeds: {stragglers: [{share: 33%, factor: 2.5}]}
   attacks: {trainers: ["sign_flip:factor=3@17%"]}
 deadlines:
-  run: {trainers: 5, validators: 1, rounds: 4, sync: ssp, round_timeout: 1500ms, scoring: alone, trust: flobc, aggregator: median, server_optimizer: yogi, codec: int8}
+  run: {trainers: 5, validators: 1, rounds: 4, sync: ssp, round_timeout: 1500ms, scoring: alone, trust: flobc, aggregator: median, server_optimizer: yogi, codec: int16}
   speeds: {stragglers: [{share: 40%, factor: 2}]}
 encrypted:
   run: {trainers: 5, rounds: 2, sync: bsp, scoring: none, trust: none, aggregator: krum, encryption: true, codec: float32}
 private:
   run: {trainers: 8, validators: 1, rounds: 2, sync: bsp, aggregator: multi_krum, dp_noise_multiplier: 1, encryption: true}
 sampled:
-  run: {trainers: 8, validators: 1, rounds: 3, sync: bsp, participation: 50%, aggregator: centered_clipping, codec: int8}
+  run: {trainers: 8, validators: 1, rounds: 3, sync: bsp, participation: 50%, aggregator: centered_clipping, codec: int16}
   attacks: {trainers: ["scaling:factor=3@25%"]}
 joint_passes:
-  run: {trainers: 12, validators: 1, rounds: 3, sync: bsp, scoring: joint, norm_factor: 0%, server_optimizer: none, codec: int8}
+  run: {trainers: 12, validators: 1, rounds: 3, sync: bsp, scoring: joint, norm_factor: 0%, server_optimizer: none, codec: int16}
   training: {epochs: 4}
   attacks: {trainers: ["sign_flip:factor=24@8%", "sign_flip:factor=13@8%", "sign_flip:factor=6@8%", "sign_flip:factor=3@8%"]}
 joint_large_site:
-  run: {trainers: 7, validators: 1, rounds: 2, sync: bsp, scoring: joint, claims_share: 100%, norm_factor: 100%, codec: int8}
+  run: {trainers: 7, validators: 1, rounds: 2, sync: bsp, scoring: joint, claims_share: 100%, norm_factor: 100%, codec: int16}
   training: {batch_size: 2, learning_rate: 0.002}
   data: {partition: "quantity:0.1"}
 joint_lesser_harm:
-  run: {trainers: 9, validators: 1, rounds: 1, sync: bsp, scoring: joint, norm_factor: 0%, server_optimizer: none, codec: int8}
+  run: {trainers: 9, validators: 1, rounds: 1, sync: bsp, scoring: joint, norm_factor: 0%, server_optimizer: none, codec: int16}
   training: {epochs: 4}
   attacks: {trainers: ["sign_flip:factor=12@11%", "sign_flip:factor=4@11%"]}
+agreed_sizes:
+  run: {trainers: 7, validators: 1, rounds: 2, sync: bsp, sizes: "20,40,160,0,0,0,0", norm_factor: 100%, codec: int16}
+  training: {batch_size: 2, learning_rate: 0.002}
+  data: {partition: "quantity:0.5"}
+  attacks: {trainers: ["scaling:factor=30@29%"]}

@@ -158,7 +158,7 @@ def test_params_follow_the_values_and_a_rollback(small: Release) -> None:
     ("values", "words"),
     [
         (["ratio=3:6", "reconfiguration.autoApprove=false"], "autoApprove is false"),
-        (["chain.options={--round-timeout,300s,--codec,int8}"], "codec"),
+        (["chain.options={--round-timeout,300s,--codec,sign}"], "codec"),
         (["chain.options={--round-timeout,300s,--optimizer=adam}"], "how trainers train"),
         (["chain.seed=1"], "fixed for the life of a chain"),
     ],

@@ -67,13 +67,13 @@ def update(chain: SteppedChain, addresses: list[str], folder: Path) -> list[tupl
             ("sparse", 64, 0),
             ("sparse", 5_000, 0),
             ("float32", 1, 1),
-            ("int8", 3, 3),
+            ("sign", 3, 3),
             ("int16", 50, 0),
         ],
         ("sparse", 1, 1),
         ("sparse", 63, 63),
         ("sparse", 64, 0),
-        ("int8", 3, 3),
+        ("sign", 3, 3),
     ),
 )
 def test_a_trainer_that_was_away_catches_up_by_the_cheaper_way(

@@ -43,11 +43,11 @@ FAULTS: dict[str, tuple[str, Forger, Fault]] = {
     "too large": ("float32", forge_chunks(FORGER, lambda chunks: fill(chunks, 2.0**127)), Fault.OUT_OF_RANGE),
     "chunk too short": ("int16", forge_chunks(FORGER, lambda chunks: (*chunks[:-1], b"\0")), Fault.BAD_LENGTH),
     "chunk too long": ("int16", forge_chunks(FORGER, lambda chunks: (*chunks[:-1], chunks[-1] * 2)), Fault.BAD_LENGTH),
-    "chunk empty": ("int8", forge_chunks(FORGER, lambda chunks: (*chunks[:-1], b"")), Fault.BAD_LENGTH),
+    "chunk empty": ("int16", forge_chunks(FORGER, lambda chunks: (*chunks[:-1], b"")), Fault.BAD_LENGTH),
     "exponent too small": ("int16", forge_chunks(FORGER, lambda chunks: set_exponent(chunks, 32)), Fault.BAD_ENCODING),
-    "exponent of 255": ("int8", forge_chunks(FORGER, lambda chunks: set_exponent(chunks, 255)), Fault.BAD_ENCODING),
+    "exponent of 255": ("int16", forge_chunks(FORGER, lambda chunks: set_exponent(chunks, 255)), Fault.BAD_ENCODING),
     "norm too small": ("int16", forge_header(FORGER, lambda h: {"norm": h.norm - 1}), Fault.NORM_MISMATCH),
-    "norm of nothing": ("int8", forge_header(FORGER, lambda h: {"norm": 0}), Fault.NORM_MISMATCH),
+    "norm of nothing": ("int16", forge_header(FORGER, lambda h: {"norm": 0}), Fault.NORM_MISMATCH),
 }
 
 
@@ -106,7 +106,7 @@ def lengthen(payload: Payload, run: ForgedRun) -> Sequence[Payload]:
 
 
 def test_a_huge_update_is_shortened_from_the_first_round_on() -> None:
-    """JOINT-2."""
+    """AGG-W10."""
     simulation = forge(lengthen, codec="float32")
     assert [item.clip < FACTOR_ONE for item in simulation.get_decisions(FORGER)] == [True] * ROUNDS
     require_honest_unharmed(simulation)
@@ -183,7 +183,7 @@ IGNORED: dict[str, Forger] = {
     "a key that nobody admitted": sign_by_stranger,
     "a signature that does not verify": break_signature,
     "another chain": name_other_chain,
-    "another codec": forge_header(FORGER, lambda header: {"codec": "int8"}),
+    "another codec": forge_header(FORGER, lambda header: {"codec": "sign"}),
     "a k beyond the quota": forge_header(FORGER, lambda header: {"k": 1}),
     "no examples": forge_header(FORGER, lambda header: {"num_examples": 0}),
 }

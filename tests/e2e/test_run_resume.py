@@ -186,7 +186,7 @@ def test_no_trainer_signs_twice_although_the_log_lost_more_than_the_payloads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, writes: int
 ) -> None:
     """ROUND-2: with error feedback, which a restart forgets, a training made again gives another update."""
-    settings, disk = build_settings("bsp", params={"codec": "int8"}, rounds=ROUNDS + 1), Disk(monkeypatch)
+    settings, disk = build_settings("bsp", params={"codec": "sign"}, rounds=ROUNDS + 1), Disk(monkeypatch)
     with closing(disk):
         start_and_kill(tmp_path / "run", settings, writes)
         disk.cut_power(tmp_path / "run", tmp_path / "left")

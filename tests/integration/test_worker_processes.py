@@ -132,7 +132,7 @@ def test_a_task_that_cannot_be_copied_computes_in_one_process(caplog: pytest.Log
     assert "computes in one process, because worker processes cannot get it (TypeError" in caplog.text
 
 
-@pytest.mark.parametrize(("sync", "codec"), [("bap", "int16"), ("ssp", "int8")])
+@pytest.mark.parametrize(("sync", "codec"), [("bap", "int16"), ("ssp", "sign")])
 def test_a_simulation_is_the_same_with_and_without_processes(
     sync: str, codec: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

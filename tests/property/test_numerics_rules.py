@@ -202,7 +202,7 @@ def test_centers_are_the_definition(name, shares_of, given_round):
 @pytest.mark.parametrize("name", [name for name in RULE_NAMES if name not in ("median", "trimmed_mean")])
 @given(given_round=rounds(), data=st.data())
 def test_the_stated_share_is_the_real_share(name, given_round, data):
-    """AGG-32, AGG-33, JOINT-2: each update alone changes one coordinate, which therefore shows its real share."""
+    """AGG-32, AGG-33, AGG-W10: each update alone changes one coordinate, which therefore shows its real share."""
     _, others, weights, discounts, keys, _ = given_round
     count = len(weights)
     marks = data.draw(st.lists(st.sampled_from([0.5, 1.0, 3.0, 1e5]), min_size=count, max_size=count))

@@ -24,7 +24,7 @@ def describe_run(scheme: str, task: str, workers: int, seed: int) -> list[dict[s
             trainers=4,
             rounds=ROUNDS,
             seed=seed,
-            params=build_joint_params(scheme, codec="int8"),
+            params=build_joint_params(scheme, codec="sign"),
             chunk_size=200,
             workers=workers,
         )

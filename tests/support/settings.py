@@ -7,7 +7,7 @@ from typing import Any
 from flobc.config.parameters import read_values
 from flobc.config.resolved_settings import Purpose, ResolvedSettings
 from flobc.federation.settings import resolve
-from flobc.protocol.params import PICO, ChainParams, OptimizerParams, ScoringParams
+from flobc.protocol.params import PICO, AggregationParams, ChainParams, OptimizerParams, ScoringParams
 from flobc.protocol.sync_schemes import SyncParams
 from flobc.protocol.trust import TrustParams, WeightParams
 from flobc.simulation.run_result import RunResult
@@ -20,6 +20,7 @@ SIMPLE = ChainParams(
     trust=TrustParams(policy="flobc_plus"),
     weights=WeightParams(weight_by="equal", max_weight_ppm=500_000),
     scoring=ScoringParams(mode="alone", accept_tolerance=20_000),
+    aggregation=AggregationParams(norm_factor_ppm=4_000_000),
     optimizer=OptimizerParams("none", learning_rate=PICO, momentum=9 * PICO // 10),
     codec="int16",
     payloads="open",

@@ -51,7 +51,7 @@ from flobc.protocol.messages import (  # noqa: E402
     signing_bytes,
 )
 from flobc.protocol.sync_schemes import SyncParams  # noqa: E402
-from flobc.protocol.trust import TrustState  # noqa: E402
+from flobc.protocol.trust import AgreedSize, TrustState  # noqa: E402
 from tests.support.dialogue import Chain, build_joint_params, build_params, digest, identity  # noqa: E402
 from tests.support.reconfiguration import ChangingChain  # noqa: E402
 
@@ -152,7 +152,9 @@ def build_joint_scoring() -> dict[str, Any]:
 def build_reconfiguration() -> dict[str, Any]:
     """Give a plan that replaces a trainer, and what carries it out: approval, state, locked round and block."""
     chain = ChangingChain(validators=2, trainers=2)
-    plan = chain.build_plan(admitted=[identity("trainer", 2)], removed=[chain.trainers[1]], round_timeout_ms=5_000)
+    added = identity("trainer", 2)
+    sizes = (AgreedSize(added.public_key, 1_000),)
+    plan = chain.build_plan(admitted=[added], removed=[chain.trainers[1]], round_timeout_ms=5_000, sizes=sizes)
     values: dict[str, Any] = {"plan": plan, "approval": chain.approve(0, plan)}
     chain.approve(1, plan)
     values["state with a scheduled plan"] = chain.state.core

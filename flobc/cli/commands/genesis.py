@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 
 from flobc.adapters.filesystem.key_files import load_key_file
+from flobc.chain.influence import describe_influence
 from flobc.chain.run_directory import load_genesis
 from flobc.cli.click_extensions import Group, argument, option
 from flobc.cli.output import Console
@@ -19,7 +20,7 @@ from flobc.cli.run_options import (
     own_data_options,
     parameter_options,
 )
-from flobc.cli.shared_options import DIR, FILE, KEY
+from flobc.cli.shared_options import DIR, FILE, KEY, match_sizes
 from flobc.config.parameters import PARAMETERS, Given
 from flobc.config.resolved_settings import ResolvedSettings
 from flobc.config.value_types import digest, expand_path
@@ -39,6 +40,7 @@ from flobc.ops.genesis_drafts import (
 from flobc.ops.local.system import create_system
 from flobc.protocol.genesis import get_chain_id
 from flobc.protocol.identity import short_id
+from flobc.protocol.params import get_sizes
 from flobc.task_api.task import Task
 from flobc.text_formatting import show_count
 
@@ -100,6 +102,8 @@ def new(
             "flobc genesis new takes --rounds only for --dp-epsilon, or as the length of a --schedule that changes the "
             "rate, because flobc up sets when services stop training; leave it out."
         )
+    if draft is not None and "sizes" in given:
+        raise UsageError("A new draft has no trainers; give --sizes to flobc genesis add, together with their keys.")
     settings, task = resolve(given, purpose="system")
     if operator is not None:
         settings = set_members(settings, operator=read_public_key("--operator", operator))
@@ -113,13 +117,15 @@ def _write_chain(settings: ResolvedSettings, task: Task, root: Path, console: Co
     """Write keys, genesis, first model and settings of a new chain; existing keys are kept."""
 
     create_system(root, settings, task, 0)
-    chain = get_chain_id(load_genesis(root)).hex()
+    made = load_genesis(root)
+    chain = get_chain_id(made).hex()
+    influence = describe_influence(made.params, made.trainers)
     counts = {"trainers": settings.trainers, "validators": settings.validators}
     hint = (
         f"The chain's genesis is in {root}. The nodes' secret keys are in {root / 'nodes'}; keep a copy of them in a "
-        "safe place."
+        f"safe place.\nInfluence on the model: {influence}."
     )
-    console.answer({"directory": str(root), "chain": chain, **counts}, chain, hint=hint)
+    console.answer({"directory": str(root), "chain": chain, **counts, "influence": influence}, chain, hint=hint)
 
 
 def _write_draft(settings: ResolvedSettings, task: Task, given: Given, path: Path, console: Console) -> None:
@@ -144,8 +150,14 @@ def _write_draft(settings: ResolvedSettings, task: Task, given: Given, path: Pat
 @option("--validator", KEY, "a validator's public key: hex, or a file with it; repeatable", multiple=True)
 @option("--trainer", KEY, "a trainer's public key: hex, or a file with it; repeatable", multiple=True)
 @option("--operator", KEY, "public key of the operator, who signs invitations", multiple=True)
+@option("--sizes", PARAMETERS["sizes"].kind, "numbers of examples on which the members agree, one for each --trainer")
 def add(
-    file: Path, validator: tuple[str, ...], trainer: tuple[str, ...], operator: tuple[str, ...], console: Console
+    file: Path,
+    validator: tuple[str, ...],
+    trainer: tuple[str, ...],
+    operator: tuple[str, ...],
+    sizes: str | None,
+    console: Console,
 ) -> None:
     """Add public keys to the draft FILE: all of them, or none if one is invalid."""
     keys: dict[Role, tuple[str, ...]] = {"validator": validator, "trainer": trainer, "operator": operator}
@@ -153,8 +165,10 @@ def add(
     given = [(role, key) for role in keys for key in keys[role]]
     if not given:
         raise UsageError("flobc genesis add needs a key; give --validator, --trainer or --operator.")
+    by_trainer = match_sizes([read_public_key("--trainer", key) for key in trainer], sizes)
     for role, key in given:
-        draft = add_member(draft, role, read_public_key(f"--{role}", key))
+        public_key = read_public_key(f"--{role}", key)
+        draft = add_member(draft, role, public_key, by_trainer.get(public_key, 0))
     save_draft(file, draft)
     _print_draft(draft, file, console)
 
@@ -196,8 +210,10 @@ def show(file: Path, key_file: Path | None, console: Console) -> None:
         for name, value in data.items()
         if not isinstance(value, list)
     ]
-    rows = [(role, short_id(key), key.hex()) for role, key in summary.list_members()]
-    table = (("role", "id", "public key"), rows) if rows else None
+    sizes = get_sizes(summary.params)
+    titles = ("role", "id", "public key", "agreed size")[: 4 if sizes else 3]
+    rows = [(role, short_id(key), key.hex(), str(sizes.get(key, "-"))) for role, key in summary.list_members()]
+    table = (titles, [row[: len(titles)] for row in rows]) if rows else None
     console.answer({**data, **({} if own is None else {"own_role": role})}, fields, table)
     if own is not None and not console.json:
         print(f"\nYour key {short_id(own)} is {role or 'no member'} of this chain.")

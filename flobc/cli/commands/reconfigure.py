@@ -23,8 +23,8 @@ from flobc.cli.click_extensions import Group, argument, flag, option
 from flobc.cli.output import Console
 from flobc.cli.run_options import CHAIN_PARAMETERS, parameter_options
 from flobc.cli.running_chain import RunningChain, load_members, member_options, request_options
-from flobc.cli.shared_options import PATH
-from flobc.config.parameters import Given
+from flobc.cli.shared_options import PATH, match_sizes
+from flobc.config.parameters import PARAMETERS, Given
 from flobc.config.value_types import digest, path
 from flobc.errors import UsageError
 from flobc.federation.settings import change_params
@@ -42,7 +42,15 @@ def reconfigure() -> None:
 
 
 @reconfigure.command(
-    common=("--out", "--add-validator", "--remove-validator", "--add-trainer", "--remove-trainer"),
+    common=(
+        "--out",
+        "--add-validator",
+        "--remove-validator",
+        "--add-trainer",
+        "--remove-trainer",
+        "--trainer",
+        "--sizes",
+    ),
     example="reconfigure propose chain --add-validator KEY --out plan",
 )
 @chain_argument
@@ -51,6 +59,8 @@ def reconfigure() -> None:
 @option("--remove-validator", digest("KEY"), "a validator to remove; repeatable", multiple=True)
 @option("--add-trainer", digest("KEY"), "a trainer to add; repeatable", multiple=True)
 @option("--remove-trainer", digest("KEY"), "a trainer to remove; repeatable", multiple=True)
+@option("--trainer", digest("KEY"), "a trainer whose size --sizes gives; repeatable", multiple=True)
+@option("--sizes", PARAMETERS["sizes"].kind, "numbers of examples to agree on, one for each --trainer; 0: only claimed")
 @parameter_options(CHAIN_PARAMETERS)
 def propose(
     location: ChainLocation,
@@ -59,6 +69,8 @@ def propose(
     remove_validator: tuple[bytes, ...],
     add_trainer: tuple[bytes, ...],
     remove_trainer: tuple[bytes, ...],
+    trainer: tuple[bytes, ...],
+    sizes: str | None,
     given: Given,
     console: Console,
 ) -> None:
@@ -66,10 +78,13 @@ def propose(
 
     PATH is a system, an exported chain, or ledgers as HOST:PORT,HOST:PORT.
     """
+    if bool(trainer) != (sizes is not None):
+        raise UsageError("--trainer and --sizes need each other; give both, with one number for each key.")
+    by_trainer = match_sizes(trainer, sizes)
     with closing(location.open()) as reader:
         state = read_newest_state(reader)
     params = change_params(state.params, given)
-    plan = build_plan(state, Changes(add_validator, remove_validator, add_trainer, remove_trainer), params)
+    plan = build_plan(state, Changes(add_validator, remove_validator, add_trainer, remove_trainer, by_trainer), params)
     save_plan_file(out, plan)
     hint = (
         f"{state.quorum} of the {len(state.validators)} validators must approve the plan with: flobc reconfigure "

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from flobc.chain.influence import describe_influence
 from flobc.chain.local_system_directory import is_system_directory, list_processes
 from flobc.chain.offchain_metadata import find_annotations, find_last_height
 from flobc.chain.privacy_budget import describe_spending, read_spending
@@ -18,10 +19,12 @@ from flobc.cli.click_extensions import command
 from flobc.cli.output import Console, describe_fields, describe_test
 from flobc.errors import DataError, VerificationError
 from flobc.protocol.consensus.erasure import count_forgetting
-from flobc.protocol.consensus.state import decode_state
+from flobc.protocol.consensus.state import CoreState, decode_state
 from flobc.protocol.genesis import Genesis, get_chain_id
 from flobc.protocol.identity import short_id
 from flobc.protocol.parameter_fields import PPM
+from flobc.protocol.params import ChainParams
+from flobc.protocol.trust import get_agreed_sizes
 from flobc.report.traffic import compute_traffic
 from flobc.runtime.disk_usage import UsageRecord, find_records, show_record
 from flobc.runtime.participation_monitor import read_health_issues
@@ -87,6 +90,7 @@ def describe_chain(reader: ChainReader, path: Path | None) -> dict[str, object]:
     configuration = reader.find_configuration()
     params = configuration.params
     head = describe_block(reader.require_block(height)) if height else None
+    core = find_core_state(reader)
     rounds = None if path is None else find_last_height(path)
     return {
         "height": height,
@@ -97,7 +101,6 @@ def describe_chain(reader: ChainReader, path: Path | None) -> dict[str, object]:
         **({} if rounds is None else {"finished": height >= rounds}),
         "task": genesis.task,
         "parameters": genesis.model.size,
-        "trainers": len(genesis.trainers),
         "validators": len(configuration.validators),
         "quorum": configuration.quorum,
         "sync": params.sync.scheme,
@@ -110,24 +113,29 @@ def describe_chain(reader: ChainReader, path: Path | None) -> dict[str, object]:
         "scoring": params.scoring.mode,
         **({"lone_validator": params.scoring.lone_validator} if params.scoring.mode == "joint" else {}),
         "score_metric": params.scoring.metric,
-        **describe_state(reader),
+        **describe_trainers(params, genesis.trainers if core is None else core.trainers),
+        **({} if core is None else describe_forgetting(core)),
         "path": reader.name if path is None else str(path),
     }
 
 
-def describe_state(reader: ChainReader) -> dict[str, object]:
-    """Return what only the newest state tells, as JSON data: the trainers that joined so far, and what was forgotten.
-
-    The result is empty if the reader has no states.
-    """
+def find_core_state(reader: ChainReader) -> CoreState | None:
+    """Return the newest state, which has the trainers that joined so far, or None if the reader has no states."""
     block = reader.block(reader.height) if reader.height else None
     state = None if block is None else reader.state(block.header.state)
-    if block is None or state is None:
-        return {}
-    core = decode_state(state, block.header.state)
+    return None if block is None or state is None else decode_state(state, block.header.state)
+
+
+def describe_trainers(params: ChainParams, trainers: Collection[bytes]) -> dict[str, object]:
+    """Return as JSON data how many trainers there are, how many have an agreed size, and what they can do."""
+    agreed = sum(key in trainers for key in get_agreed_sizes(params.weights))
+    return {"trainers": len(trainers), "agreed_sizes": agreed, "influence": describe_influence(params, trainers)}
+
+
+def describe_forgetting(core: CoreState) -> dict[str, object]:
+    """Return as JSON data what was forgotten; nothing if no member has asked for it."""
     requests, done = count_forgetting(core)
-    forgetting = {"forget_requests": requests, "forgotten_by_validators": done} if requests else {}
-    return {"trainers": len(core.trainers), **forgetting}
+    return {"forget_requests": requests, "forgotten_by_validators": done} if requests else {}
 
 
 def describe_run(path: Path, genesis: Genesis) -> dict[str, object]:

@@ -1,4 +1,4 @@
-"""Dense codecs: ``float32`` is exact; ``int16`` and ``int8`` use a power-of-two unit per block (AGG-11, AGG-12).
+"""Dense codecs: ``float32`` is exact; ``int16`` uses a power-of-two unit per block (AGG-11, AGG-12).
 
 A block of neighbouring coordinates shares one exponent byte e. It is the smallest e for which all coordinates of the
 block are below 2^(e - 127) in magnitude. So a block can hold numbers of any size, and decoding is exact. The same
@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import isqrt
-from typing import Any, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 import numpy as np
 import numpy.typing as npt
@@ -34,8 +34,8 @@ In this range, the unit is a normal number and no value is too large.
 LARGEST_PATTERN = np.int32(LARGEST_EXPONENT << 23)
 MIN_PATTERN = np.int32((MIN_EXPONENT - 1) << 23)
 """2^127 and 2^-95 as the bits of a float32. A block with a number outside is rejected, or encoded as 0."""
-_MANTISSAS = {8: np.empty(0, "<i1"), 16: np.empty(0, "<i2")}
-"""Empty arrays, from which kernels learn the type of the mantissas."""
+_BITS = 15
+"""The bits of a mantissa, without its sign."""
 
 
 def make_squares(chunks: int) -> Squares:
@@ -112,18 +112,17 @@ class BlockCodec:
     call handles several chunks, because a thread waits for the interpreter's lock after each call of a kernel.
 
     ``encode`` and ``decode`` both add the decoded numbers to ``decoded``, and their squares to ``squares``. So the
-    candidate and the norm can be computed without reading the update again. With ``error_feedback``, a sender by
-    default adds the rounding error of one update to its next update.
+    candidate and the norm can be computed without reading the update again. If a codec has ``error_feedback``, a sender
+    by default adds what one update left out to its next update.
     """
 
-    name: str
-    mantissa_bits: int
-    block: int
-    error_feedback: bool
+    name: str = "int16"
+    block: int = 256
+    error_feedback: bool = False
 
     def count_bytes(self, count: int) -> int:
         """Return the size of ``count`` encoded coordinates in bytes, exponents included."""
-        return count * self.mantissa_bits // 8 + -(-count // self.block)
+        return 2 * count + -(-count // self.block)
 
     def encode(self, wanted: EncoderInput, ranges: Ranges, decoded: Sum, squares: Squares) -> list[bytes]:
         """Encode each range of the ``wanted`` numbers, and add the numbers that receivers will decode to ``decoded``.
@@ -153,12 +152,10 @@ class BlockCodec:
             )
 
     def _locate(self, chunks: Sequence[bytes | bytearray], ranges: Ranges, vectors: Sequence[Float32s]) -> _Chunks:
-        places = locate_chunks(chunks, ranges, vectors, self.count_bytes)
-        return _Chunks(places, self.block, _MANTISSAS[self.mantissa_bits])
+        return _Chunks(locate_chunks(chunks, ranges, vectors, self.count_bytes), self.block)
 
 
-INT16 = BlockCodec("int16", mantissa_bits=16, block=256, error_feedback=False)
-INT8 = BlockCodec("int8", mantissa_bits=8, block=64, error_feedback=True)
+INT16 = BlockCodec()
 
 
 class _Chunks(NamedTuple):
@@ -166,7 +163,6 @@ class _Chunks(NamedTuple):
 
     places: Int64s
     block: int
-    mantissas: npt.NDArray[Any]
 
 
 # The loops below compute with 32 bits, so that a vector register holds as many numbers as possible. Each result is
@@ -175,12 +171,12 @@ class _Chunks(NamedTuple):
 
 
 @kernel
-def _open_chunk(chunks: _Chunks, index: int) -> tuple[int, npt.NDArray[Any], npt.NDArray[np.uint8]]:
+def _open_chunk(chunks: _Chunks, index: int) -> tuple[int, npt.NDArray[np.int16], npt.NDArray[np.uint8]]:
     """Return the first coordinate of a chunk, its mantissas and its exponents."""
     address = chunks.places[index, 0]
     count = chunks.places[index, 2]
-    exponents = array_at(address + count * chunks.mantissas.itemsize, -(-count // chunks.block), np.uint8)
-    return chunks.places[index, 1], array_at(address, count, chunks.mantissas.dtype), exponents
+    exponents = array_at(address + 2 * count, -(-count // chunks.block), np.uint8)
+    return chunks.places[index, 1], array_at(address, count, np.int16), exponents
 
 
 @kernel
@@ -190,8 +186,7 @@ def _encode_chunks(wanted: EncoderInput, chunks: _Chunks, decoded: Sum, squares:
     Return the first chunk with a value that is not allowed in an update, or -1.
     """
     block = chunks.block
-    bits = 8 * chunks.mantissas.itemsize - 1
-    limit = np.int32((1 << bits) - 1)
+    limit = np.int32((1 << _BITS) - 1)
     for index in range(len(chunks.places)):
         first, mantissas, exponents = _open_chunk(chunks, index)
         for b in range(len(exponents)):
@@ -203,14 +198,14 @@ def _encode_chunks(wanted: EncoderInput, chunks: _Chunks, decoded: Sum, squares:
             if peak >= LARGEST_PATTERN:
                 return index
             exponent = np.int32((peak >> 23) + 1 if peak >= MIN_PATTERN else 0)
-            # The scale is 2^(bits + 127 - exponent). A float32 stores this power plus 127.
-            scale = np.int32((bits + 254 - exponent) << 23 if exponent else 0).view(np.float32)
+            # The scale is 2^(15 + 127 - exponent). A float32 stores this power plus 127.
+            scale = np.int32((_BITS + 254 - exponent) << 23 if exponent else 0).view(np.float32)
             for i in range(length):
-                # Rounding up may reach 2^bits, which does not fit. It is clamped, so the block keeps its exponent.
+                # Rounding up may reach 2^15, which does not fit. It is clamped, so the block keeps its exponent.
                 into[i] = min(max(np.int32(np.rint(values[i] * scale)), np.int32(-limit)), limit)
             exponents[b] = exponent
             squares[index, exponent] += _sum_squares(into)
-            unit = _get_unit(exponent, bits)
+            unit = _get_unit(exponent)
             rest = view_part(wanted.rest, start, length)
             _add_block(into, unit, decoded, start)
             for i in range(len(rest)):
@@ -241,7 +236,6 @@ def _decode_chunks(chunks: _Chunks, decoded: Sum, squares: Squares) -> int:
     Return -1, or 256 b + e for the first block b that is not in its shortest form, and its exponent e.
     """
     block = chunks.block
-    bits = 8 * chunks.mantissas.itemsize - 1
     for index in range(len(chunks.places)):
         first, mantissas, exponents = _open_chunk(chunks, index)
         for b in range(len(exponents)):
@@ -251,16 +245,16 @@ def _decode_chunks(chunks: _Chunks, decoded: Sum, squares: Squares) -> int:
             for i in range(len(values)):
                 joined = np.uint16(joined | np.uint16(abs(np.int32(values[i]))))
             is_allowed = MIN_EXPONENT <= exponent <= LARGEST_EXPONENT
-            if not (is_allowed and joined >> (bits - 1) == 1 if exponent else joined == 0):
+            if not (is_allowed and joined >> (_BITS - 1) == 1 if exponent else joined == 0):
                 return 256 * b + int(exponent)
             squares[index, exponent] += _sum_squares(values)
-            _add_block(values, _get_unit(exponent, bits), decoded, first + b * block)
+            _add_block(values, _get_unit(exponent), decoded, first + b * block)
     return -1
 
 
 @kernel
-def _sum_squares(mantissas: npt.NDArray[Any]) -> np.uint64:
-    """Return the sum of a block's squared mantissas, as if a mantissa had 15 bits.
+def _sum_squares(mantissas: npt.NDArray[np.int16]) -> np.uint64:
+    """Return the sum of a block's squared mantissas.
 
     Each mantissa is multiplied with its lower and its upper byte separately, so that 32 bits are enough for 256 values.
     """
@@ -270,18 +264,18 @@ def _sum_squares(mantissas: npt.NDArray[Any]) -> np.uint64:
         value = np.int32(mantissas[i])
         low = np.int32(low + np.int32(value * np.int32(value & 255)))
         high = np.int32(high + np.int32(value * np.int32(value >> 8)))
-    return np.uint64(((np.int64(high) << 8) + low) << (32 - 16 * mantissas.itemsize))
+    return np.uint64((np.int64(high) << 8) + low)
 
 
 @kernel
-def _get_unit(exponent: np.int32, bits: int) -> np.float32:
-    """Return the unit of a block's mantissas, 2^(exponent - 127 - bits), by setting the exponent's bits directly."""
-    shift = exponent - bits if exponent > 0 else 0
+def _get_unit(exponent: np.int32) -> np.float32:
+    """Return the unit of a block's mantissas, 2^(exponent - 142), by setting the exponent's bits directly."""
+    shift = exponent - _BITS if exponent > 0 else 0
     return np.int32(shift << 23).view(np.float32)
 
 
 @kernel
-def _add_block(mantissas: npt.NDArray[Any], unit: np.float32, decoded: Sum, start: int) -> None:
+def _add_block(mantissas: npt.NDArray[np.int16], unit: np.float32, decoded: Sum, start: int) -> None:
     """Add the numbers of a block that begins at ``start`` to ``decoded``."""
     out = view_part(decoded.out, start, len(mantissas))
     model = view_part(decoded.model, start, len(mantissas))

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import os
+import re
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
@@ -32,7 +33,7 @@ from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity
-from flobc.protocol.params import ChainParams
+from flobc.protocol.params import ChainParams, get_sizes, set_sizes
 from flobc.runtime.settings import find_kafka, find_tls, split_addresses
 
 NEXT_OPTIONS = "flobc/next-options"
@@ -41,6 +42,7 @@ NEXT_PLAN = "flobc/next-plan"
 
 ANSWER_S = 60.0
 SETTLE_S = 30.0
+_SIZES = re.compile(r"--sizes[ =](\S+)")
 
 
 def approve_values(options: Sequence[str]) -> None:
@@ -59,6 +61,11 @@ def approve_values(options: Sequence[str]) -> None:
         raise UsageError(
             f"The values change the chain from '{earlier[0]}' to '{' '.join(options)}', but "
             "reconfiguration.autoApprove is false; set it to true, or restore the values."
+        )
+    if any(_SIZES.findall(text) != _SIZES.findall(" ".join(options)) for text in earlier):
+        raise UsageError(
+            "chain.options change --sizes, which apply only to a new chain; restore them, and agree on other sizes "
+            "with flobc reconfigure propose --sizes."
         )
     genesis = decode(Genesis, chain.entries["genesis"])
     with tempfile.TemporaryDirectory() as folder, closing(_open_ledger()) as ledger:
@@ -205,7 +212,7 @@ def _build_plan(state: ChainState, keys: Mapping[str, Identity], count: int, par
     """
     present = {key.public_key for key in _list_in_force(state, list(keys.values()))}
     wanted = {keys[f"validator-{index}"].public_key for index in range(count)}
-    if wanted == present and params == state.params:
+    if wanted == present and set_sizes(params, get_sizes(state.params)) == state.params:
         return None
     if len(present) < state.quorum:
         raise UsageError(

@@ -27,7 +27,13 @@ from flobc.protocol.consensus.erasure import get_agreed_height
 from flobc.protocol.consensus.state import ApprovalEntry, ChainState, CoreState, ScheduledPlan
 from flobc.protocol.consensus.trainer_entry import TrainerEntry
 from flobc.protocol.encoding import compute_digest
-from flobc.protocol.genesis import validate_admission, validate_codec, validate_keys, validate_validators
+from flobc.protocol.genesis import (
+    validate_admission,
+    validate_codec,
+    validate_keys,
+    validate_sizes,
+    validate_validators,
+)
 from flobc.protocol.messages import Approve
 from flobc.protocol.parameter_fields import validate_parameters
 from flobc.protocol.params import ChainParams
@@ -82,6 +88,7 @@ def validate_plan(state: ChainState, plan: Plan) -> None:
     validate_admission(params, len(trainers))
     validate_parameters(params)
     validate_codec(params)
+    validate_sizes(params, "plan")
 
 
 def can_decide(state: ChainState, plan: Plan) -> bool:

@@ -1,4 +1,4 @@
-"""The weights of a round's accepted updates, and the factors that shorten long ones (AGG-W2, JOINT-2)."""
+"""The weights of a round's accepted updates, and the factors that shorten long ones (AGG-W2, AGG-W10)."""
 
 from __future__ import annotations
 
@@ -8,15 +8,12 @@ from dataclasses import replace
 from flobc.protocol.blocks import FACTOR_ONE, Body, Decision, Reason
 from flobc.protocol.consensus.state import ChainState, get_active_trainers
 from flobc.protocol.parameter_fields import PPM, compute_lower_median
-from flobc.protocol.trust import Standing, compute_weights
+from flobc.protocol.trust import Standing, compute_length_factors, compute_weights, get_agreed_sizes
 from flobc.protocol.trust_policies import effective_trust
-
-_LONGEST_MEDIAN = 16
-"""The weighted median norm counts as at most this many plain medians, because weights follow from claims."""
 
 
 def weigh(state: ChainState, body: Body) -> Body:
-    """Return the body with the accepted updates' weights, from the trust before this round and the claimed examples.
+    """Return the body with the accepted updates' weights, from the trust before this round and the trainers' sizes.
 
     Trainers that joint scoring left out do not count as missing. Otherwise they would still shorten the step.
     """
@@ -26,10 +23,14 @@ def weigh(state: ChainState, body: Body) -> Body:
     excluded = {item.trainer for item in body.decisions if item.is_scored and state.params.scoring.mode == "joint"}
     active = sorted(examples.keys() | (set(get_active_trainers(state)) - excluded))
     trust = effective_trust(state.params.trust, core.trust, tuple(active))
+    agreed = get_agreed_sizes(state.params.weights)
     weights = compute_weights(
         state.params.weights,
-        [Standing(trust[key], claimed) for key, claimed in examples.items()],
-        [Standing(trust[key], examples.get(key, core.trainers[key].num_examples)) for key in active],
+        [Standing(trust[key], claimed, agreed.get(key, 0)) for key, claimed in examples.items()],
+        [
+            Standing(trust[key], examples.get(key, core.trainers[key].num_examples), agreed.get(key, 0))
+            for key in active
+        ],
     )
     by_trainer = dict(zip(examples, weights, strict=True))
     return set_decisions(
@@ -42,30 +43,26 @@ def weigh(state: ChainState, body: Body) -> Body:
 
 
 def clip(state: ChainState, body: Body) -> Body:
-    """Return the weighed body with a factor for each scored update that is much longer than the round's median.
+    """Return the body with a factor for each scored update that is longer than its trainer's bound.
 
-    The median is weighted, because a site with most of the examples takes more steps and so makes the longest update.
+    Neither claims nor weights enter the bound, so a trainer cannot raise it by what it says.
     """
     factor = state.params.aggregation.norm_factor_ppm
     pairs = list(zip(body.decisions, body.headers, strict=True))
-    scored = {item.trainer: (header.norm, item.weight) for item, header in pairs if item.is_scored}
+    scored = {item.trainer: header.norm for item, header in pairs if item.is_scored}
     if not factor or not scored:
         return body
     # Trainers that miss this round count too. Otherwise a few that skip training could be half of each round.
     last = {key: state.core.trainers[key].last_norm for key in get_active_trainers(state)}
-    known = {key: (norm, 0) for key, norm in last.items() if norm is not None} | scored
-    norms = sorted(known[key] for key in select_established(state, set(known)))
-    median = compute_lower_median([norm for norm, _ in norms])
-    bound = max(median, min(_find_weighted_median(norms), _LONGEST_MEDIAN * median)) * factor // PPM
-    return set_decisions(
-        body,
-        [
-            replace(item, clip=bound * FACTOR_ONE // header.norm)
-            if item.is_scored and 0 < bound < header.norm
-            else item
-            for item, header in pairs
-        ],
-    )
+    known = {key: norm for key, norm in last.items() if norm is not None} | scored
+    median = compute_lower_median([known[key] for key in select_established(state, set(known))])
+    by_size = compute_length_factors(state.params.weights)
+    decisions = []
+    for item, header in pairs:
+        bound = median * factor * by_size.get(item.trainer, PPM) // PPM**2
+        is_long = item.is_scored and 0 < bound < header.norm
+        decisions.append(replace(item, clip=bound * FACTOR_ONE // header.norm) if is_long else item)
+    return set_decisions(body, decisions)
 
 
 def select_established(state: ChainState, trainers: set[bytes]) -> set[bytes]:
@@ -76,13 +73,3 @@ def select_established(state: ChainState, trainers: set[bytes]) -> set[bytes]:
 def set_decisions(body: Body, decisions: Sequence[Decision]) -> Body:
     """Return the body with these decisions."""
     return replace(body, decisions=tuple(decisions))
-
-
-def _find_weighted_median(ordered: Sequence[tuple[int, int]]) -> int:
-    """Return the lowest value up to which the (value, weight) pairs hold half of the weight."""
-    missing = sum(weight for _, weight in ordered)
-    for value, weight in ordered:
-        missing -= 2 * weight
-        if missing <= 0:
-            return value
-    return 0

@@ -62,6 +62,7 @@ def test_the_stored_chains_use_every_shipped_rule() -> None:
     assert {each.codec for each in params} == set(CODECS)
     assert {each.payloads for each in params} == {"encrypted", "open"}
     assert any(each.privacy.noise for each in params)
+    assert any(each.weights.sizes for each in params)
 
 
 def test_the_stored_chains_contain_every_kind_of_judgement() -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from flobc.cli.commands.status import describe_state
+from flobc.cli.commands.status import describe_forgetting, find_core_state
 from flobc.cli.main import main
 from flobc.cli.running_chain import RunningChain
 from flobc.protocol.blocks import Block
@@ -68,12 +68,15 @@ class StateReader(EmptyReader):
 def test_status_shows_who_has_forgotten() -> None:
     """PRIV-10"""
     chain = SecretiveChain()
-    joined = {"trainers": len(chain.state.core.trainers)}
-    assert describe_state(StateReader(chain)) == joined
+
+    def describe() -> dict[str, object]:
+        return describe_forgetting(find_core_state(StateReader(chain)))
+
+    assert describe() == {}
     chain.forget(0, 1)
     chain.confirm(0, 1)
     chain.forget(1, 1)
-    assert describe_state(StateReader(chain)) == joined | {"forget_requests": 2, "forgotten_by_validators": 0}
+    assert describe() == {"forget_requests": 2, "forgotten_by_validators": 0}
     chain.confirm(0, 2)
     chain.confirm(3, 2)
-    assert describe_state(StateReader(chain)) == joined | {"forget_requests": 2, "forgotten_by_validators": 2}
+    assert describe() == {"forget_requests": 2, "forgotten_by_validators": 2}

@@ -97,7 +97,7 @@ def test_invalid_option_that_only_the_first_start_of_a_system_applies(
     assert main(["genesis", "new", "--dir", str(tmp_path), *SMALL]) == 0
     save_plan(tmp_path, SystemPlan("kafka:1", "redis:1", ("a:1", "b:1"), ("c:1",), 3, trainers_per_process=2))
     assert main(["up", "--dir", str(tmp_path), *option.split()]) == 2
-    assert f"leave {option.split()[0]} out" in capsys.readouterr().err
+    assert f"leave {option.split(maxsplit=1)[0]} out" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -102,6 +102,11 @@ def test_each_page_is_whole_and_runs_nothing_of_a_stranger_s(viewer: Viewer) -> 
     assert "&lt;script&gt;alert(1)" in viewer.get("/").text
 
 
+def test_the_overview_states_the_influence_of_trainers(viewer: Viewer) -> None:
+    """AGG-W11."""
+    assert re.search(r"Influence on the model: one trainer at most \d+% of the weight", viewer.get("/").text)
+
+
 def test_what_is_searched_for_is_shown_as_text(viewer: Viewer) -> None:
     answer = viewer.get("/search", 404, params={"q": HOSTILE})
     assert "<script>" not in answer.text

@@ -15,10 +15,6 @@ def int16_chunk(mantissas, exponents):
     return np.array(mantissas, "<i2").tobytes() + bytes(exponents)
 
 
-def int8_chunk(mantissas, exponents):
-    return np.array(mantissas, "<i1").tobytes() + bytes(exponents)
-
-
 def decode(codec, payload, count):
     return decode_update([payload], Layout.uniform(count), get_codec(codec), count).update.tolist()
 
@@ -32,7 +28,6 @@ def code_of(codec, payload, count):
 def test_int16_layout():
     """AGG-12: mantissas, then exponents; 142 makes a mantissa's unit 1."""
     assert decode("int16", int16_chunk([1, -2, 20000], [142]), 3) == [1, -2, 20000]
-    assert decode("int8", int8_chunk([1, -2, 100], [135]), 3) == [2, -4, 200]
 
 
 @pytest.mark.parametrize(
@@ -44,9 +39,6 @@ def test_int16_layout():
         ("int16", int16_chunk([16383, 0], [142])),
         ("int16", int16_chunk([0, 0], [142])),
         ("int16", int16_chunk([20000, 0], [0])),
-        ("int8", int8_chunk([100, 0], [255])),
-        ("int8", int8_chunk([-128, 0], [134])),
-        ("int8", int8_chunk([63, 0], [134])),
     ],
 )
 def test_invalid_blocks(codec, payload):
@@ -55,7 +47,7 @@ def test_invalid_blocks(codec, payload):
 
 
 @pytest.mark.parametrize("value", [1e-28, 1e11, 6_400.0, 1e-7])
-@pytest.mark.parametrize("codec", ["float32", "int16", "int8"])
+@pytest.mark.parametrize("codec", ["float32", "int16"])
 def test_updates_of_any_size_travel(codec, value):
     """AGG-2, AGG-12: no range to be guessed before training."""
     delta, layout = np.array([value, -value, value / 2], np.float32), Layout(1, 2, 3)
@@ -74,7 +66,7 @@ def test_invalid_norm():
 def test_running_statistics_keep_every_bit():
     """AGG-10: the variances of raw columns differ by powers of ten."""
     delta = np.array([1e-3, 6.4e9, 0.01, 3.0], np.float32)
-    for codec in ("int16", "int8"):
+    for codec in ("int16", "sign"):
         for chunk_size in (1, 2, 3, 4):
             chunks = encode_update(delta, Layout(1, 2, 4), get_codec(codec), chunk_size).chunks
             assert (
@@ -83,7 +75,7 @@ def test_running_statistics_keep_every_bit():
             )
 
 
-@pytest.mark.parametrize("codec", ["float32", "int16", "int8"])
+@pytest.mark.parametrize("codec", ["float32", "int16", "sign"])
 @pytest.mark.parametrize("change", [lambda data: data[:-1], lambda data: data + b"\0", lambda _: b""])
 def test_invalid_lengths(codec, change):
     """AGG-10."""
@@ -93,9 +85,9 @@ def test_invalid_lengths(codec, change):
 
 def test_invalid_number_of_chunks():
     """AGG-10."""
-    encoded = encode_update(np.ones(300, np.float32), Layout.uniform(300), get_codec("int8"), 100)
+    encoded = encode_update(np.ones(300, np.float32), Layout.uniform(300), get_codec("sign"), 100)
     with pytest.raises(PayloadFault, match="2 chunks, expected 3") as fault:
-        decode_update(encoded.chunks[:2], Layout.uniform(300), get_codec("int8"), 100)
+        decode_update(encoded.chunks[:2], Layout.uniform(300), get_codec("sign"), 100)
     assert fault.value.code == "bad_length"
 
 
@@ -108,7 +100,7 @@ def test_invalid_float32_values(value, code):
     assert code_of("float32", np.array([1, value], "<f4").tobytes(), 2) == code
 
 
-@pytest.mark.parametrize("codec", ["float32", "int16", "int8"])
+@pytest.mark.parametrize("codec", ["float32", "int16", "sign"])
 @pytest.mark.parametrize(("value", "code"), [(np.nan, "non_finite"), (np.inf, "non_finite"), (3e38, "out_of_range")])
 def test_invalid_updates_are_not_sent(codec, value, code):
     """AGG-2: neither among learnt parameters nor among running statistics."""
@@ -141,23 +133,23 @@ def test_digests_belong_to_their_chunks():
     assert encode_update(np.ones(300, np.float32), Layout.uniform(300), get_codec("int16"), 64).digests == ()
 
 
-def test_residual_by_default_for_int8_alone():
+def test_residual_by_default_only_with_error_feedback():
     """AGG-15."""
     delta, layout = np.ones(4, np.float32), Layout.uniform(4)
     assert encode_update(delta, layout, get_codec("int16"), 4).residual is None
     assert encode_update(delta, layout, get_codec("int16"), 4, residual=np.zeros(4, np.float32)).residual is not None
-    assert encode_update(delta, layout, get_codec("int8"), 4).residual is not None
+    assert encode_update(delta, layout, get_codec("sign"), 4).residual is not None
 
 
 def test_inputs_stay_as_they_are():
     delta, residual = np.full(4, 0.3, np.float32), np.full(4, 0.1, np.float32)
-    encode_update(delta, Layout.uniform(4), get_codec("int8"), 4, residual=residual)
+    encode_update(delta, Layout.uniform(4), get_codec("sign"), 4, residual=residual)
     assert (delta == np.float32(0.3)).all()
     assert (residual == np.float32(0.1)).all()
 
 
 def test_unknown_codec():
-    with pytest.raises(UsageError, match="choose one of float32, int16, int8"):
+    with pytest.raises(UsageError, match="choose one of float32, int16, sign, sparse"):
         get_codec("int4")
 
 

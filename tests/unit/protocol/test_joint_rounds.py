@@ -131,14 +131,6 @@ def test_a_long_update_is_shortened_to_a_multiple_of_the_median(scoring):
     assert [item.clip for item in block.accepted] == [FACTOR_ONE] * 3 + [FACTOR_ONE // 4]
 
 
-@pytest.mark.parametrize(("norm", "clip"), [(64_000, FACTOR_ONE), (128_000, FACTOR_ONE // 2)])
-def test_the_site_with_most_examples_may_have_a_longer_update_but_not_any(norm, clip):
-    """JOINT-2."""
-    chain = Chain(params=build_joint_params(weight_by="examples", max_weight_ppm=1_000_000, norm_factor_ppm=4_000_000))
-    chain.fix_updates(chain.update(0), chain.update(1), chain.update(2, norm=norm, num_examples=600))
-    assert finish(chain).accepted[2].clip == clip
-
-
 def test_every_update_is_evaluated_alone_by_one_validator_and_they_take_turns():
     """JOINT-3."""
     chain, turns = start(6), []

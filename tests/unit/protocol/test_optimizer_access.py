@@ -12,7 +12,7 @@ from tests.support.dialogue import Chain, digest
 MOMENT = digest("a moment")
 
 
-@pytest.mark.parametrize("codec", ["float32", "int16", "int8", "sign", "sparse"])
+@pytest.mark.parametrize("codec", ["float32", "int16", "sign", "sparse"])
 @pytest.mark.parametrize("payloads", ["open", "encrypted"])
 def test_the_state_is_private_only_if_it_reveals_more_than_the_models(codec: str, payloads: str) -> None:
     params = replace(Chain().state.params, codec=codec, payloads=payloads)

@@ -1,6 +1,6 @@
 from dataclasses import replace
 from fractions import Fraction
-from math import ceil, floor
+from math import floor
 from statistics import median_low
 
 import pytest
@@ -23,7 +23,7 @@ params_strategy = st.builds(
     min_total_weight_ppm=st.integers(0, 1_000_000),
     max_weight_ppm=st.integers(1, 1_000_000),
 )
-standings = st.builds(Standing, st.integers(0, 10**9), st.integers(0, 200))
+standings = st.builds(Standing, st.integers(0, 10**9), st.integers(0, 200), st.just(0) | st.integers(1, 200))
 active_strategy = st.lists(standings, max_size=8)
 
 
@@ -66,19 +66,19 @@ def test_default_params_are_valid():
 def test_weights_follow_the_formula(params, given_round):
     """AGG-W2 to AGG-W5 and AGG-W8, computed once more with fractions."""
     submitters, active = given_round
-    usual = median_low([examples for _, examples in active if examples] or [1])
-    claims = sorted((examples or usual for _, examples in active), reverse=True)
+    usual = median_low([examples for _, examples, agreed in active if examples and not agreed] or [1])
+    claims = sorted((examples or usual for _, examples, agreed in active if not agreed), reverse=True)
+    sizes = [agreed for _, _, agreed in active if agreed and params.claims_share_ppm < 10**6]
 
     def is_allowed(limit):
         counted = [min(claim, limit) for claim in claims]
-        return len(claims) < 2 or sum(counted[: ceil(len(claims) / 3)]) * 10**6 <= params.claims_share_ppm * sum(
-            counted
-        )
+        return sum(counted[: max(1, len(active) // 3)]) * 10**6 <= params.claims_share_ppm * sum(counted)
 
-    maximum = max(filter(is_allowed, range(1, max(claims, default=1) + 1))) if params.weight_by == "examples" else 1
+    highest = max(claims, default=1)
+    maximum = min([max(filter(is_allowed, range(1, highest + 1)), default=highest), *sizes])
 
-    def mass(trust, examples):
-        return trust * min(examples or usual, maximum)
+    def mass(trust, examples, agreed):
+        return trust * (agreed or min(examples or usual, maximum)) if params.weight_by == "examples" else trust
 
     masses = [mass(*standing) for standing in submitters]
     minimum = Fraction(params.min_total_weight_ppm, 10**6) * sum(mass(*standing) for standing in active)
@@ -121,10 +121,24 @@ def test_one_active_trainer_gets_everything():
 
 def test_claimed_examples():
     """AGG-W2: ignored, or in proportion, and never above the limit."""
-    honest, boasting = [Standing(10, 3), Standing(10, 1)], [Standing(10, 2**64 - 1), Standing(10, 1)]
-    assert compute_weights(DEFAULT, honest, honest) == (WEIGHT_ONE // 2, WEIGHT_ONE // 2)
-    assert compute_weights(BY_EXAMPLES, honest, honest) == (WEIGHT_ONE * 3 // 4, WEIGHT_ONE // 4)
-    assert compute_weights(BY_EXAMPLES, boasting, boasting) == (WEIGHT_ONE * 4 // 5, WEIGHT_ONE // 5)
+    honest, boasting = ([Standing(10, claim) for claim in (first, 2, 2)] for first in (4, 2**64 - 1))
+    assert compute_weights(DEFAULT, honest, honest) == (WEIGHT_ONE // 3,) * 3
+    assert compute_weights(BY_EXAMPLES, honest, honest) == (WEIGHT_ONE // 2, WEIGHT_ONE // 4, WEIGHT_ONE // 4)
+    assert compute_weights(BY_EXAMPLES, boasting, boasting) == (WEIGHT_ONE // 2, WEIGHT_ONE // 4, WEIGHT_ONE // 4)
+
+
+@pytest.mark.parametrize("claim", [1, 600, 2**64 - 1])
+def test_an_agreed_size_counts_in_full_whatever_its_trainer_claims(claim):
+    """AGG-W2, AGG-W9."""
+    everyone = [Standing(1, claim, 600), Standing(1, claim, 100), Standing(1, 100, 100)]
+    assert compute_weights(BY_EXAMPLES, everyone, everyone) == (WEIGHT_ONE * 6 // 8, WEIGHT_ONE // 8, WEIGHT_ONE // 8)
+
+
+@pytest.mark.parametrize("small", [Standing(1, 100), Standing(1, 100, 100)], ids=["claimed", "agreed"])
+def test_a_claim_gains_nothing_from_a_large_agreed_size(small):
+    """AGG-W2."""
+    everyone = [Standing(1, 600, 600), small, Standing(1, 2**64 - 1)]
+    assert compute_weights(BY_EXAMPLES, everyone, everyone) == (WEIGHT_ONE * 6 // 8, WEIGHT_ONE // 8, WEIGHT_ONE // 8)
 
 
 def test_a_trainer_that_never_claimed_counts_with_the_median_claim():
@@ -135,9 +149,10 @@ def test_a_trainer_that_never_claimed_counts_with_the_median_claim():
 
 @given(st.lists(st.integers(1, 10_000), min_size=1, max_size=12), st.integers(500_000, 1_000_000), st.data())
 def test_a_third_that_lies_gets_at_most_its_share(honest, share_ppm, data):
-    """AGG-W2."""
+    """AGG-W2: whichever of the others have an agreed size."""
     lies = data.draw(st.lists(st.integers(1, 2**64 - 1), min_size=1, max_size=max(1, len(honest) // 2)))
-    everyone = [Standing(1, claim) for claim in lies + honest]
+    everyone = [Standing(1, claim) for claim in lies]
+    everyone += [Standing(1, size, size * data.draw(st.booleans())) for size in honest]
     weights = compute_weights(replace(BY_EXAMPLES, claims_share_ppm=share_ppm), everyone, everyone)
     assert sum(weights[: len(lies)]) * 10**6 <= share_ppm * WEIGHT_ONE
 

@@ -35,7 +35,7 @@ from tests.support.stepped_chain import SteppedChain
 ROUNDS = 2 * SHORTEST_INTERVAL + 4
 
 
-HELD = SteppedChain("int8", 4)
+HELD = SteppedChain("sign", 4)
 """The steps, models and residuals of both chains below, which begin alike."""
 
 

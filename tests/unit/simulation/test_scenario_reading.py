@@ -14,13 +14,13 @@ def test_what_is_given_replaces_the_presets() -> None:
     settings = read_simulation(
         "w",
         "run: {preset: paper, sync: bap, majority_ratio: 60%, round_timeout: 1.5s, max_staleness: unbounded, "
-        "codec: int8}\n"
+        "codec: sign}\n"
         "training: {learning_rate: 0.25}\ndata: {partition: 'dirichlet:0.5'}\nattacks: {trainers: [zero@0.5]}",
     ).settings
     sync = settings.params.sync
     assert (sync.scheme, sync.majority_ratio_ppm, sync.round_timeout_ms) == ("bap", 600_000, 1_500)
     assert sync.max_staleness == UNBOUNDED_STALENESS
-    assert settings.params.codec == "int8"
+    assert settings.params.codec == "sign"
     assert (settings.training.steps, settings.training.learning_rate) == (250, 0.25)
     assert (settings.partition, settings.attacks, settings.validators) == ("dirichlet:0.5", ("zero@0.5",), 3)
 

@@ -1,0 +1,117 @@
+"""The most that one trainer, and any third of the trainers, can move the model (AGG-W11).
+
+The figures are upper bounds over all claims of all trainers, so they follow from the configuration alone. They hold for
+a round in which all trainers take part with equal trust. Scores and trust are not counted as a defence.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from fractions import Fraction
+from itertools import accumulate
+from math import ceil
+from typing import NamedTuple
+
+from flobc.protocol.parameter_fields import PPM
+from flobc.protocol.params import ChainParams
+from flobc.protocol.trust import WEIGHT_ONE, compute_length_factors, count_third, find_weight_limit, get_agreed_sizes
+
+
+class Influence(NamedTuple):
+    """The most that some trainers can do together.
+
+    ``share`` is their part of the weight, from 0 to 1. ``step`` is the length of what they add to the round's mean, in
+    median lengths of an update. It is None if no median of the same round bounds the updates.
+    """
+
+    share: Fraction
+    step: Fraction | None
+
+
+def compute_influence(params: ChainParams, trainers: Collection[bytes], count: int) -> Influence:
+    """Return the most that any ``count`` of the trainers can do under the rule ``weighted_mean``.
+
+    ``count`` is from 1 to ``count_third(len(trainers))``.
+
+    >>> [round(float(value), 2) for value in compute_influence(ChainParams(), [bytes([i]) for i in range(10)], 1)]
+    [0.36, 0.71]
+    """
+    agreed = get_agreed_sizes(params.weights)
+    if params.weights.weight_by == "equal":
+        agreed = dict.fromkeys(trainers, 1)
+    largest = sorted((key for key in trainers if key in agreed), key=agreed.__getitem__, reverse=True)
+    sizes = [agreed[key] for key in largest]
+    by_size = compute_length_factors(params.weights)
+    lengths = [Fraction(by_size.get(key, PPM), PPM) for key in largest]
+    claims_share = Fraction(params.weights.claims_share_ppm, PPM)
+
+    def find_most(gains: Sequence[Fraction]) -> Fraction:
+        by_weight_limit = count * Fraction(find_weight_limit(params.weights, len(trainers)), WEIGHT_ONE)
+        return min(
+            _find_most(sizes, gains, len(trainers), count, claims_share), by_weight_limit * max(gains, default=1)
+        )
+
+    factor = Fraction(params.aggregation.norm_factor_ppm, PPM)
+    is_bounded = factor and params.scoring.mode != "alone"
+    return Influence(find_most([Fraction(1)] * len(sizes)), factor * find_most(lengths) if is_bounded else None)
+
+
+def _find_most(
+    sizes: Sequence[int], gains: Sequence[Fraction], trainers: int, count: int, claims_share: Fraction
+) -> Fraction:
+    """Return the largest sum of weight times gain over ``count`` trainers. A trainer that only claims has the gain 1.
+
+    ``sizes`` are the agreed ones in descending order, and ``gains`` belong to them.
+    """
+    claiming = trainers - len(sizes)
+    if not sizes:
+        return _find_claimed_share(count, claiming, trainers, claims_share)
+    held = [Fraction(0), *accumulate(size * gain for size, gain in zip(sizes[:count], gains, strict=False))]
+    total = sum(sizes)
+    most = held[-1] / total
+    if claiming and claims_share == 1:
+        return max(most, Fraction(1))
+    # The result is monotonic in the liars' claims, so the worst is none, as above, or the limit.
+    for liars in range(1, min(count, claiming) + 1):
+        claimed = liars * sizes[-1]
+        all_claimed = claimed / _find_claimed_share(liars, claiming, trainers, claims_share)
+        most = max(most, (held[min(count - liars, len(sizes))] + claimed) / (total + all_claimed))
+    return most
+
+
+def _find_claimed_share(liars: int, claiming: int, trainers: int, claims_share: Fraction) -> Fraction:
+    """Return the largest share of the counted claims that ``liars`` of the ``claiming`` trainers hold (AGG-W2)."""
+    third = count_third(trainers)
+    if claims_share == 1 or third > claims_share * claiming:
+        return Fraction(1)
+    # Each other member of the largest third holds at least as much as the average trainer outside of it.
+    return claims_share - (third - liars) * (1 - claims_share) / (claiming - third)
+
+
+def describe_influence(params: ChainParams, trainers: Collection[bytes]) -> str:
+    """Return the influence of one trainer and of a third of them as a clause, or why no figure holds."""
+    if not trainers:
+        return "not known without trainers"
+    if params.aggregation.rule != "weighted_mean":
+        return "not known, because the aggregation rule changes the weights"
+    if params.sync.participation_ppm < PPM:
+        return "not known, because it depends on the trainers that a round draws"
+    third = count_third(len(trainers))
+    groups = {"one trainer": 1} | ({f"any {third} together": third} if third > 1 else {})
+    found = {name: compute_influence(params, trainers, count) for name, count in groups.items()}
+    is_bounded = found["one trainer"].step is not None
+    if found["one trainer"].share == 1 and not is_bounded:
+        return "no limit"
+    clauses = [f"{name} at most {_show(influence)}" for name, influence in found.items()]
+    rest = "" if is_bounded else "; no fixed limit on the length of an update"
+    return f"{', '.join(clauses)}, in a round with all trainers at equal trust{rest}"
+
+
+def _show(influence: Influence) -> str:
+    """Return the figures rounded up, so that they stay true."""
+    share = f"{ceil(100 * influence.share)}% of the weight"
+    return (
+        share
+        if influence.step is None
+        else f"{share} and a step of {ceil(100 * influence.step) / 100:g} median lengths"
+    )
