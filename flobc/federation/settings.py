@@ -28,6 +28,7 @@ from flobc.chain.sandbox_keys import derive_operator
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS, TRAINING, Given, expand_arguments, read_values, write_values
 from flobc.config.resolved_settings import Purpose, ResolvedSettings
+from flobc.config.value_types import NO_SIZES, SHARD_SIZES
 from flobc.data.partitioning import parse_scheme
 from flobc.did_you_mean import suggest
 from flobc.errors import DataError, MissingExtraError, ParameterError, UsageError
@@ -46,11 +47,13 @@ from flobc.task_api.capabilities import (
 )
 from flobc.task_api.task import Task
 from flobc.tasks import get_task
+from flobc.text_formatting import show_count
 
 DEFAULT = "default"
 TASK = "the task"
 GIVEN = "given"
-"""Three of the sources of a value."""
+_MODEL = "follows from the model"
+"""Four of the sources of a value."""
 
 COMPRESS_FROM = 500_000
 """From this number of trained parameters on, an update of ``int16`` has a megabyte, and ``auto`` compresses more."""
@@ -87,24 +90,52 @@ def resolve(
         >>> settings.params.privacy.noise > 0, settings.sources["dp_noise_multiplier"]
         (True, 'follows from --dp-epsilon')
     """
-    asked = _expand(given) | ({} if task is None else {"task": task.name})
-    for name in asked:
-        if reason := PARAMETERS[name].declared.refused.get(purpose):
-            raise ParameterError(name, f"{PARAMETERS[name].flag} has no effect here, because {reason}; leave it out.")
+    asked = _read_request(given, purpose) | ({} if task is None else {"task": task.name})
     if directory is not None and is_run_directory(directory):
         validate_no_simulation(directory)
         stored = load_settings(directory, load_genesis(directory).params)
-        values, task = _continue(stored, asked, task, directory, purpose)
+        values = _continue(stored, asked, task, directory, purpose)
+        load_own_rules(stored.params)
+        task = _load_task(stored.task) if task is None else task
+        _ask_task(task, stored.trainers, asked)
     else:
         stored = ResolvedSettings()
         values, task = _begin(asked, task, purpose)
+    return Resolution(_finish(stored, values, asked, purpose), task)
+
+
+def resolve_stored(given: Given, directory: Path) -> ResolvedSettings:
+    """Return the settings with which a stored run would continue, without importing the code that it names.
+
+    So unlike ``resolve``, this does not notice a value that the task ignores. **Raises** like ``resolve``.
+    """
+    asked = _read_request(given, "run")
+    validate_no_simulation(directory)
+    genesis = load_genesis(directory)
+    stored = load_settings(directory, genesis.params)
+    settings = _finish(stored, _continue(stored, asked, None, directory, "run"), asked, "run")
+    sources = {"codec": _MODEL, "chunk_size": _MODEL, **settings.sources}
+    return dataclasses.replace(settings, chunk_size=genesis.model.chunk_size, sources=sources)
+
+
+def _read_request(given: Given, purpose: Purpose) -> dict[str, Any]:
+    """Return the user's values as a chain holds them. **Raises** ParameterError if one does not serve the purpose."""
+    asked = _expand(given)
+    for name in asked:
+        if reason := PARAMETERS[name].declared.refused.get(purpose):
+            raise ParameterError(name, f"{PARAMETERS[name].flag} has no effect here, because {reason}; leave it out.")
+    return asked
+
+
+def _finish(stored: ResolvedSettings, values: _Values, asked: Given, purpose: Purpose) -> ResolvedSettings:
+    """Return the values as settings. **Raises** ParameterError if one has no effect, or the budget is too small."""
     _require_read(values, asked)
     if purpose != "system" or "rounds" in asked:  # otherwise services train until their budget is spent
         privacy_defaults.validate_budget(values.by_name)
     settings = dataclasses.replace(write_values(stored, values.by_name), sources=values.sources)
     if purpose == "simulation" and settings.params.admission.mode == "invite":
         settings = set_members(settings, operator=derive_operator(settings.seed).public_key)
-    return Resolution(settings, task)
+    return settings
 
 
 def _expand(given: Given) -> dict[str, Any]:
@@ -213,6 +244,10 @@ def _ask_task(task: Task, trainers: int, asked: Given) -> Given:
     unread = dict(suggestions.unread)
     if has_capability(task, PartitionedTask):
         unread |= dict.fromkeys(("partition", "validator_partition"), "it divides its data itself")
+        if asked.get("sizes") == SHARD_SIZES:
+            raise ParameterError(
+                "sizes", f"{task.name} divides its data itself; give --sizes a number for each trainer."
+            )
     for name in asked:
         if name in unread:
             flag = PARAMETERS[name].flag
@@ -260,12 +295,29 @@ def _validate_combination(values: Given, asked: Given, purpose: Purpose) -> None
             raise ParameterError(name, str(error)) from error
     if values["dp_noise_multiplier"]:
         privacy_defaults.validate_private(values)
+    _validate_sizes(values["sizes"], values["trainers"], purpose)
+
+
+def _validate_sizes(sizes: str, trainers: int, purpose: Purpose) -> None:
+    """Check that ``sizes`` gives one size to each trainer. **Raises** ParameterError."""
+    if sizes == NO_SIZES:
+        return
+    if sizes == SHARD_SIZES and purpose == "system":
+        raise ParameterError(
+            "sizes", "Only its trainer knows a service's shard; give --sizes a number for each trainer."
+        )
+    count = len(sizes.split(","))
+    if sizes != SHARD_SIZES and count != trainers:
+        raise ParameterError(
+            "sizes",
+            f"--sizes has {show_count(count, 'number')}, but --trainers is {trainers}; give one for each.",
+        )
 
 
 def _continue(
     stored: ResolvedSettings, asked: dict[str, Any], task: Task | None, directory: Path, purpose: Purpose
-) -> tuple[_Values, Task]:
-    """Return the values with which a stored chain continues, and its task."""
+) -> _Values:
+    """Return the values with which a stored chain continues."""
     values = _Values(stored)
     if "task" in asked and stored.params.privacy.noise and task is None:
         asked = {**asked, "task": privacy_defaults.choose_private_task(asked["task"])}
@@ -284,10 +336,7 @@ def _continue(
                 f"{item.flag} {item.show(value)}; leave {item.flag} out to resume it, or choose another --dir{anew}.",
             )
     values.apply({name: value for name, value in asked.items() if PARAMETERS[name].node}, GIVEN)
-    load_own_rules(stored.params)
-    task = _load_task(stored.task) if task is None else task
-    _ask_task(task, stored.trainers, asked)
-    return values, task
+    return values
 
 
 def _require_read(values: _Values, asked: Given) -> None:
@@ -303,6 +352,11 @@ def change_params(params: ChainParams, given: Given) -> ChainParams:
     before = ResolvedSettings(params=params)
     values = _Values(before)
     values.apply(asked, GIVEN)
+    # A new rule has brought the defaults of its arguments, but no plan may change the scale (CHAIN-13).
+    derived = {"scoring.scale": params.scoring.probe_shift}
+    if params.privacy.noise and values.by_name["scoring"] != params.scoring.mode:
+        derived |= privacy_defaults.derive_scoring(values.by_name)
+    values.apply({name: value for name, value in derived.items() if name not in asked}, "the chain")
     _require_read(values, asked)
     return write_values(before, values.by_name).params
 
@@ -354,7 +408,7 @@ def fit_to_model(settings: ResolvedSettings, task: Task, model: ModelSpec) -> Re
     has_few_statistics = model.size - model.count("train") <= CHUNK_SIZE
     fitting = SPARSE_CHUNK_SIZE if params.codec == "sparse" and has_few_statistics else CHUNK_SIZE
     is_open = {"codec": settings.params.codec == AUTO, "chunk_size": not settings.chunk_size}
-    sources = {**settings.sources, **{name: "follows from the model" for name in is_open if is_open[name]}}
+    sources = {**settings.sources, **{name: _MODEL for name in is_open if is_open[name]}}
     return dataclasses.replace(settings, params=params, chunk_size=settings.chunk_size or fitting, sources=sources)
 
 

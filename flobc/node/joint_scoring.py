@@ -12,6 +12,7 @@ Nothing here has to be exact: validators vote with their results.
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Callable
 from contextlib import suppress
@@ -19,7 +20,7 @@ from dataclasses import replace
 
 import numpy as np
 
-from flobc.errors import DataError, NotFoundError, TransientError
+from flobc.errors import DataError, NotFoundError, TransientError, UsageError
 from flobc.node.aggregation import get_inputs
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.seeds import derive_seed
@@ -29,12 +30,14 @@ from flobc.protocol.joint_scoring import encode_loss
 from flobc.protocol.messages import Measurement
 from flobc.protocol.roles.duty_types import Assess
 from flobc.task_api.calls import train_many
-from flobc.task_api.capabilities import PartitionedTask, has_capability
+from flobc.task_api.capabilities import LoopDeclaringTask, PartitionedTask, has_capability
 from flobc.task_api.model_spec import read_training
 from flobc.task_api.task import Evaluation, Examples, Task, TrainSettings, Vector
 
 REFERENCE_EXAMPLES = 512
 """The reference is trained on a new sample of at most so many examples. It limits a pass's cost on a large shard."""
+
+logger = logging.getLogger(__name__)
 
 
 def assess(
@@ -55,8 +58,12 @@ def assess(
     model_loss = evaluate(built.result.model, built.model).loss
 
     seed = derive_seed(0, "reference", built.result.model.hex(), scoring.height, scoring.number)
-    settings = _choose_settings(engine, duty.parent.height)
-    reference = train_reference(engine.task, built.model, shard, settings, seed)[: engine.coding.layout.trained]
+    trained = engine.coding.layout.trained
+    try:
+        reference = train_reference(engine.task, built.model, shard, _choose_settings(engine, duty), seed)[:trained]
+    except (DataError, UsageError) as error:  # its losses still count, and the round must not wait for it
+        logger.warning("A validator cannot train on its shard, so it gives every update the score 0: %s", error)
+        reference = np.zeros(trained, np.float32)
     last_step = _get_last_step(engine, duty)
     pairs = zip(scoring.body.decisions, scoring.body.headers, strict=True)
     headers = [header for item, header in pairs if item.is_scored]
@@ -72,7 +79,7 @@ def assess(
 
 
 def train_reference(task: Task, model: Vector, shard: Examples, settings: TrainSettings, seed: int) -> Vector:
-    """Return how training on a sample of ``shard`` changes ``model``. **Shapes**: (D,).
+    """Return how training on a sample of ``shard``, for at most one epoch, changes ``model``. **Shapes**: (D,).
 
     A gradient would serve worse. If trainers differ, it is dominated by the few directions in which the loss is steep,
     and which the next round corrects anyway. Several steps settle these, and leave what lasts (docs/adr/0044).
@@ -85,17 +92,23 @@ def train_reference(task: Task, model: Vector, shard: Examples, settings: TrainS
         parts = [shard[np.sort(np.random.default_rng(seed).choice(len(shard), REFERENCE_EXAMPLES, replace=False))]]
     else:
         parts = [shard]
+    # A loop that a person wrote may rely on its number of steps, as a schedule of the learning rate does.
+    if not (has_capability(task, LoopDeclaringTask) and task.has_own_loop):
+        batches = math.ceil(len(parts[0]) / settings.batch_size)
+        settings = (
+            replace(settings, steps=min(settings.steps, batches)) if settings.steps else replace(settings, epochs=1)
+        )
     changes = (train_many(task, [model], [part], settings, [seed])[0].vector - model for part in parts)
     with np.errstate(all="ignore"):
         return sum(changes, start=next(changes))
 
 
-def _choose_settings(engine: LearningEngine, height: int) -> TrainSettings:
-    """Return the trainers' settings in this round, for one pass over the examples."""
+def _choose_settings(engine: LearningEngine, duty: Assess) -> TrainSettings:
+    """Return the trainers' settings in this round. No task needs to know the round."""
     genesis = engine.genesis
     # The learning rate of a private chain is meant for clipped gradients, and a validator does not clip.
     settings = engine.task.default_settings if genesis.params.privacy.noise else read_training(genesis)[0]
-    return replace(settings.at_round(height), epochs=1, steps=None, round=0)
+    return replace(settings.at_round(duty.parent.height), round=0)
 
 
 def _get_last_step(engine: LearningEngine, duty: Assess) -> Vector | None:

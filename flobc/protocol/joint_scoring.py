@@ -139,23 +139,31 @@ def extend_losses(recent: RecentLosses, measurements: Mapping[bytes, Measurement
     return dict(sorted({**recent, **extended}.items()))
 
 
-def compute_limit(params: ScoringParams, recent: Sequence[int]) -> int:
+def compute_limit(params: ScoringParams, recent: Sequence[int], *, has_statistics: bool) -> int:
     """Return the highest loss to which a validator does not object, in 2^-149 (JOINT-8).
 
     ``recent`` are its losses of the last parents, oldest first, as bits.
     """
     losses = [read_loss(bits) for bits in recent]
-    # Running statistics need some rounds to approach the data, and the loss may rise until then.
-    missing = RECENT_ROUNDS - len(losses)
-    mean = (sum(losses) + missing * (losses[0] + abs(losses[0]))) // RECENT_ROUNDS
+    if has_statistics:  # running statistics need some rounds to approach the data, and the loss may rise until then
+        losses = [losses[0] + abs(losses[0])] * (RECENT_ROUNDS - len(losses)) + losses
+    mean = sum(losses) // len(losses)
     return max(losses[-1], mean + abs(mean) * params.max_regression_ppm // PPM)
 
 
 def is_regression(
-    params: ScoringParams, recent: RecentLosses, measurements: Mapping[bytes, Measurement], faulty: int
+    params: ScoringParams,
+    recent: RecentLosses,
+    measurements: Mapping[bytes, Measurement],
+    faulty: int,
+    *,
+    has_statistics: bool = False,
 ) -> bool:
     """Return whether all but ``faulty`` validators find the model above their limits (JOINT-8)."""
-    consents = sum(read_loss(own.model) <= compute_limit(params, recent[key]) for key, own in measurements.items())
+    consents = sum(
+        read_loss(own.model) <= compute_limit(params, recent[key], has_statistics=has_statistics)
+        for key, own in measurements.items()
+    )
     return bool(params.max_regression_ppm) and consents <= faulty
 
 

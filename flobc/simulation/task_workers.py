@@ -20,11 +20,11 @@ from typing import Any, TypeVar
 import cloudpickle  # type: ignore[import-untyped]
 
 from flobc.frameworks.thread_limits import prepare_worker, renew_default_generators
-from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, load_nothing, train_updates
+from flobc.node.local_update import RemoteTraining, TrainedUpdate, Training, UpdateCoding, load_nothing, train_updates
 from flobc.process_memory import keep_freed_memory
 from flobc.process_pool import ProcessPool
 from flobc.task_api.calls import evaluate_many, judge_many, measure, prefers_many, sample_validation, train_many
-from flobc.task_api.capabilities import PartitionedTask, has_capability
+from flobc.task_api.capabilities import LoopDeclaringTask, PartitionedTask, has_capability
 from flobc.task_api.task import Evaluation, Examples, Task, TrainResult, TrainSettings, Vector
 
 _NICENESS = 10
@@ -39,7 +39,7 @@ _worker_task: Task
 """In a worker process: its task."""
 
 
-class TaskInProcesses:
+class TaskInProcesses(RemoteTraining):
     """A :class:`~flobc.task_api.task.Task` that uses ``count`` worker processes to train and score many models at once.
 
     Each worker calls ``build_task`` to get a task that equals ``task``. A call waits while all workers are busy.
@@ -68,6 +68,8 @@ class TaskInProcesses:
         self.sample_validation = functools.partial(sample_validation, task)
         if has_capability(task, PartitionedTask):
             self.load_partitions = task.load_partitions
+        if has_capability(task, LoopDeclaringTask):
+            self.has_own_loop = task.has_own_loop
 
     def train_many(
         self, vectors: Sequence[Vector], shards: Sequence[Examples], settings: TrainSettings, seeds: Sequence[int]

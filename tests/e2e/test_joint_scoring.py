@@ -158,7 +158,7 @@ def test_one_lying_validator_and_a_minority_of_trainers_do_not_stop_learning(tmp
 
 
 def test_the_backstop_holds_the_model_if_all_trainers_attack_and_a_validator_helps_them(tmp_path: Path) -> None:
-    """JOINT-8: the loss stays below twice the first one, and the same chain without the backstop is lost."""
+    """JOINT-8: the loss stays near the first one, and the same chain without the backstop is lost."""
     text = (
         "run: {{trainers: 4, validators: 4, rounds: 7, sync: bsp, max_regression: {}}}\n"
         "attacks: {{trainers: ['sign_flip:factor=10'], validators: ['collusion@0.25']}}"
@@ -166,7 +166,7 @@ def test_the_backstop_holds_the_model_if_all_trainers_attack_and_a_validator_hel
     held, lost = (simulate_blocks(tmp_path / limit, text.format(limit)) for limit in ("1%", "0%"))
     assert held[-1].header.backstop is Backstop.NO_STEP
     assert held[-1].header.model == held[-2].header.model
-    assert held[-1].header.loss <= 2 * held[0].header.loss < lost[-1].header.loss / 5
+    assert held[-1].header.loss <= 1.1 * held[0].header.loss < lost[-1].header.loss / 5
 
 
 @pytest.mark.parametrize("at_ms", [1_500, 2_500])
@@ -216,3 +216,17 @@ def test_a_resumed_run_equals_an_uninterrupted_one_and_a_replay_has_no_novelty(t
     (place,) = (at for at, item in enumerate(body.decisions) if item.trainer in list_trainers(4))
     for own in body.passes[-1].measurements.values():
         assert abs(own.novelties[place]) < 1_000 < 100_000 < own.scores[place]
+
+
+def test_a_validator_that_cannot_train_says_so_and_the_chain_goes_on(caplog: pytest.LogCaptureFixture) -> None:
+    """JOINT-3."""
+
+    class Demanding(type(task)):
+        def train(self, vector, examples, settings, seed):
+            if len(examples) < 50:
+                raise DataError("The shard is too small.")
+            return super().train(vector, examples, settings, seed)
+
+    result = flobc.run(task=Demanding(), trainers=3, validators=4, rounds=2, workers=1)
+    assert {(row["score"], row["outcome"]) for row in result.updates} == {(0, "accepted")}
+    assert "cannot train on its shard, so it gives every update the score 0: The shard is too small." in caplog.text

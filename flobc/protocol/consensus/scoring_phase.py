@@ -141,7 +141,12 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     evidence = _add_evidence(state, scoring)
     body = _record_scores(state, replace(scoring.body, passes=(*scoring.body.passes, done)))
     recent = extend_losses(state.core.recent_losses, done.measurements)
-    is_refused = is_regression(params, recent, done.measurements, state.faulty)
+    rises = has_risen(params, done.measurements, state.faulty)
+    has_momentum = done.backstop is Backstop.NONE and state.head.header.optimizer.steps > 0
+    has_statistics = state.genesis.model.count("train") < state.genesis.model.size
+    is_refused = (rises and has_momentum) or is_regression(
+        params, recent, done.measurements, state.faulty, has_statistics=has_statistics
+    )
     if is_refused:
         shortest = 1 if state.params.optimizer.name != "none" else 2  # without an optimiser, 1 is the usual step
         state = _set_backoff(state, min(max(state.core.backoff + 1, shortest), MAX_BACKOFF))
@@ -156,7 +161,7 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
         ]
         body = set_decisions(body, unused)
         done = replace(done, backstop=Backstop.NO_STEP)
-    elif has_risen(params, done.measurements, state.faulty):
+    elif rises:
         state = _set_backoff(state, max(state.core.backoff, 1))
     else:
         state = _set_backoff(state, max(state.core.backoff - 1, 0))

@@ -168,4 +168,4 @@ def test_a_block_shares_the_gain_of_the_step_that_it_took():
 
 def test_a_round_is_divided_by_novelty_and_a_rise_of_the_loss_is_not():
     assert sum_round({"scores": {0: 0.6}, "model": 0.5}) == pytest.approx([0.3, 0.05, 0.05, 0.05, 0.05])
-    assert sum_round({"model": 1.25}) == [0] * 5
+    assert sum_round({"model": 1.005}) == [0] * 5

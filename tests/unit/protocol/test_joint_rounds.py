@@ -10,9 +10,9 @@ from flobc.errors import UsageError
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Decision, Reason, find_body_defect
 from flobc.protocol.consensus.state import build_initial_state, get_active_trainers
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES, fold_log
-from flobc.protocol.joint_scoring import MAX_PASSES, encode_loss
-from flobc.protocol.messages import Assessment, Fault, Measurement, Seal, Timeout, encode_record, sign
-from flobc.protocol.params import MAX_JOINT_TRAINERS
+from flobc.protocol.joint_scoring import MAX_PASSES, compute_limit, encode_loss
+from flobc.protocol.messages import Assessment, Fault, Measurement, OptimizerState, Seal, Timeout, encode_record, sign
+from flobc.protocol.params import MAX_JOINT_TRAINERS, ScoringParams
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duty_types import Assess, Publish, RunTimer
 from flobc.protocol.roles.log_checkpoint import CheckpointKeeper, resume
@@ -125,19 +125,11 @@ def test_a_trainer_that_is_convicted_during_scoring_is_penalised_in_this_block()
 
 @pytest.mark.parametrize("scoring", ["joint", "none"])
 def test_a_long_update_is_shortened_to_a_multiple_of_the_median(scoring):
-    """JOINT-2."""
+    """AGG-W10."""
     chain = Chain(trainers=4, params=build_params("bsp", scoring=scoring, norm_factor_ppm=4_000_000))
     chain.fix_updates(*(chain.update(at, norm=norm) for at, norm in enumerate((900, 1000, 4000, 16_000))))
     block = finish(chain)
     assert [item.clip for item in block.accepted] == [FACTOR_ONE] * 3 + [FACTOR_ONE // 4]
-
-
-@pytest.mark.parametrize(("norm", "clip"), [(64_000, FACTOR_ONE), (128_000, FACTOR_ONE // 2)])
-def test_the_site_with_most_examples_may_have_a_longer_update_but_not_any(norm, clip):
-    """JOINT-2."""
-    chain = Chain(params=build_joint_params(weight_by="examples", max_weight_ppm=1_000_000, norm_factor_ppm=4_000_000))
-    chain.fix_updates(chain.update(0), chain.update(1), chain.update(2, norm=norm, num_examples=600))
-    assert finish(chain).accepted[2].clip == clip
 
 
 INFINITE, NOT_A_NUMBER = 0x7F800000, 0xFFC00000
@@ -445,28 +437,41 @@ def test_steps_grow_again_from_the_shortest_one_while_the_loss_falls():
 
 
 @pytest.mark.parametrize(
-    ("changes", "rises_for", "backstop"),
+    ("changes", "rises_for", "backstops"),
     [
-        ({"optimizer": NESTEROV}, 3, Backstop.PLAIN_STEP),
-        ({"optimizer": NESTEROV}, 2, Backstop.NONE),
-        ({"optimizer": NESTEROV, "max_regression_ppm": 0}, 4, Backstop.NONE),
-        ({}, 4, Backstop.NONE),
+        ({"optimizer": NESTEROV}, 3, [Backstop.NONE, Backstop.PLAIN_STEP]),
+        ({"optimizer": NESTEROV}, 2, [Backstop.NONE]),
+        ({"optimizer": NESTEROV, "max_regression_ppm": 0}, 4, [Backstop.NONE]),
+        ({}, 4, [Backstop.NONE]),
     ],
 )
-def test_the_optimiser_starts_again_after_the_loss_has_risen(changes, rises_for, backstop):
-    """JOINT-9: the rise is within the limit, so it costs no further pass."""
+def test_momentum_may_not_raise_the_loss_at_all(changes, rises_for, backstops):
+    """JOINT-8, JOINT-9: although the rise is within the limit. The optimiser rests until the loss falls again."""
     chain = start(**changes)
-    chain.assess(by=range(rises_for), model=1.001)
-    first = finish(chain)
-    assert (first.header.backstop, len(first.body.passes)) == (Backstop.NONE, 1)
-    assert play(chain).header.backstop is backstop
+    chain.assess()
+    chain.commit(optimizer=OptimizerState(1, (digest("moment"),)) if changes else OptimizerState())
+    chain.fix_updates()
+    while chain.state.scoring is not None:
+        chain.assess(by=range(rises_for), model=1.001)
+        if chain.state.scoring is not None and chain.state.scoring.current.measurements:
+            chain.assess()
+    assert [item.backstop for item in chain.commit().body.passes] == backstops
+    assert [play(chain).header.backstop for _ in range(2)] == [backstops[-1], Backstop.NONE]
+
+
+def test_the_limit_is_loose_while_running_statistics_lag():
+    """JOINT-8."""
+    limits = [
+        compute_limit(ScoringParams(), [encode_loss(1.0)] * rounds, has_statistics=True) / 2**149
+        for rounds in (1, 2, 3, 4)
+    ]
+    assert limits == pytest.approx([1.01 * mean for mean in (1.75, 1.5, 1.25, 1.0)])
 
 
 @pytest.mark.parametrize(
     ("parents", "model", "is_refused"),
     [
-        ((1.0,), 1.76, False),  # at the start, running statistics may lag
-        ((1.0,), 1.77, True),
+        ((1.0,), 1.02, True),
         ((9.0, 0.8, 0.6, 0.4, 0.2), 0.504, False),  # the first loss is forgotten
         ((9.0, 0.8, 0.6, 0.4, 0.2), 0.506, True),
         ((0.5, 0.5, 0.5, 0.5), 0.5045, False),  # the limit follows the progress
