@@ -24,7 +24,7 @@ from flobc.protocol.messages import Fault, Treatment
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.light_client import LightClient
-from flobc.protocol.trust import WeightParams, find_claim_limit
+from flobc.protocol.trust import WeightParams, find_claim_limit, get_agreed_sizes
 
 Kind = Literal["left_out", "small_share", "backstop", "validators_differ"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
@@ -52,14 +52,14 @@ _LEFT_OUT = {
 }
 _SMALL = {
     "clipped": "they are much longer than the others and are shortened. Check its learning rate and the scale of its "
-    "data",
+    "data. If it just has far more examples, agree on them with --sizes in flobc reconfigure",
     "stale": "they arrive late and are discounted. Give it a faster machine or fewer training steps",
     "reweighted": "the aggregation rule lowers the weight of updates that differ from the majority. If its data only "
     "differs, change --aggregator with flobc reconfigure",
     "equal": "this chain gives all trainers the same weight. To change that, choose --weight-by examples with "
     "flobc reconfigure",
-    "claim": "the chain limits how much the largest claims of examples count. To change that, raise --claims-share "
-    "with flobc reconfigure",
+    "claim": "the chain limits how much the largest claims of examples count. If the claim is true, agree on it with "
+    "--sizes in flobc reconfigure",
     "trust": "it is on probation, or validators' scores have lowered its trust. This also happens to an honest site "
     "whose kind of data is common among the trainers, or rare among the validators",
 }
@@ -152,10 +152,13 @@ def _explain_exclusion(item: Decision) -> str | None:
 def _find_small_shares(params: WeightParams, block: Block) -> dict[bytes, str]:
     """Return the cause for each trainer that has far less of the aggregate than of the used updates' examples."""
     pairs = zip(block.body.decisions, block.body.headers, strict=True)
-    used = [(item, max(1, header.num_examples)) for item, header in pairs if item.share]
+    agreed = get_agreed_sizes(params)
+    used = [(item, agreed.get(item.trainer) or max(1, header.num_examples)) for item, header in pairs if item.share]
     claims = [claim for _, claim in used]
-    limit = find_claim_limit(claims, params.claims_share_ppm) if params.weight_by == "examples" else 1
-    counted = [min(claim, limit) for claim in claims]
+    sizes = [claim for item, claim in used if item.trainer in agreed]
+    only_claimed = [claim for item, claim in used if item.trainer not in agreed]
+    limit = find_claim_limit(only_claimed, params.claims_share_ppm, sizes) if params.weight_by == "examples" else 1
+    counted = [claim if item.trainer in agreed else min(claim, limit) for item, claim in used]
     examples = sum(claims)
     masses = sum(counted)
     shares = sum(item.share for item, _ in used)

@@ -4,10 +4,10 @@ joint_rejections:
   training: {epochs: 6}
   data: {partition: "dirichlet:5"}
   attacks: {trainers: ["sign_flip:factor=8@12%", "label_flip@12%", "nan@12%"]}
-joint_marks:
-  run: {trainers: 8, rounds: 5, sync: bsp, scoring: joint, lone_validator: outvoted, server_optimizer: none, codec: int16}
+joint_lone_validator:
+  run: {trainers: 8, rounds: 5, sync: bsp, scoring: joint, server_optimizer: none, codec: int16}
   data: {partition: "label:2"}
-  attacks: {trainers: ["free_rider@12%", "alie:z=1.5@25%"]}
+  attacks: {trainers: ["free_rider@12%", "ipm:epsilon=2@25%"], validators: ["inflation@25%"]}
 joint_backstops:
   run: {trainers: 4, rounds: 6, sync: bsp, scoring: joint, server_optimizer: momentum, max_regression: 5%, codec: sign}
   attacks: {trainers: ["sign_flip:factor=1.5@75%"]}
@@ -43,14 +43,6 @@ joint_passes:
   run: {trainers: 12, validators: 1, rounds: 3, sync: bsp, scoring: joint, norm_factor: 0%, server_optimizer: none, codec: int16}
   training: {epochs: 4}
   attacks: {trainers: ["sign_flip:factor=24@8%", "sign_flip:factor=13@8%", "sign_flip:factor=6@8%", "sign_flip:factor=3@8%"]}
-joint_large_site:
-  run: {trainers: 7, validators: 1, rounds: 2, sync: bsp, scoring: joint, claims_share: 100%, norm_factor: 100%, codec: int16}
-  training: {batch_size: 2, learning_rate: 0.002}
-  data: {partition: "quantity:0.1"}
-joint_lesser_harm:
-  run: {trainers: 9, validators: 1, rounds: 1, sync: bsp, scoring: joint, norm_factor: 0%, server_optimizer: none, codec: int16}
-  training: {epochs: 4}
-  attacks: {trainers: ["sign_flip:factor=12@11%", "sign_flip:factor=4@11%"]}
 agreed_sizes:
   run: {trainers: 7, validators: 1, rounds: 2, sync: bsp, sizes: "20,40,160,0,0,0,0", norm_factor: 100%, codec: int16}
   training: {batch_size: 2, learning_rate: 0.002}

@@ -96,7 +96,7 @@ def test_without_any_update_no_block_is_made_and_nothing_spins(scheme: str) -> N
 def test_when_all_trainers_attack_the_chain_goes_on_with_its_model(
     scheme: str, attack: str, scoring: str, reason: Reason
 ) -> None:
-    """ROUND-10, JOINT-11: decided but none accepted is a block with an unchanged model, and trust never runs out."""
+    """ROUND-10, JOINT-9: decided but none accepted is a block with an unchanged model, and trust never runs out."""
     simulation = Simulation(build_settings(scheme, params={"scoring": scoring}, attacks=(attack,), rounds=2))
     state = simulation.run()
     assert simulation.verify().height == 2

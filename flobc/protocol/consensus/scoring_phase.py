@@ -138,7 +138,6 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     """Return the state with the next pass or with the final body, and whether it is the final body (JOINT-9)."""
     done = scoring.current
     params = state.params.scoring
-    evidence = _add_evidence(state, scoring)
     body = _record_scores(state, replace(scoring.body, passes=(*scoring.body.passes, done)))
     recent = extend_losses(state.core.recent_losses, done.measurements)
     rises = has_risen(params, done.measurements, state.faulty)
@@ -147,6 +146,7 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     is_refused = (rises and has_momentum) or is_regression(
         params, recent, done.measurements, state.faulty, has_statistics=has_statistics
     )
+    evidence = _add_evidence(state, scoring, is_refused=is_refused)
     if is_refused:
         shortest = 1 if state.params.optimizer.name != "none" else 2  # without an optimiser, 1 is the usual step
         state = _set_backoff(state, min(max(state.core.backoff + 1, shortest), MAX_BACKOFF))
@@ -173,7 +173,7 @@ def _set_backoff(state: ChainState, backoff: int) -> ChainState:
     return replace(state, core=replace(state.core, backoff=backoff))
 
 
-def _add_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
+def _add_evidence(state: ChainState, scoring: ScoringRound, *, is_refused: bool) -> dict[int, int]:
     """Return the evidence of all passes including the current one, by the position of the decision (JOINT-7)."""
     updates = scoring.updates
     indices = updates.scored
@@ -188,6 +188,8 @@ def _add_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
         is_established=[item.trainer in established for item in decisions],
         faulty=state.faulty,
     )
+    if is_refused:  # otherwise trainers that all attack would gain trust
+        evidence = [min(value, 0) for value in evidence]
     return {index: scoring.evidence.get(index, 0) + value for index, value in zip(indices, evidence, strict=True)}
 
 

@@ -91,7 +91,7 @@ def test_honest_blocks_pass_whatever_they_hold_and_cut_ones_never() -> None:
 
 
 def test_a_block_with_passes_and_evidence_passes_and_a_cut_one_never() -> None:
-    """JOINT-12."""
+    """JOINT-10."""
     chain = Chain(params=build_joint_params())
     chain.send(chain.evidence(chain.update(0, k=1, norm=1), chain.update(0, k=1, norm=2)))
     chain.fix_updates()
