@@ -86,3 +86,6 @@ IMPLIED: Mapping[tuple[str, str], Mapping[str, Any]] = {
     ("server_optimizer", "yogi"): {"server_learning_rate": 0.01, "server_momentum": 0.9},
 }
 """The values that come with a rule if it replaces another one. A default rule comes with their declared defaults."""
+
+WITH_LOCAL_ADAM: Mapping[str, Any] = {"server_learning_rate": 0.666667, "server_momentum": 0.5}
+"""The defaults of nesterov if trainers use Adam or AdamW. More momentum ends above FedAvg's loss (docs/adr/0044)."""

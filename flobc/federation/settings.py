@@ -33,7 +33,7 @@ from flobc.data.partitioning import parse_scheme
 from flobc.did_you_mean import suggest
 from flobc.errors import DataError, MissingExtraError, ParameterError, UsageError
 from flobc.federation import privacy_defaults
-from flobc.federation.presets import ADAPTABLE, IMPLIED, PRESETS
+from flobc.federation.presets import ADAPTABLE, IMPLIED, PRESETS, WITH_LOCAL_ADAM
 from flobc.plugins import load_own_rules, pin_rule
 from flobc.protocol.genesis import ModelSpec
 from flobc.protocol.params import AUTO, COORDINATE_RULES, RULES, ChainParams
@@ -277,6 +277,14 @@ def _derive(values: Given, asked: Given, *, has_end: bool) -> Iterator[tuple[Giv
         yield {"max_trainers": values["trainers"]}, "--trainers"
     if asked.get("schedule", "constant") != "constant":
         yield {"schedule_rounds": values["rounds"]}, "--rounds"
+    is_default = all(values[name] == PARAMETERS[name].default and name not in asked for name in WITH_LOCAL_ADAM)
+    if (
+        values["optimizer"] != "sgd"
+        and values["server_optimizer"] == "nesterov"
+        and is_default
+        and not _is_private(values)
+    ):
+        yield read_values(WITH_LOCAL_ADAM), f"--optimizer {values['optimizer']}"
     if _is_private(values):
         yield privacy_defaults.derive_noise(values), "--dp-epsilon"
         yield privacy_defaults.derive_training(values, asked, has_end=has_end), "differential privacy"

@@ -32,8 +32,11 @@ LOSS_UNIT_BITS = 149
 """Each finite binary32 is a whole multiple of 2^-149. This is the unit of all losses in this module."""
 _LARGEST = float.fromhex("0x1.fffffep127")
 
-MAX_HARM = 3 * PPM
-"""The lowest evidence is minus this, and the highest is 1, so trust is lost three times as fast as it is regained."""
+MAX_EVIDENCE = 3 * PPM
+"""Limit for the size of a pass's evidence, so that one outlier does not take a reserve of trust.
+
+It is the same for both signs. Otherwise scores that are mostly noise, as those of private updates are, would cost trust.
+"""
 RECENT_ROUNDS = 4
 """The limit for the loss follows the mean over so many rounds. It allows a step back of one and a half rounds."""
 MAX_PASSES = 4
@@ -93,7 +96,7 @@ def compute_evidence(
     >>> scores = [[200_000, 100_000, -50_000]] * 3 + [[0, 0, 1_000_000]]
     >>> shared = {"lengths": [1] * 3, "weights": [1] * 3, "is_established": [True] * 3, "faulty": 1}
     >>> compute_evidence(ScoringParams(lone_validator_ppm=0), scores, **shared)
-    [1000000, 1000000, -500000]
+    [2000000, 1000000, -500000]
 
     It undoes only a sixth of what the others bring, so by default the fourth validator protects it:
 
@@ -111,7 +114,7 @@ def compute_evidence(
         unused = (budget + sum(weights[index] * gains[index] for index in lone)) * PPM // budget
         for index in lone:
             gains[index] = max(gains[index], unused)
-    return [max(-MAX_HARM, min(gain, PPM)) for gain in gains]
+    return [max(-MAX_EVIDENCE, min(gain, MAX_EVIDENCE)) for gain in gains]
 
 
 def _compute_gains(scores: Sequence[int], lengths: Sequence[int], is_established: Sequence[bool]) -> list[int]:

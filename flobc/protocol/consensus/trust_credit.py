@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from flobc.protocol.blocks import Decision, Reason
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import SCORE_ONE
-from flobc.protocol.joint_scoring import MAX_HARM
+from flobc.protocol.joint_scoring import MAX_EVIDENCE
 from flobc.protocol.messages import Fault
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.trust import Scored, TrustState
@@ -32,7 +32,7 @@ def credit_round(state: ChainState, decisions: Sequence[Decision], evidence: Map
             fault=item.reason is Reason.FAULT and item.fault is not Fault.NORM_BOUND,
             accepted=not item.is_rejected,
             used=item.weight > 0 or item.reason is Reason.BACKSTOP,
-            evidence=evidence.get(index, -MAX_HARM if item.is_rejected else PPM),
+            evidence=evidence.get(index, -MAX_EVIDENCE if item.is_rejected else PPM),
         )
         for index, item in enumerate(decisions)
         if item.trainer not in convicted

@@ -391,3 +391,17 @@ def test_the_learning_rate_of_a_private_system_without_a_last_round_does_not_fal
 def test_a_plan_can_raise_the_limit_of_an_allowlist() -> None:
     """CHAIN-4: the limit holds under every admission."""
     assert change_params(ChainParams(), {"max_trainers": 20_000}).admission.max_trainers == 20_000
+
+
+@pytest.mark.parametrize(
+    ("asked", "momentum"),
+    [
+        ({}, 0.8),
+        ({"optimizer": "adamw"}, 0.5),
+        ({"optimizer": "adamw", "server_momentum": 0.8}, 0.8),
+        ({"optimizer": "adamw", "server_optimizer": "momentum"}, 0.7),
+    ],
+)
+def test_local_adam_gets_less_server_momentum(asked: dict[str, Any], momentum: float) -> None:
+    settings = resolve(read_values({"task": "synthetic", **asked})).settings
+    assert settings.params.optimizer.momentum / 10**12 == momentum

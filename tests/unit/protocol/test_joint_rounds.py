@@ -249,7 +249,7 @@ def test_a_validator_assesses_once_and_runs_its_timer_only_after_a_quorum():
 
 
 def test_trainers_that_miss_a_round_count_for_the_median_norm():
-    """JOINT-2: three of ten that skip training are half of a barrierless round."""
+    """AGG-W10: three of ten that skip training are half of a barrierless round."""
     chain = Chain(trainers=10, params=build_joint_params("bap", majority_ratio_ppm=600_000))
     for members, tiny in ((range(4, 10), ()), (range(6), range(3))):
         chain.fix_updates(*(chain.update(chain.trainers[at], norm=1 if at in tiny else 10**6) for at in members))
@@ -384,7 +384,7 @@ def test_a_distrusted_trainer_is_scored_without_weight_and_can_return():
         assert chain.trainers[0].public_key in get_active_trainers(chain.state)
     assert chain.trust(0) == FLOOR
     assert len(play(chain, {0: 1.0}).accepted) == 4
-    assert chain.trust(0) == FLOOR + INITIAL_TRUST // 4
+    assert chain.trust(0) == FLOOR + 3 * INITIAL_TRUST // 4
     assert len(play(chain).accepted) == 5
 
 
