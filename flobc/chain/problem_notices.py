@@ -36,6 +36,8 @@ FEWEST_BLOCKS = 3
 MAX_SHOWN = 5
 _SMALL_SHARE = 1 / 3
 """A share is small if it is below this part of the share that the trainer's examples would give."""
+_CLEAR_HARM = -0.5
+"""A score is disputed only if it is this far below 0, relative to the usual size. Small shards differ by chance."""
 
 _LEFT_OUT = {
     "harm": "they, or its earlier ones, did harm on the validators' data. Check its labels and "
@@ -178,10 +180,7 @@ def _find_small_shares(params: WeightParams, block: Block) -> dict[bytes, str]:
 
 
 def _find_disputes(body: Body) -> tuple[tuple[bytes, bytes], ...]:
-    """Return each validator that finds an update useful although most others find it harmful, with its trainer.
-
-    Both scores must have at least the usual size, because small shards differ by chance.
-    """
+    """Return each validator that finds an update useful although most others find it harmful, with its trainer."""
     relative = {}
     for key, own in body.passes[-1].measurements.items():
         usual = statistics.median_high(map(abs, own.scores)) or 1
@@ -189,7 +188,7 @@ def _find_disputes(body: Body) -> tuple[tuple[bytes, bytes], ...]:
     disputes = []
     for place, index in enumerate(body.scored):
         *lower, (highest, key) = sorted((own[place], key) for key, own in relative.items())
-        if len(lower) > 1 and highest >= 1 and statistics.median_high(lower)[0] <= -1:
+        if len(lower) > 1 and highest >= 1 and statistics.median_high(lower)[0] <= _CLEAR_HARM:
             disputes.append((key, body.decisions[index].trainer))
     return tuple(disputes)
 

@@ -4,8 +4,8 @@
 validators look at the model that all updates make together. Each trains it briefly on its own shard, and scores an
 update by how far this training continues it or undoes it. This module answers two questions from those measurements.
 
-- *Which trainers do harm?* ``compute_evidence`` has no tolerance: every negative score counts, and the trust policy
-  adds them up. An honest score changes its sign from round to round, and these changes cancel. Lasting harm does not.
+- *Which trainers earn their weight?* ``compute_evidence`` has no tolerance: every shortfall counts, and the trust
+  policy adds them up. An honest score varies from round to round, and these changes cancel. Lasting harm does not.
 - *May the block take this step?* ``is_regression`` compares the model's loss with the losses of the last rounds.
 
 Up to f validators may lie. So a statement needs f + 1 of them, and then lies between two honest ones. The exception is
@@ -37,12 +37,17 @@ MAX_EVIDENCE = 3 * PPM
 
 It is the same for both signs. Otherwise scores that are mostly noise, as those of private updates are, would cost trust.
 """
+EXPECTED_GAIN_PPM = 750_000
+"""An update of at least the mean weight should bring this share of the median gain. Otherwise it dilutes the step."""
 RECENT_ROUNDS = 4
 """The limit for the loss follows the mean over so many rounds. It allows a step back of one and a half rounds."""
 MAX_PASSES = 4
-"""Three passes take even a full reserve of trust, so the fourth assesses the model without the attackers."""
-MAX_BACKOFF = 6
-"""The shortest step is 1/32 of the aggregate. A shorter one would hardly differ from none, and be slow to recover."""
+"""Three passes take even a full reserve of trust, so the fourth assesses the model without the attackers.
+
+This is also the largest backoff, so the shortest step is an eighth of the aggregate.
+"""
+MOMENTUM_RISE_PPM = 50_000
+"""A step with momentum may raise the loss by this share. Restarts for smaller rises, which are noise, cost accuracy."""
 SETTLED_WEIGHT = WEIGHT_ONE // 12
 """A pass is repeated if its evidence takes more weight than this. In honest runs, about one round in ten has that."""
 
@@ -96,7 +101,7 @@ def compute_evidence(
     >>> scores = [[200_000, 100_000, -50_000]] * 3 + [[0, 0, 1_000_000]]
     >>> shared = {"lengths": [1] * 3, "weights": [1] * 3, "is_established": [True] * 3, "faulty": 1}
     >>> compute_evidence(ScoringParams(lone_validator_ppm=0), scores, **shared)
-    [2000000, 1000000, -500000]
+    [1250000, 250000, -1250000]
 
     It undoes only a sixth of what the others bring, so by default the fourth validator protects it:
 
@@ -106,15 +111,20 @@ def compute_evidence(
     rows = [_compute_gains(own, lengths, is_established) for own in scores]
     ranked = [sorted(column, reverse=True) for column in zip(*rows, strict=True)]
     gains = [column[faulty] for column in ranked]
+    # Less is expected of a lighter update, so a useless one loses weight ever more slowly, and never all of it.
+    expected = max(0, _upper_median(itertools.compress(gains, is_established))) * EXPECTED_GAIN_PPM // PPM
+    total = max(1, sum(weights))
+    pairs = list(zip(weights, gains, strict=True))
+    evidence = [gain - expected * min(weight * len(pairs), total) // total for weight, gain in pairs]
+
     lone = [index for index, column in enumerate(ranked) if column[0] >= PPM and column[faulty] < 0]
-    progress = sum(weight * gain for weight, gain in zip(weights, gains, strict=True) if gain > 0)
-    budget = progress * params.lone_validator_ppm // PPM
+    budget = sum(weight * gain for weight, gain in pairs if gain > 0) * params.lone_validator_ppm // PPM
     if budget:
         # Their trust falls while they cost more than the budget, so their weights settle where they cost just that.
         unused = (budget + sum(weights[index] * gains[index] for index in lone)) * PPM // budget
         for index in lone:
-            gains[index] = max(gains[index], unused)
-    return [max(-MAX_EVIDENCE, min(gain, MAX_EVIDENCE)) for gain in gains]
+            evidence[index] = max(evidence[index], unused)
+    return [max(-MAX_EVIDENCE, min(value, MAX_EVIDENCE)) for value in evidence]
 
 
 def _compute_gains(scores: Sequence[int], lengths: Sequence[int], is_established: Sequence[bool]) -> list[int]:
@@ -170,12 +180,15 @@ def is_regression(
     return bool(params.max_regression_ppm) and consents <= faulty
 
 
-def has_risen(params: ScoringParams, measurements: Mapping[bytes, Measurement], faulty: int) -> bool:
-    """Return whether all but ``faulty`` validators find the model worse than its parent (JOINT-9).
+def has_risen(
+    params: ScoringParams, measurements: Mapping[bytes, Measurement], faulty: int, share_ppm: int = 0
+) -> bool:
+    """Return whether all but ``faulty`` validators find the loss higher than the parent's by over a share (JOINT-8).
 
     **Source**: adaptive restart; O'Donoghue and Candes, arXiv 1204.3982.
     """
-    consents = sum(read_loss(own.model) <= read_loss(own.parent) for own in measurements.values())
+    pairs = ((read_loss(own.parent), read_loss(own.model)) for own in measurements.values())
+    consents = sum(model <= parent + abs(parent) * share_ppm // PPM for parent, model in pairs)
     return bool(params.max_regression_ppm) and consents <= faulty
 
 

@@ -54,13 +54,15 @@ def test_a_loss_is_read_exactly(loss):
 
 
 @given(passes(), sizes, sizes)
-def test_liars_blame_nobody_and_help_only_by_the_setting(given_pass, lengths, weights):
+def test_liars_move_no_gain_out_of_the_honest_range(given_pass, lengths, weights):
     """JOINT-7."""
     honest, lies = given_pass
-    alone = [judge(OUTVOTED, [own], 0, lengths) for own in honest]
+    nothing = (0,) * UPDATES  # no gain is expected of an update without weight, so its evidence is its gain
+    alone = [judge(OUTVOTED, [own], 0, lengths, nothing) for own in honest]
+    gains = judge(OUTVOTED, honest + lies, len(lies), lengths, nothing)
     outvoted, protected = (judge(each, honest + lies, len(lies), lengths, weights) for each in (OUTVOTED, DEFAULT))
     for place, column in enumerate(zip(*alone, strict=True)):
-        assert min(column) <= outvoted[place] <= max(column)
+        assert min(column) <= gains[place] <= max(column)
         assert outvoted[place] <= protected[place]
 
 
@@ -84,10 +86,11 @@ def test_the_size_of_the_updates_does_not_matter(scores, lengths, factor):
 
 @given(rows, sizes)
 def test_a_validator_blames_fewer_than_half_of_the_trainers(scores, lengths):
-    """JOINT-6: and only those whose updates it undoes."""
+    """JOINT-6, JOINT-7: and never one whose update is as good as the median one."""
     blamed = [place for place, value in enumerate(judge(DEFAULT, [scores], 0, lengths)) if value < 0]
     assert 2 * len(blamed) < UPDATES
-    assert all(scores[place] < 0 for place in blamed)
+    products = [score * length for score, length in zip(scores, lengths, strict=True)]
+    assert all(products[place] < sorted(products)[UPDATES // 2] for place in blamed)
 
 
 def move(entry: TrustEntry, evidence: int = 0, *, fault: bool = False, used: bool = True) -> TrustEntry:

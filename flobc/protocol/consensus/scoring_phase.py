@@ -26,8 +26,9 @@ from flobc.protocol.consensus.update_weights import clip, select_established, se
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import (
-    MAX_BACKOFF,
     MAX_PASSES,
+    MOMENTUM_RISE_PPM,
+    RecentLosses,
     compute_evidence,
     extend_losses,
     has_risen,
@@ -137,19 +138,13 @@ def end_pass_if_due(state: ChainState, scoring: ScoringRound) -> tuple[ChainStat
 def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, bool]:
     """Return the state with the next pass or with the final body, and whether it is the final body (JOINT-9)."""
     done = scoring.current
-    params = state.params.scoring
     body = _record_scores(state, replace(scoring.body, passes=(*scoring.body.passes, done)))
     recent = extend_losses(state.core.recent_losses, done.measurements)
-    rises = has_risen(params, done.measurements, state.faulty)
-    has_momentum = done.backstop is Backstop.NONE and state.head.header.optimizer.steps > 0
-    has_statistics = state.genesis.model.count("train") < state.genesis.model.size
-    is_refused = (rises and has_momentum) or is_regression(
-        params, recent, done.measurements, state.faulty, has_statistics=has_statistics
-    )
+    is_refused = _is_refused(state, done, recent)
     evidence = _add_evidence(state, scoring, is_refused=is_refused)
     if is_refused:
         shortest = 1 if state.params.optimizer.name != "none" else 2  # without an optimiser, 1 is the usual step
-        state = _set_backoff(state, min(max(state.core.backoff + 1, shortest), MAX_BACKOFF))
+        state = _set_backoff(state, min(max(state.core.backoff + 1, shortest), MAX_PASSES))
     if len(body.passes) < MAX_PASSES:
         planned, following = _plan_pass(state, _reweigh(state, scoring, body, evidence))
         if is_refused or not has_settled(done.weights, following.weights):
@@ -161,12 +156,21 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
         ]
         body = set_decisions(body, unused)
         done = replace(done, backstop=Backstop.NO_STEP)
-    elif rises:
-        state = _set_backoff(state, max(state.core.backoff, 1))
-    else:
+    elif not has_risen(state.params.scoring, done.measurements, state.faulty):
         state = _set_backoff(state, max(state.core.backoff - 1, 0))
     final = replace(scoring, body=body, current=done, evidence=evidence)
     return replace(state, core=replace(state.core, recent_losses=recent), scoring=final), True
+
+
+def _is_refused(state: ChainState, done: ScoringPass, recent: RecentLosses) -> bool:
+    """Return whether validators object to the model of a pass that has ended (JOINT-8)."""
+    params = state.params.scoring
+    # After a round of great progress, the limit is far above the parent's loss, and momentum overshoots most.
+    has_momentum = done.backstop is Backstop.NONE and state.head.header.optimizer.steps > 0
+    if has_momentum and has_risen(params, done.measurements, state.faulty, MOMENTUM_RISE_PPM):
+        return True
+    has_statistics = state.genesis.model.count("train") < state.genesis.model.size
+    return is_regression(params, recent, done.measurements, state.faulty, has_statistics=has_statistics)
 
 
 def _set_backoff(state: ChainState, backoff: int) -> ChainState:

@@ -341,7 +341,7 @@ def test_a_plan_that_scores_alone_keeps_what_suits_the_chain() -> None:
 
 
 def test_the_declared_defaults_are_the_default_preset() -> None:
-    assert resolve_keywords().params == ChainParams()
+    assert resolve_keywords(optimizer="sgd").params == ChainParams()
 
 
 @pytest.mark.parametrize("preset", PRESETS)

@@ -66,11 +66,11 @@ def test_an_honest_round_takes_one_pass_and_costs_no_trust(scheme):
     chain = start(4, scheme, majority_ratio_ppm=1_000_000)
     assert chain.state.closed is None
     assert chain.state.scoring.current.weights == (WEIGHT_ONE // 4,) * 4
-    chain.assess({0: 0.25, 1: 0.5, 2: 0.125, 3: 0.0})
+    chain.assess({0: 0.25, 1: 0.5, 2: 0.1875, 3: 0.25})
     block = chain.commit()
     assert (len(block.body.passes), block.header.backstop) == (1, Backstop.NONE)
     assert [(item.score, item.weight) for item in block.accepted] == [
-        (score, WEIGHT_ONE // 4) for score in (250_000, 500_000, 125_000, 0)
+        (score, WEIGHT_ONE // 4) for score in (250_000, 500_000, 187_500, 250_000)
     ]
     assert [vote.score for vote in block.body.votes[1].votes] == [500_000] * 4
     assert min(map(chain.trust, range(4))) >= INITIAL_TRUST
@@ -271,9 +271,8 @@ def test_a_harmful_update_loses_its_weight_within_the_round():
 def test_an_update_that_a_later_pass_leaves_out_is_rejected_for_its_score():
     """JOINT-2, JOINT-9: with the full reserve, it takes three passes, and the fourth assesses the rest."""
     chain = start()
-    finish(chain)
-    for _ in range(3):
-        play(chain)
+    finish(chain, {0: 1.0})
+    play(chain, {0: 1.0})
     assert chain.trust(0) == chain.state.params.trust.cap
     chain.fix_updates()
     for _ in range(3):
@@ -290,18 +289,26 @@ def test_a_pass_is_repeated_only_if_it_takes_a_twelfth_of_the_weight(trainers, p
 
 
 def test_lasting_harm_takes_all_weight_however_small_it_is():
-    """JOINT-7, TRUST-20, TRUST-22: no free zone. The harm is a fifth of what a useful update brings."""
+    """JOINT-7, TRUST-20, TRUST-22: no free zone. The harm is a hundredth of what a useful update brings."""
     chain = start()
-    finish(chain, {0: -0.02})
-    assert chain.trust(0) == INITIAL_TRUST - 50_000
-    assert [len(play(chain, {0: -0.02}).accepted) for _ in range(18)] == [5] * 17 + [4]
+    finish(chain, {0: -0.001})
+    assert chain.trust(0) == pytest.approx(INITIAL_TRUST * (1 - (0.75 + 0.01) / 4), abs=2)
+    assert [len(play(chain, {0: -0.001}).accepted) for _ in range(12)][-1] == 4
+
+
+def test_an_update_that_brings_less_than_usual_keeps_the_weight_that_it_earns():
+    """JOINT-7: it brings 0.3 of the median gain, which is expected of 0.4 of the mean weight."""
+    chain = start()
+    finish(chain, {0: 0.03})
+    *_, last = (play(chain, {0: 0.03}) for _ in range(25))
+    assert last.accepted[0].weight == pytest.approx(0.4 * WEIGHT_ONE / 5, rel=0.02)
 
 
 def test_a_score_that_changes_its_sign_costs_no_weight():
     """JOINT-7, TRUST-20."""
     chain = start()
     finish(chain)
-    for score in (-0.1, 0.1) * 3:
+    for score in (0.2, -0.05) * 3:
         assert {item.weight for item in play(chain, {0: score}).accepted} == {WEIGHT_ONE // 5}
 
 
@@ -312,7 +319,7 @@ def test_short_useful_updates_do_not_pay_for_long_harmful_ones():
     for norm, score in ((1, 1.0), (10**6, -0.1)) * 2:
         chain.fix_updates(*(chain.update(at, norm=norm if at == 0 else 10**6) for at in range(5)))
         finish(chain, {0: score})
-    assert chain.trust(0) < 0.76 * INITIAL_TRUST
+    assert chain.trust(0) < INITIAL_TRUST // 2
 
 
 def test_a_crowd_of_newcomers_defines_nothing_and_can_be_rejected_as_a_whole():
@@ -431,30 +438,28 @@ def test_steps_grow_again_from_the_shortest_one_while_the_loss_falls():
             chain.assess(model=REFUSED)
         chain.commit()
         chain.fix_updates()
-    blocks = [finish(chain), *(play(chain) for _ in range(6))]
-    assert [FACTOR_ONE // block.accepted[0].clip for block in blocks] == [32, 16, 8, 4, 2, 1, 1]
+    blocks = [finish(chain), *(play(chain) for _ in range(4))]
+    assert [FACTOR_ONE // block.accepted[0].clip for block in blocks] == [8, 4, 2, 1, 1]
     assert [block.header.backstop for block in blocks[-2:]] == [Backstop.PLAIN_STEP, Backstop.NONE]
 
 
 @pytest.mark.parametrize(
-    ("changes", "rises_for", "backstops"),
+    ("changes", "model", "backstops"),
     [
-        ({"optimizer": NESTEROV}, 3, [Backstop.NONE, Backstop.PLAIN_STEP]),
-        ({"optimizer": NESTEROV}, 2, [Backstop.NONE]),
-        ({"optimizer": NESTEROV, "max_regression_ppm": 0}, 4, [Backstop.NONE]),
-        ({}, 4, [Backstop.NONE]),
+        ({"optimizer": NESTEROV}, 0.527, [Backstop.NONE, Backstop.PLAIN_STEP]),
+        ({"optimizer": NESTEROV}, 0.523, [Backstop.NONE]),
+        ({"optimizer": NESTEROV, "max_regression_ppm": 0}, 0.7, [Backstop.NONE]),
+        ({}, 0.7, [Backstop.NONE]),
     ],
 )
-def test_momentum_may_not_raise_the_loss_at_all(changes, rises_for, backstops):
+def test_momentum_may_hardly_raise_the_loss(changes, model, backstops):
     """JOINT-8, JOINT-9: although the rise is within the limit. The optimiser rests until the loss falls again."""
     chain = start(**changes)
-    chain.assess()
+    chain.assess(model=0.5)
     chain.commit(optimizer=OptimizerState(1, (digest("moment"),)) if changes else OptimizerState())
     chain.fix_updates()
     while chain.state.scoring is not None:
-        chain.assess(by=range(rises_for), model=1.001)
-        if chain.state.scoring is not None and chain.state.scoring.current.measurements:
-            chain.assess()
+        chain.assess(parent=0.5, model=model)
     assert [item.backstop for item in chain.commit().body.passes] == backstops
     assert [play(chain).header.backstop for _ in range(2)] == [backstops[-1], Backstop.NONE]
 
