@@ -24,6 +24,7 @@ from flobc.config.resolved_settings import ResolvedSettings
 from flobc.federation.data_shards import build_shards
 from flobc.node.aggregation import UpdateEngine
 from flobc.node.payload_encryption import PayloadReader
+from flobc.numerics.codecs.chunking import decode_update
 from flobc.protocol.blocks import FACTOR_ONE, Block
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.report.machine_info import describe_machine
@@ -66,7 +67,10 @@ def list_rounds(result: RunResult) -> Iterator[tuple[Block, Vector, list[Vector]
         for index in block.body.scored:
             item = block.body.decisions[index]
             chunks = engine.read(reader.payload(item.update))
-            updates.append(engine.decode(chunks) * np.float32(item.discount * item.clip / FACTOR_ONE**2))
+            updates.append(
+                decode_update(chunks, engine.layout, engine.steps.codec, reader.genesis.model.chunk_size).update
+                * np.float32(item.discount * item.clip / FACTOR_ONE**2)
+            )
         if updates:
             yield block, parent, updates
         replay.advance(block)

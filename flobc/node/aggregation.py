@@ -50,6 +50,9 @@ from flobc.task_api.task import Vector
 
 ReadUpdate = Callable[[bytes, UpdateHeader], Sequence[bytes]]
 
+_CACHED_NUMBERS = 1 << 19
+"""So many numbers of updates are decoded at a time for dot products. They then stay in the processor's cache."""
+
 
 @dataclass(frozen=True)
 class CheckedPayload:
@@ -232,12 +235,25 @@ class UpdateEngine:
             return CheckedPayload(None, Fault[error.code.upper()])
         return checked if norm == header.norm else CheckedPayload(None, Fault.NORM_MISMATCH)
 
-    def decode(self, chunks: Sequence[bytes]) -> Vector:
-        """Return an accepted update. **Shapes**: (D,). **Raises** LocalProtocolError if the payload is faulty."""
+    def multiply(self, headers: Sequence[UpdateHeader], read: ReadUpdate, directions: Sequence[Vector]) -> Float64s:
+        """Return the dot product of each accepted update with each direction. This is not exact; it serves scoring.
+
+        No update is decoded as a whole. **Shapes**: each direction has the trained parameters; the result is (updates,
+        directions). **Raises** LocalProtocolError if a payload is faulty.
+        """
+        products = np.zeros((len(headers), len(directions)))
+        size = max(1, _CACHED_NUMBERS // min(self.layout.size, self.genesis.model.chunk_size))
         try:
-            return decode_update(chunks, *self._coding).update
+            for first in range(0, len(headers), size):
+                batch = [read(header.update_id, header) for header in headers[first : first + size]]
+                source = EncodedSource(batch, *self._coding, keeps=False)
+                for index, (start, stop) in enumerate(source.parts):
+                    parts = [direction[start:stop] for direction in directions]
+                    for sums, row in zip(products[first:], source.read(index, range(len(batch))), strict=False):
+                        sums += [np.dot(row[: len(part)], part) for part in parts]
         except PayloadFault as fault:
             raise LocalProtocolError("ROUND-8", "an accepted payload without fault", fault.code.upper()) from fault
+        return products
 
     def aggregate(
         self,

@@ -20,10 +20,11 @@ from dataclasses import replace
 
 import numpy as np
 
-from flobc.errors import DataError, NotFoundError, TransientError, UsageError
+from flobc.errors import DataError, NotFoundError, TransientError
 from flobc.node.aggregation import get_inputs
 from flobc.node.learning_engine import LearningEngine
 from flobc.node.seeds import derive_seed
+from flobc.process_pool import WorkerDied
 from flobc.protocol.blocks import Backstop
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import encode_loss
@@ -61,7 +62,9 @@ def assess(
     trained = engine.coding.layout.trained
     try:
         reference = train_reference(engine.task, built.model, shard, _choose_settings(engine, duty), seed)[:trained]
-    except (DataError, UsageError) as error:  # its losses still count, and the round must not wait for it
+    except (TransientError, WorkerDied):
+        raise
+    except Exception as error:  # a user's task may raise anything; the losses still count, and the round must not wait
         logger.warning("A validator cannot train on its shard, so it gives every update the score 0: %s", error)
         reference = np.zeros(trained, np.float32)
     last_step = _get_last_step(engine, duty)

@@ -187,7 +187,9 @@ class LearningEngine:
         self._faults: ByteBoundedMemo[Fault] = ByteBoundedMemo(KNOWN_FAULTS, lambda _: 1)
         # Validators in one process are at nearly the same pass, so only the newest one is kept.
         self._built: ByteBoundedMemo[Aggregated] = ByteBoundedMemo(0, lambda _: 1, minimum=1)
-        self._decoded: ByteBoundedMemo[Vector] = ByteBoundedMemo(cache_bytes, lambda vector: vector.nbytes, minimum=0)
+        self._last_step: ByteBoundedMemo[Vector] = ByteBoundedMemo(
+            min(cache_bytes, OPTIMIZER_STATE_BYTES), lambda vector: vector.nbytes, minimum=0
+        )
         self._readable: ByteBoundedMemo[_Readable] = ByteBoundedMemo(cache_bytes // 4, lambda item: item[0], minimum=0)
         self._results: ByteBoundedMemo[RoundResult] = ByteBoundedMemo(4096, lambda item: 32 + len(item.shares))
 
@@ -255,7 +257,7 @@ class LearningEngine:
             with np.errstate(over="ignore"):
                 return newer[:trained] - self._load_model(before)[:trained]
 
-        return self._decoded.get(before + after, compute)
+        return self._last_step.get(before + after, compute)
 
     def compute_cosines(self, headers: Sequence[UpdateHeader], directions: Sequence[Vector]) -> Float64s:
         """Return the cosine of each accepted update with each direction, or 0 if one of the two has no length.
@@ -263,16 +265,10 @@ class LearningEngine:
         **Shapes**: each direction has one number for each trained parameter; the result is (updates, directions).
         **Raises** NotFoundError if a payload is not stored, and LocalProtocolError if it is faulty.
         """
-        products = np.empty((len(headers), len(directions)))
-        for row, header in zip(products, headers, strict=True):
-            update = self._decoded.get(header.update_id, partial(self._decode, header))
-            row[:] = [np.dot(update[: len(direction)], direction) for direction in directions]
+        products = self._updates.multiply(headers, self._read_update, directions)
         norms = np.array([header.norm for header in headers], np.float64) / 2**NORM_BITS
         lengths = np.outer(norms, [np.linalg.norm(direction) for direction in directions])
         return np.divide(products, lengths, out=np.zeros_like(products), where=lengths > 0)
-
-    def _decode(self, header: UpdateHeader) -> Vector:
-        return self._updates.decode(self._read_update(header.update_id, header))
 
     def _read_update(self, update: bytes, header: UpdateHeader, recipients: Sequence[bytes] = ()) -> Sequence[bytes]:
         """Return the readable chunks of an update. **Raises** PayloadFault, NotFoundError.
@@ -300,11 +296,12 @@ class LearningEngine:
     def _aggregate(self, closed: ClosedRound, parent: Header) -> RoundResult:
         inputs = get_inputs(closed.body)
         restart = closed.template.restart
+        self._last_step.drop(lambda _: True)
         if not inputs:
+            self._built.drop(lambda _: True)
             return build_unchanged_result(parent, restart=restart)
         aggregated = self.build_round(closed.params, inputs, parent, restart=restart)
         self._built.drop(lambda _: True)
-        self._decoded.drop(lambda _: True)
         result = aggregated.result
         if self._steps is not None and result.model_step is not None:
             self._steps.put(result.model_step, aggregated.step)
@@ -352,5 +349,4 @@ class LearningEngine:
         """Evict these updates."""
         self._checked.drop(lambda key: key in updates)
         self._faults.drop(lambda key: key in updates)
-        self._decoded.drop(lambda key: key in updates)
         self._readable.drop(lambda key: key in updates)

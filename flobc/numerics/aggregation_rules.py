@@ -65,7 +65,7 @@ class RuleSpec:
     plugin: Callable[[Float32s, Float64s], Float32s | None] | None = None
     """The function of a rule that is not shipped, from updates (n, D) and weights (n,) to their aggregate (AGG-36)."""
     clips_statistics: bool = True
-    """Whether the most extreme running statistics are clipped first (AGG-16)."""
+    """Whether running statistics are first clipped to their median (AGG-16)."""
 
 
 @dataclass(frozen=True)

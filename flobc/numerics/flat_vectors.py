@@ -277,15 +277,14 @@ Updates: TypeAlias = Sequence[Float32s] | Float32s | UpdateSource
 
 
 def _winsorise(values: Float32s) -> Float32s:
-    """Return running statistics (float32[n, S]) in which each column's highest and lowest third are clipped (AGG-16).
+    """Return running statistics (float32[n, S]) that are clipped to each column's one or two middle values (AGG-16).
 
-    So a third of the trainers cannot move a statistic further than an honest trainer does. Neither norms nor scores
+    So fewer than half of the updates cannot move a statistic further than an honest one does. Neither norms nor scores
     cover running statistics, and one enormous variance would silence a neuron. Weights do not count here, because a
     false claim of examples can raise them.
     """
     ordered = np.sort(values, axis=0)
-    third = len(values) // 3
-    clipped: Float32s = np.clip(values, ordered[third], ordered[-1 - third])
+    clipped: Float32s = np.clip(values, ordered[(len(values) - 1) // 2], ordered[len(values) // 2])
     return np.ascontiguousarray(clipped)
 
 

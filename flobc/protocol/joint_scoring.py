@@ -89,17 +89,19 @@ def compute_evidence(
     lengths: Sequence[int],
     weights: Sequence[int],
     is_established: Sequence[bool],
+    active: int,
     faulty: int,
 ) -> list[int]:
     """Return how far each scored update of a pass speaks for or against its trainer, in 1e-6 (JOINT-6, JOINT-7).
 
     ``scores`` has one row for each validator. Its columns and the other sequences have one item for each update: its
-    norm after discount and clipping in any common unit, its weight, and whether its trainer is established.
+    norm after discount and clipping in any common unit, its weight, and whether its trainer is established. ``active``
+    is the number of established trainers, including those that are active but have no update in this round.
 
     Three of four validators find that the last update undoes their training:
 
     >>> scores = [[200_000, 100_000, -50_000]] * 3 + [[0, 0, 1_000_000]]
-    >>> shared = {"lengths": [1] * 3, "weights": [1] * 3, "is_established": [True] * 3, "faulty": 1}
+    >>> shared = {"lengths": [1] * 3, "weights": [1] * 3, "is_established": [True] * 3, "active": 3, "faulty": 1}
     >>> compute_evidence(ScoringParams(lone_validator_ppm=0), scores, **shared)
     [1250000, 250000, -1250000]
 
@@ -108,7 +110,7 @@ def compute_evidence(
     >>> compute_evidence(ScoringParams(), scores, **shared)[2] > 0
     True
     """
-    rows = [_compute_gains(own, lengths, is_established) for own in scores]
+    rows = [_compute_gains(own, lengths, is_established, active) for own in scores]
     ranked = [sorted(column, reverse=True) for column in zip(*rows, strict=True)]
     gains = [column[faulty] for column in ranked]
     # Less is expected of a lighter update, so a useless one loses weight ever more slowly, and never all of it.
@@ -127,16 +129,19 @@ def compute_evidence(
     return [max(-MAX_EVIDENCE, min(value, MAX_EVIDENCE)) for value in evidence]
 
 
-def _compute_gains(scores: Sequence[int], lengths: Sequence[int], is_established: Sequence[bool]) -> list[int]:
+def _compute_gains(
+    scores: Sequence[int], lengths: Sequence[int], is_established: Sequence[bool], active: int
+) -> list[int]:
     """Return one validator's gain of each update, in 1e-6 of the usual size (JOINT-6).
 
     Only established trainers say what is usual, because anyone may bring a crowd of newcomers.
     """
     products = [score * length for score, length in zip(scores, lengths, strict=True)]
-    usual = list(itertools.compress(products, is_established))
+    usual = sorted(itertools.compress(products, is_established))
     # If the step is too long, or the validator lacks most kinds of data, it undoes most updates through no fault
-    # of theirs.
-    shared = min(0, _upper_median(usual))
+    # of theirs. But a third of the trainers can be most of a round's updates, and must not excuse each other.
+    position = max(len(usual) // 2, active // 3)
+    shared = min(0, usual[position]) if position < len(usual) else 0
     size = max(1, _upper_median(map(abs, usual)))
     return [(product - shared) * PPM // size for product in products]
 

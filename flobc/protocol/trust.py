@@ -161,7 +161,8 @@ class Scored:
     Attributes:
         trainer: The public key of its trainer.
         base_height: The height of the model from which it was trained.
-        score: The relative improvement in 1e-6 units, within +-1,000,000.
+        score: Its cosine (JOINT-10), or with scoring alone its relative improvement, in 1e-6 units,
+            within +-1,000,000.
         discount: The staleness discount in 2^-16.
         fault: Whether validators agreed on an objective fault in the payload.
         accepted: Whether the update was not rejected.

@@ -69,7 +69,7 @@ def get_policy(params: TrustParams) -> TrustPolicy:
 
 def is_distrusted(params: TrustParams, entry: TrustEntry) -> bool:
     """Return whether joint scoring gives this trainer's updates no weight until they have shown use (TRUST-22)."""
-    return get_policy(params).limits_weight and entry.trust <= params.floor
+    return get_policy(params).limits_weight and entry.trust <= params.floor < _NEWCOMER_TRUST
 
 
 def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Scored], _height: int) -> TrustState:

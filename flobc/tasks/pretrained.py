@@ -173,7 +173,7 @@ def arrange_batches(batches: Iterable[Batch], kind: str, per_pass: int) -> Itera
 def sample_evenly(examples: Examples, count: int) -> Examples:
     """Return ``count`` examples whose labels are distributed like all, plus one of each class that they would lack.
 
-    The sample is always the same, because the backstop compares the losses of different rounds (JOINT-9).
+    The sample is always the same, because the backstop compares the losses of different rounds (JOINT-8).
     """
     if len(examples) <= count:
         return examples

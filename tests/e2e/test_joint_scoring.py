@@ -224,7 +224,7 @@ def test_a_validator_that_cannot_train_says_so_and_the_chain_goes_on(caplog: pyt
     class Demanding(type(task)):
         def train(self, vector, examples, settings, seed):
             if len(examples) < 50:
-                raise DataError("The shard is too small.")
+                raise ValueError("The shard is too small.")
             return super().train(vector, examples, settings, seed)
 
     result = flobc.run(task=Demanding(), trainers=3, validators=4, rounds=2, workers=1)

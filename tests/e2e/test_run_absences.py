@@ -102,7 +102,9 @@ def test_when_all_trainers_attack_the_chain_goes_on_with_its_model(
     assert simulation.verify().height == 2
     assert {item.reason for block in simulation.blocks for item in block.body.decisions} == {reason}
     assert {block.header.model for block in simulation.blocks} == {simulation.federation.genesis.initial_model}
-    assert all(0 < entry.trust <= INITIAL_TRUST for entry in state.core.trust.entries.values())
+    # Joint scoring blames no trainer for what most of them do (JOINT-6), so some can gain a reserve.
+    highest = state.params.trust.cap if reason is Reason.BACKSTOP else INITIAL_TRUST
+    assert all(0 < entry.trust <= highest for entry in state.core.trust.entries.values())
 
 
 @pytest.mark.parametrize("scheme", ["bsp", "ssp", "bap"])

@@ -41,7 +41,9 @@ def passes(draw, measured=rows):
 
 def judge(params, scores, faulty, lengths=(1,) * UPDATES, weights=(1,) * UPDATES):
     established = [True] * UPDATES
-    return compute_evidence(params, scores, lengths=lengths, weights=weights, is_established=established, faulty=faulty)
+    return compute_evidence(
+        params, scores, lengths=lengths, weights=weights, is_established=established, active=UPDATES, faulty=faulty
+    )
 
 
 @given(st.floats(width=32))

@@ -28,7 +28,7 @@ def count_units(values: list[float], unit: Fraction) -> list[int]:
 def clip_statistic(column: list[float], weights: list[int]) -> list[float]:
     """AGG-16."""
     used = sorted(value for value, weight in zip(column, weights, strict=True) if weight)
-    kept = used[len(used) // 3 : len(used) - len(used) // 3] or [0]
+    kept = used[(len(used) - 1) // 2 : len(used) // 2 + 1] or [0]
     return [min(max(value, kept[0]), kept[-1]) for value in column]
 
 

@@ -221,16 +221,18 @@ KEPT_BYTES = 1 << 24
 class EncodedSource(UpdateSource):
     """Encoded updates. Of large ones, only the chunks that are being aggregated are decoded.
 
-    Reading **raises** PayloadFault if a chunk is invalid.
+    Without ``keeps``, small ones are not kept either. Reading **raises** PayloadFault if a chunk is invalid.
     """
 
-    def __init__(self, updates: Sequence[Sequence[bytes]], layout: Layout, codec: Codec, chunk_size: int) -> None:
+    def __init__(
+        self, updates: Sequence[Sequence[bytes]], layout: Layout, codec: Codec, chunk_size: int, *, keeps: bool = True
+    ) -> None:
         self._updates = updates
         self._decoder = _Decoder(layout, codec)
         self.parts = chunk_bounds(layout.size, chunk_size)
         self._squares: dict[tuple[int, int], Squares] = {}
         self._decoded: dict[tuple[int, int], Float32s] = {}
-        self._keeps = 4 * layout.size * len(updates) <= KEPT_BYTES
+        self._keeps = keeps and 4 * layout.size * len(updates) <= KEPT_BYTES
         for chunks in updates:
             _require_count(chunks, self.parts)
 

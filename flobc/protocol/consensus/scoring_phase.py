@@ -20,7 +20,7 @@ from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError
 from flobc.protocol.blocks import Backstop, Body, Closing, CountedVote, CountedVotes, Reason, ScoringPass
-from flobc.protocol.consensus.state import ChainState, ScoringRound
+from flobc.protocol.consensus.state import ChainState, ScoringRound, get_active_trainers
 from flobc.protocol.consensus.trust_credit import credit_round
 from flobc.protocol.consensus.update_weights import clip, select_established, set_decisions, weigh
 from flobc.protocol.encoding import compute_digest
@@ -138,10 +138,10 @@ def end_pass_if_due(state: ChainState, scoring: ScoringRound) -> tuple[ChainStat
 def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, bool]:
     """Return the state with the next pass or with the final body, and whether it is the final body (JOINT-9)."""
     done = scoring.current
-    body = _record_scores(state, replace(scoring.body, passes=(*scoring.body.passes, done)))
+    body = _record_scores(state, scoring.updates, replace(scoring.body, passes=(*scoring.body.passes, done)))
     recent = extend_losses(state.core.recent_losses, done.measurements)
     is_refused = _is_refused(state, done, recent)
-    evidence = _add_evidence(state, scoring, is_refused=is_refused)
+    evidence = _add_evidence(state, scoring)
     if is_refused:
         shortest = 1 if state.params.optimizer.name != "none" else 2  # without an optimiser, 1 is the usual step
         state = _set_backoff(state, min(max(state.core.backoff + 1, shortest), MAX_PASSES))
@@ -177,23 +177,23 @@ def _set_backoff(state: ChainState, backoff: int) -> ChainState:
     return replace(state, core=replace(state.core, backoff=backoff))
 
 
-def _add_evidence(state: ChainState, scoring: ScoringRound, *, is_refused: bool) -> dict[int, int]:
+def _add_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
     """Return the evidence of all passes including the current one, by the position of the decision (JOINT-7)."""
     updates = scoring.updates
     indices = updates.scored
     decisions = [updates.decisions[index] for index in indices]
     norms = [updates.headers[index].norm for index in indices]
-    established = select_established(state, {item.trainer for item in decisions})
+    trainers = {item.trainer for item in decisions}
+    established = select_established(state, trainers)
     evidence = compute_evidence(
         state.params.scoring,
         [measured.scores for measured in scoring.current.measurements.values()],
         lengths=[norm * item.discount * item.clip for norm, item in zip(norms, decisions, strict=True)],
         weights=[scoring.current.weights[index] for index in indices],
         is_established=[item.trainer in established for item in decisions],
+        active=len(select_established(state, trainers.union(get_active_trainers(state)))),
         faulty=state.faulty,
     )
-    if is_refused:  # otherwise trainers that all attack would gain trust
-        evidence = [min(value, 0) for value in evidence]
     return {index: scoring.evidence.get(index, 0) + value for index, value in zip(indices, evidence, strict=True)}
 
 
@@ -207,13 +207,13 @@ def _reweigh(state: ChainState, scoring: ScoringRound, body: Body, evidence: Map
     return _weigh_trusted(assumed, set_decisions(body, decisions), Reason.LOW_SCORE)
 
 
-def _record_scores(state: ChainState, body: Body) -> Body:
+def _record_scores(state: ChainState, updates: Body, body: Body) -> Body:
     """Return the body with the scores of its last pass in the decisions and votes (JOINT-10)."""
     measurements = body.passes[-1].measurements
     decisions = list(body.decisions)
     votes = list(body.votes)
     for place, index in enumerate(body.scored):
-        arrivals = {vote.validator: vote.elapsed_ms for vote in votes[index].votes}
+        arrivals = {vote.validator: vote.elapsed_ms for vote in updates.votes[index].votes}
         usual_ms = compute_lower_median(list(arrivals.values()))
         scores = {key: measured.scores[place] for key, measured in measurements.items()}
         votes[index] = CountedVotes(

@@ -211,6 +211,9 @@ def test_one_enormous_variance_does_not_silence_a_neuron():
         assert apply(RuleSpec(name, byzantine=0), updates, layout=layout).model[1] <= 3
     weights = [2**20 // 10] * 3 + [2**20 * 7 // 10]  # as with a false claim of examples
     assert apply(RuleSpec("weighted_mean"), updates, layout=layout, weights=weights).model[1] <= 3
+    for honest, false in ((2, 1), (3, 2), (5, 3)):  # as if an honest trainer of the other two thirds were late
+        few = [np.array([1.0, value], np.float32) for value in [2.0] * honest + [1e6] * false]
+        assert apply(RuleSpec("weighted_mean"), few, layout=layout).model[1] == pytest.approx(2, rel=0.01)
     raw = [np.array([1.0, value], np.float32) for value in (6.4e9, 5e9, 7e9)]
     assert apply(RuleSpec("weighted_mean"), raw, layout=layout).model[1] == pytest.approx(6.4e9, rel=0.01)
     unbounded = RuleSpec("weighted_mean", clips_statistics=False)

@@ -334,6 +334,20 @@ def test_a_crowd_of_newcomers_defines_nothing_and_can_be_rejected_as_a_whole():
     assert list_reasons(finish(chain, {-1: HARMFUL})) == ["LOW_SCORE"] * 6 + ["ACCEPTED"] * 3
 
 
+def test_a_third_of_the_trainers_do_not_excuse_each_other_in_a_small_round():
+    """JOINT-6: they are three of its five updates."""
+    chain = Chain(trainers=9, params=build_joint_params("bap", majority_ratio_ppm=550_000))
+    chain.fix_updates(*map(chain.update, range(5)))
+    finish(chain, dict.fromkeys(range(3), -0.5))
+    assert [chain.trust(at) < INITIAL_TRUST for at in range(5)] == [True] * 3 + [False] * 2
+
+
+def test_a_high_floor_of_trust_leaves_nobody_out():
+    """TRUST-22."""
+    chain = start(floor=INITIAL_TRUST, cap=INITIAL_TRUST)
+    assert len(finish(chain, {0: HARMFUL}).accepted) == 5
+
+
 def test_trouble_that_all_share_costs_no_trainer_its_trust():
     """JOINT-6: as with a learning rate that is too high."""
     chain = start()
@@ -344,9 +358,9 @@ def test_trouble_that_all_share_costs_no_trainer_its_trust():
 @pytest.mark.parametrize(
     ("share_ppm", "own", "others", "is_protected"),
     [
-        (550_000, 0.1, -0.2, True),  # it undoes half of what the four others bring
-        (550_000, 0.1, -0.24, False),
-        (550_000, 0.09, -0.2, False),  # the validator finds it less useful than usual
+        (650_000, 0.1, -0.25, True),  # it undoes five eighths of what the four others bring
+        (650_000, 0.1, -0.27, False),
+        (650_000, 0.09, -0.2, False),  # the validator finds it less useful than usual
         (0, 1.0, -0.02, False),
     ],
 )
@@ -361,15 +375,15 @@ def test_one_validator_protects_updates_within_the_budget(share_ppm, own, others
 
 
 def test_protected_updates_settle_at_the_budget():
-    """JOINT-7: a liar's accomplices keep the weight with which they undo 55 % of the others' progress, and no more."""
+    """JOINT-7: a liar's accomplices keep the weight with which they undo 65 % of the others' progress, and no more."""
     chain = start()
     for _ in range(12):
         while chain.state.scoring is not None:
             chain.assess({0: 1.0, 1: 1.0}, by=[3])
-            chain.assess({0: -0.1, 1: -0.1})
+            chain.assess({0: -0.125, 1: -0.125})
         weights = [item.weight for item in chain.commit().body.decisions]
         chain.fix_updates()
-    assert sum(weights[:2]) / sum(weights[2:]) == pytest.approx(0.55, abs=0.01)
+    assert 1.25 * sum(weights[:2]) / sum(weights[2:]) == pytest.approx(0.65, abs=0.01)
 
 
 def test_one_validator_rejects_nothing():
