@@ -173,7 +173,7 @@ NOTICES = Row(
     ),
     Panel(
         "Backstop",
-        "Blocks with a shorter step or none, because the new model was clearly worse than the best. Normally none.",
+        "Blocks with a shorter step or none, because a full step raised the loss. Rare until the model converges.",
         Query(chain_max(increase("flobc_backstops_total"), "level"), "{{level}}"),
         Query(chain_max(pick("flobc_notices", 'kind="backstop"')), "1 if in half of the last rounds"),
         limit=Limit("BackstopRepeated", 1),

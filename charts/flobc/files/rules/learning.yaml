@@ -23,7 +23,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The backstop acts in at least half of the rounds."
-          description: "Validators find the new models clearly worse than the best, so the chain learns slowly or not."
+          description: "Full steps raise the loss: the model has converged, or the learning rate is too high."
           runbook: docs/runbooks/BackstopRepeated.md
       - alert: TrustConcentrated
         expr: >-

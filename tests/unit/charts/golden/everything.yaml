@@ -808,8 +808,8 @@ spec:
       expr: max by (namespace, release) (flobc_notices{kind="backstop"}) > 0
       for: 5m
       labels: {severity: warning}
-      annotations: {summary: The backstop acts in at least half of the rounds., description: 'Validators find the new models
-          clearly worse than the best, so the chain learns slowly or not.', runbook: docs/runbooks/BackstopRepeated.md}
+      annotations: {summary: The backstop acts in at least half of the rounds., description: 'Full steps raise the loss: the
+          model has converged, or the learning rate is too high.', runbook: docs/runbooks/BackstopRepeated.md}
     - alert: TrustConcentrated
       expr: max by (namespace, release) (flobc_trust_top_share_ratio{top="1"}) > 0.5 and max by (namespace, release) (flobc_trainers{standing="admitted"})
         > 3
@@ -1439,7 +1439,7 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: flobc, app.kubernetes.io/instance: r1, app.kubernetes.io/component: prometheus}
-      annotations: {checksum/rules: 3966bf2f4360b780880d839bae92c8d44838fca3f757c0996e407b4729c42970}
+      annotations: {checksum/rules: 3d7ab0a9f8a3dfd8d759c938ac801642635da800880c0e89af7b9c19e1c19df8}
     spec:
       enableServiceLinks: false
       serviceAccountName: r1-flobc-prometheus
