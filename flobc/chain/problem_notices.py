@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import Literal, get_args
 
 from flobc.chain.block_checks import require_certified
-from flobc.protocol.blocks import EMPTY_BODY, FACTOR_ONE, Backstop, Block, Decision, Reason
+from flobc.protocol.blocks import EMPTY_BODY, FACTOR_ONE, Backstop, Block, Body, Decision, Reason
 from flobc.protocol.identity import short_id
 from flobc.protocol.messages import Fault, Treatment
 from flobc.protocol.parameter_fields import PPM
@@ -71,7 +71,7 @@ class BlockSymptoms:
 
     ``left_out`` and ``small``: the causes for trainers without a share, or with a small one. ``served``: the trainers
     with a usual share. ``opposed``: the trainers with a negative score. ``disputes``: pairs of a validator and a
-    trainer whose update most other validators find harmful. ``is_scored``: whether validators assessed the block's model.
+    trainer whose update most other validators find harmful. ``is_scored``: whether validators assessed the block.
     """
 
     height: int

@@ -35,7 +35,7 @@ _LARGEST = float.fromhex("0x1.fffffep127")
 MAX_EVIDENCE = 3 * PPM
 """Limit for the size of a pass's evidence, so that one outlier does not take a reserve of trust.
 
-It is the same for both signs. Otherwise scores that are mostly noise, as those of private updates are, would cost trust.
+It is the same for both signs. Otherwise scores that are mostly noise, as with privacy, would cost trust.
 """
 EXPECTED_GAIN_PPM = 750_000
 """An update of at least the mean weight should bring this share of the median gain. Otherwise it dilutes the step."""

@@ -139,7 +139,7 @@ def test_validators_score_on_a_sample_and_the_test_uses_all_examples():
         task = get_task(f"data:topics.csv?label=topic&model=./bert{option}")
         examples = task.load(DataSource()).train
         vector = task.initial_vector(0)
-        assert task.judge_many([vector], examples)[0].examples == expected
+        assert len(task.sample_validation(examples)) == expected
         assert any("scores on a sample" in note for note in task.notes) == (expected == 30)  # of 60
     singles = [task.evaluate(vector, examples[row : row + 1]).loss for row in range(len(examples))]
     assert task.evaluate(vector, examples).loss == pytest.approx(np.mean(singles), rel=1e-5)
