@@ -6,12 +6,11 @@ question: >
 seeds: 3
 notes:
   - >
-    The task is that of the experiment heterogeneity. "honest-alone" is plain federated averaging without the three attackers.
-    The other seven trainers keep their shards.
+    The task is that of the experiment heterogeneity. "honest-alone" has the same rules, but the three attackers publish
+    nothing and all validators are honest. The other seven trainers keep their shards.
   - >
     Attacks with a factor are run with several factors. The tables show the factor that does the most harm in the mean over the
-    seeds. Other factors, and attacks that adapt to the rules, may do more harm. The three attackers of IPM, ALIE and min-max
-    send nearly the same update, as published. Validators mark such copies; attackers that add noise avoid the mark.
+    seeds. Other factors, and attacks that adapt to the rules, may do more harm; flobc ops search-attacks looks for them.
   - >
     The colluding validator gives the attackers the best score and the honest trainers the worst, and never asks for the
     backstop. Skewed validators have three
@@ -35,7 +34,7 @@ parts:
         name: attack
         points:
           - name: honest-alone
-            simulation: {run: {preset: fedavg}, data: {validator_partition: iid}, attacks: {trainers: ["absent@0.3"], validators: []}}
+            simulation: {attacks: {trainers: ["absent@0.3"], validators: []}}
           - {name: sign_flip, worst_of: ["sign_flip:factor=1@0.3", "sign_flip:factor=3@0.3"]}
           - {name: label_flip, simulation: {attacks: {trainers: ["label_flip@0.3"]}}}
           - {name: noise, worst_of: ["gaussian:std=0.01@0.3", "gaussian:std=0.05@0.3"]}
