@@ -1,11 +1,11 @@
 """Compute a validator's measurement for one pass of joint scoring (JOINT-3).
 
-**Theory of operation.** The validator evaluates the model that the block would get, and then trains this model briefly
-on its own shard. The change that this training makes is the *reference*. An update's score is its cosine with the
-reference: positive if the validator's training continues what the update did, and negative if it undoes it.
+**Theory of operation.** The validator evaluates the model that the block would get. It trains this model and its parent
+briefly on its own shard. The sum of the two directions in which they move is the *reference*. An update's score is its
+cosine with the reference: positive if the validator's training does what the update did, and negative if it undoes it.
 
-So a pass costs one evaluation and one short training, however many trainers there are. Each update adds only a dot
-product. A task needs no gradients, because ``train`` is all that is called.
+The parent is the last round's model. So a pass costs one evaluation and one short training, however many trainers there
+are. Each update adds only a dot product. A task needs no gradients, because ``train`` is all that is called.
 
 Nothing here has to be exact: validators vote with their results.
 """
@@ -17,12 +17,13 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 
 from flobc.errors import DataError, NotFoundError, TransientError
 from flobc.node.aggregation import get_inputs
-from flobc.node.learning_engine import LearningEngine
+from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine
 from flobc.node.seeds import derive_seed
 from flobc.process_pool import WorkerDied
 from flobc.protocol.blocks import Backstop
@@ -37,17 +38,59 @@ from flobc.task_api.task import Evaluation, Examples, Task, TrainSettings, Vecto
 
 REFERENCE_EXAMPLES = 512
 """The reference is trained on a new sample of at most so many examples. It limits a pass's cost on a large shard."""
+_KEPT_BYTES = 1 << 25
+"""A larger direction is computed again in the next round, because the memory would count more than the time."""
 
 logger = logging.getLogger(__name__)
 
 
+class References:
+    """Trains models on one validator's shard. A round's model is the next parent, so the last results are kept."""
+
+    def __init__(self, engine: LearningEngine, shard: Examples) -> None:
+        self._engine = engine
+        self._shard = shard
+        self._known: ByteBoundedMemo[Vector] = ByteBoundedMemo(2, lambda _: 1)
+        self._keeps = 4 * engine.coding.layout.trained <= _KEPT_BYTES
+
+    def get_direction(self, digest: bytes, model: Vector, height: int) -> Vector:
+        """Return the direction in which training moves the model of a block: of length 1, or zeros if there is none.
+
+        **Shapes**: ``model`` (D,); the result has only the trained parameters.
+        """
+        key = digest + height.to_bytes(8)
+        compute = partial(self._train, model, height, derive_seed(0, "reference", key.hex()))
+        return self._known.get(key, compute) if self._keeps else compute()
+
+    def _train(self, model: Vector, height: int, seed: int) -> Vector:
+        engine = self._engine
+        trained = engine.coding.layout.trained
+        # The learning rate of a private chain is meant for clipped gradients, and a validator does not clip.
+        is_private = engine.genesis.params.privacy.noise
+        settings = engine.task.default_settings if is_private else read_training(engine.genesis)[0]
+        settings = replace(settings.at_round(height), round=0)  # no task needs to know the round for this
+        try:
+            change = train_briefly(engine.task, model, self._shard, settings, seed)[:trained]
+        except (TransientError, WorkerDied):
+            raise
+        except Exception as error:  # a user's task may raise anything; the losses still count, and the round goes on
+            logger.warning("A validator cannot train on its shard, so it gives every update the score 0: %s", error)
+            return np.zeros(trained, np.float32)
+        with np.errstate(all="ignore"):
+            length = np.linalg.norm(change)
+        if not 0 < length < np.inf:
+            return np.zeros(trained, np.float32)
+        change /= length
+        return change
+
+
 def assess(
-    engine: LearningEngine, duty: Assess, shard: Examples, evaluate: Callable[[bytes, Vector], Evaluation]
+    engine: LearningEngine, duty: Assess, references: References, evaluate: Callable[[bytes, Vector], Evaluation]
 ) -> Measurement:
     """Return what a pass asks of one validator.
 
-    ``evaluate`` returns the result of a model, given with its digest, on ``shard``. It may remember results, because
-    the round's model is the next round's parent.
+    ``evaluate`` returns the result of a model, given with its digest, on the validator's shard. It may remember
+    results, because the round's model is the next round's parent.
 
     **Raises** NotFoundError if a payload, the parent model or one of its moments is not available.
     """
@@ -58,19 +101,14 @@ def assess(
     parent_loss = evaluate(duty.parent.model, parent).loss
     model_loss = evaluate(built.result.model, built.model).loss
 
-    seed = derive_seed(0, "reference", built.result.model.hex(), scoring.height, scoring.number)
-    trained = engine.coding.layout.trained
-    try:
-        reference = train_reference(engine.task, built.model, shard, _choose_settings(engine, duty), seed)[:trained]
-    except (TransientError, WorkerDied):
-        raise
-    except Exception as error:  # a user's task may raise anything; the losses still count, and the round must not wait
-        logger.warning("A validator cannot train on its shard, so it gives every update the score 0: %s", error)
-        reference = np.zeros(trained, np.float32)
+    # At the parent alone, no update could be seen to overshoot. At the model alone, attackers would choose the place:
+    # they can reverse the first step of a network, and training then continues in their direction.
+    before = references.get_direction(duty.parent.model, parent, duty.parent.height)
+    reference = before + references.get_direction(built.result.model, built.model, scoring.height)
     last_step = _get_last_step(engine, duty)
     pairs = zip(scoring.body.decisions, scoring.body.headers, strict=True)
     headers = [header for item, header in pairs if item.is_scored]
-    with np.errstate(all="ignore"):  # a reference that diverged has no direction, and gives every update the score 0
+    with np.errstate(all="ignore"):
         cosines = engine.compute_cosines(headers, [reference] if last_step is None else [reference, last_step])
         scores = novelties = cosines[:, 0]
         if last_step is not None:
@@ -81,13 +119,13 @@ def assess(
     )
 
 
-def train_reference(task: Task, model: Vector, shard: Examples, settings: TrainSettings, seed: int) -> Vector:
+def train_briefly(task: Task, model: Vector, shard: Examples, settings: TrainSettings, seed: int) -> Vector:
     """Return how training on a sample of ``shard``, for at most one epoch, changes ``model``. **Shapes**: (D,).
 
     A gradient would serve worse. If trainers differ, it is dominated by the few directions in which the loss is steep,
     and which the next round corrects anyway. Several steps settle these, and leave what lasts (docs/adr/0044).
 
-    **Source**: FLTrust, Cao, Fang, Liu and Gong, NDSS 2021 (arXiv 2012.13995), trains its reference from the parent.
+    **Source**: FLTrust, Cao, Fang, Liu and Gong, NDSS 2021 (arXiv 2012.13995), trains only the parent.
     """
     if has_capability(task, PartitionedTask):  # each example stands for a whole partition
         parts = [shard[index : index + 1] for index in range(len(shard))]
@@ -104,14 +142,6 @@ def train_reference(task: Task, model: Vector, shard: Examples, settings: TrainS
     changes = (train_many(task, [model], [part], settings, [seed])[0].vector - model for part in parts)
     with np.errstate(all="ignore"):
         return sum(changes, start=next(changes))
-
-
-def _choose_settings(engine: LearningEngine, duty: Assess) -> TrainSettings:
-    """Return the trainers' settings in this round. No task needs to know the round."""
-    genesis = engine.genesis
-    # The learning rate of a private chain is meant for clipped gradients, and a validator does not clip.
-    settings = engine.task.default_settings if genesis.params.privacy.noise else read_training(genesis)[0]
-    return replace(settings.at_round(duty.parent.height), round=0)
 
 
 def _get_last_step(engine: LearningEngine, duty: Assess) -> Vector | None:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Protocol
 
 from flobc.errors import NotFoundError
-from flobc.node.joint_scoring import assess
+from flobc.node.joint_scoring import References, assess
 from flobc.node.learning_engine import ByteBoundedMemo, LearningEngine, to_micros
 from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ClosedRound
@@ -62,6 +62,7 @@ class LocalScorer:
     def __init__(self, engine: LearningEngine, shard: Examples) -> None:
         self._engine = engine
         self._shard = sample_validation(engine.task, shard)
+        self._references = References(engine, self._shard)
         self._evaluated: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
         self._by_model: ByteBoundedMemo[Evaluation] = ByteBoundedMemo(KNOWN_MODELS, lambda _: 1)
         self._judged: ByteBoundedMemo[tuple[int, int]] = ByteBoundedMemo(KNOWN_MODELS, lambda _: 1)
@@ -87,7 +88,7 @@ class LocalScorer:
 
     def assess(self, duty: Assess) -> Measurement:
         """Return the measurement for a pass of joint scoring (JOINT-3)."""
-        return assess(self._engine, duty, self._shard, self._evaluate_model)
+        return assess(self._engine, duty, self._references, self._evaluate_model)
 
     def score(self, duties: Sequence[ScoreUpdate], elapsed_ms: int) -> list[Vote | None]:
         """Return a vote for each update. If updates are scored alone, all without a fault are evaluated together."""

@@ -68,12 +68,17 @@ def test_the_measurements_in_a_block_are_those_that_the_spec_names() -> None:
     payloads = [engine.read(simulation.stores.payloads.get(item.update)) for item in block.body.decisions]
     updates = [np.frombuffer(b"".join(chunks), "<f4") for chunks in payloads]
     settings = replace(simulation.federation.settings.training, epochs=1, steps=None)
-    seed = derive_seed(0, "reference", block.header.model.hex(), 2, len(block.body.passes) - 1)
+
+    def train(vector: np.ndarray, height: int, shard: flobc.Examples) -> np.ndarray:
+        key = simulation.get_block(height).header.model + height.to_bytes(8)
+        change = task.train(vector, shard, settings, derive_seed(0, "reference", key.hex())).vector - vector
+        return change / np.linalg.norm(change)
+
     for identity, shard in zip(simulation.federation.validators, simulation.shards.validators, strict=True):
         own = block.body.passes[-1].measurements[identity.public_key]
         losses = [task.evaluate(vector, shard).loss for vector in (parent, model)]
         assert [to_float(own.parent), to_float(own.model)] == pytest.approx(losses)
-        reference = task.train(model, shard, settings, seed).vector - model
+        reference = train(parent, 1, shard) + train(model, 2, shard)
         assert own.scores == pytest.approx([1e6 * cosine(update, reference) for update in updates], abs=100)
         new = reference - last_step * (reference @ last_step) / (last_step @ last_step)
         share = np.linalg.norm(new) / np.linalg.norm(reference)
@@ -82,7 +87,7 @@ def test_the_measurements_in_a_block_are_those_that_the_spec_names() -> None:
 
 @pytest.mark.parametrize("trainers", [2, 12])
 def test_a_validators_work_does_not_grow_with_the_trainers(trainers: int) -> None:
-    """JOINT-3: one evaluation and one training in each round, and one evaluation of the first model."""
+    """JOINT-3: one evaluation and one training in each round, and the same for the first model."""
     validation = task.load(flobc.DataSource()).validation
     calls = []
 
@@ -100,7 +105,8 @@ def test_a_validators_work_does_not_grow_with_the_trainers(trainers: int) -> Non
             return super().evaluate(vector, examples)
 
     flobc.run(task=Counting(), trainers=trainers, validators=1, rounds=3, workers=1)
-    assert calls == ["evaluate", *["evaluate", "train", "evaluate"] * 3]  # this task's training evaluates its result
+    assert calls.count("train") == 4
+    assert calls.count("evaluate") == 4 + 4  # this task's training also evaluates its result
 
 
 def test_a_large_shard_gives_a_sample_for_the_reference() -> None:
@@ -114,7 +120,7 @@ def test_a_large_shard_gives_a_sample_for_the_reference() -> None:
 
     shard = flobc.Examples(np.zeros((600, 1), np.float32), np.arange(600))
     for seed in (1, 2):
-        change = joint_scoring.train_reference(Noting(), np.ones(3, np.float32), shard, task.default_settings, seed)
+        change = joint_scoring.train_briefly(Noting(), np.ones(3, np.float32), shard, task.default_settings, seed)
         assert change.tolist() == [1, 1, 1]
     assert [len(set(labels)) for labels in seen] == [512, 512]
     assert seen[0] != seen[1]
@@ -230,3 +236,12 @@ def test_a_validator_that_cannot_train_says_so_and_the_chain_goes_on(caplog: pyt
     result = flobc.run(task=Demanding(), trainers=3, validators=4, rounds=2, workers=1)
     assert {(row["score"], row["outcome"]) for row in result.updates} == {(0, "accepted")}
     assert "cannot train on its shard, so it gives every update the score 0: The shard is too small." in caplog.text
+
+
+@pytest.mark.slow
+def test_attackers_that_reverse_the_first_steps_do_not_hold_a_network_at_its_start() -> None:
+    """JOINT-3: a validator's training of the round's model alone would continue their direction."""
+    attack = "adaptive:direction=reverse,harm=2,cover=0,hide=1.5,weight=0.4,claim=10@0.3"
+    options = {"trainers": 10, "rounds": 3, "partition": "dirichlet:0.5", "batch_size": 100, "learning_rate": 0.1}
+    result = flobc.run(task="flobc_benchmarks:small", attack=attack, seed=10, workers=1, **options)
+    assert result.test_accuracy > 0.6

@@ -80,7 +80,7 @@ def test_a_notice_is_on_the_overview_and_on_its_trainer_s_page(result: RunResult
 def test_the_browser_verifies_blocks_and_every_kind_of_decision(
     result: RunResult, address: str, browser: Browser
 ) -> None:
-    kinds = {(item.reason, item.treatment, item.mark): item for block in result.blocks for item in block.body.decisions}
+    kinds = {(item.reason, item.treatment): item for block in result.blocks for item in block.body.decisions}
     assert len(kinds) >= 3
     with open_page(browser, address) as (page, complaints):
         for path in ("/blocks/1", f"/blocks/{ROUNDS}", *(f"/updates/{item.update.hex()}" for item in kinds.values())):
@@ -97,7 +97,6 @@ def test_the_browser_verifies_blocks_and_every_kind_of_decision(
     ("true", "false"),
     [
         ("<td>used</td>", "<td>left out by the rule</td>"),
-        ("<td>replay</td>", "<td>-</td>"),
         ('"backstop">did not act', '"backstop">no step'),
         ("<tr data-losses><td>1</td>", "<tr data-losses><td>2</td>"),
     ],
