@@ -18,6 +18,7 @@ from examples.numpy_task import task
 from flobc.adapters.filesystem.stores import FileBlocks
 from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS
 from flobc.chain.sandbox_keys import derive_identity
+from flobc.data.mnist_files import find_image_set
 from flobc.errors import DataError, TransientError
 from flobc.node import joint_scoring
 from flobc.node.aggregation import UpdateEngine
@@ -239,6 +240,7 @@ def test_a_validator_that_cannot_train_says_so_and_the_chain_goes_on(caplog: pyt
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(find_image_set("fashion-mnist", None) is None, reason="needs dataset-fashion-mnist")
 def test_attackers_that_reverse_the_first_steps_do_not_hold_a_network_at_its_start() -> None:
     """JOINT-3: a validator's training of the round's model alone would continue their direction."""
     attack = "adaptive:direction=reverse,harm=2,cover=0,hide=1.5,weight=0.4,claim=10@0.3"
