@@ -463,7 +463,7 @@ def test_an_app_gets_exact_updates_unless_an_option_asks_for_compression(
         build_federation(resolve_keywords(**{"task": ADAPTIVE, **given}), get_task(ADAPTIVE)).genesis.params.codec
         == codec
     )
-    assert ("the preset flower has no trust" in caplog.text) == ("preset" not in given)
+    assert ("the preset flower has no backstop" in caplog.text) == ("preset" not in given)
 
 
 @pytest.mark.parametrize("workers", [1, 2])
