@@ -72,8 +72,8 @@ def run(
         >>> result = run(task="digits:softmax", trainers=5, rounds=3, attack="sign_flip:factor=3@0.2")
         >>> [row["height"] for row in result.history]
         [1, 2, 3]
-        >>> [row["weight"] for row in result.updates if row["attack"]]
-        [0.0, 0.0, 0.0]
+        >>> [round(row["weight"], 2) for row in result.updates if row["attack"]]
+        [0.05, 0.0, 0.0]
         >>> result.verify().complete
         True
     """

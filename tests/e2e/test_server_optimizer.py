@@ -215,7 +215,7 @@ def test_each_optimiser_has_its_own_defaults():
     assert choose(server_optimizer="adam", server_learning_rate=0.5).learning_rate == PICO // 2
     assert {choose(preset=name).name for name in ("fedavg", "paper", "prototype")} == {"none"}
     assert choose(dp_epsilon=2).name == choose(dp_noise_multiplier=1).name == "none"
-    assert choose(dp_epsilon=2, server_optimizer="nesterov") == choose()
+    assert choose(dp_epsilon=2, server_optimizer="nesterov") == choose(optimizer="sgd")
 
 
 @pytest.mark.parametrize(
