@@ -49,7 +49,7 @@ This is also the largest backoff, so the shortest step is an eighth of the aggre
 MOMENTUM_RISE_PPM = 50_000
 """A step with momentum may raise the loss by this share. Restarts for smaller rises, which are noise, cost accuracy."""
 SETTLED_WEIGHT = WEIGHT_ONE // 12
-"""A pass is repeated if its evidence takes more weight than this. In honest runs, about one round in ten has that."""
+"""A pass is repeated if its evidence takes more weight than this. Few rounds of honest trainers do."""
 
 RecentLosses = Mapping[bytes, tuple[int, ...]]
 """Each validator's losses of the last parents, oldest first, as bits of binary32."""
