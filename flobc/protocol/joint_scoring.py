@@ -21,7 +21,8 @@ from __future__ import annotations
 import itertools
 import math
 import struct
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from statistics import median_high
 
 from flobc.protocol.messages import Measurement
 from flobc.protocol.parameter_fields import PPM
@@ -114,7 +115,7 @@ def compute_evidence(
     ranked = [sorted(column, reverse=True) for column in zip(*rows, strict=True)]
     gains = [column[faulty] for column in ranked]
     # Less is expected of a lighter update, so a useless one loses weight ever more slowly, and never all of it.
-    expected = max(0, _upper_median(itertools.compress(gains, is_established))) * EXPECTED_GAIN_PPM // PPM
+    expected = max(0, median_high(itertools.compress(gains, is_established))) * EXPECTED_GAIN_PPM // PPM
     total = max(1, sum(weights))
     pairs = list(zip(weights, gains, strict=True))
     evidence = [gain - expected * min(weight * len(pairs), total) // total for weight, gain in pairs]
@@ -142,7 +143,7 @@ def _compute_gains(
     # of theirs. But a third of the trainers can be most of a round's updates, and must not excuse each other.
     position = max(len(usual) // 2, active // 3)
     shared = min(0, usual[position]) if position < len(usual) else 0
-    size = max(1, _upper_median(map(abs, usual)))
+    size = max(1, median_high(map(abs, usual)))
     return [(product - shared) * PPM // size for product in products]
 
 
@@ -195,8 +196,3 @@ def has_risen(
     pairs = ((read_loss(own.parent), read_loss(own.model)) for own in measurements.values())
     consents = sum(model <= parent + abs(parent) * share_ppm // PPM for parent, model in pairs)
     return bool(params.max_regression_ppm) and consents <= faulty
-
-
-def _upper_median(values: Iterable[int]) -> int:
-    ordered = sorted(values)
-    return ordered[len(ordered) // 2]
