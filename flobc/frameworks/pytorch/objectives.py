@@ -95,6 +95,17 @@ def _compute_cross_entropy(outputs: Any, labels: Tensor) -> Tensor:
     return total / (labels != IGNORED).sum().clamp(min=1)
 
 
+def compute_stack_losses(loss: Measure, outputs: Any, labels: Tensor) -> Tensor:
+    """Return the loss of each of M models on its own batch: (M,). **Shapes**: outputs and labels (M, B, ...)."""
+    is_plain = isinstance(outputs, Tensor) and outputs.dim() == 3 and outputs.shape[:2] == labels.shape
+    if loss is _compute_cross_entropy and is_plain and not labels.is_floating_point():
+        # Under vmap, torch computes cross entropy in Python, which takes as long as a small model.
+        each = functional.cross_entropy(outputs.flatten(0, 1), labels.flatten(), reduction="none")
+        return each.view_as(labels).sum(1) / (labels != IGNORED).sum(1)
+    losses: Tensor = torch.vmap(loss)(outputs, labels)
+    return losses
+
+
 def _is_predicted_class(outputs: Any, labels: Tensor) -> Tensor:
     scores, labels = _align(outputs, labels)
     if labels.is_floating_point():

@@ -1,7 +1,8 @@
 """Train or score several copies of a torch model in one pass. Each copy has its own weights and examples.
 
 For a small model, function calls take more time than arithmetic. One pass for eight models needs as many calls as a
-pass for one model. Torch's ``vmap`` applies the module's operations to a stack of weights.
+pass for one model. Torch's ``vmap`` applies the module's operations to a stack of weights. A perceptron trains without
+it, because ``vmap`` itself would take two thirds of each step.
 
 Some models cannot be computed like this, for instance because they draw random numbers or branch on values. A trial run
 detects these models, and their copies are computed one by one.
@@ -13,6 +14,7 @@ import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
+from typing import Any
 
 import numpy as np
 import numpy.typing as npt
@@ -22,13 +24,16 @@ from torch.func import functional_call, vmap
 
 from flobc.frameworks.pytorch.batches import Batch, iterate_orders, load_batch, split_for_evaluation
 from flobc.frameworks.pytorch.determinism import build_generator
-from flobc.frameworks.pytorch.objectives import Objective, fits_stack
+from flobc.frameworks.pytorch.objectives import Objective, compute_stack_losses, fits_stack
 from flobc.frameworks.pytorch.training import Optimizer, build_optimizer
 from flobc.task_api.task import Evaluation, Examples, ModelInfo, TrainResult, TrainSettings, Vector
 
 UNFIT = (RuntimeError, ValueError, TypeError, IndexError)
 """Errors that torch raises if it cannot compute a model with a stack of weights."""
 _TRIAL_TOLERANCE = 1e-3
+_LINEAR = ("weight", "bias")
+_PER_EXAMPLE = (nn.Flatten, nn.ReLU, nn.LeakyReLU, nn.GELU, nn.Tanh, nn.Sigmoid)
+"""Layers without weights, whose output for an example does not depend on the rest of the batch."""
 
 # For some operations, such as attention, vmap loops over the models and asks for a bug report. Users never called vmap,
 # and the result is right. A context manager would not do here, because all threads share the filters.
@@ -61,6 +66,7 @@ class BatchedModel:
         self._info = info
         self._device = device
         self._input_shape = input_shape
+        self._is_perceptron = _is_perceptron(module)
 
     def train_many(
         self,
@@ -138,15 +144,23 @@ class BatchedModel:
         """
         self._module.train()
         weights = {name: tensor.detach().requires_grad_() for name, tensor in weights.items()}
-
-        def compute(weights: dict[str, Tensor], features: Tensor, labels: Tensor) -> Tensor:
-            return loss(functional_call(self._module, weights, (features,)), labels)
-
-        losses: Tensor = vmap(compute)(weights, features, labels)
+        losses = compute_stack_losses(loss, self._feed(weights, features), labels)
         gradients = torch.autograd.grad(losses.sum(), list(weights.values()), materialize_grads=True)
         for name, gradient in zip(weights, gradients, strict=True):
             tensors[name].copy_(gradient)
         return losses.detach()
+
+    def _feed(self, weights: Mapping[str, Tensor], features: Tensor) -> Any:
+        """Return the outputs of each model for its own batch. **Shapes**: features and outputs (M, B, ...)."""
+        if not self._is_perceptron:
+            return vmap(lambda own, batch: functional_call(self._module, own, (batch,)))(weights, features)
+        for name, layer in self._module.named_children():
+            if isinstance(layer, nn.Linear):
+                products = torch.bmm(features.flatten(1, -2), weights[f"{name}.weight"].mT)
+                features = (products + weights[f"{name}.bias"].unsqueeze(1)).unflatten(1, features.shape[1:-1])
+            else:
+                features = layer(features.flatten(0, 1)).unflatten(0, features.shape[:2])
+        return features
 
     def can_train(self, vector: Vector, examples: Examples, loss: Loss) -> bool:
         """Return whether one pass over two models gives the same results as two separate passes.
@@ -173,6 +187,15 @@ class BatchedModel:
             (gradients, torch.cat([g.reshape(-1) for g in wanted]).expand(2, -1)),
         ]
         return all(torch.allclose(a, b, _TRIAL_TOLERANCE, _TRIAL_TOLERANCE, equal_nan=True) for a, b in pairs)
+
+
+def _is_perceptron(module: nn.Module) -> bool:
+    """Return whether a module is a sequence of linear layers and of layers that treat each example alone."""
+    if type(module) is not nn.Sequential or len(module) != len(list(module.children())):
+        return False
+    names = [f"{name}.{part}" for name, layer in module.named_children() if type(layer) is nn.Linear for part in _LINEAR]
+    is_plain = all(type(layer) is nn.Linear or type(layer) in _PER_EXAMPLE for layer in module)
+    return is_plain and names == [name for name, _ in module.named_parameters()]  # none is missing or tied
 
 
 def _unpack(batch: Batch) -> tuple[Tensor, Tensor]:
