@@ -14,7 +14,6 @@ import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
-from typing import Any
 
 import numpy as np
 import numpy.typing as npt
@@ -142,25 +141,16 @@ class BatchedModel:
 
         **Shapes**: features (M, B, ...), labels (M, B, ...), each of ``weights`` and ``tensors`` (M, ...).
         """
+        if self._is_perceptron:
+            return _compute_perceptron_gradients(self._module, weights, features, labels, loss, tensors)
         self._module.train()
         weights = {name: tensor.detach().requires_grad_() for name, tensor in weights.items()}
-        losses = compute_stack_losses(loss, self._feed(weights, features), labels)
+        outputs = vmap(lambda own, batch: functional_call(self._module, own, (batch,)))(weights, features)
+        losses = compute_stack_losses(loss, outputs, labels)
         gradients = torch.autograd.grad(losses.sum(), list(weights.values()), materialize_grads=True)
         for name, gradient in zip(weights, gradients, strict=True):
             tensors[name].copy_(gradient)
         return losses.detach()
-
-    def _feed(self, weights: Mapping[str, Tensor], features: Tensor) -> Any:
-        """Return the outputs of each model for its own batch. **Shapes**: features and outputs (M, B, ...)."""
-        if not self._is_perceptron:
-            return vmap(lambda own, batch: functional_call(self._module, own, (batch,)))(weights, features)
-        for name, layer in self._module.named_children():
-            if isinstance(layer, nn.Linear):
-                products = torch.bmm(features.flatten(1, -2), weights[f"{name}.weight"].mT)
-                features = (products + weights[f"{name}.bias"].unsqueeze(1)).unflatten(1, features.shape[1:-1])
-            else:
-                features = layer(features.flatten(0, 1)).unflatten(0, features.shape[:2])
-        return features
 
     def can_train(self, vector: Vector, examples: Examples, loss: Loss) -> bool:
         """Return whether one pass over two models gives the same results as two separate passes.
@@ -187,6 +177,39 @@ class BatchedModel:
             (gradients, torch.cat([g.reshape(-1) for g in wanted]).expand(2, -1)),
         ]
         return all(torch.allclose(a, b, _TRIAL_TOLERANCE, _TRIAL_TOLERANCE, equal_nan=True) for a, b in pairs)
+
+
+def _compute_perceptron_gradients(
+    module: nn.Module,
+    weights: Mapping[str, Tensor],
+    features: Tensor,
+    labels: Tensor,
+    loss: Loss,
+    tensors: Mapping[str, Tensor],
+) -> Tensor:
+    """Do the work of ``BatchedModel.compute_gradients`` for a perceptron.
+
+    Autograd stops at the outputs of the linear layers, from which the gradients of the weights follow by one product.
+    It would return these transposed, and copying them would take half as long as computing them.
+    """
+    inputs: dict[str, Tensor] = {}
+    outputs: list[Tensor] = []
+    for name, layer in module.named_children():
+        if isinstance(layer, nn.Linear):
+            inputs[name] = features.flatten(1, -2)  # (M, rows, inputs)
+            products = torch.bmm(inputs[name], weights[f"{name}.weight"].mT)
+            outputs.append(products.add_(weights[f"{name}.bias"].unsqueeze(1)).requires_grad_())
+            features = products if features.dim() == 3 else products.unflatten(1, features.shape[1:-1])
+        elif isinstance(layer, nn.Flatten):
+            features = layer(features.flatten(0, 1)).unflatten(0, features.shape[:2])
+        else:
+            features = layer(features.clone() if getattr(layer, "inplace", False) else features)
+    losses = compute_stack_losses(loss, features, labels)
+    gradients = torch.autograd.grad(losses.sum(), outputs)
+    for (name, rows), gradient in zip(inputs.items(), gradients, strict=True):
+        tensors[f"{name}.weight"].copy_(torch.bmm(gradient.mT, rows.detach()))
+        torch.sum(gradient, 1, out=tensors[f"{name}.bias"])
+    return losses.detach()
 
 
 def _is_perceptron(module: nn.Module) -> bool:

@@ -70,6 +70,7 @@ class Peeking(nn.Module):
 
 TOGETHER = {
     "mlp": lambda: build_mlp(PIXELS, (8,), CLASSES),
+    "in place": lambda: nn.Sequential(nn.Linear(PIXELS, 8), nn.ReLU(inplace=True), nn.Linear(8, CLASSES), nn.Tanh()),
     "conv": build_conv,
     "tied": Tied,
     "softly": lambda: nn.Sequential(nn.Linear(PIXELS, 8), nn.LayerNorm(8), nn.GELU(), nn.Linear(8, CLASSES)),
