@@ -6,6 +6,7 @@ import dataclasses
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from weakref import WeakValueDictionary
 
 import numpy as np
 import numpy.typing as npt
@@ -24,6 +25,8 @@ _SHOWN_GROUPS = 20
 class LazyShards(Sequence[Examples]):
     """Training or validation data, divided into shards. To save memory, a shard is copied only when it is accessed.
 
+    All who use a shard at the same time get the same copy.
+
     ``groups`` lists the groups in each shard. It is empty for schemes that do not divide the data by groups.
     """
 
@@ -39,6 +42,7 @@ class LazyShards(Sequence[Examples]):
         self._examples = examples
         self.scheme = scheme
         self._rows = assign_indices(examples.labels, shards, scheme, seed, groups)
+        self._copies: WeakValueDictionary[int, Examples] = WeakValueDictionary()
         by_group = groups is not None and scheme.name == "groups"
         self.groups = (
             [np.unique(groups[rows]).tolist() for rows in self._rows] if by_group and groups is not None else []
@@ -48,7 +52,12 @@ class LazyShards(Sequence[Examples]):
         return len(self._rows)
 
     def __getitem__(self, index: int) -> Examples:  # type: ignore[override]
-        return self._examples if self.scheme.name == "shared" else self._examples[self._rows[index]]
+        if self.scheme.name == "shared":
+            return self._examples
+        shard = self._copies.get(index)
+        if shard is None:
+            shard = self._copies[index] = self._examples[self._rows[index]]
+        return shard
 
     def find_nonfinite_value(self, index: int) -> str | None:
         """Return the place of a value in a shard that is not finite, or None. Rows are counted in the whole data."""

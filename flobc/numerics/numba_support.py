@@ -53,6 +53,17 @@ def _type_pointer(_context: Any, _address: Any) -> Any:
 _to_pointer: Any = intrinsic(_type_pointer)
 
 
+def _type_trailing_zeros(_context: Any, _word: Any) -> Any:
+    def generate(context: Any, builder: Any, _signature: Any, arguments: Any) -> Any:
+        return builder.cttz(arguments[0], context.get_constant(numba.types.boolean, False))
+
+    return numba.types.int64(numba.types.uint64), generate
+
+
+count_trailing_zeros: Any = intrinsic(_type_trailing_zeros)
+"""In a kernel: return the position of the lowest 1 in a uint64, with one instruction of the processor."""
+
+
 @kernel
 def array_at(address: int, count: int, dtype: np.dtype[Any] | type[np.generic]) -> npt.NDArray[Any]:
     """Return the ``count`` numbers of this type that start at ``address``.

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 import numpy as np
 import numpy.typing as npt
@@ -35,7 +35,7 @@ from flobc.numerics.codecs.quantization import (
     make_squares,
 )
 from flobc.numerics.flat_vectors import Entries, Sum
-from flobc.numerics.numba_support import Float32s, Int32s, Int64s, array_at, kernel, view_part
+from flobc.numerics.numba_support import Float32s, Int32s, Int64s, array_at, count_trailing_zeros, kernel, view_part
 
 _Bytes: TypeAlias = npt.NDArray[np.uint8]
 _widen: Any = np.int64
@@ -51,6 +51,10 @@ _DEFECTS = (
     "has a level that is out of range, out of order or unused",
 )
 _TOO_MANY, _BAD_POSITION, _BAD_PADDING, _BAD_LEVEL = range(len(_DEFECTS))
+_OCTAVE = 1 << 23
+"""The bits of two float32 numbers differ by this much if one number is twice the other."""
+_PACK_FLAGS = np.uint64(0x0102040810204080)
+"""The product of this and a word of eight bytes that are 0 or 1 has these eight bits in its highest byte."""
 
 
 @dataclass(frozen=True)
@@ -74,12 +78,13 @@ class SparseCodec:
         """See ``BlockCodec``."""
         chunks = [bytearray(self.count_bytes(stop - start)) for start, stop in ranges]
         places = locate_chunks(chunks, ranges, wanted, self.count_bytes)
-        memory = (np.empty(BLOCK, np.float32), np.empty(BLOCK, np.int32), np.empty(BLOCK + 1, np.int32))
-        bad = _encode_chunks(wanted, places, self.shift, memory)
+        memory = _Memory(*(np.empty(BLOCK, dtype) for dtype in (np.float32, np.int32, np.int32, np.uint8)))
+        bad = _encode_chunks(wanted, places, self.shift, squares, memory)
         if bad >= 0:
             raise wanted.cut(*ranges[bad]).explain_fault()
         encoded = [bytes(chunk) for chunk in chunks]
-        self.decode(encoded, ranges, decoded, squares)
+        if len(decoded.out):
+            self.decode(encoded, ranges, decoded, make_squares(len(ranges)))
         return encoded
 
     def decode(self, chunks: Sequence[bytes], ranges: Ranges, decoded: Sum, squares: Squares) -> None:
@@ -107,6 +112,15 @@ class SparseCodec:
         return entries
 
 
+class _Memory(NamedTuple):
+    """The encoder's working memory, with one number for each coordinate of a block."""
+
+    values: Float32s
+    sizes: Int32s
+    positions: Int32s
+    flags: _Bytes
+
+
 # Arrays are indexed with unsigned numbers where that matters, because numba checks whether a signed one is negative.
 
 
@@ -121,21 +135,21 @@ _count_block_bytes_in_kernel = kernel(_count_block_bytes)
 
 
 @kernel
-def _encode_chunks(wanted: EncoderInput, places: Int64s, shift: int, memory: tuple[Float32s, Int32s, Int32s]) -> int:
+def _encode_chunks(wanted: EncoderInput, places: Int64s, shift: int, squares: Squares, memory: _Memory) -> int:
     """Write ``wanted`` to chunks that contain zeros. Return the first chunk with a value that is not allowed, or -1."""
     decay = np.float32(1.0 - 1.0 / (1 << shift))
     for index in range(len(places)):
         address, first, count = places[index]
         for start in range(first, first + count, BLOCK):
             length = min(BLOCK, first + count - start)
-            values = view_part(memory[0], 0, length)
-            sizes = view_part(memory[1], 0, length)
+            values = view_part(memory.values, 0, length)
+            sizes = view_part(memory.sizes, 0, length)
             peak = load_block(wanted, start, decay, values, sizes)
             if peak >= LARGEST_PATTERN:
                 return index
-            positions = _select(sizes, peak, -(-length >> shift), memory[2])
+            positions = _select(sizes, peak, -(-length >> shift), memory)
             data = array_at(address, _count_block_bytes_in_kernel(length, shift), np.uint8)
-            _write_block(values, positions, shift, data)
+            _write_block(values, positions, shift, data, squares[index])
             rest = view_part(wanted.rest, start, length)
             for i in range(len(rest)):
                 rest[i] = values[i]
@@ -152,38 +166,74 @@ def _count_from(sizes: Int32s, least: np.int32) -> int:
 
 
 @kernel
-def _select(sizes: Int32s, peak: np.int32, slots: int, memory: Int32s) -> Int32s:
+def _select(sizes: Int32s, peak: np.int32, slots: int, memory: _Memory) -> Int32s:
     """Return the positions of the ``slots`` largest sizes in ascending order. On a tie, the lower position wins.
 
-    The threshold is found by bisection. Counting uses vector instructions, so it is several times faster than a
-    selection that moves the numbers.
+    The threshold is found by counting, which uses vector instructions. So it is several times faster than a selection
+    that moves the numbers. A rough threshold comes first, and the search continues among the few sizes that reach it.
+    ``sizes`` is overwritten.
     """
-    low = _widen(MIN_PATTERN)
-    high = _widen(peak)
-    count = _count_from(sizes, MIN_PATTERN)
-    while count > slots and low < high:
-        middle = (low + high + 1) >> 1
+    bounds = _find_threshold(sizes, (_widen(MIN_PATTERN), _widen(peak)), slots, 2 * slots)
+    positions = _list_from(sizes, np.int32(bounds[0]), memory)
+    if len(positions) <= slots:
+        return positions
+    for j in range(len(positions)):
+        sizes[j] = sizes[np.uint64(positions[j])]
+    sizes = sizes[: len(positions)]
+    low, _ = _find_threshold(sizes, bounds, slots, slots)
+    ties = slots - _count_from(sizes, np.int32(low + 1))
+    kept = np.uint64(0)
+    for j in range(len(positions)):  # without a branch, which the processor could not predict
+        is_tie = sizes[j] == low
+        positions[kept] = positions[j]
+        kept += np.uint64((sizes[j] > low) | (is_tie & (ties > 0)))
+        ties -= is_tie
+    return positions[:slots]
+
+
+@kernel
+def _find_threshold(sizes: Int32s, bounds: tuple[int, int], least: int, most: int) -> tuple[int, int]:
+    """Narrow the bounds of the ``least``-th largest size, until they meet or at most ``most`` sizes reach the lower."""
+    low, high = bounds
+    count = _count_from(sizes, np.int32(low))
+    reach = _OCTAVE  # the threshold is usually near the peak, and dozens of octaves above the lower bound
+    while count > most and low < high:
+        middle = max((low + high + 1) >> 1, high - reach)
         above = _count_from(sizes, np.int32(middle))
-        if above >= slots:
+        if above >= least:
             low = middle
             count = above
         else:
             high = middle - 1
+            reach *= 2
+    return low, high
+
+
+@kernel
+def _list_from(sizes: Int32s, least: np.int32, memory: _Memory) -> Int32s:
+    """Return the positions of the sizes from ``least`` on, in ascending order. A bitmap lets it skip the others."""
+    flags = memory.flags
+    for i in range(len(sizes)):
+        flags[i] = sizes[i] >= least
+    flags[len(sizes) :] = 0
+    words = flags.view(np.uint64)
     found = np.uint64(0)
-    for i in range(len(sizes)):  # without a branch, which the processor could not predict
-        memory[found] = i
-        found += np.uint64(sizes[i] >= low)
-    if count <= slots:
-        return memory[:count]
-    ties = slots - _count_from(sizes, np.int32(low + 1))
-    kept = 0
-    for j in range(count):
-        is_tie = sizes[memory[j]] == low
-        if not is_tie or ties > 0:
-            memory[kept] = memory[j]
-            kept += 1
-            ties -= is_tie
-    return memory[:kept]
+    for first in range(0, len(sizes), 64):
+        ones = np.uint64(0)
+        for k in range(8):
+            ones |= words[np.uint64((first >> 3) + k)] * _PACK_FLAGS >> np.uint64(56) << np.uint64(8 * k)
+        found = _append_ones(ones, first, memory.positions, found)
+    return memory.positions[: _widen(found)]
+
+
+@kernel
+def _append_ones(ones: np.uint64, first: int, positions: Int32s, found: np.uint64) -> np.uint64:
+    """Write ``first`` plus the position of each 1 to ``positions``, from index ``found`` on. Return the next index."""
+    while ones:
+        positions[found] = first + count_trailing_zeros(ones)
+        found += np.uint64(1)
+        ones &= ones - np.uint64(1)
+    return found
 
 
 @kernel
@@ -207,20 +257,21 @@ def _find_levels(values: Float32s, positions: Int32s) -> tuple[float, int, int]:
 
 
 @kernel
-def _write_block(values: Float32s, positions: Int32s, shift: int, data: _Bytes) -> None:
-    """Write the entries at these positions to ``data``, and subtract them from ``values``."""
+def _write_block(values: Float32s, positions: Int32s, shift: int, data: _Bytes, squares: Squares) -> None:
+    """Write the entries at these positions to ``data``, subtract them from ``values``, and add their squares."""
     if not len(positions):
         return
     border, low, high = _find_levels(values, positions)
     data[0], data[1], data[2], data[3] = low & 255, low >> 8, high & 255, high >> 8
     at = _LEVEL_BYTES + -(-2 * -(-len(values) >> shift) // 8)
-    pending = filled = 0
+    pending = filled = highs = 0
     for j in range(len(positions)):
         position = _widen(positions[j])
         bit = (position >> shift) + j
         data[np.uint64(_LEVEL_BYTES + (bit >> 3))] |= 1 << (bit & 7)
         value = values[np.uint64(position)]
         is_high = _widen(abs(value) >= border)
+        highs += is_high
         is_negative = _widen(value < 0)
         values[np.uint64(position)] = value - get_level(low + is_high * (high - low) | is_negative << 15)
         pending |= (position & ((1 << shift) - 1) | is_high << shift | is_negative << (shift + 1)) << filled
@@ -232,6 +283,8 @@ def _write_block(values: Float32s, positions: Int32s, shift: int, data: _Bytes) 
             at += 1
     if filled:
         data[at] = pending
+    add_squares(low, len(positions) - highs, squares)
+    add_squares(high, highs, squares)
 
 
 @kernel
@@ -265,11 +318,11 @@ def _read_block(
     slots = -(-length >> shift)
     at = _LEVEL_BYTES + -(-2 * slots // 8)
     found = np.uint64(0)
-    for byte in range(at - _LEVEL_BYTES):
-        ones = np.uint64(data[_LEVEL_BYTES + byte])
-        for bit in range(8):
-            bits[found] = 8 * byte + bit
-            found += (ones >> np.uint64(bit)) & np.uint64(1)
+    for first in range(_LEVEL_BYTES, at, 8):
+        ones = np.uint64(0)
+        for byte in range(min(8, at - first)):
+            ones |= np.uint64(data[np.uint64(first + byte)]) << np.uint64(8 * byte)
+        found = _append_ones(ones, 8 * (first - _LEVEL_BYTES), bits, found)
     count = _widen(found)
     if count > slots:
         return -1 - _TOO_MANY
