@@ -213,6 +213,7 @@ def _find_threshold(sizes: Int32s, bounds: tuple[int, int], least: int, most: in
 def _list_from(sizes: Int32s, least: np.int32, memory: _Memory) -> Int32s:
     """Return the positions of the sizes from ``least`` on, in ascending order. A bitmap lets it skip the others."""
     flags = memory.flags
+    positions = memory.positions
     for i in range(len(sizes)):
         flags[i] = sizes[i] >= least
     flags[len(sizes) :] = 0
@@ -222,18 +223,11 @@ def _list_from(sizes: Int32s, least: np.int32, memory: _Memory) -> Int32s:
         ones = np.uint64(0)
         for k in range(8):
             ones |= words[np.uint64((first >> 3) + k)] * _PACK_FLAGS >> np.uint64(56) << np.uint64(8 * k)
-        found = _append_ones(ones, first, memory.positions, found)
-    return memory.positions[: _widen(found)]
-
-
-@kernel
-def _append_ones(ones: np.uint64, first: int, positions: Int32s, found: np.uint64) -> np.uint64:
-    """Write ``first`` plus the position of each 1 to ``positions``, from index ``found`` on. Return the next index."""
-    while ones:
-        positions[found] = first + count_trailing_zeros(ones)
-        found += np.uint64(1)
-        ones &= ones - np.uint64(1)
-    return found
+        while ones:
+            positions[found] = first + count_trailing_zeros(ones)
+            found += np.uint64(1)
+            ones &= ones - np.uint64(1)
+    return positions[: _widen(found)]
 
 
 @kernel
@@ -318,11 +312,11 @@ def _read_block(
     slots = -(-length >> shift)
     at = _LEVEL_BYTES + -(-2 * slots // 8)
     found = np.uint64(0)
-    for first in range(_LEVEL_BYTES, at, 8):
-        ones = np.uint64(0)
-        for byte in range(min(8, at - first)):
-            ones |= np.uint64(data[np.uint64(first + byte)]) << np.uint64(8 * byte)
-        found = _append_ones(ones, 8 * (first - _LEVEL_BYTES), bits, found)
+    for byte in range(at - _LEVEL_BYTES):
+        ones = np.uint64(data[_LEVEL_BYTES + byte])
+        for bit in range(8):
+            bits[found] = 8 * byte + bit
+            found += (ones >> np.uint64(bit)) & np.uint64(1)
     count = _widen(found)
     if count > slots:
         return -1 - _TOO_MANY
