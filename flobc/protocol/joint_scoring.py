@@ -9,7 +9,7 @@ update by how far this training continues it or undoes it. This module answers t
 - *May the block take this step?* ``is_regression`` compares the model's loss with the losses of the last rounds.
 
 Up to f validators may lie. So a statement needs f + 1 of them, and then lies between two honest ones. The exception is
-a minority's data, which only one validator may have. ``lone_validator`` says how far the chain believes that one.
+a minority's data, which only one validator may have. ``compute_lone_share`` says how far the chain believes that one.
 
 Losses travel as IEEE 754 binary32 and are read as exact integers, so all nodes get the same results.
 
@@ -38,12 +38,12 @@ MAX_EVIDENCE = 3 * PPM
 
 It is the same for both signs. Otherwise scores that are mostly noise, as with privacy, would cost trust.
 """
-EXPECTED_GAIN_PPM = 750_000
-"""An update of at least the mean weight should bring this share of the median gain. Otherwise it dilutes the step."""
+EXPECTED_GAIN_PPM = 500_000
+"""An update with twice the mean weight should bring this share of the median gain. Otherwise it dilutes the step."""
 RECENT_ROUNDS = 4
 """The limit for the loss follows the mean over so many rounds. It allows a step back of one and a half rounds."""
 MAX_PASSES = 4
-"""Three passes take even a full reserve of trust, so the fourth assesses the model without the attackers.
+"""Two passes take the initial trust, and a third assesses the model without the attackers. One is left for its step.
 
 This is also the largest backoff, so the shortest step is an eighth of the aggregate.
 """
@@ -83,8 +83,27 @@ def read_loss(bits: int) -> int:
     return -size if bits >> 31 else size
 
 
+def compute_lone_share(params: ScoringParams, initial_loss: int | None, parents: Sequence[int]) -> int:
+    """Return the share of the others' progress that lone updates may undo in this pass, in 1e-6 (JOINT-7).
+
+    ``initial_loss`` is in 1e-6, and None in the first round. ``parents`` are the validators' losses of the parent, as
+    bits.
+
+    At first a model has everything to learn from everybody, so a true minority hardly harms the others. It costs them
+    more as the loss falls, about with the square of the progress. So the share grows in the same way. A liar's
+    accomplices then cannot hold a model near its start, because they get their room only from its progress.
+
+    >>> compute_lone_share(ScoringParams(), 2_000_000, [encode_loss(1.0)] * 4)
+    250000
+    """
+    if not initial_loss:
+        return 0
+    loss = median_high(map(read_loss, parents)) * PPM >> LOSS_UNIT_BITS
+    progress = max(0, min(initial_loss - loss, abs(initial_loss)))
+    return params.lone_validator_ppm * progress**2 // initial_loss**2
+
+
 def compute_evidence(
-    params: ScoringParams,
     scores: Sequence[Sequence[int]],
     *,
     lengths: Sequence[int],
@@ -92,36 +111,39 @@ def compute_evidence(
     is_established: Sequence[bool],
     active: int,
     faulty: int,
+    lone_share: int,
 ) -> list[int]:
     """Return how far each scored update of a pass speaks for or against its trainer, in 1e-6 (JOINT-6, JOINT-7).
 
     ``scores`` has one row for each validator. Its columns and the other sequences have one item for each update: its
     norm after discount and clipping in any common unit, its weight, and whether its trainer is established. ``active``
     is the number of established trainers, including those that are active but have no update in this round.
+    ``lone_share`` is from ``compute_lone_share``.
 
     Three of four validators find that the last update undoes their training:
 
     >>> scores = [[200_000, 100_000, -50_000]] * 3 + [[0, 0, 1_000_000]]
     >>> shared = {"lengths": [1] * 3, "weights": [1] * 3, "is_established": [True] * 3, "active": 3, "faulty": 1}
-    >>> compute_evidence(ScoringParams(lone_validator_ppm=0), scores, **shared)
-    [1250000, 250000, -1250000]
+    >>> compute_evidence(scores, lone_share=0, **shared)
+    [2000000, 1000000, -500000]
 
-    It undoes only a sixth of what the others bring, so by default the fourth validator protects it:
+    It undoes a sixth of what the others bring. If a quarter is allowed, the fourth validator protects it:
 
-    >>> compute_evidence(ScoringParams(), scores, **shared)[2] > 0
+    >>> compute_evidence(scores, lone_share=250_000, **shared)[2] > 0
     True
     """
     rows = [_compute_gains(own, lengths, is_established, active) for own in scores]
     ranked = [sorted(column, reverse=True) for column in zip(*rows, strict=True)]
     gains = [column[faulty] for column in ranked]
-    # Less is expected of a lighter update, so a useless one loses weight ever more slowly, and never all of it.
+    # Weight above the mean must be earned, or idle updates with false claims would shorten the step. Nothing is
+    # expected of the others: an honest site's gains stay near 0 once the model has enough of its kind of data.
     expected = max(0, median_high(itertools.compress(gains, is_established))) * EXPECTED_GAIN_PPM // PPM
     total = max(1, sum(weights))
     pairs = list(zip(weights, gains, strict=True))
-    evidence = [gain - expected * min(weight * len(pairs), total) // total for weight, gain in pairs]
+    evidence = [gain - expected * max(0, min(weight * len(pairs) - total, total)) // total for weight, gain in pairs]
 
     lone = [index for index, column in enumerate(ranked) if column[0] >= PPM and column[faulty] < 0]
-    budget = sum(weight * gain for weight, gain in pairs if gain > 0) * params.lone_validator_ppm // PPM
+    budget = sum(weight * gain for weight, gain in pairs if gain > 0) * lone_share // PPM
     if budget:
         # Their trust falls while they cost more than the budget, so their weights settle where they cost just that.
         unused = (budget + sum(weights[index] * gains[index] for index in lone)) * PPM // budget

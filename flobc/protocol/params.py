@@ -64,11 +64,12 @@ class ScoringParams:
         name="scoring",
         choices=("joint", "alone", "none"),
     )
-    # Three sites with rotated images, which one validator of four knows, need over half (docs/adr/0044).
+    # Three sites with rotated images, which one validator of four knows, need all of it (docs/adr/0044).
     lone_validator_ppm: U32 = declare(
-        650_000,
-        "share of the other updates' progress that may be undone by updates which only one validator finds useful; "
-        "more serves a minority whose data only one validator has, but lets a lying validator slow the chain as much",
+        PPM,
+        "how much of the other updates' progress may be undone by updates which only one validator finds useful; it is "
+        "granted as the loss falls, a quarter of it at half the first loss; more serves a minority whose data only one "
+        "validator has, but lets a lying validator slow the chain as much",
         maximum=PPM,
         read_if=(when("scoring", "joint"),),
     )

@@ -56,12 +56,12 @@ class TrustParams:
         maximum=PPM,
         read_if=(when("trust", "flobc_plus"),),
     )
-    # Above 0, so that no trainer is excluded permanently.
+    # Well above 0, because trust returns in proportion to what is left, and no trainer is excluded permanently.
     floor: int = declare(
         100_000,
         "lowest trust; under penalty, it gives no weight; under flobc_plus, newcomers start with it",
         name="trust_floor",
-        minimum=1,
+        minimum=1_000,
         maximum=INITIAL_TRUST,
         unit="share",
         is_rare=True,

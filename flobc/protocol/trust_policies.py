@@ -84,7 +84,10 @@ def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Sc
         if result.fault:
             entries[trainer] = _penalise(params, entry)
             continue
-        trust = entry.trust + result.evidence * EVIDENCE_RATE_PPM // PPM
+        # Lost trust returns in proportion to what is left. An update without weight cannot overshoot, so it often looks
+        # useful, and an attacker would otherwise regain its weight in every second round.
+        unit = min(entry.trust, INITIAL_TRUST) if result.evidence > 0 else INITIAL_TRUST
+        trust = entry.trust + result.evidence * EVIDENCE_RATE_PPM * unit // PPM**2
         entries[trainer] = _set_trust(params, entry, trust, _count_down(params, entry, result.used))
     return TrustState(entries)
 

@@ -9,6 +9,7 @@ from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import (
     LOSS_UNIT_BITS,
     compute_evidence,
+    compute_lone_share,
     encode_loss,
     extend_losses,
     is_finite,
@@ -22,7 +23,8 @@ from flobc.protocol.trust_policies import credit, effective_trust
 
 UPDATES = 5
 DEFAULT = ScoringParams()
-OUTVOTED = ScoringParams(lone_validator_ppm=0)
+OUTVOTED, BELIEVED = 0, 500_000
+"""Shares of the others' progress that lone updates may undo."""
 PENALTY = TrustParams(policy="penalty")
 TRAINER = b"t" * 32
 
@@ -39,10 +41,16 @@ def passes(draw, measured=rows):
     return honest, draw(st.lists(measured, min_size=faulty, max_size=faulty))
 
 
-def judge(params, scores, faulty, lengths=(1,) * UPDATES, weights=(1,) * UPDATES):
+def judge(share, scores, faulty, lengths=(1,) * UPDATES, weights=(1,) * UPDATES):
     established = [True] * UPDATES
     return compute_evidence(
-        params, scores, lengths=lengths, weights=weights, is_established=established, active=UPDATES, faulty=faulty
+        scores,
+        lengths=lengths,
+        weights=weights,
+        is_established=established,
+        active=UPDATES,
+        faulty=faulty,
+        lone_share=share,
     )
 
 
@@ -62,10 +70,18 @@ def test_liars_move_no_gain_out_of_the_honest_range(given_pass, lengths, weights
     nothing = (0,) * UPDATES  # no gain is expected of an update without weight, so its evidence is its gain
     alone = [judge(OUTVOTED, [own], 0, lengths, nothing) for own in honest]
     gains = judge(OUTVOTED, honest + lies, len(lies), lengths, nothing)
-    outvoted, protected = (judge(each, honest + lies, len(lies), lengths, weights) for each in (OUTVOTED, DEFAULT))
+    outvoted, protected = (judge(each, honest + lies, len(lies), lengths, weights) for each in (OUTVOTED, BELIEVED))
     for place, column in enumerate(zip(*alone, strict=True)):
         assert min(column) <= gains[place] <= max(column)
         assert outvoted[place] <= protected[place]
+
+
+@given(passes(losses), st.none() | st.integers(-9 * 10**18, 9 * 10**18))
+def test_liars_move_the_lone_share_no_further_than_an_honest_validator(given_pass, initial_loss):
+    """JOINT-7."""
+    honest, lies = given_pass
+    alone = [compute_lone_share(DEFAULT, initial_loss, [own]) for own in honest]
+    assert 0 <= min(alone) <= compute_lone_share(DEFAULT, initial_loss, honest + lies) <= max(alone) <= 10**6
 
 
 @given(passes(st.builds(Measurement, losses, losses)))
@@ -83,13 +99,13 @@ def test_whether_a_step_is_refused_is_the_opinion_of_an_honest_validator(given_p
 @given(st.lists(rows.filter(all), min_size=4, max_size=4), sizes, st.integers(2, 2**40))
 def test_the_size_of_the_updates_does_not_matter(scores, lengths, factor):
     """JOINT-6: so one default serves training from scratch and fine-tuning."""
-    assert judge(DEFAULT, scores, 1, lengths) == judge(DEFAULT, scores, 1, [factor * length for length in lengths])
+    assert judge(BELIEVED, scores, 1, lengths) == judge(BELIEVED, scores, 1, [factor * length for length in lengths])
 
 
 @given(rows, sizes)
 def test_a_validator_blames_fewer_than_half_of_the_trainers(scores, lengths):
     """JOINT-6, JOINT-7: and never one whose update is as good as the median one."""
-    blamed = [place for place, value in enumerate(judge(DEFAULT, [scores], 0, lengths)) if value < 0]
+    blamed = [place for place, value in enumerate(judge(BELIEVED, [scores], 0, lengths)) if value < 0]
     assert 2 * len(blamed) < UPDATES
     products = [score * length for score, length in zip(scores, lengths, strict=True)]
     assert all(products[place] < sorted(products)[UPDATES // 2] for place in blamed)

@@ -6,7 +6,8 @@ each pass, every validator measures the model that the block would get and score
 
 - If validators do not object to the model, and the evidence hardly changes the weights, the round closes. With honest
   trainers, this is nearly always so.
-- Otherwise the next pass has the weights that the evidence so far gives. After an objection, its step is also shorter.
+- If the evidence changes the weights, the next pass has the new ones.
+- If validators object, the next pass has a shorter step.
 - If validators object in the last pass too, the block takes no step.
 
 A pass waits for all validators, because the only one that knows a minority's data must be heard. If a quorum has
@@ -30,6 +31,7 @@ from flobc.protocol.joint_scoring import (
     MOMENTUM_RISE_PPM,
     RecentLosses,
     compute_evidence,
+    compute_lone_share,
     extend_losses,
     has_risen,
     has_settled,
@@ -142,14 +144,19 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     recent = extend_losses(state.core.recent_losses, done.measurements)
     is_refused = _is_refused(state, done, recent)
     evidence = _add_evidence(state, scoring)
-    if is_refused:
+    reweighed = _reweigh(state, scoring, body, evidence)
+    is_settled = has_settled(done.weights, [item.weight for item in reweighed.decisions])
+    can_shorten = is_refused and state.core.backoff < MAX_PASSES
+    if can_shorten:
         shortest = 1 if state.params.optimizer.name != "none" else 2  # without an optimiser, 1 is the usual step
-        state = _set_backoff(state, min(max(state.core.backoff + 1, shortest), MAX_PASSES))
-    if len(body.passes) < MAX_PASSES:
-        planned, following = _plan_pass(state, _reweigh(state, scoring, body, evidence))
-        if is_refused or not has_settled(done.weights, following.weights):
-            scoring = replace(scoring, body=planned, current=following, evidence=evidence, timeouts=())
-            return replace(state, scoring=scoring), False
+        state = _set_backoff(state, max(state.core.backoff + 1, shortest))
+    if len(body.passes) < MAX_PASSES and (can_shorten or not is_settled):
+        if is_settled:  # the same updates are measured again, and a trainer's bad luck must count only once
+            evidence = {index: scoring.evidence.get(index, 0) for index in evidence}
+            reweighed = _reweigh(state, scoring, body, evidence)
+        planned, following = _plan_pass(state, reweighed)
+        scoring = replace(scoring, body=planned, current=following, evidence=evidence, timeouts=())
+        return replace(state, scoring=scoring), False
     if is_refused:
         unused = [
             replace(item, reason=Reason.BACKSTOP, weight=0) if item.is_aggregated else item for item in body.decisions
@@ -185,14 +192,17 @@ def _add_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
     norms = [updates.headers[index].norm for index in indices]
     trainers = {item.trainer for item in decisions}
     established = select_established(state, trainers)
+    measurements = scoring.current.measurements.values()
     evidence = compute_evidence(
-        state.params.scoring,
-        [measured.scores for measured in scoring.current.measurements.values()],
+        [own.scores for own in measurements],
         lengths=[norm * item.discount * item.clip for norm, item in zip(norms, decisions, strict=True)],
         weights=[scoring.current.weights[index] for index in indices],
         is_established=[item.trainer in established for item in decisions],
         active=len(select_established(state, trainers.union(get_active_trainers(state)))),
         faulty=state.faulty,
+        lone_share=compute_lone_share(
+            state.params.scoring, state.core.initial_loss, [own.parent for own in measurements]
+        ),
     )
     return {index: scoring.evidence.get(index, 0) + value for index, value in zip(indices, evidence, strict=True)}
 

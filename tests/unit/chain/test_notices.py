@@ -143,7 +143,7 @@ def test_validators_with_other_labels_are_noticed() -> None:
     result = run(rounds=ROUNDS, partition="label:2", validator_partition="label:3", **OPTIONS | {"task": "digits:mlp"})
     (message,) = [row["message"] for row in result.notices if row["kind"] == "validators_differ"]
     assert "cannot tell different data from a lie" in message
-    assert "65% of the others' progress (--lone-validator)" in message
+    assert "at most 100% of it (--lone-validator)" in message
 
 
 @pytest.mark.parametrize("lie", slow_except(["inflation", "collusion"], "collusion"))

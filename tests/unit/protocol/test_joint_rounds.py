@@ -35,6 +35,17 @@ def start(trainers: int = 5, scheme: str = "bsp", **changes) -> Chain:
     return chain
 
 
+def start_after_progress(**changes) -> Chain:
+    """A chain in the first pass of its second round. Its first loss was 4, and no trainer has a reserve of trust."""
+    chain = Chain(trainers=5, params=build_joint_params(**changes))
+    for validator in range(4):
+        chain.report(validator, 4_000_000)
+    chain.fix_updates()
+    finish(chain, dict.fromkeys(range(5), 0.0))
+    chain.fix_updates()
+    return chain
+
+
 def finish(chain: Chain, scores: dict[int, float] | None = None) -> Block:
     """All validators give these scores in every remaining pass, and certify the block."""
     while chain.state.scoring is not None:
@@ -269,17 +280,20 @@ def test_a_harmful_update_loses_its_weight_within_the_round():
 
 
 def test_an_update_that_a_later_pass_leaves_out_is_rejected_for_its_score():
-    """JOINT-2, JOINT-9: with the full reserve, it takes three passes, and the fourth assesses the rest."""
-    chain = start()
-    finish(chain, {0: 1.0})
-    play(chain, {0: 1.0})
-    assert chain.trust(0) == chain.state.params.trust.cap
-    chain.fix_updates()
-    for _ in range(3):
-        chain.assess({0: HARMFUL}, model=REFUSED)
+    """JOINT-2, JOINT-9: two passes take the initial trust, and the third assesses the rest."""
+    chain = start(3)
     block = finish(chain, {0: HARMFUL})
-    assert [item.weights[0] > 0 for item in block.body.passes] == [True, True, True, False]
-    assert (list_reasons(block)[0], len(block.accepted)) == ("LOW_SCORE", 4)
+    assert [item.weights[0] > 0 for item in block.body.passes] == [True, True, False]
+    assert (list_reasons(block)[0], len(block.accepted)) == ("LOW_SCORE", 2)
+
+
+def test_bad_luck_counts_once_although_the_step_is_shortened_twice():
+    """JOINT-9."""
+    chain = start()
+    for _ in range(2):
+        chain.assess({0: -0.1}, model=REFUSED)
+    assert len(finish(chain, {0: -0.1}).body.passes) == 3
+    assert chain.trust(0) == 3 * INITIAL_TRUST // 4
 
 
 @pytest.mark.parametrize(("trainers", "passes"), [(8, 2), (9, 1)])
@@ -288,20 +302,24 @@ def test_a_pass_is_repeated_only_if_it_takes_a_twelfth_of_the_weight(trainers, p
     assert len(finish(start(trainers), {0: HARMFUL}).body.passes) == passes
 
 
-def test_lasting_harm_takes_all_weight_however_small_it_is():
-    """JOINT-7, TRUST-20, TRUST-22: no free zone. The harm is a hundredth of what a useful update brings."""
+def test_any_harm_costs_trust_and_lasting_harm_takes_all_weight():
+    """JOINT-7, TRUST-20, TRUST-22: no free zone. The first harm is a hundredth of what a useful update brings."""
     chain = start()
     finish(chain, {0: -0.001})
-    assert chain.trust(0) == pytest.approx(INITIAL_TRUST * (1 - (0.75 + 0.01) / 4), abs=2)
-    assert [len(play(chain, {0: -0.001}).accepted) for _ in range(12)][-1] == 4
+    assert chain.trust(0) == INITIAL_TRUST * (1 - 0.01 / 4)
+    play(chain, {0: -0.001})
+    assert chain.trust(0) == INITIAL_TRUST * (1 - 0.02 / 4)
+    assert [len(play(chain, {0: -0.03}).accepted) for _ in range(13)][-2:] == [5, 4]
 
 
-def test_an_update_that_brings_less_than_usual_keeps_the_weight_that_it_earns():
-    """JOINT-7: it brings 0.3 of the median gain, which is expected of 0.4 of the mean weight."""
-    chain = start()
-    finish(chain, {0: 0.03})
-    *_, last = (play(chain, {0: 0.03}) for _ in range(25))
-    assert last.accepted[0].weight == pytest.approx(0.4 * WEIGHT_ONE / 5, rel=0.02)
+@pytest.mark.parametrize(("score", "factor"), [(0.0, 1.0), (0.02, 1.4), (0.05, 2.5)])
+def test_weight_above_the_mean_must_be_earned(score, factor):
+    """JOINT-7: a fifth of the median gain earns 1.4 times the mean weight, and half of it earns any weight."""
+    chain = Chain(trainers=5, params=build_joint_params(weight_by="examples"))
+    for _ in range(40):
+        chain.fix_updates(*(chain.update(at, num_examples=400 if at == 0 else 100) for at in range(5)))
+        last = finish(chain, {0: score})
+    assert last.accepted[0].weight == pytest.approx(factor * WEIGHT_ONE / 5, rel=0.02)
 
 
 def test_a_score_that_changes_its_sign_costs_no_weight():
@@ -319,7 +337,7 @@ def test_short_useful_updates_do_not_pay_for_long_harmful_ones():
     for norm, score in ((1, 1.0), (10**6, -0.1)) * 2:
         chain.fix_updates(*(chain.update(at, norm=norm if at == 0 else 10**6) for at in range(5)))
         finish(chain, {0: score})
-    assert chain.trust(0) < INITIAL_TRUST // 2
+    assert chain.trust(0) == pytest.approx(INITIAL_TRUST * (1.25 - 2 * 0.25), abs=10)
 
 
 def test_a_crowd_of_newcomers_defines_nothing_and_can_be_rejected_as_a_whole():
@@ -356,34 +374,39 @@ def test_trouble_that_all_share_costs_no_trainer_its_trust():
 
 
 @pytest.mark.parametrize(
-    ("share_ppm", "own", "others", "is_protected"),
+    ("share_ppm", "parent", "own", "others", "is_protected"),
     [
-        (650_000, 0.1, -0.25, True),  # it undoes five eighths of what the four others bring
-        (650_000, 0.1, -0.27, False),
-        (650_000, 0.09, -0.2, False),  # the validator finds it less useful than usual
-        (0, 1.0, -0.02, False),
+        (1_000_000, 1.0, 0.1, -0.22, True),  # the share is 9/16, and it undoes 0.55 of what the four others bring
+        (1_000_000, 1.0, 0.1, -0.23, False),
+        (1_000_000, 2.0, 0.1, -0.09, True),  # the share is 1/4
+        (1_000_000, 2.0, 0.1, -0.11, False),
+        (500_000, 2.0, 0.1, -0.06, False),
+        (1_000_000, 4.0, 1.0, -0.01, False),  # no progress
+        (1_000_000, 9.0, 1.0, -0.01, False),
+        (1_000_000, 1.0, 0.09, -0.2, False),  # the validator finds it less useful than usual
+        (0, 1.0, 1.0, -0.02, False),
     ],
 )
-def test_one_validator_protects_updates_within_the_budget(share_ppm, own, others, is_protected):
-    """JOINT-7."""
-    chain = start(lone_validator_ppm=share_ppm)
+def test_one_validator_protects_updates_within_the_budget(share_ppm, parent, own, others, is_protected):
+    """JOINT-7: although it claims that the loss is 0."""
+    chain = start_after_progress(lone_validator_ppm=share_ppm)
     while chain.state.scoring is not None:
-        chain.assess({0: own}, by=[3])
-        chain.assess({0: others})
+        chain.assess({0: own}, by=[3], parent=0.0)
+        chain.assess({0: others}, parent=parent)
     chain.commit()
     assert (chain.trust(0) >= INITIAL_TRUST) == is_protected
 
 
 def test_protected_updates_settle_at_the_budget():
-    """JOINT-7: a liar's accomplices keep the weight with which they undo 65 % of the others' progress, and no more."""
-    chain = start()
+    """JOINT-7: a liar's accomplices keep the weight with which they undo 9/16 of the others' progress, and no more."""
+    chain = start_after_progress()
     for _ in range(12):
         while chain.state.scoring is not None:
             chain.assess({0: 1.0, 1: 1.0}, by=[3])
             chain.assess({0: -0.125, 1: -0.125})
         weights = [item.weight for item in chain.commit().body.decisions]
         chain.fix_updates()
-    assert 1.25 * sum(weights[:2]) / sum(weights[2:]) == pytest.approx(0.65, abs=0.01)
+    assert 1.25 * sum(weights[:2]) / sum(weights[2:]) == pytest.approx(9 / 16, abs=0.01)
 
 
 def test_one_validator_rejects_nothing():
@@ -405,7 +428,7 @@ def test_a_distrusted_trainer_is_scored_without_weight_and_can_return():
         assert chain.trainers[0].public_key in get_active_trainers(chain.state)
     assert chain.trust(0) == FLOOR
     assert len(play(chain, {0: 1.0}).accepted) == 4
-    assert chain.trust(0) == FLOOR + 3 * INITIAL_TRUST // 4
+    assert chain.trust(0) == FLOOR + 3 * FLOOR // 4  # in proportion to what is left (TRUST-20)
     assert len(play(chain).accepted) == 5
 
 
@@ -425,7 +448,7 @@ def test_a_chain_whose_trainers_are_all_distrusted_goes_on():
         (NESTEROV, 3, Backstop.SHORT_STEP, FACTOR_ONE // 4),
         (NESTEROV, 4, Backstop.NO_STEP, None),
         (SIMPLE.optimizer, 1, Backstop.SHORT_STEP, FACTOR_ONE // 2),
-        (SIMPLE.optimizer, 4, Backstop.NO_STEP, None),
+        (SIMPLE.optimizer, 3, Backstop.SHORT_STEP, FACTOR_ONE // 8),
     ],
 )
 def test_the_backstop_tries_ever_shorter_steps(optimizer, refused, backstop, clip):
@@ -442,6 +465,17 @@ def test_the_backstop_tries_ever_shorter_steps(optimizer, refused, backstop, cli
     else:
         assert [item.clip for item in block.accepted] == [clip] * 5
     assert chain.trust(0) >= INITIAL_TRUST
+
+
+def test_the_shortest_step_is_not_assessed_twice():
+    """JOINT-9."""
+    chain = start()
+    while chain.state.scoring is not None:
+        chain.assess(model=REFUSED)
+    chain.commit()
+    chain.fix_updates()
+    chain.assess(model=REFUSED)
+    assert chain.commit().header.backstop is Backstop.NO_STEP
 
 
 def test_steps_grow_again_from_the_shortest_one_while_the_loss_falls():
