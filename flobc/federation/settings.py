@@ -47,6 +47,7 @@ from flobc.task_api.capabilities import (
 )
 from flobc.task_api.task import Task
 from flobc.tasks import get_task
+from flobc.tasks.task_code import validate_same_code
 from flobc.text_formatting import show_count
 
 DEFAULT = "default"
@@ -93,10 +94,13 @@ def resolve(
     asked = _read_request(given, purpose) | ({} if task is None else {"task": task.name})
     if directory is not None and is_run_directory(directory):
         validate_no_simulation(directory)
-        stored = load_settings(directory, load_genesis(directory).params)
+        genesis = load_genesis(directory)
+        stored = load_settings(directory, genesis.params)
         values = _continue(stored, asked, task, directory, purpose)
         load_own_rules(stored.params)
-        task = _load_task(stored.task) if task is None else task
+        if task is None:
+            validate_same_code(stored.task, genesis.code)
+            task = _load_task(stored.task)
         _ask_task(task, stored.trainers, asked)
     else:
         stored = ResolvedSettings()

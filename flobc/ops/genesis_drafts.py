@@ -38,8 +38,7 @@ from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ChainParams, get_sizes, set_sizes
 from flobc.protocol.trust import AgreedSize
 from flobc.task_api.task import Task
-from flobc.tasks import get_task
-from flobc.tasks.task_code import validate_same_code
+from flobc.tasks.task_code import get_agreed_task
 
 Role = Literal["validator", "trainer", "operator"]
 
@@ -117,9 +116,8 @@ def seal_draft(draft: Draft, root: Path) -> Genesis:
     different first model.
     """
     validate_room_for_system(root)
-    task = get_task(draft.settings.task)
+    task = get_agreed_task(draft.settings.task, draft.code)
     genesis, initial = build_genesis(draft.settings, task, draft.trainers, draft.validators, get_sizes(draft.params))
-    validate_same_code(dataclasses.replace(genesis, code=draft.code))
     if genesis.initial_model != draft.initial_model:
         raise UsageError(
             f"This machine computes the first model {genesis.initial_model.hex()[:12]}, but the draft was created with "

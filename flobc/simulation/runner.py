@@ -225,7 +225,7 @@ def validate_same_run(root: Path, federation: Federation) -> None:
     if genesis != federation.genesis:
         validate_same_model(federation.task, genesis)
         if genesis.task == federation.genesis.task:
-            validate_same_code(genesis)
+            validate_same_code(genesis.task, genesis.code)
         raise UsageError(
             f"The run in {root} was started with other settings, seed or model; "
             "resume it with its own settings, start a new run with --new, or choose another --dir."

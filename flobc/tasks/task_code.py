@@ -7,8 +7,8 @@ from pathlib import Path
 
 from flobc.data.task_uri import PREFIX
 from flobc.errors import DataError, UsageError
-from flobc.protocol.genesis import Genesis
-from flobc.tasks.registry import shipped_names, split_flower_name
+from flobc.task_api.task import Task
+from flobc.tasks.registry import get_task, shipped_names, split_flower_name
 from flobc.user_code import Code, collect, find_code, list_files, read_source
 
 PROJECT = "pyproject.toml"
@@ -36,23 +36,34 @@ def compute_code_digest(text: str) -> bytes:
     return b"" if code is None else code.compute_digest()
 
 
-def validate_same_code(genesis: Genesis) -> None:
-    """Check that this machine has the code and the requirements of the chain's task (CHAIN-30).
+def validate_same_code(name: str, digest: bytes) -> None:
+    """Check that the task ``name`` has the agreed code and requirements here, without importing it (CHAIN-30).
+
+    ``digest`` is that of a genesis or a draft. If it is empty, the name must lead to no code.
 
     **Raises** UsageError.
     """
-    own = compute_code_digest(genesis.task) if genesis.code else b""
-    if genesis.code and not own:
+    own = compute_code_digest(name)
+    if digest and not own:
         raise UsageError(
-            f"The code of the chain's task {genesis.task} is not in {Path.cwd()}; start in the task's folder, or use "
+            f"The code of the chain's task {name} is not in {Path.cwd()}; start in the task's folder, or use "
             "the task's image."
         )
-    if own != genesis.code:
+    if own != digest:
         raise UsageError(
-            f"The code or the requirements of the task {genesis.task} differ from the chain's (digest "
-            f"{own.hex()[:12]} here, {genesis.code.hex()[:12]} in the genesis); use the image or the files "
+            f"The code or the requirements of the task {name} differ from the chain's (digest "
+            f"{own.hex()[:12]} here, {digest.hex()[:12] or 'none'} in the genesis); use the image or the files "
             "with which the chain was created."
         )
+
+
+def get_agreed_task(name: str, digest: bytes) -> Task:
+    """Return the task that a genesis or a draft names. Code with another digest is never imported (CHAIN-30).
+
+    **Raises** UsageError if the code differs, or like ``get_task``.
+    """
+    validate_same_code(name, digest)
+    return get_task(name)
 
 
 def _find_flower_code(folder: Path) -> Code | None:

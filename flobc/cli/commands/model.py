@@ -40,7 +40,7 @@ from flobc.task_api.capabilities import (
     has_capability,
 )
 from flobc.task_api.task import DataSource, Splits, Task
-from flobc.tasks import get_task
+from flobc.tasks.task_code import get_agreed_task
 
 
 @click.group(cls=Group)
@@ -140,7 +140,7 @@ def load_task_and_data(
     """
     source = read_source(root)
     try:
-        task = get_task(genesis.task)
+        task = get_agreed_task(genesis.task, genesis.code)
         restore_encoding(root, task)
         if has_capability(task, DataDependentTask):
             task.describe_with(source or DataSource(get_data_directory()))
@@ -218,7 +218,7 @@ def evaluate(
     reader = load_decryption_keys(location.open(), key_file, secrets)
     source = read_source(given) or DataSource(get_data_directory())
     source = DataSource(data_dir or source.directory, source.seed)
-    task = get_task(reader.genesis.task)
+    task = get_agreed_task(reader.genesis.task, reader.genesis.code)
     restore_encoding(given, task)
     if has_capability(task, DataDependentTask):
         task.describe_with(source)

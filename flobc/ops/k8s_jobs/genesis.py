@@ -29,8 +29,7 @@ from flobc.protocol.genesis import Genesis, validate_genesis
 from flobc.protocol.identity import Identity
 from flobc.task_api.capabilities import DataDependentTask, has_capability
 from flobc.task_api.model_digest import compute_model_digest
-from flobc.tasks import get_task
-from flobc.tasks.task_code import validate_same_code
+from flobc.tasks.task_code import get_agreed_task, validate_same_code
 
 ROLES = ("trainer", "validator")
 OPTIONS = "flobc/options"
@@ -50,7 +49,8 @@ def publish_genesis(options: Sequence[str]) -> None:
     if config_map is not None:
         _require_same(chain, config_map.annotations.get(OPTIONS), options)
         _require_supported(client, chain)
-        validate_same_code(decode(Genesis, config_map.entries["genesis"]))  # before any pod is replaced
+        stored = decode(Genesis, config_map.entries["genesis"])
+        validate_same_code(stored.task, stored.code)  # before any pod is replaced
         print("the chain exists already")
         return
     _require_provided(client)
@@ -107,8 +107,7 @@ def build_first_model(arguments: Sequence[str]) -> None:
     models = FileModels(Path(arguments[1]))
     if models.get(genesis.initial_model) is not None:
         return
-    task = get_task(genesis.task)
-    validate_same_code(genesis)
+    task = get_agreed_task(genesis.task, genesis.code)
     if has_capability(task, DataDependentTask):
         task.describe_with(find_source(get_data_directory(), int(arguments[2])))
     first = compute_first_model(task, genesis.model, int(arguments[2]))

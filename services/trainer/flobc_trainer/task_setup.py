@@ -24,8 +24,7 @@ from flobc.task_api.calls import describe_missing_feedback, prefers_many
 from flobc.task_api.capabilities import StatefulTask, has_capability
 from flobc.task_api.model_spec import read_training
 from flobc.task_api.task import Examples, Task
-from flobc.tasks import get_task
-from flobc.tasks.task_code import validate_same_code
+from flobc.tasks.task_code import get_agreed_task
 
 logger = logging.getLogger(__name__)
 
@@ -48,8 +47,7 @@ def load_task(genesis: Genesis, settings: TrainerSettings, count: int) -> tuple[
             "not use the partition shared."
         )
     set_device(settings.device)
-    task = get_task(genesis.task)
-    validate_same_code(genesis)
+    task = get_agreed_task(genesis.task, genesis.code)
     # The data is loaded before the models are compared, because some tasks need examples to build their model.
     shards = load_training_shards(task, settings.get_shard_assignment(), count)
     validate_same_model(task, genesis)

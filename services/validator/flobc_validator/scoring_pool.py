@@ -47,8 +47,7 @@ from flobc.protocol.roles.optimizer_access import build_credential
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.main import LoggedOutput, set_up_logging
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
-from flobc.tasks import get_task
-from flobc.tasks.task_code import validate_same_code
+from flobc.tasks.task_code import get_agreed_task
 
 BATCH_SIZE = 8
 """Limit for the number of updates that are scored together.
@@ -272,8 +271,7 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
     keep_freed_models(4 * genesis.model.size)
     try:
         set_device(settings.device)
-        task = get_task(genesis.task)
-        validate_same_code(genesis)
+        task = get_agreed_task(genesis.task, genesis.code)
         allow_rules(settings.allow_rules.split(","))
         require_rules(genesis.params)
         prepare_worker()  # after the task has loaded its library

@@ -1,4 +1,4 @@
-"""CHAIN-30: nodes with other code than the chain's say so and do not take part; a verifier needs no code."""
+"""CHAIN-30: nodes with other code than the chain's say so and never import it; a verifier needs no code."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from tests.support.chart import ROOT
 pytestmark = pytest.mark.slow
 
 SENTENCE = "The code or the requirements of the task task.py differ from the chain's"
+MARKER = "imported"
 
 
 def run(folder: Path, module: str, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
@@ -27,7 +28,7 @@ def run(folder: Path, module: str, *arguments: str, **variables: str) -> subproc
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A chain, a run and a draft of a task, whose requirements changed afterwards."""
+    """A chain, a run and a draft of a task, whose code changed afterwards. It now leaves a file if it runs."""
     folder = tmp_path_factory.mktemp("task")
     shutil.copy(ROOT / "examples" / "numpy_task.py", folder / "task.py")
     keys = {role: create_key_file(folder / role).public_key.hex() for role in ("trainer", "validator")}
@@ -39,7 +40,8 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     ):
         done = run(folder, "flobc.cli.main", *line.split())
         assert done.returncode == 0, done.stderr
-    (folder / "requirements.txt").write_text("numpy==2.1.0\n")
+    with (folder / "task.py").open("a") as file:
+        file.write(f"\nopen({MARKER!r}, 'w').close()\n")
     return folder
 
 
@@ -58,16 +60,19 @@ def test_invalid_code_of_a_service(folder: Path, role: str) -> None:
     assert done.returncode == 2
     assert SENTENCE in (done.stdout + done.stderr).splitlines()[-1]
     assert "Traceback" not in done.stdout + done.stderr
+    assert not (folder / MARKER).exists()
 
 
 @pytest.mark.parametrize(
-    "line", ["genesis seal draft.json --dir sealed", "run task.py --dir run --rounds 3 --trainers 2"]
+    "line",
+    ["genesis seal draft.json --dir sealed", "run task.py --dir run --rounds 3 --trainers 2", "model evaluate run"],
 )
 def test_invalid_code_of_a_command(folder: Path, line: str) -> None:
     done = run(folder, "flobc.cli.main", *line.split())
     assert done.returncode == 2
     assert SENTENCE in done.stderr
     assert not (folder / "sealed").exists()
+    assert not (folder / MARKER).exists()
 
 
 def test_full_verification_needs_no_code(folder: Path, tmp_path: Path) -> None:

@@ -106,13 +106,15 @@ def test_a_task_without_code_of_its_own_has_no_digest(folder: Path, name: str) -
 
 def test_invalid_code_that_differs_or_is_missing(folder: Path) -> None:
     genesis = replace(build_genesis(), task="task.py", code=compute_code_digest("task.py"))
-    validate_same_code(genesis)
+    validate_same_code(genesis.task, genesis.code)
     write(folder, {"parts/layers.py": "DROPOUT = 0.5\n"})
     with pytest.raises(UsageError, match=f"task.py differ from the chain's .* {genesis.code.hex()[:12]} in the"):
-        validate_same_code(genesis)
+        validate_same_code(genesis.task, genesis.code)
+    with pytest.raises(UsageError, match="none in the genesis"):  # a chain cannot name code without its digest
+        validate_same_code(genesis.task, b"")
     (folder / "task.py").unlink()
     with pytest.raises(UsageError, match=r"task task\.py is not in .*mine; start in"):
-        validate_same_code(genesis)
+        validate_same_code(genesis.task, genesis.code)
 
 
 @pytest.mark.parametrize(
