@@ -32,8 +32,8 @@ from flobc.numerics.aggregation_rules import (
 from flobc.numerics.codecs.chunking import EncodedSource, decode_chunks, decode_update
 from flobc.numerics.codecs.quantization import compute_norm
 from flobc.numerics.codecs.registry import get_codec
-from flobc.numerics.flat_vectors import NO_SUM, BaseModel
-from flobc.numerics.numba_support import Float32s, Float64s
+from flobc.numerics.flat_vectors import NO_SUM, BaseModel, Entries
+from flobc.numerics.numba_support import Float32s, Float64s, checked
 from flobc.numerics.server_optimizers import MOMENTS, Moments, OptimizerSpec, apply_optimizer
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import FACTOR_ONE, Block, Body, Decision, Header
@@ -49,6 +49,8 @@ from flobc.task_api.model_spec import build_step_coding
 from flobc.task_api.task import Vector
 
 ReadUpdate = Callable[[bytes, UpdateHeader], Sequence[bytes]]
+RecallEntries = Callable[[int, Callable[[], Entries | None]], Entries | None]
+"""A cache: it gets the index of a chunk, and a function that decodes its entries if they are not known."""
 
 _CACHED_NUMBERS = 1 << 19
 """So many numbers of updates are decoded at a time for dot products. They then stay in the processor's cache."""
@@ -224,32 +226,40 @@ class UpdateEngine:
         """
         try:
             if base is None:
-                checked = CheckedPayload(None, Fault.NONE)
+                result = CheckedPayload(None, Fault.NONE)
                 norm = compute_norm(decode_chunks(read(), *self._coding, NO_SUM))
             else:
                 base_model = BaseModel(base, find_probe_shift(self.genesis, header.norm))
                 decoded = decode_update(read(), *self._coding, base_model)
-                checked = CheckedPayload(decoded.update, Fault.NONE)
+                result = CheckedPayload(decoded.update, Fault.NONE)
                 norm = decoded.norm
         except PayloadFault as error:
             return CheckedPayload(None, Fault[error.code.upper()])
-        return checked if norm == header.norm else CheckedPayload(None, Fault.NORM_MISMATCH)
+        return result if norm == header.norm else CheckedPayload(None, Fault.NORM_MISMATCH)
 
-    def multiply(self, headers: Sequence[UpdateHeader], read: ReadUpdate, directions: Sequence[Vector]) -> Float64s:
+    def multiply(
+        self, headers: Sequence[UpdateHeader], read: ReadUpdate, directions: Sequence[Vector], recall: RecallEntries
+    ) -> Float64s:
         """Return the dot product of each accepted update with each direction. This is not exact; it serves scoring.
 
         No update is decoded as a whole. **Shapes**: each direction has the trained parameters; the result is (updates,
         directions). **Raises** LocalProtocolError if a payload is faulty.
         """
+        directions = [checked(direction, np.float32, self.layout.trained, "direction") for direction in directions]
         products = np.zeros((len(headers), len(directions)))
         size = max(1, _CACHED_NUMBERS // min(self.layout.size, self.genesis.model.chunk_size))
+        positions = range(len(headers))
         try:
-            for first in range(0, len(headers), size):
-                batch = [read(header.update_id, header) for header in headers[first : first + size]]
-                source = EncodedSource(batch, *self._coding, keeps=False)
-                for index, (start, stop) in enumerate(source.parts):
-                    parts = [direction[start:stop] for direction in directions]
-                    for sums, row in zip(products[first:], source.read(index, range(len(batch))), strict=False):
+            source = EncodedSource([read(header.update_id, header) for header in headers], *self._coding, keeps=False)
+            for index, (start, stop) in enumerate(source.parts):
+                entries = recall(index, partial(source.read_entries, index, positions))
+                if entries is not None:
+                    products += np.column_stack([entries.multiply(direction) for direction in directions])
+                    continue
+                parts = [direction[start:stop] for direction in directions]
+                for first in positions[::size]:
+                    rows = source.read(index, positions[first : first + size])
+                    for sums, row in zip(products[first:], rows, strict=False):
                         sums += [np.dot(row[: len(part)], part) for part in parts]
         except PayloadFault as fault:
             raise LocalProtocolError("ROUND-8", "an accepted payload without fault", fault.code.upper()) from fault

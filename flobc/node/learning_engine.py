@@ -32,7 +32,7 @@ from flobc.node.aggregation import (
 )
 from flobc.node.local_update import TrainedUpdate, Training, UpdateCoding, train_updates
 from flobc.node.payload_encryption import PayloadReader
-from flobc.numerics.flat_vectors import NORM_BITS
+from flobc.numerics.flat_vectors import NORM_BITS, Entries
 from flobc.numerics.numba_support import Float64s
 from flobc.numerics.thread_pool import spread
 from flobc.ports.stores import ModelStore, Payload, StepStore
@@ -130,6 +130,8 @@ CACHE_BYTES = 512 * 1024 * 1024
 """Default size of the cache for candidates. The other caches are smaller."""
 OPTIMIZER_STATE_BYTES = 96 * 1024 * 1024
 """The newest moments and residual stay in memory if they are so small. Larger ones are read in each round."""
+ENTRIES_BYTES = 32 * 1024 * 1024
+"""So much of a round's sparse updates stays decoded for other validators and passes: 40 million coordinates."""
 KNOWN_FAULTS = 1 << 16
 """The faults of so many updates are remembered, which is more than a round can have."""
 
@@ -189,6 +191,9 @@ class LearningEngine:
         self._built: ByteBoundedMemo[Aggregated] = ByteBoundedMemo(0, lambda _: 1, minimum=1)
         self._last_step: ByteBoundedMemo[Vector] = ByteBoundedMemo(
             min(cache_bytes, OPTIMIZER_STATE_BYTES), lambda vector: vector.nbytes, minimum=0
+        )
+        self._entries: ByteBoundedMemo[Entries | None] = ByteBoundedMemo(
+            min(cache_bytes, ENTRIES_BYTES), lambda entries: sum(each.nbytes for each in entries or ()), minimum=0
         )
         self._readable: ByteBoundedMemo[_Readable] = ByteBoundedMemo(cache_bytes // 4, lambda item: item[0], minimum=0)
         self._results: ByteBoundedMemo[RoundResult] = ByteBoundedMemo(4096, lambda item: 32 + len(item.shares))
@@ -265,7 +270,13 @@ class LearningEngine:
         **Shapes**: each direction has one number for each trained parameter; the result is (updates, directions).
         **Raises** NotFoundError if a payload is not stored, and LocalProtocolError if it is faulty.
         """
-        products = self._updates.multiply(headers, self._read_update, directions)
+        updates = hashlib.sha256(b"".join(header.update_id for header in headers)).digest()
+        self._entries.drop(lambda key: not key.startswith(updates))
+
+        def recall(index: int, decode: Callable[[], Entries | None]) -> Entries | None:
+            return self._entries.get(updates + index.to_bytes(8), decode)
+
+        products = self._updates.multiply(headers, self._read_update, directions, recall)
         norms = np.array([header.norm for header in headers], np.float64) / 2**NORM_BITS
         lengths = np.outer(norms, [np.linalg.norm(direction) for direction in directions])
         return np.divide(products, lengths, out=np.zeros_like(products), where=lengths > 0)
@@ -297,6 +308,7 @@ class LearningEngine:
         inputs = get_inputs(closed.body)
         restart = closed.template.restart
         self._last_step.drop(lambda _: True)
+        self._entries.drop(lambda _: True)
         if not inputs:
             self._built.drop(lambda _: True)
             return build_unchanged_result(parent, restart=restart)

@@ -40,6 +40,8 @@ def warm_up_validator(genesis: Genesis) -> None:
     header = UpdateHeader(b"", b"", 0, 0, 1, tiny.params.codec, encoded.norm, b"", len(chunks), len(chunks[0]))
     engine = UpdateEngine(tiny)
     engine.check(header, None if tiny.params.scoring.mode == "joint" else model, lambda: chunks)
+    if tiny.params.scoring.mode == "joint":
+        engine.multiply([header], lambda *_: chunks, [model], lambda _, decode: decode())
     inputs = [WeightedUpdate(bytes([index]), header, _WEIGHT, FACTOR_ONE) for index in range(_UPDATES)]
     sources = Sources(lambda *_: chunks, lambda _: model)
     params = tiny.params

@@ -231,6 +231,22 @@ class Entries(NamedTuple):
     values: Float32s
     ends: Int64s
 
+    def multiply(self, vector: Float32s) -> Float64s:
+        """Return the dot product of each row with ``vector``, which the caller has ``checked``."""
+        return _multiply_entries(self, vector)
+
+
+@kernel
+def _multiply_entries(entries: Entries, vector: Float32s) -> Float64s:
+    positions, values, ends = entries
+    products = np.empty(len(ends) - 1)
+    for i in range(len(products)):
+        total = 0.0
+        for k in range(np.uint64(ends[i]), np.uint64(ends[i + 1])):
+            total += np.float64(values[k]) * vector[np.uint64(positions[k])]
+        products[i] = total
+    return products
+
 
 class UpdateSource(ABC):
     """The updates of a round: n vectors of float32[D]. Rules read them part by part, so they need not be in memory.

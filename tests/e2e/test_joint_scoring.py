@@ -24,6 +24,8 @@ from flobc.node import joint_scoring
 from flobc.node.aggregation import UpdateEngine
 from flobc.node.payload_encryption import PayloadReader
 from flobc.node.seeds import derive_seed
+from flobc.numerics.codecs.chunking import decode_update
+from flobc.numerics.codecs.sparsification import SparseCodec
 from flobc.protocol.blocks import Backstop, Block
 from flobc.protocol.joint_scoring import LOSS_UNIT_BITS, read_loss
 from tests.support.embedded import Simulation, build_settings
@@ -58,16 +60,18 @@ def cosine(first: np.ndarray, second: np.ndarray) -> float:
     return float(first @ second / np.linalg.norm(first) / np.linalg.norm(second))
 
 
-def test_the_measurements_in_a_block_are_those_that_the_spec_names() -> None:
-    """JOINT-3: computed again with numpy, for a rule that is not the mean."""
-    simulation = Simulation(build_settings(params={"codec": "float32", "rule": "median"}, rounds=2))
+@pytest.mark.parametrize(("codec", "rule"), [("float32", "median"), ("sparse", "weighted_mean")])
+def test_the_measurements_in_a_block_are_those_that_the_spec_names(codec: str, rule: str) -> None:
+    """JOINT-3: computed again with numpy, also for a rule that is not the mean."""
+    simulation = Simulation(build_settings(params={"codec": codec, "rule": rule}, rounds=2))
     simulation.run()
     genesis, block = simulation.federation.genesis, simulation.get_block(2)
     parent, model = (simulation.stores.models.get(simulation.get_block(at).header.model) for at in (1, 2))
     last_step = parent - simulation.federation.initial_model
     engine = UpdateEngine(genesis, PayloadReader(genesis, ()))
     payloads = [engine.read(simulation.stores.payloads.get(item.update)) for item in block.body.decisions]
-    updates = [np.frombuffer(b"".join(chunks), "<f4") for chunks in payloads]
+    coding = (engine.layout, engine.steps.codec, genesis.model.chunk_size)
+    updates = [decode_update(chunks, *coding).update for chunks in payloads]
     settings = replace(simulation.federation.settings.training, epochs=1, steps=None)
 
     def train(vector: np.ndarray, height: int, shard: flobc.Examples) -> np.ndarray:
@@ -84,6 +88,20 @@ def test_the_measurements_in_a_block_are_those_that_the_spec_names() -> None:
         new = reference - last_step * (reference @ last_step) / (last_step @ last_step)
         share = np.linalg.norm(new) / np.linalg.norm(reference)
         assert own.novelties == pytest.approx([1e6 * share * cosine(update, new) for update in updates], abs=100)
+
+
+def test_validators_in_one_process_decode_sparse_updates_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    """JOINT-3: each has its own reference, but the updates are the same for all."""
+    read_entries = SparseCodec.read_entries
+    calls = []
+    monkeypatch.setattr(SparseCodec, "read_entries", lambda *given: calls.append(1) or read_entries(*given))
+
+    def count_decodings(validators: int) -> int:
+        calls.clear()
+        Simulation(build_settings(params={"codec": "sparse"}, validators=validators, rounds=1)).run()
+        return len(calls)
+
+    assert count_decodings(4) == count_decodings(1) > 0
 
 
 @pytest.mark.parametrize("trainers", [2, 12])
