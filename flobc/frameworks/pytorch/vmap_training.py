@@ -216,7 +216,9 @@ def _is_perceptron(module: nn.Module) -> bool:
     """Return whether a module is a sequence of linear layers and of layers that treat each example alone."""
     if type(module) is not nn.Sequential or len(module) != len(list(module.children())):
         return False
-    names = [f"{name}.{part}" for name, layer in module.named_children() if type(layer) is nn.Linear for part in _LINEAR]
+    names = [
+        f"{name}.{part}" for name, layer in module.named_children() if type(layer) is nn.Linear for part in _LINEAR
+    ]
     is_plain = all(type(layer) is nn.Linear or type(layer) in _PER_EXAMPLE for layer in module)
     return is_plain and names == [name for name, _ in module.named_parameters()]  # none is missing or tied
 
