@@ -45,8 +45,9 @@ PYTEST = PYTHONDONTWRITEBYTECODE= OMP_NUM_THREADS=1 $(BIN)/python -m pytest -n $
 test: $(READY) ## the quick tests, about 4 minutes on 2 cores: make test ARGS="tests/unit -x"
 	@$(PYTEST) --dist worksteal -m "not slow" --hypothesis-profile quick $(ARGS)
 
+# loadfile starts the servers of a file once. By default, both processes would share the last files, which have most.
 test-all: $(READY) ## every test that CI runs, with four times as many random examples
-	@$(PYTEST) $(ARGS)
+	@$(PYTEST) --dist loadfile --no-loadscope-reorder $(ARGS)
 
 test-base: $(READY) ## install FLoBC without extras, check its size, and verify the stored chains with it
 	@$(BIN)/python -m tools.check_base
