@@ -37,7 +37,8 @@ def warm_up_validator(genesis: Genesis) -> None:
     tiny, model = _shrink(genesis)
     encoded = _encode(tiny, model)
     chunks = encoded.chunks
-    header = UpdateHeader(b"", b"", 0, 0, 1, tiny.params.codec, encoded.norm, b"", len(chunks), len(chunks[0]))
+    zeros = bytes(32)
+    header = UpdateHeader(zeros, zeros, 0, 0, 1, tiny.params.codec, encoded.norm, zeros, len(chunks), len(chunks[0]))
     engine = UpdateEngine(tiny)
     engine.check(header, None if tiny.params.scoring.mode == "joint" else model, lambda: chunks)
     if tiny.params.scoring.mode == "joint":
