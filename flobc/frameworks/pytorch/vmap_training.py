@@ -199,7 +199,7 @@ def _compute_perceptron_gradients(
             inputs[name] = features.flatten(1, -2)  # (M, rows, inputs)
             products = torch.bmm(inputs[name], weights[f"{name}.weight"].mT)
             outputs.append(products.add_(weights[f"{name}.bias"].unsqueeze(1)).requires_grad_())
-            features = products if features.dim() == 3 else products.unflatten(1, features.shape[1:-1])
+            features = products if features.dim() == 3 else products.view(*features.shape[:-1], -1)
         elif isinstance(layer, nn.Flatten):
             features = layer(features.flatten(0, 1)).unflatten(0, features.shape[:2])
         else:

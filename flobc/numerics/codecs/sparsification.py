@@ -78,7 +78,9 @@ class SparseCodec:
         """See ``BlockCodec``."""
         chunks = [bytearray(self.count_bytes(stop - start)) for start, stop in ranges]
         places = locate_chunks(chunks, ranges, wanted, self.count_bytes)
-        memory = _Memory(*(np.empty(BLOCK, dtype) for dtype in (np.float32, np.int32, np.int32, np.uint8)))
+        memory = _Memory(
+            np.empty(BLOCK, np.float32), np.empty(BLOCK, np.int32), np.empty(BLOCK, np.int32), np.empty(BLOCK, np.uint8)
+        )
         bad = _encode_chunks(wanted, places, self.shift, squares, memory)
         if bad >= 0:
             raise wanted.cut(*ranges[bad]).explain_fault()
