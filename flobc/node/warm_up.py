@@ -37,9 +37,12 @@ def warm_up_validator(genesis: Genesis) -> None:
     tiny, model = _shrink(genesis)
     encoded = _encode(tiny, model)
     chunks = encoded.chunks
-    header = UpdateHeader(b"", b"", 0, 0, 1, tiny.params.codec, encoded.norm, b"", len(chunks), len(chunks[0]))
+    zeros = bytes(32)
+    header = UpdateHeader(zeros, zeros, 0, 0, 1, tiny.params.codec, encoded.norm, zeros, len(chunks), len(chunks[0]))
     engine = UpdateEngine(tiny)
     engine.check(header, None if tiny.params.scoring.mode == "joint" else model, lambda: chunks)
+    if tiny.params.scoring.mode == "joint":
+        engine.multiply([header], lambda *_: chunks, [model], lambda _, decode: decode())
     inputs = [WeightedUpdate(bytes([index]), header, _WEIGHT, FACTOR_ONE) for index in range(_UPDATES)]
     sources = Sources(lambda *_: chunks, lambda _: model)
     params = tiny.params
