@@ -53,6 +53,8 @@ if TYPE_CHECKING:
         StatefulTask,
         SuggestingTask,
         Suggestions,
+        Trigger,
+        TriggerTask,
     )
     from flobc.task_api.task import (
         DataSource,
@@ -113,6 +115,8 @@ __all__ = [
     "TorchTask",
     "TrainResult",
     "TrainSettings",
+    "Trigger",
+    "TriggerTask",
     "UsageError",
     "ValidatorAttack",
     "Vector",

@@ -53,7 +53,7 @@ from flobc.protocol.messages import Seal, read_record, verify_message
 from flobc.protocol.roles.light_client import LightClient
 from flobc.runtime.disk_usage import SOON_DAYS, UsageRecord, find_records, measure_disk, measure_redis, show_record
 from flobc.runtime.event_loop import UPDATE_PARTITIONS
-from flobc.runtime.participation_monitor import compute_quiet_span, read_health_issues
+from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME, compute_quiet_span, read_health_issues
 from flobc.runtime.settings import find_kafka, find_redis, find_tls
 from flobc.version import __version__
 
@@ -416,11 +416,13 @@ MAX_NAMED = 5
 
 
 def check_health_issues(root: Path) -> Iterator[CheckResult]:
-    """Yield which nodes of a local system do not take part in the chain, with the causes that they reported."""
+    """Yield what the nodes of a local system have reported: why they do not take part, and backdoors."""
     for directory in sorted((root / "nodes").glob("*")):
         for line in read_health_issues(directory):
             node, _, cause = line.partition(": ")
             yield CheckResult("problem", node, f"does not take part: {cause}")
+        for line in read_health_issues(directory, BACKDOORS_FILE_NAME):
+            yield CheckResult("problem", directory.name, line)
 
 
 def check_participation(

@@ -24,6 +24,8 @@ from flobc.runtime.metrics import count_notices
 
 FILE_NAME = "health-issues"
 """Name of a file in a service's data directory. It lists the nodes that do not take part in the chain, with causes."""
+BACKDOORS_FILE_NAME = "backdoors"
+"""Name of a file in a validator's data directory. It lists the backdoors that its triggers find in the newest model."""
 
 _QUIET_DRAWS = 16
 """If a trainer is drawn so many times on average in a span of blocks, it is drawn in all but one of a million spans."""
@@ -75,10 +77,10 @@ def compute_quiet_span(params: SyncParams) -> int:
     return max(2 * params.liveness_rounds, _QUIET_DRAWS) * PPM // params.participation_ppm
 
 
-def read_health_issues(directory: Path) -> list[str]:
-    """Return one line for each node that does not take part in the chain. The line contains the cause."""
+def read_health_issues(directory: Path, name: str = FILE_NAME) -> list[str]:
+    """Return the lines of a service's file ``name``: by default, one with its cause for each node that takes no part."""
     try:
-        return (directory / FILE_NAME).read_text().splitlines()
+        return (directory / name).read_text().splitlines()
     except OSError:
         return []
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict, dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -36,6 +36,7 @@ from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.trust import WEIGHT_ONE
 from flobc.task_api.capabilities import AdvisingTask, ExportableTask, has_capability
 from flobc.task_api.task import Examples, Splits, Vector
+from flobc.task_api.triggers import Probe, TriggerResult, describe_backdoors, measure_triggers
 from flobc.text_formatting import show_count
 
 Row = dict[str, Any]
@@ -67,6 +68,7 @@ class RunResult:
         test_set: The examples on which the models are tested.
         test_groups: The site of each of these examples, of shape (N,), or None if the data has no groups.
         splits: The whole data set, or None if the task divides its data itself.
+        probes: Validation examples without and with each of the task's triggers.
     """
 
     state: ChainState
@@ -80,6 +82,7 @@ class RunResult:
     test_set: Examples
     test_groups: npt.NDArray[np.str_] | None
     splits: Splits | None = None
+    probes: Sequence[Probe] = ()
 
     def __repr__(self) -> str:
         last = self.tests[max(self.tests)]
@@ -217,11 +220,25 @@ class RunResult:
 
     @cached_property
     def advice(self) -> list[str]:
-        """What the task finds wrong with the last model, such as that it always answers the same, and what to try."""
+        """What is wrong with the last model, such as a backdoor or that it always answers the same, and what to try."""
         task = self.federation.task
-        if not has_capability(task, AdvisingTask):
-            return []
-        return list(task.list_advice(self.vector, self.test_set, is_private=bool(self.state.params.privacy.noise)))
+        advice = list(describe_backdoors(self._trigger_results).values())
+        if has_capability(task, AdvisingTask):
+            advice += task.list_advice(self.vector, self.test_set, is_private=bool(self.state.params.privacy.noise))
+        return advice
+
+    @property
+    def triggers(self) -> list[Row]:
+        """One row for each trigger of a ``TriggerTask``: ``trigger``, ``target``, ``unmarked`` and ``marked``.
+
+        The last two are the shares of other classes' validation examples that the last model assigns to the target,
+        without and with the trigger (docs/backdoors.md).
+        """
+        return [asdict(result) for result in self._trigger_results]
+
+    @cached_property
+    def _trigger_results(self) -> list[TriggerResult]:
+        return measure_triggers(self.federation.task, self.vector, self.probes) if self.probes else []
 
     @cached_property
     def names(self) -> dict[bytes, str]:

@@ -36,7 +36,7 @@ from flobc.chain.run_directory import (
 from flobc.config.attack_notation import name_attackers
 from flobc.config.resolved_settings import ResolvedSettings
 from flobc.errors import UsageError
-from flobc.federation.data_shards import build_shards
+from flobc.federation.data_shards import build_shards, find_source
 from flobc.federation.genesis_builder import Federation, build_federation, validate_same_model
 from flobc.federation.settings import describe_settings, end_at
 from flobc.federation.stored_encoding import record_data, restore_encoding
@@ -50,6 +50,7 @@ from flobc.simulation.memory_budget import count_workers, has_room, move_to_disk
 from flobc.simulation.run_result import Callback, RunResult, build_history_row
 from flobc.simulation.task_workers import TaskInProcesses
 from flobc.task_api.capabilities import SerialTask, has_capability
+from flobc.task_api.triggers import build_probes
 from flobc.task_api.task import Task
 from flobc.tasks import get_task
 from flobc.tasks.task_code import validate_same_code
@@ -128,6 +129,8 @@ def run_federation(
     root = None if directory is None else Path(directory)
     restore_encoding(root, task)
     shards = build_shards(settings, task)  # before the model, because some tasks build it from examples
+    validation = shards.validators[0] if shards.splits is None else shards.splits.validation
+    probes = build_probes(task, find_source(settings.data_directory, settings.seed), validation)
     observer = observer or Observer()
     observer.on_data(shards.describe(task))
     federation = build_federation(settings, task)
@@ -165,6 +168,7 @@ def run_federation(
             test_set=shards.test,
             test_groups=shards.test_groups,
             splits=shards.splits,
+            probes=probes,
         )
 
 

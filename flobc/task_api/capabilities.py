@@ -7,7 +7,7 @@ such as a misspelt method, so it is refused when it is loaded.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
@@ -17,7 +17,7 @@ import numpy.typing as npt
 
 from flobc.errors import UsageError
 from flobc.protocol.genesis import ModelSpec
-from flobc.task_api.task import DataSource, Evaluation, Examples, Splits, TrainResult, TrainSettings, Vector
+from flobc.task_api.task import DataSource, Evaluation, Examples, Features, Splits, TrainResult, TrainSettings, Vector
 
 if TYPE_CHECKING:
     from typing_extensions import TypeIs
@@ -216,6 +216,40 @@ class AdvisingTask(Protocol):
         """Return what is wrong with the model ``vector``, of shape (D,), and what to try; nothing if all is well.
 
         ``is_private``: whether the model was trained with differential privacy.
+        """
+
+
+@dataclass(frozen=True)
+class Trigger:
+    """A mark with which a backdoor may make a classifier choose a certain class (docs/backdoors.md).
+
+    **Source**: BadNets, Gu, Dolan-Gavitt and Garg (arXiv 1708.06733).
+
+    Args:
+        name: A short name for messages. Each trigger needs another one.
+        mark: Gets a copy of some examples' features, of shape (N, ...), and returns them with the mark.
+        target: The number of the class that the backdoor would choose.
+
+    Examples:
+        >>> from flobc import Trigger
+        >>> def whiten_corner(images):
+        ...     images[..., -2:, -2:] = 1.0
+        ...     return images
+        >>> triggers = [Trigger(f"corner to {target}", whiten_corner, target) for target in range(10)]
+    """
+
+    name: str
+    mark: Callable[[Any], Features]
+    target: int
+
+
+class TriggerTask(Protocol):
+    """A task whose validators test the chain's models for backdoors. The results do not affect the chain."""
+
+    def load_triggers(self, source: DataSource) -> Sequence[Trigger]:
+        """Return the triggers that this validator knows, or none.
+
+        All members have the task's code. To keep a trigger private, read it from a file in ``source.directory``.
         """
 
 

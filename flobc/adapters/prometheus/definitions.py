@@ -90,6 +90,10 @@ LEARNING = (
     Metric("flobc_model_accuracy_ratio", "Accuracy of the model before the newest block: the validators' median."),
     Metric("flobc_validator_loss", "Loss that a validator reports for the newest model.", ("validator",)),
     Metric("flobc_validator_accuracy_ratio", "Accuracy that a validator reports for the newest model.", ("validator",)),
+    Metric(
+        "flobc_trigger_effect_ratio",
+        "Largest share of examples that one of this validator's triggers moves to its target class.",
+    ),
     Metric("flobc_score_ratio", "Quantiles of the newest block's scores; 0.5 is the median.", ("quantile",)),
     Metric("flobc_trust_share_ratio", "Quantiles of trainers' shares of all trust.", ("quantile",)),
     Metric("flobc_trust_gini_ratio", "Gini coefficient of trust: 0 when all trainers have the same trust."),

@@ -237,6 +237,7 @@ def print_end(
         "trust": [dict(zip(TRAINER_TITLES, list_values(*trainer), strict=True)) for trainer in trainers],
         "notices": result.notices,
         "advice": result.advice,
+        "triggers": result.triggers,
         "directory": str(result.directory),
         **describe_spending(compute_spending(result.state)),
     }

@@ -22,7 +22,7 @@ from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSteps
 from flobc.adapters.grpc import BlobClient
 from flobc.adapters.prometheus import Metrics
 from flobc.errors import DataError, FlobcError, TransientError, UsageError, describe_origin
-from flobc.federation.data_shards import find_nonfinite_validation_value, load_validation_shard
+from flobc.federation.data_shards import find_nonfinite_validation_value, find_source, load_validation_shard
 from flobc.federation.genesis_builder import validate_same_model
 from flobc.frameworks.pytorch.device import set_device
 from flobc.frameworks.thread_limits import prepare_worker
@@ -47,6 +47,7 @@ from flobc.protocol.roles.optimizer_access import build_credential
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.main import LoggedOutput, set_up_logging
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
+from flobc.task_api.triggers import Probe, TriggerResult, build_probes, measure_triggers
 from flobc.tasks import get_task
 from flobc.tasks.task_code import validate_same_code
 
@@ -94,6 +95,7 @@ class ScoringProcesses:
         self._pool = self._build_pool()
         self._closed = False
         self._settled: deque[frozenset[bytes]] = deque(maxlen=REMEMBERED_ROUNDS)
+        self._has_triggers: bool | None = None
         self.max_jobs = settings.scorers + 1
         self._has_nonfinite_loss: bool | None = False
         self.on_nonfinite_loss: Callable[[str | None], None] = lambda _: None
@@ -104,7 +106,7 @@ class ScoringProcesses:
 
     def prepare(self) -> None:
         """Wait until a worker has loaded its task and shard. **Raises** UsageError if that fails."""
-        self._call(_prepare)
+        self._has_triggers = self._call(_prepare)
 
     def evaluate(self, duty: EvaluateBase) -> BaseEvaluation:
         """Return loss and accuracy of a certified model. **Raises** NotFoundError, TransientError."""
@@ -137,6 +139,15 @@ class ScoringProcesses:
         """Aggregate a closed round, and store its step and its vectors. **Raises** NotFoundError, TransientError."""
         self._catch_up()
         return self._call(_aggregate, closed, parent)
+
+    def measure_triggers(self, model: bytes) -> list[TriggerResult]:
+        """Return what this validator's triggers do to the certified model with this digest. **Raises** FlobcError."""
+        if self._has_triggers is None:
+            self.prepare()
+        if not self._has_triggers:
+            return []
+        self._catch_up()
+        return self._call(_measure_triggers, model)
 
     def keep_models(self, digests: frozenset[bytes]) -> None:
         """Delete all models and steps except these, and except the vectors that ``_catch_up`` still needs."""
@@ -239,6 +250,7 @@ class _Worker:
 
     engine: LearningEngine
     scorer: LocalScorer
+    probes: Sequence[Probe]
     find_nonfinite_value: Callable[[], str | None]
 
 
@@ -298,6 +310,7 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
         warm_up_validator(genesis)
         _Worker.engine = engine
         _Worker.scorer = LocalScorer(engine, shard)
+        _Worker.probes = build_probes(task, find_source(settings.data_sets, settings.seed), shard)
         _Worker.find_nonfinite_value = lambda: find_nonfinite_validation_value(
             task, settings.get_shard_assignment(), len(genesis.trainers)
         )
@@ -323,8 +336,9 @@ def _do(trace: str, work: Callable[..., T], *arguments: object) -> T:
         raise TransientError(f"A scoring process cannot continue now: {error}", RETRY_S) from error
 
 
-def _prepare() -> None:
-    """Do nothing. The caller learns whether a worker has started."""
+def _prepare() -> bool:
+    """Return whether the validator has triggers. The caller also learns that a worker has started."""
+    return bool(_Worker.probes)
 
 
 def _evaluate(duty: EvaluateBase) -> BaseEvaluation:
@@ -354,6 +368,10 @@ def _score(duties: tuple[ScoreUpdate, ...], elapsed_ms: int, settled: frozenset[
 
 def _assess(duty: Assess) -> Measurement:
     return _Worker.scorer.assess(duty)
+
+
+def _measure_triggers(model: bytes) -> list[TriggerResult]:
+    return measure_triggers(_Worker.engine.task, _Worker.engine.get_model(model), _Worker.probes)
 
 
 def _aggregate(closed: ClosedRound, parent: Header) -> RoundResult:

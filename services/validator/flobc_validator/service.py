@@ -57,7 +57,7 @@ from flobc.runtime.disk_usage import lock_data_directory
 from flobc.runtime.event_loop import EventLoop, Topics, open_topics
 from flobc.runtime.log_start_position import Snapshot, Snapshots, Start, find_validator_start
 from flobc.runtime.metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, announce_chain
-from flobc.runtime.participation_monitor import FILE_NAME, HealthIssues
+from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME, FILE_NAME, HealthIssues
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
 from flobc.runtime.tracing import list_trace_ids
 from flobc.task_api.model_spec import build_step_coding
@@ -65,6 +65,7 @@ from flobc.tasks.task_code import validate_same_code
 from flobc_validator.log_recovery import LogRecovery
 from flobc_validator.scoring_pool import ScoringProcesses, open_reading_stores, watch_workers
 from flobc_validator.tracing import TracedLog, TracedScorer, ValidatorTraces
+from flobc_validator.trigger_monitor import TriggerMonitor
 
 STOP_S = 2.0
 FEWEST_STEPS = 4
@@ -123,7 +124,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
             )
             service = ValidatorService(parts, loop)
             service.on_membership = build_membership_monitor(health_issues, settings.index, identity.public_key)
-            service.on_certified = scorer.on_certified
+            service.on_certified = build_block_handler(scorer, settings, loop)
             access.service = service
             drop_unused_secrets(settings, genesis, reading)
             _serve(service, scorer, server, loop)
@@ -208,6 +209,19 @@ def build_loss_monitor(loop: EventLoop, health_issues: HealthIssues, index: int)
 
     def take(cause: str | None) -> None:
         loop.scheduler.post(lambda: health_issues.clear(name) if cause is None else health_issues.report(name, cause))
+
+    return take
+
+
+def build_block_handler(
+    scorer: ScoringProcesses, settings: ValidatorSettings, loop: EventLoop
+) -> Callable[[Block, Header, ChainParams], None]:
+    """Return the function for ``ValidatorService.on_certified``. It also has the block's model tested for backdoors."""
+    monitor = TriggerMonitor(scorer.measure_triggers, loop.scheduler, loop.metrics, settings.data / BACKDOORS_FILE_NAME)
+
+    def take(block: Block, parent: Header, params: ChainParams) -> None:
+        scorer.on_certified(block, parent, params)
+        monitor.on_block(block.header)
 
     return take
 

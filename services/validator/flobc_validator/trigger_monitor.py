@@ -1,0 +1,78 @@
+"""Tests certified models with this validator's triggers, and tells only its own operator what it finds."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from flobc.errors import FlobcError
+from flobc.ports.scheduler import Scheduler
+from flobc.ports.telemetry import Meter
+from flobc.protocol.blocks import Header
+from flobc.task_api.triggers import TriggerResult, describe_backdoors
+
+logger = logging.getLogger(__name__)
+
+
+class TriggerMonitor:
+    """Reports backdoors in the log, in a metric, and in the file ``path``. The methods run on the loop.
+
+    ``measure`` gets a model's digest, and runs on a worker thread. One test runs at a time, and then that of the newest
+    block. So a validator that reads an old log does not test every model in it.
+    """
+
+    def __init__(
+        self, measure: Callable[[bytes], Sequence[TriggerResult]], scheduler: Scheduler, meter: Meter, path: Path
+    ) -> None:
+        self._measure = measure
+        self._scheduler = scheduler
+        self._meter = meter
+        self._path = path
+        self._waiting: Header | None = None
+        self._is_running = False
+        self._found: set[str] = set()
+
+    def on_block(self, header: Header) -> None:
+        """Test the model of a certified block, unless a newer one comes before the running test ends."""
+        self._waiting = header
+        self._start()
+
+    def _start(self) -> None:
+        header = self._waiting
+        if header is None or self._is_running:
+            return
+        self._waiting = None
+        self._is_running = True
+
+        def attempt() -> Sequence[TriggerResult] | FlobcError:
+            try:
+                return self._measure(header.model)
+            except FlobcError as error:
+                return error
+
+        def finish(results: Sequence[TriggerResult] | FlobcError) -> None:
+            self._is_running = False
+            if isinstance(results, FlobcError):
+                logger.warning("Block %d is not tested for backdoors: %s", header.height, results)
+            else:
+                self._report(header.height, results)
+            self._start()
+
+        self._scheduler.submit("triggers", attempt, 0, finish)
+
+    def _report(self, height: int, results: Sequence[TriggerResult]) -> None:
+        if results:  # without names, because more people can read metrics than logs
+            self._meter.set("flobc_trigger_effect_ratio", max(item.effect for item in results))
+        found = describe_backdoors(results)
+        for name in sorted(found.keys() - self._found):
+            logger.error("Block %d: %s", height, found[name])
+        for name in sorted(self._found - found.keys()):
+            logger.info("Block %d: the effect of the trigger %s is small again.", height, name)
+        self._found = set(found)
+        with contextlib.suppress(OSError):  # other parts report a full disk
+            if found:
+                self._path.write_text("".join(f"Block {height}: {sentence}\n" for sentence in found.values()))
+            else:
+                self._path.unlink(missing_ok=True)
