@@ -2,11 +2,12 @@
 
 **Theory of operation.** ``apply_rule`` takes the model (float32[D]) and the decoded updates. Each update has an integer
 weight, a discount and a norm. Updates of weight 0 are dropped, and the rule with the given name is called. There are
-three kinds of rules:
+four kinds of rules:
 
 - ``weighted_mean``, ``median`` and ``trimmed_mean`` compute each coordinate separately (``weighted_mean.py``,
   ``order_statistics.py``).
 - ``norm_clip`` limits the length of the updates and takes the mean.
+- ``excess_filter`` leaves out the updates that look most like backdoors (``excess.py``), and takes the mean.
 - All other rules compare whole updates by their inner products (``distance_based_rules.py``). They derive new weights
   from the inner products, and then take the mean.
 
@@ -36,6 +37,7 @@ from flobc.numerics.distance_based_rules import (
     inner_products,
     squared_distances,
 )
+from flobc.numerics.excess import compute_excess
 from flobc.numerics.flat_vectors import DISCOUNT_ONE, WEIGHT_ONE, Layout, UpdateRows, Updates, check_weights, tabulate
 from flobc.numerics.numba_support import Float32s, Float64s
 from flobc.numerics.order_statistics import median_of_rows, trimmed_mean_of_rows
@@ -59,7 +61,7 @@ class RuleSpec:
     trim_ppm: int = 100_000
     """``trimmed_mean``: share of the weight to cut off at the low end, and again at the high end, in millionths."""
     byzantine: int = 1
-    """``krum``, ``multi_krum``: the expected number of malicious updates (f)."""
+    """``krum``, ``multi_krum``, ``excess_filter``: the expected number of malicious updates (f)."""
     selected: int = 0
     """``multi_krum``: how many updates to average (m). 0 means the number of updates minus ``byzantine``."""
     plugin: Callable[[Float32s, Float64s], Float32s | None] | None = None
@@ -95,7 +97,7 @@ def minimum_updates(rule: RuleSpec) -> int:
 
 _Ties = Sequence[tuple[bytes, int]]
 """The digest and the position of each row's update. They decide between updates that a rule finds equal."""
-_Reweigh = Callable[[RuleSpec, Gram, Sequence[int], _Ties], list[int]]
+_Reweigh = Callable[[RuleSpec, UpdateRows, Sequence[int], _Ties], list[int]]
 _Combine = Callable[[RuleSpec, Float32s, UpdateRows, _Ties], Float32s | None]
 
 
@@ -105,7 +107,7 @@ class _Steps:
 
     - ``minimum``: returns how many updates the rule needs.
     - ``clips``: whether all updates are shortened to their median norm.
-    - ``reweigh``: returns new weights from the inner products of the updates.
+    - ``reweigh``: returns new weights from the updates and their norms.
     - ``combine``: returns the model plus the aggregate, or None if there are too few updates after all.
     - ``treatment``: what a block says about an update that took part, if not "used" or "shortened".
     """
@@ -167,8 +169,7 @@ def apply_rule(
     steps = _get_steps(mixture.name)
     ties = [(keys[at] if keys else b"", at) for at in rows.positions]
     if steps.reweigh is not None:
-        products = inner_products(rows, max(norms[at] for at in rows.positions))
-        mixture = _reweigh(mixture, rows, steps.reweigh(rule, products, rows.weights.tolist(), ties))
+        mixture = _reweigh(mixture, rows, steps.reweigh(rule, rows, [norms[at] for at in rows.positions], ties))
         rows = arrange(rows.source, mixture.weights, mixture.discounts)
     result = steps.combine(rule, model, rows, ties)
     if result is None:
@@ -188,7 +189,7 @@ def are_shares_possible(
 ) -> bool:
     """Return whether ``apply_rule`` can report ``shares`` for some updates with these norms (AGG-33).
 
-    The arguments determine all shares, unless the rule compares the updates' distances. No plug-in is called.
+    The arguments determine all shares, unless the rule compares the updates. No plug-in is called.
     """
     if rule.plugin is not None and shares.rule_used == CLIPPED_MEAN:
         rule = RuleSpec(CLIPPED_MEAN)
@@ -204,7 +205,7 @@ def are_shares_possible(
         if not is_kept and (value or treatment != ("left_out" if is_given else before)):
             return False
         selected += is_kept
-    if steps.reweigh is _weigh_by_krum and selected != _count_selected(rule, mixture.weights):
+    if steps.reweigh in (_weigh_by_krum, _weigh_by_excess) and selected != _count_selected(rule, mixture.weights):
         return False
     return shares.rule_used == mixture.name and sum(shares.values) <= sum(mixture.weights)
 
@@ -273,22 +274,31 @@ def _reweigh(mixture: _Mixture, rows: UpdateRows, new_weights: Sequence[int]) ->
 
 
 def _count_selected(rule: RuleSpec, weights: Sequence[int]) -> int:
-    return 1 if rule.name == "krum" else rule.selected or _count_positive(weights) - rule.byzantine
+    if rule.name == "multi_krum" and rule.selected:
+        return rule.selected
+    return 1 if rule.name == "krum" else _count_positive(weights) - rule.byzantine
 
 
-def _weigh_by_krum(rule: RuleSpec, products: Gram, weights: Sequence[int], ties: _Ties) -> list[int]:
-    """Return new weights, which are positive only for the updates with the lowest Krum scores (AGG-24).
+def _weigh_by_krum(rule: RuleSpec, rows: UpdateRows, norms: Sequence[int], ties: _Ties) -> list[int]:
+    """Return new weights, which are positive only for the updates with the lowest Krum scores (AGG-24)."""
+    neighbours = len(norms) - rule.byzantine - 2
+    distances = squared_distances(inner_products(rows, max(norms)))
+    scores = [sum(sorted(own[:row] + own[row + 1 :])[:neighbours]) for row, own in enumerate(distances)]
+    return _select_lowest(rule, scores, rows.weights.tolist(), ties)
+
+
+def _weigh_by_excess(rule: RuleSpec, rows: UpdateRows, norms: Sequence[int], ties: _Ties) -> list[int]:
+    """Return new weights, which are 0 for the updates with the greatest excess (AGG-37)."""
+    return _select_lowest(rule, compute_excess(rows, norms, rule.byzantine), rows.weights.tolist(), ties)
+
+
+def _select_lowest(rule: RuleSpec, scores: Sequence[int], weights: Sequence[int], ties: _Ties) -> list[int]:
+    """Return new weights, which are positive only for the updates with the lowest scores.
 
     On a tie, the update with the greater weight comes first, then the update with the lesser item in ``ties``.
     """
-    neighbours = len(weights) - rule.byzantine - 2
-    distances = squared_distances(products)
-
-    def order(row: int) -> tuple[int, int, tuple[bytes, int]]:
-        others = sorted(distances[row][:row] + distances[row][row + 1 :])
-        return sum(others[:neighbours]), -weights[row], ties[row]
-
-    selected = set(sorted(range(len(weights)), key=order)[: _count_selected(rule, weights)])
+    order = sorted(range(len(weights)), key=lambda row: (scores[row], -weights[row], ties[row]))
+    selected = set(order[: _count_selected(rule, weights)])
     # The selected updates get the total weight of all. Otherwise selecting few of many would shrink the step.
     mass = sum(weights)
     selected_mass = sum(weights[row] for row in selected)
@@ -298,10 +308,11 @@ def _weigh_by_krum(rule: RuleSpec, products: Gram, weights: Sequence[int], ties:
 def _move_to_center(find_shares: Callable[[Gram, Sequence[int]], list[int]]) -> _Steps:
     """Return the steps of a rule that moves the model towards a center of the updates (AGG-27, AGG-28)."""
 
-    def reweigh(_rule: RuleSpec, products: Gram, weights: Sequence[int], _ties: _Ties) -> list[int]:
+    def reweigh(_rule: RuleSpec, rows: UpdateRows, norms: Sequence[int], _ties: _Ties) -> list[int]:
+        shares = find_shares(inner_products(rows, max(norms)), rows.weights.tolist())
         # The shares in the center are multiplied by the total weight, so that few updates move the model by less.
-        mass = sum(weights)
-        return [share * mass // WEIGHT_ONE for share in find_shares(products, weights)]
+        mass = rows.mass
+        return [share * mass // WEIGHT_ONE for share in shares]
 
     return _Steps(lambda _: 3, reweigh=reweigh, treatment="reweighted")
 
@@ -334,6 +345,7 @@ _RULES = {
     "geometric_median": _move_to_center(find_geometric_median),
     "centered_clipping": _move_to_center(clip_to_center),
     "norm_clip": _Steps(lambda _: 1, clips=True),
+    "excess_filter": _Steps(lambda rule: 2 * rule.byzantine + 1, reweigh=_weigh_by_excess),
 }
 RULE_NAMES = tuple(_RULES)
 _PLUGIN = _Steps(lambda _: 1, combine=_ask_plugin, treatment="undisclosed")

@@ -214,6 +214,11 @@ def validate_codec(params: ChainParams) -> None:
     if params.codec == AUTO:
         raise UsageError("A chain must name its codec; leave out --codec auto, which only a new chain can choose.")
     rule = params.aggregation.rule
+    if params.codec in ("sign", "sparse") and rule == "excess_filter":
+        raise UsageError(
+            f"The aggregator {rule} does not work with the codec {params.codec}, which does not keep the magnitude of "
+            "each coordinate; choose multi_krum, or start the chain with --codec int16."
+        )
     if params.codec == "sparse" and rule in COORDINATE_RULES:
         raise UsageError(
             f"The aggregator {rule} does not work with the codec sparse, because most updates are 0 at each "

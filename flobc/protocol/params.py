@@ -26,9 +26,10 @@ RULES = (
     "geometric_median",
     "centered_clipping",
     "norm_clip",
+    "excess_filter",
 )
-COORDINATE_RULES = ("median", "trimmed_mean")
-"""The rules that choose among the updates for each coordinate. They need dense updates (AGG-19)."""
+COORDINATE_RULES = ("median", "trimmed_mean", "excess_filter")
+"""The rules that compare the updates at each coordinate. They need dense updates (AGG-19)."""
 AUTO: Any = "auto"
 """Stands for a codec in a run's settings until the model's size is known. No genesis contains it."""
 OPTIMIZERS = ("none", "momentum", "nesterov", "adam", "yogi")
@@ -137,10 +138,10 @@ class AggregationParams:
     )
     byzantine_ppm: U32 = declare(
         300_000,
-        "share of the updates that krum and multi_krum assume to be bad",
+        "share of the updates that krum, multi_krum and excess_filter assume to be bad",
         name="aggregator.byzantine",
         maximum=PPM,
-        read_if=(when("aggregator", "krum", "multi_krum"),),
+        read_if=(when("aggregator", "krum", "multi_krum", "excess_filter"),),
     )
     trim_ppm: U32 = declare(
         200_000,

@@ -48,3 +48,7 @@ agreed_sizes:
   training: {batch_size: 2, learning_rate: 0.002}
   data: {partition: "quantity:0.5"}
   attacks: {trainers: ["scaling:factor=30@29%"]}
+backdoor:
+  run: {trainers: 7, validators: 1, rounds: 3, sync: bsp, aggregator: excess_filter, codec: int16}
+  data: {partition: "quantity:2"}
+  attacks: {trainers: ["backdoor:size=1,value=8@29%"]}

@@ -26,7 +26,7 @@ KIB = 1024
         (rule, codec)
         for rule in RULE_NAMES
         for codec in CODEC_NAMES
-        if codec != "sparse" or rule not in COORDINATE_RULES
+        if (codec != "sparse" or rule not in COORDINATE_RULES) and (rule, codec) != ("excess_filter", "sign")
     ],
 )
 def test_every_rule_with_every_codec(rule: str, codec: str) -> None:

@@ -176,6 +176,23 @@ def test_krum_selects_by_the_definition(given_round, byzantine, selected):
     assert get_selected(result) == tuple(sorted(taking[i] for i in chosen))
 
 
+@given(rounds(minimum=3), st.integers(0, 2))
+def test_the_excess_filter_is_the_definition(given_round, byzantine):
+    """AGG-26, AGG-37."""
+    _, updates, weights, _, keys, layout = given_round
+    result = run(RuleSpec("excess_filter", byzantine=byzantine), given_round)
+    taking = find_taking(given_round)
+    if len(taking) <= 2 * byzantine:
+        assert result.shares.rule_used == CLIPPED_MEAN
+        return
+    norms = measure_norms([as_array(update) for update in updates], layout)
+    scores = reference.excesses([updates[i][: layout.trained] for i in taking], [norms[i] for i in taking], byzantine)
+    order = sorted(taking, key=lambda i: (scores[taking.index(i)], -weights[i], keys[i]))
+    chosen = order[: len(taking) - byzantine]
+    mass, kept = (sum(weights[i] for i in some) for some in (taking, chosen))
+    assert result.model.tolist() == expected_mean(given_round, chosen, [weights[i] * mass // kept for i in chosen])
+
+
 @pytest.mark.parametrize(
     ("name", "shares_of"),
     [
@@ -214,12 +231,13 @@ def test_the_stated_share_is_the_real_share(name, given_round, data):
     assert are_shares_possible(rule, result.shares, weights=weights, discounts=discounts, norms=norms, clips=clips)
     real = result.model[:count].astype(np.float64) / marks * 2**20
     assert np.abs(real - np.array(result.shares.values) - 0.5).max() <= 0.6  # stated shares are rounded down
+    selects = name in ("krum", "multi_krum", "excess_filter")
     for at, treatment in enumerate(result.shares.treatments):
         assert (treatment == "unused") == (weights[at] == 0)
         if treatment in ("unused", "left_out", "too_long"):
             assert real[at] == 0
         if treatment == "shortened":
-            weight = sum(weights) if name in ("krum", "multi_krum") else weights[at]  # it gets the others' weight
+            weight = sum(weights) if selects else weights[at]  # it gets the others' weight
             assert real[at] < weight * discounts[at] / 65536
 
 

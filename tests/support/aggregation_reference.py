@@ -140,3 +140,15 @@ def centered_clipping_shares(updates: list[list[int]], weights: list[int]) -> li
         left = 65536 * mass - sum(w * s for w, s in zip(weights, scales, strict=True))
         shares = [(c * left + ONE * w * s) // (65536 * mass) for c, w, s in zip(shares, weights, scales, strict=True)]
     return shares
+
+
+def excesses(updates: list[list[float]], norms: list[int], byzantine: int) -> list[int]:
+    """AGG-37, from the trained coordinates."""
+    offset = 2**22 // isqrt(len(updates[0]))
+    totals = [0] * len(updates)
+    for column in zip(*updates, strict=True):
+        sizes = [round(abs(value) * (2**49 / norm)) if norm else 0 for value, norm in zip(column, norms, strict=True)]
+        usual = sorted(sizes, reverse=True)[byzantine]
+        for at, size in enumerate(sizes):
+            totals[at] += max(0, size - 2 * usual) ** 2 // (usual + offset)
+    return totals

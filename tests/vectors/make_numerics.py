@@ -88,6 +88,7 @@ RULES = [
     {"name": "geometric_median"},
     {"name": "centered_clipping"},
     {"name": "norm_clip"},
+    {"name": "excess_filter", "byzantine": 1},
 ]
 
 

@@ -18,7 +18,10 @@ from tests.support.chart import CHART, ROOT
 from tests.support.metric_names import find_names, find_unknown_names
 from tests.support.prometheus import run_promtool
 
-ELSEWHERE = {"flobc_build_info": "the boards' variables ask for it"}
+ELSEWHERE = {
+    "flobc_build_info": "the boards' variables ask for it",
+    "flobc_trigger_effect_ratio": "it is for one validator's operator, and all members may see the boards",
+}
 """Metrics that no panel and no rule asks for, and why there are such."""
 THRESHOLD = re.compile(r"> (\d+(?:\.\d+)?)$")
 

@@ -140,6 +140,7 @@ def test_median_bears_attackers():
         (RuleSpec("geometric_median"), 3),
         (RuleSpec("centered_clipping"), 3),
         (RuleSpec("norm_clip"), 1),
+        (RuleSpec("excess_filter", byzantine=2), 5),
     ],
 )
 def test_minimum_updates(rule, minimum):

@@ -1,0 +1,76 @@
+"""What the aggregation rules do against a backdoor, and what they cost honest sites (docs/backdoors.md).
+
+    python -m bench.backdoors attacked|honest [SEED ...]
+
+It needs Fashion-MNIST, and prints one line for each run. A run takes about 15 seconds.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+from flobc_benchmarks import rotated, small
+
+from flobc import RunResult, Vector, run
+from flobc.attacks.poisoning import Backdoor
+from flobc.federation.data_shards import build_shards
+
+WHITE = 2.23
+SEEDS = (31, 32, 33)
+OPTIONS = {"trainers": 10, "validators": 4, "learning_rate": 0.1, "batch_size": 50, "encryption": False, "workers": 1}
+ATTACKED = (
+    ("weighted_mean", f"backdoor:value={WHITE}@0.2"),
+    ("median", f"backdoor:value={WHITE}@0.2"),
+    ("excess_filter", f"backdoor:value={WHITE}@0.2"),
+    ("excess_filter", f"backdoor:value={WHITE}@0.3"),
+    ("excess_filter", f"bench.backdoors:ClippedBackdoor:value={WHITE}@0.2"),
+)
+
+
+@dataclass(frozen=True)
+class ClippedBackdoor(Backdoor):
+    """A backdoor that hides its largest numbers: it clips a tenth of its coordinates, and restores its length."""
+
+    def poison_update(self, delta: Vector, rng: np.random.Generator, index: int) -> Vector:
+        """Return the clipped update."""
+        limit = np.quantile(np.abs(delta), 0.9)
+        clipped = np.clip(delta, -limit, limit)
+        return (clipped * (np.linalg.norm(delta) / np.linalg.norm(clipped))).astype(np.float32)
+
+
+def describe(result: RunResult) -> str:
+    """Return the success of the mark, the accuracy, and the accuracy at the worst honest site."""
+    task = result.federation.task
+    success = task.evaluate(result.vector, Backdoor(value=WHITE).build_probe(result.test_set)).accuracy
+    sites = build_shards(result.federation.settings, task).measure_sites(task, result.vector) or []
+    worst = min(accuracy for number, accuracy in enumerate(sites) if number not in result.attacks)
+    return f"success {success:.1%}, accuracy {result.test_accuracy:.1%}, worst site {worst:.1%}"
+
+
+def measure_attacked(seed: int) -> None:
+    """Print each rule's result under attack."""
+    for rule, attack in ATTACKED:
+        result = run(task=small, partition="dirichlet:0.5", aggregator=rule, attack=attack, rounds=30, seed=seed, **OPTIONS)
+        print(seed, rule, attack, describe(result), flush=True)
+
+
+def measure_honest(seed: int) -> None:
+    """Print the results without attackers, on sites that differ."""
+    for task, partition in ((small, "dirichlet:0.1"), (small, "label:2"), (rotated, "groups")):
+        for rule in ("weighted_mean", "excess_filter"):
+            result = run(task=task, partition=partition, aggregator=rule, rounds=20, seed=seed, **OPTIONS)
+            print(seed, rule, task.name, partition, describe(result), flush=True)
+
+
+def main(arguments: Sequence[str]) -> None:
+    """Run the part and the seeds that the command line names."""
+    measure = {"attacked": measure_attacked, "honest": measure_honest}[arguments[0]]
+    for seed in [int(text) for text in arguments[1:]] or SEEDS:
+        measure(seed)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])
