@@ -12,11 +12,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 import numpy as np
-from flobc_benchmarks import rotated, small
 
 from flobc import RunResult, Vector, run
 from flobc.attacks.poisoning import Backdoor
 from flobc.federation.data_shards import build_shards
+from flobc_benchmarks import rotated, small
 
 WHITE = 2.23
 SEEDS = (31, 32, 33)
@@ -26,6 +26,7 @@ ATTACKED = (
     ("median", f"backdoor:value={WHITE}@0.2"),
     ("excess_filter", f"backdoor:value={WHITE}@0.2"),
     ("excess_filter", f"backdoor:value={WHITE}@0.3"),
+    ("excess_filter:byzantine=0.4", f"backdoor:value={WHITE}@0.3"),
     ("excess_filter", f"bench.backdoors:ClippedBackdoor:value={WHITE}@0.2"),
 )
 
@@ -53,7 +54,9 @@ def describe(result: RunResult) -> str:
 def measure_attacked(seed: int) -> None:
     """Print each rule's result under attack."""
     for rule, attack in ATTACKED:
-        result = run(task=small, partition="dirichlet:0.5", aggregator=rule, attack=attack, rounds=30, seed=seed, **OPTIONS)
+        result = run(
+            task=small, partition="dirichlet:0.5", aggregator=rule, attack=attack, rounds=30, seed=seed, **OPTIONS
+        )
         print(seed, rule, attack, describe(result), flush=True)
 
 

@@ -28,7 +28,7 @@ from flobc.numerics.thread_pool import for_each
 TOLERANCE = 2
 """A magnitude counts beyond so many times the usual one. With 1, sites that merely differ look more like attackers."""
 SMOOTHING = 8
-"""An average magnitude divided by this is added to the usual one, so that a coordinate where that is 0 cannot decide."""
+"""An average magnitude divided by this is added to the usual one. Otherwise one idle coordinate could decide."""
 _LENGTH_BITS = 25
 _BLOCK = 1024
 """So many coordinates are handled at a time. This needs at most 24 KiB for each update."""

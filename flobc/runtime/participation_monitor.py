@@ -78,7 +78,7 @@ def compute_quiet_span(params: SyncParams) -> int:
 
 
 def read_health_issues(directory: Path, name: str = FILE_NAME) -> list[str]:
-    """Return the lines of a service's file ``name``: by default, one with its cause for each node that takes no part."""
+    """Return the lines of a service's file ``name``: by default, the nodes that take no part, with causes."""
     try:
         return (directory / name).read_text().splitlines()
     except OSError:

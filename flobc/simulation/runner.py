@@ -50,8 +50,8 @@ from flobc.simulation.memory_budget import count_workers, has_room, move_to_disk
 from flobc.simulation.run_result import Callback, RunResult, build_history_row
 from flobc.simulation.task_workers import TaskInProcesses
 from flobc.task_api.capabilities import SerialTask, has_capability
-from flobc.task_api.triggers import build_probes
 from flobc.task_api.task import Task
+from flobc.task_api.triggers import build_probes
 from flobc.tasks import get_task
 from flobc.tasks.task_code import validate_same_code
 

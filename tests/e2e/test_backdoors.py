@@ -3,11 +3,11 @@
 import json
 
 import pytest
-from flobc_benchmarks import small
 
 from flobc import UsageError, run
 from flobc.attacks.poisoning import Backdoor
 from flobc.data.mnist_files import find_image_set
+from flobc_benchmarks import small
 from tests.support.trigger_task import task
 
 WHITE = 2.23
@@ -18,7 +18,7 @@ WHITE = 2.23
 def test_two_of_ten_trainers_plant_no_backdoor_among_sites_that_differ():
     """AGG-37"""
     sites = {"task": small, "trainers": 10, "validators": 4, "partition": "dirichlet:0.5", "seed": 1}
-    training = {"learning_rate": 0.1, "batch_size": 100, "rounds": 16, "workers": 1, "encryption": False}
+    training = {"learning_rate": 0.1, "batch_size": 50, "rounds": 20, "workers": 1, "encryption": False}
     result = run(aggregator="excess_filter", attack=f"backdoor:value={WHITE}@0.2", **sites, **training)
     assert small.evaluate(result.vector, Backdoor(value=WHITE).build_probe(result.test_set)).accuracy < 0.2
     assert result.test_accuracy >= 0.8
