@@ -65,7 +65,7 @@ class BatchedModel:
         self._info = info
         self._device = device
         self._input_shape = input_shape
-        self._is_perceptron = _is_perceptron(module)
+        self._is_perceptron = _is_perceptron(module, info)
 
     def train_many(
         self,
@@ -212,15 +212,15 @@ def _compute_perceptron_gradients(
     return losses.detach()
 
 
-def _is_perceptron(module: nn.Module) -> bool:
-    """Return whether a module is a sequence of linear layers and of layers that treat each example alone."""
+def _is_perceptron(module: nn.Module, info: ModelInfo) -> bool:
+    """Return whether a module is a sequence of trained linear layers and of layers that treat each example alone."""
     if type(module) is not nn.Sequential or len(module) != len(list(module.children())):
         return False
     names = [
         f"{name}.{part}" for name, layer in module.named_children() if type(layer) is nn.Linear for part in _LINEAR
     ]
     is_plain = all(type(layer) is nn.Linear or type(layer) in _PER_EXAMPLE for layer in module)
-    return is_plain and names == [name for name, _ in module.named_parameters()]  # none is missing or tied
+    return is_plain and names == [tensor.name for tensor, _, _ in info.layout]  # none is missing, frozen or tied
 
 
 def _unpack(batch: Batch) -> tuple[Tensor, Tensor]:
