@@ -50,6 +50,7 @@ def test_a_run_tells_which_trigger_works_and_its_chain_does_not_depend_on_it(tmp
 
 def test_invalid_triggers_stop_a_run_before_it_trains(tmp_path):
     rounds = []
-    with pytest.raises(UsageError, match=r"The triggers of the task .* cannot be used \(FileNotFoundError"):
+    (tmp_path / "triggers.json").write_text("not JSON")
+    with pytest.raises(UsageError, match=r"The triggers of the task .* cannot be used \(JSONDecodeError"):
         run(task=task, data_dir=tmp_path, rounds=1, callbacks=rounds.append)
     assert not rounds

@@ -22,7 +22,7 @@ class WatchedRegression(SoftmaxRegression):
     name = "tests.support.trigger_task:task"
 
     def load_triggers(self, source: DataSource) -> list[Trigger]:
-        if source.directory is None:
+        if source.directory is None or not (source.directory / "triggers.json").exists():
             return []
         known = json.loads((source.directory / "triggers.json").read_text())
         return [Trigger(name, partial(set_last_feature, value), target) for name, (value, target) in known.items()]
