@@ -5,6 +5,7 @@ question: >
   Do the default rules learn as well as federated averaging (FedAvg), overall and at the worst site? Does that also hold if
   the four validators differ?
 seeds: 3
+first_seed: 41  # the rules were tuned with lower ones
 notes:
   - >
     The data is Fashion-MNIST at 14x14 pixels: 20,000 images for trainers, 2,000 for validators and 10,000 for the test. The

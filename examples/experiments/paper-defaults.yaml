@@ -4,6 +4,7 @@ question: >
   The experiments decentralised-vs-centralised, ratio, reward-penalty and sync use the paper's rules and equal trainers. Do
   their answers hold if updates are judged together, the server has momentum, and the trainers' labels differ?
 seeds: 3
+first_seed: 41  # the rules were tuned with lower ones
 notes:
   - >
     The task is that of the experiment heterogeneity, with the partition dirichlet:0.5 and 20 rounds. Both sides of the

@@ -4,6 +4,7 @@ question: >
   Three of ten trainers attack. How close do the default rules stay to what the seven honest trainers reach alone? What changes
   if one of the four validators helps the attackers? And how often does the backdoor of a single attacker succeed?
 seeds: 3
+first_seed: 41  # the rules were tuned with lower ones
 notes:
   - >
     The task is that of the experiment heterogeneity. "honest-alone" has the same rules, but the three attackers publish

@@ -171,6 +171,8 @@ class Experiment(FileModel):
     question: Prose
     notes: tuple[Prose, ...] = ()
     seeds: Annotated[int, parsed(whole(1, MAX_SEEDS))] = 5
+    first_seed: Annotated[int, parsed(whole(0, 2**31))] = 1
+    """A report can so use other seeds than those with which its rules were tuned."""
     simulation: ScenarioPart | None = None
     quick: ScenarioPart | None = None
     """Changes that ``--quick`` makes to every simulation."""

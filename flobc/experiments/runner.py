@@ -167,12 +167,13 @@ def choose_trials(trials: Sequence[Trial], only: str | None) -> list[Trial]:
 
 def describe_seeds(experiment_file: ExperimentFile, overrides: Overrides) -> str:
     """Return a description of the seeds."""
+    first = experiment_file.experiment.first_seed
     counts = {
         part.name: count_seeds(experiment_file.experiment, part, overrides) for part in experiment_file.experiment.parts
     }
     if len(set(counts.values())) == 1:
-        return f"seeds 1 to {next(iter(counts.values()))}"
-    return "seeds from 1 on: " + ", ".join(f"{count} for {name}" for name, count in counts.items())
+        return f"seeds {first} to {first + next(iter(counts.values())) - 1}"
+    return f"seeds from {first} on: " + ", ".join(f"{count} for {name}" for name, count in counts.items())
 
 
 def build_command(name: str, overrides: Overrides, only: str | None) -> str:

@@ -9,6 +9,7 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 import hashlib
 import itertools
 import json
@@ -22,7 +23,7 @@ from flobc.adapters.filesystem.text_files import load_json, load_json_lines
 from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS
 from flobc.attacks.registry import ATTACKS, compute_attack_digest
 from flobc.chain.run_directory import settings_to_json
-from flobc.config.yaml_loader import SourceFile, build_node, merge, write_node
+from flobc.config.yaml_loader import Node, SourceFile, build_data, build_node, merge, write_node
 from flobc.data.download import SOURCES
 from flobc.data.mnist_files import find_image_set
 from flobc.errors import UsageError
@@ -120,6 +121,13 @@ def _iterate_attacks(part: Part) -> Iterator[tuple[tuple[Point, ...], str | None
             yield points, attack
 
 
+def _refuse_seed(name: str, scenario: Node) -> None:
+    """Raise UsageError if a trial's scenario has a seed, which the experiment's seeds would replace."""
+    source = SourceFile(name)
+    build_data(source, scenario)
+    source.require("run.seed" not in source.lines, "run.seed", "has no effect in an experiment; use first_seed.")
+
+
 def _iterate_trials(name: str, experiment: Experiment, part: Part, overrides: Overrides) -> Iterator[Trial]:
     names = [axis.name for axis in part.axes]
     for points, attack in _iterate_attacks(part):
@@ -130,10 +138,10 @@ def _iterate_trials(name: str, experiment: Experiment, part: Part, overrides: Ov
             pieces += [build_node({"run": {"rounds": _QUICK_ROUNDS}}), experiment.quick]
         if overrides.rounds is not None:
             pieces.append(build_node({"run": {"rounds": overrides.rounds}}))
-        for seed in range(1, count_seeds(experiment, part, overrides) + 1):
-            node = build_node({})
-            for piece in (*pieces, build_node({"run": {"seed": seed}})):
-                node = node if piece is None else merge(node, piece)
+        merged = functools.reduce(merge, filter(None, pieces), build_node({}))
+        _refuse_seed(name, merged)
+        for seed in range(experiment.first_seed, experiment.first_seed + count_seeds(experiment, part, overrides)):
+            node = merge(merged, build_node({"run": {"seed": seed}}))
             centralised, leakage, position = (
                 next((value for point in points if (value := getattr(point, name)) is not None), None)
                 for name in ("centralised", "leakage", "position")

@@ -6,6 +6,7 @@ The experiments in this folder name them as ``flobc_benchmarks:small`` and so on
 ``small``          images of 14x14 pixels and a perceptron 196-64-10, so that a run takes seconds
 ``rotated``        like ``small``, but three of the ten sites store their images rotated by 90 degrees
 ``low_contrast``   like ``small``, but the images of three of the ten sites have half the contrast
+``convolutional``  the data of ``small``, and a convolutional network with BatchNorm
 ``niid_bench``     the model and the training of NIID-Bench, with all 60,000 training images
 =================  ===========================================================================================
 
@@ -111,6 +112,20 @@ def build_lenet() -> nn.Module:
     )
 
 
+def build_small_cnn() -> nn.Module:
+    """Return a convolutional network with running statistics, for (N, 1, 14, 14) images."""
+    return nn.Sequential(
+        nn.Conv2d(1, 8, 3, stride=2, padding=1),  # (N, 8, 7, 7)
+        nn.BatchNorm2d(8),
+        nn.ReLU(),
+        nn.Conv2d(8, 16, 3, stride=2, padding=1),  # (N, 16, 4, 4)
+        nn.BatchNorm2d(16),
+        nn.ReLU(),
+        nn.Flatten(),
+        nn.Linear(256, 10),
+    )
+
+
 def build_sites_task(variant: str, shift: Shift) -> TorchTask:
     """Return a task with halved images from ten sites."""
     settings = TrainSettings(learning_rate=0.05, batch_size=32, epochs=1)
@@ -121,6 +136,12 @@ def build_sites_task(variant: str, shift: Shift) -> TorchTask:
 small = build_sites_task("small", lambda pixels: pixels)
 rotated = build_sites_task("rotated", lambda pixels: np.rot90(pixels, axes=(1, 2)))
 low_contrast = build_sites_task("low-contrast", lambda pixels: pixels / np.float32(2))
+convolutional = TorchTask(
+    f"{DATA_SET}:convolutional",
+    build_small_cnn,
+    partial(load_sites, lambda pixels: pixels),
+    TrainSettings(learning_rate=0.1, batch_size=100, epochs=1),
+)
 niid_bench = TorchTask(
     f"{DATA_SET}:niid-bench",
     build_lenet,

@@ -29,7 +29,7 @@ _VERDICTS = {True: "met", False: "NOT met", None: "open"}
 @command(example="experiment reward-penalty --out results")
 @argument("name", text("a name", metavar="NAME|FILE.yaml"), required=False)
 @option("--out", DIR, "directory for results and report; trials with a result there are not run again")
-@option("--seeds", whole(1, 1_000), "run seeds 1 to N instead of the experiment's own seeds")
+@option("--seeds", whole(1, 1_000), "number of seeds instead of the experiment's own")
 @option("--rounds", PARAMETERS["rounds"].kind, "number of rounds instead of the experiment's own")
 @option(
     "--only",

@@ -95,9 +95,11 @@ class WaysIn:
         self.call("simulate", file, "--dir", root)
 
     def experiment(self, request: Request, root: Path) -> None:
-        axis = {"name": "a", "points": [{"name": "p", "simulation": write_scenario(request)}]}
+        scenario = write_scenario(request)
+        seeds = {"seeds": 1, "first_seed": scenario["run"].pop("seed")}
+        axis = {"name": "a", "points": [{"name": "p", "simulation": scenario}]}
         part = {"name": "part", "title": "t", "axes": [axis], "measures": ["final_accuracy"]}
-        text = yaml.safe_dump({"title": "t", "question": "q", "seeds": 1, "parts": [part]})
+        text = yaml.safe_dump({"title": "t", "question": "q", **seeds, "parts": [part]})
         (trial,) = list_trials("e", read_experiment("e", text).experiment, Overrides())
         flobc.simulate(yaml.safe_load(trial.text), directory=root)
 
@@ -370,9 +372,22 @@ def test_only_resolve_makes_or_changes_settings() -> None:
 def test_invalid_privacy_for_a_centralised_point_which_has_no_noise() -> None:
     axis = {"name": "a", "points": [{"name": "pooled", "centralised": "kept"}]}
     part = {"name": "part", "title": "t", "axes": [axis], "measures": ["final_accuracy"]}
-    file = {"title": "t", "question": "q", "simulation": write_scenario({"dp_epsilon": 1}), "parts": [part]}
+    file = {"title": "t", "question": "q", "simulation": {"run": {"dp_epsilon": 1}}, "parts": [part]}
     with pytest.raises(UsageError, match="pooled is centralised, so it would train without differential privacy"):
         list_trials("e", read_experiment("e", yaml.safe_dump(file)).experiment, Overrides())
+
+
+def test_an_experiment_chooses_its_seeds_with_first_seed_and_refuses_a_seed_that_it_would_replace() -> None:
+    axis = {"name": "a", "points": [{"name": "only"}]}
+    part = {"name": "part", "title": "t", "axes": [axis], "measures": ["final_accuracy"]}
+
+    def list_seeds(**keys: object) -> list[int]:
+        text = yaml.safe_dump({"title": "t", "question": "q", "seeds": 2, "parts": [part], **keys})
+        return [trial.seed for trial in list_trials("e", read_experiment("e", text).experiment, Overrides())]
+
+    assert list_seeds(first_seed=41) == [41, 42]
+    with pytest.raises(UsageError, match=r"run\.seed has no effect in an experiment; use first_seed"):
+        list_seeds(simulation={"run": {"seed": 41}})
 
 
 @pytest.mark.parametrize("preset", ["default", "fedavg"])
