@@ -214,7 +214,7 @@ def find_notices(params: ChainParams, recent: Sequence[BlockSymptoms]) -> list[N
             f"Validators differ: in at least half of the last {len(scored)} rounds, {{}} found updates useful "
             f"that most other validators found harmful (trainers: {', '.join(trainers[:MAX_SHOWN])}{more}). The votes "
             "cannot tell different data from a lie. Updates that only one validator finds useful may undo more of the "
-            f"others' progress as the loss falls, and at most {params.scoring.lone_validator_ppm / PPM:.0%} of it "
+            f"others' progress as the loss falls, up to about {params.scoring.lone_validator_ppm / PPM:.0%} of it "
             "(--lone-validator)."
         )
         notices.append(Notice("validators_differ", "dispute", tuple(sorted({key for key, _ in disputes})), sentences))

@@ -38,14 +38,17 @@ MAX_EVIDENCE = 3 * PPM
 
 It is the same for both signs. Otherwise scores that are mostly noise, as with privacy, would cost trust.
 """
-EXPECTED_GAIN_PPM = 500_000
-"""An update with twice the mean weight should bring this share of the median gain. Otherwise it dilutes the step."""
+MAX_EXPECTED_PPM = 2 * PPM
+"""At most this multiple of the median gain is expected. An update of twice the usual length brings it at a usual score.
+
+Without a limit, a large honest site can lose all its trust in one round.
+"""
 RECENT_ROUNDS = 4
 """The limit for the loss follows the mean over so many rounds. It allows a step back of one and a half rounds."""
 MAX_PASSES = 4
 """Two passes take the initial trust, and a third assesses the model without the attackers. One is left for its step.
 
-This is also the largest backoff, so the shortest step is an eighth of the aggregate.
+This is also the largest backoff, so the shortest step is a 32nd of the aggregate.
 """
 MOMENTUM_RISE_PPM = 50_000
 """A step with momentum may raise the loss by this share. Restarts for smaller rises, which are noise, cost accuracy."""
@@ -103,11 +106,39 @@ def compute_lone_share(params: ScoringParams, initial_loss: int | None, parents:
     return params.lone_validator_ppm * progress**2 // initial_loss**2
 
 
+def compute_expected(
+    weights: Sequence[int], lengths: Sequence[int], usual_length: int, factors: Sequence[int]
+) -> list[int]:
+    """Return the gain that each scored update has to bring, in 1e-6 of the median gain (JOINT-7).
+
+    ``lengths`` and ``usual_length`` have any common unit. ``factors`` are those of agreed sizes, in 1e-6 (AGG-W10).
+
+    A score sees only the part of an update along the reference. The rest raises the loss with the square of its length,
+    or dilutes the step. So more *influence* than usual, which is weight times squared length, must be earned. Nothing
+    is expected of the others: an honest site's gains stay near 0 once the model has enough of its kind of data.
+
+    >>> compute_expected([1, 1, 1], [5, 10, 15], 10, [PPM] * 3)
+    [0, 0, 1250000]
+    """
+    # The usual weight is the weighted mean of the weights, so a crowd of light updates does not lower it.
+    total = sum(weights)
+    usual = sum(weight**2 for weight in weights) * usual_length**2
+    if not usual:
+        return [0] * len(weights)
+    # The square of a factor is the agreed size in medians. It entitles to as many times the weight and squared length.
+    influences = (
+        weight * total * max(length, usual_length) ** 2 * PPM**5 // (usual * factor**4)
+        for weight, length, factor in zip(weights, lengths, factors, strict=True)
+    )
+    return [max(0, min(influence - PPM, MAX_EXPECTED_PPM)) for influence in influences]
+
+
 def compute_evidence(
     scores: Sequence[Sequence[int]],
     *,
     lengths: Sequence[int],
     weights: Sequence[int],
+    expected: Sequence[int],
     is_established: Sequence[bool],
     active: int,
     faulty: int,
@@ -118,35 +149,32 @@ def compute_evidence(
     ``scores`` has one row for each validator. Its columns and the other sequences have one item for each update: its
     norm after discount and clipping in any common unit, its weight, and whether its trainer is established. ``active``
     is the number of established trainers, including those that are active but have no update in this round.
-    ``lone_share`` is from ``compute_lone_share``.
+    ``expected`` is from ``compute_expected``, and ``lone_share`` from ``compute_lone_share``.
 
     Three of four validators find that the last update undoes their training:
 
     >>> scores = [[200_000, 100_000, -50_000]] * 3 + [[0, 0, 1_000_000]]
     >>> shared = {"lengths": [1] * 3, "weights": [1] * 3, "is_established": [True] * 3, "active": 3, "faulty": 1}
-    >>> compute_evidence(scores, lone_share=0, **shared)
+    >>> compute_evidence(scores, expected=[0] * 3, lone_share=0, **shared)
     [2000000, 1000000, -500000]
 
     It undoes a sixth of what the others bring. If a quarter is allowed, the fourth validator protects it:
 
-    >>> compute_evidence(scores, lone_share=250_000, **shared)[2] > 0
+    >>> compute_evidence(scores, expected=[0] * 3, lone_share=250_000, **shared)[2] > 0
     True
     """
     rows = [_compute_gains(own, lengths, is_established, active) for own in scores]
     ranked = [sorted(column, reverse=True) for column in zip(*rows, strict=True)]
     gains = [column[faulty] for column in ranked]
-    # Weight above the mean must be earned, or idle updates with false claims would shorten the step. Nothing is
-    # expected of the others: an honest site's gains stay near 0 once the model has enough of its kind of data.
-    expected = max(0, median_high(itertools.compress(gains, is_established))) * EXPECTED_GAIN_PPM // PPM
-    total = max(1, sum(weights))
-    pairs = list(zip(weights, gains, strict=True))
-    evidence = [gain - expected * max(0, min(weight * len(pairs) - total, total)) // total for weight, gain in pairs]
+    median = max(0, median_high(itertools.compress(gains, is_established)))
+    evidence = [gain - median * share // PPM for gain, share in zip(gains, expected, strict=True)]
 
     lone = [index for index, column in enumerate(ranked) if column[0] >= PPM and column[faulty] < 0]
-    budget = sum(weight * gain for weight, gain in pairs if gain > 0) * lone_share // PPM
+    budget = sum(weight * gain for weight, gain in zip(weights, gains, strict=True) if gain > 0) * lone_share // PPM
     if budget:
-        # Their trust falls while they cost more than the budget, so their weights settle where they cost just that.
-        unused = (budget + sum(weights[index] * gains[index] for index in lone)) * PPM // budget
+        # Their trust falls while they cost more than the budget, so their weights settle where they cost about that.
+        # The steepest evidence keeps the recovery of trust (TRUST-20) from holding them far above it.
+        unused = (budget + sum(weights[index] * gains[index] for index in lone)) * MAX_EVIDENCE // budget
         for index in lone:
             evidence[index] = max(evidence[index], unused)
     return [max(-MAX_EVIDENCE, min(value, MAX_EVIDENCE)) for value in evidence]
@@ -188,8 +216,9 @@ def compute_limit(params: ScoringParams, recent: Sequence[int], *, has_statistic
     losses = [read_loss(bits) for bits in recent]
     if has_statistics:  # running statistics need some rounds to approach the data, and the loss may rise until then
         losses = [losses[0] + abs(losses[0])] * (RECENT_ROUNDS - len(losses)) + losses
-    mean = sum(losses) // len(losses)
-    return max(losses[-1], mean + abs(mean) * params.max_regression_ppm // PPM)
+    # The margin also applies to a parent above the mean. Otherwise noise would refuse even the shortest step.
+    level = max(losses[-1], sum(losses) // len(losses))
+    return level + abs(level) * params.max_regression_ppm // PPM
 
 
 def is_regression(

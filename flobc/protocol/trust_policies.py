@@ -37,7 +37,7 @@ _COHORT = 3
 _DISCOUNT_BITS = 16
 
 EVIDENCE_RATE_PPM = 250_000
-"""Under ``penalty``, one unit of evidence changes trust by this share of the initial trust (TRUST-20).
+"""Under ``penalty``, one unit of evidence changes the trust that gives weight by this share (TRUST-20).
 
 So the worst evidence takes the initial trust in two passes, and the scores' random variation rarely takes the reserve.
 """
@@ -75,8 +75,11 @@ def is_distrusted(params: TrustParams, entry: TrustEntry) -> bool:
 def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Scored], _height: int) -> TrustState:
     """Return the trust of all trainers after a round under the policy ``penalty`` (TRUST-20, TRUST-21).
 
-    Trust is the sum of the evidence, so even small harm adds up, and waiting earns nothing. Trust above the initial
-    value gives no more weight. It is a reserve, because an honest score can change its sign from round to round.
+    Evidence multiplies the trust, so even small harm adds up, lost trust returns slowly, and waiting earns nothing.
+    Trust above the initial value gives no more weight. It is a reserve, because an honest score can change its sign
+    from round to round.
+
+    **Source**: multiplicative weights with a fixed share; Herbster and Warmuth, Machine Learning 32, 1998.
     """
     entries = dict(state.entries)
     for trainer, result in _select_counted(results).items():
@@ -84,10 +87,13 @@ def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Sc
         if result.fault:
             entries[trainer] = _penalise(params, entry)
             continue
-        # Lost trust returns in proportion to what is left. An update without weight cannot overshoot, so it often looks
-        # useful, and an attacker would otherwise regain its weight in every second round.
-        unit = min(entry.trust, INITIAL_TRUST) if result.evidence > 0 else INITIAL_TRUST
-        trust = entry.trust + result.evidence * EVIDENCE_RATE_PPM * unit // PPM**2
+        counted = min(entry.trust, INITIAL_TRUST)
+        # Near convergence the updates cancel, so about half of the honest gains are slightly negative for many rounds.
+        # Against this recovery, lasting evidence e < 0 settles at the trust floor / (floor - e), not at the floor.
+        recovery = params.floor * (INITIAL_TRUST - counted)
+        # A crowd on probation fills its share of the weight with any trust above the floor, so its harm counts in full.
+        unit = INITIAL_TRUST if entry.probation and result.evidence < 0 else counted
+        trust = entry.trust + (result.evidence * unit + recovery) * EVIDENCE_RATE_PPM // PPM**2
         entries[trainer] = _set_trust(params, entry, trust, _count_down(params, entry, result.used))
     return TrustState(entries)
 

@@ -10,7 +10,7 @@ joint_lone_validator:
   attacks: {trainers: ["free_rider@12%", "ipm:epsilon=2@25%"], validators: ["inflation@25%"]}
 joint_backstops:
   run: {trainers: 4, rounds: 6, sync: bsp, scoring: joint, server_optimizer: momentum, codec: sign}
-  attacks: {trainers: ["sign_flip:factor=3@75%"]}
+  attacks: {trainers: ["sign_flip:factor=30@75%"]}
 joint_overshoot:
   run: {trainers: 3, rounds: 3, sync: bsp, scoring: joint, server_optimizer: momentum, server_learning_rate: 40, codec: int16}
 joint_one_validator:

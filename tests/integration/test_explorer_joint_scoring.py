@@ -31,7 +31,7 @@ def result(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
         rounds=ROUNDS,
         workers=1,
         partition="dirichlet:0.5",
-        attack=["free_rider@0.125", "sign_flip:factor=3@0.125"],
+        attack=["free_rider@0.125", "sign_flip:factor=3@0.125", "nan@0.125"],
     )
 
 

@@ -9,6 +9,7 @@ from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import (
     LOSS_UNIT_BITS,
     compute_evidence,
+    compute_expected,
     compute_lone_share,
     encode_loss,
     extend_losses,
@@ -47,6 +48,7 @@ def judge(share, scores, faulty, lengths=(1,) * UPDATES, weights=(1,) * UPDATES)
         scores,
         lengths=lengths,
         weights=weights,
+        expected=compute_expected(weights, lengths, max(lengths), [10**6] * UPDATES),
         is_established=established,
         active=UPDATES,
         faulty=faulty,
@@ -118,11 +120,13 @@ def move(entry: TrustEntry, evidence: int = 0, *, fault: bool = False, used: boo
 
 @given(st.integers(PENALTY.floor, PENALTY.cap), st.integers(-12 * 10**6, 4 * 10**6))
 def test_trust_falls_for_any_harm_and_stays_in_range(trust, evidence):
-    """TRUST-20."""
+    """TRUST-20: lost trust recovers against small harm, but never to the initial trust."""
     entry = TrustEntry(trust, 0, 0)
     moved = move(entry, evidence).trust
     assert PENALTY.floor <= moved <= PENALTY.cap
-    assert moved >= trust if evidence >= 0 else moved < trust or trust == PENALTY.floor
+    assert moved >= trust if evidence >= 0 else moved < max(trust, INITIAL_TRUST)
+    if evidence <= -(10**6):
+        assert moved < trust or trust == PENALTY.floor
     assert credit(PENALTY, TrustState({TRAINER: entry}), [], 1).entries[TRAINER] == entry
 
 

@@ -20,10 +20,10 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from flobc.errors import RemoteProtocolError
-from flobc.protocol.blocks import Backstop, Body, Closing, CountedVote, CountedVotes, Reason, ScoringPass
+from flobc.protocol.blocks import FACTOR_ONE, Backstop, Body, Closing, CountedVote, CountedVotes, Reason, ScoringPass
 from flobc.protocol.consensus.state import ChainState, ScoringRound, get_active_trainers
 from flobc.protocol.consensus.trust_credit import credit_round
-from flobc.protocol.consensus.update_weights import clip, select_established, set_decisions, weigh
+from flobc.protocol.consensus.update_weights import clip, find_usual_norm, select_established, set_decisions, weigh
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import (
@@ -31,6 +31,7 @@ from flobc.protocol.joint_scoring import (
     MOMENTUM_RISE_PPM,
     RecentLosses,
     compute_evidence,
+    compute_expected,
     compute_lone_share,
     extend_losses,
     has_risen,
@@ -39,7 +40,8 @@ from flobc.protocol.joint_scoring import (
     is_regression,
 )
 from flobc.protocol.messages import Assessment, Fault, Timeout
-from flobc.protocol.parameter_fields import compute_lower_median
+from flobc.protocol.parameter_fields import PPM, compute_lower_median
+from flobc.protocol.trust import compute_length_factors
 from flobc.protocol.trust_policies import is_distrusted
 
 GRACE_DIVISOR = 10
@@ -70,8 +72,10 @@ def _plan_pass(state: ChainState, body: Body) -> tuple[Body, ScoringPass]:
     backoff = state.core.backoff
     weights = tuple(item.weight for item in body.decisions)
     if backoff > 1:
+        # A half, an eighth, a 32nd. At a high learning rate, a quarter is often refused too, and passes are few.
+        halvings = 2 * backoff - 3
         shortened = [
-            replace(item, clip=item.clip >> (backoff - 1)) if item.is_aggregated else item for item in body.decisions
+            replace(item, clip=item.clip >> halvings) if item.is_aggregated else item for item in body.decisions
         ]
         return set_decisions(body, shortened), ScoringPass(Backstop.SHORT_STEP, weights, {})
     is_plain = backoff == 1 and state.params.optimizer.name != "none"
@@ -190,13 +194,18 @@ def _add_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
     indices = updates.scored
     decisions = [updates.decisions[index] for index in indices]
     norms = [updates.headers[index].norm for index in indices]
+    lengths = [norm * item.discount * item.clip for norm, item in zip(norms, decisions, strict=True)]
+    weights = [scoring.current.weights[index] for index in indices]
+    by_size = compute_length_factors(state.params.weights)
+    factors = [by_size.get(item.trainer, PPM) for item in decisions]
     trainers = {item.trainer for item in decisions}
     established = select_established(state, trainers)
     measurements = scoring.current.measurements.values()
     evidence = compute_evidence(
         [own.scores for own in measurements],
-        lengths=[norm * item.discount * item.clip for norm, item in zip(norms, decisions, strict=True)],
-        weights=[scoring.current.weights[index] for index in indices],
+        lengths=lengths,
+        weights=weights,
+        expected=compute_expected(weights, lengths, find_usual_norm(state, updates) * FACTOR_ONE**2, factors),
         is_established=[item.trainer in established for item in decisions],
         active=len(select_established(state, trainers.union(get_active_trainers(state)))),
         faulty=state.faulty,

@@ -42,23 +42,28 @@ def weigh(state: ChainState, body: Body) -> Body:
     )
 
 
+def find_usual_norm(state: ChainState, body: Body) -> int:
+    """Return the median norm with which a round's updates are compared, or 0 if lengths are not limited (AGG-W10)."""
+    pairs = zip(body.decisions, body.headers, strict=True)
+    scored = {item.trainer: header.norm for item, header in pairs if item.is_scored}
+    if not state.params.aggregation.norm_factor_ppm or not scored:
+        return 0
+    # Trainers that miss this round count too. Otherwise a few that skip training could be half of each round.
+    last = {key: state.core.trainers[key].last_norm for key in get_active_trainers(state)}
+    known = {key: norm for key, norm in last.items() if norm is not None} | scored
+    return compute_lower_median([known[key] for key in select_established(state, set(known))])
+
+
 def clip(state: ChainState, body: Body) -> Body:
     """Return the body with a factor for each scored update that is longer than its trainer's bound.
 
     Neither claims nor weights enter the bound, so a trainer cannot raise it by what it says.
     """
     factor = state.params.aggregation.norm_factor_ppm
-    pairs = list(zip(body.decisions, body.headers, strict=True))
-    scored = {item.trainer: header.norm for item, header in pairs if item.is_scored}
-    if not factor or not scored:
-        return body
-    # Trainers that miss this round count too. Otherwise a few that skip training could be half of each round.
-    last = {key: state.core.trainers[key].last_norm for key in get_active_trainers(state)}
-    known = {key: norm for key, norm in last.items() if norm is not None} | scored
-    median = compute_lower_median([known[key] for key in select_established(state, set(known))])
+    median = find_usual_norm(state, body)
     by_size = compute_length_factors(state.params.weights)
     decisions = []
-    for item, header in pairs:
+    for item, header in zip(body.decisions, body.headers, strict=True):
         bound = median * factor * by_size.get(item.trainer, PPM) // PPM**2
         is_long = item.is_scored and 0 < bound < header.norm
         decisions.append(replace(item, clip=bound * FACTOR_ONE // header.norm) if is_long else item)

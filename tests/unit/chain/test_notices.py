@@ -48,7 +48,7 @@ def honest() -> RunResult:
 @pytest.fixture(scope="module")
 def attacked(tmp_path_factory: pytest.TempPathFactory) -> RunResult:
     directory = tmp_path_factory.mktemp("notices") / "run"
-    return run(directory=directory, rounds=ROUNDS, attack="sign_flip:factor=3@0.17", **OPTIONS)
+    return run(directory=directory, rounds=ROUNDS, attack="label_flip@0.17", **OPTIONS)
 
 
 class NotingMeter(Meter):
@@ -143,14 +143,14 @@ def test_validators_with_other_labels_are_noticed() -> None:
     result = run(rounds=ROUNDS, partition="label:2", validator_partition="label:3", **OPTIONS | {"task": "digits:mlp"})
     (message,) = [row["message"] for row in result.notices if row["kind"] == "validators_differ"]
     assert "cannot tell different data from a lie" in message
-    assert "at most 100% of it (--lone-validator)" in message
+    assert "up to about 100% of it (--lone-validator)" in message
 
 
 @pytest.mark.parametrize("lie", slow_except(["inflation", "collusion"], "collusion"))
 def test_a_lying_validator_is_named(lie: str, tmp_path: Path) -> None:
     text = (
         "run: {trainers: 6, validators: 4, rounds: 6, sync: bsp}\n"
-        f"attacks: {{trainers: ['sign_flip@0.17'], validators: ['{lie}@0.25']}}\n"
+        f"attacks: {{trainers: ['label_flip@0.17'], validators: ['{lie}@0.25']}}\n"
     )
     genesis = simulate_text(text, workers=1, directory=tmp_path / "chain").state.genesis
     watch = NoticeWatch(genesis.params)

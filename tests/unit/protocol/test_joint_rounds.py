@@ -10,8 +10,9 @@ from flobc.errors import UsageError
 from flobc.protocol.blocks import FACTOR_ONE, Backstop, Block, Decision, Reason, find_body_defect
 from flobc.protocol.consensus.state import build_initial_state, get_active_trainers
 from flobc.protocol.consensus.state_machine import MAX_RECORD_BYTES, fold_log
-from flobc.protocol.joint_scoring import MAX_PASSES, compute_limit, encode_loss
+from flobc.protocol.joint_scoring import MAX_PASSES, compute_expected, compute_limit, encode_loss
 from flobc.protocol.messages import Assessment, Fault, Measurement, OptimizerState, Seal, Timeout, encode_record, sign
+from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import MAX_JOINT_TRAINERS, ScoringParams
 from flobc.protocol.roles import validator as rules
 from flobc.protocol.roles.duty_types import Assess, Publish, RunTimer
@@ -302,24 +303,56 @@ def test_a_pass_is_repeated_only_if_it_takes_a_twelfth_of_the_weight(trainers, p
     assert len(finish(start(trainers), {0: HARMFUL}).body.passes) == passes
 
 
-def test_any_harm_costs_trust_and_lasting_harm_takes_all_weight():
-    """JOINT-7, TRUST-20, TRUST-22: no free zone. The first harm is a hundredth of what a useful update brings."""
+def test_any_harm_costs_trust():
+    """JOINT-7, TRUST-20: no free zone. This harm is a hundredth of what a useful update brings."""
     chain = start()
     finish(chain, {0: -0.001})
     assert chain.trust(0) == INITIAL_TRUST * (1 - 0.01 / 4)
-    play(chain, {0: -0.001})
-    assert chain.trust(0) == INITIAL_TRUST * (1 - 0.02 / 4)
-    assert [len(play(chain, {0: -0.03}).accepted) for _ in range(13)][-2:] == [5, 4]
 
 
-@pytest.mark.parametrize(("score", "factor"), [(0.0, 1.0), (0.02, 1.4), (0.05, 2.5)])
-def test_weight_above_the_mean_must_be_earned(score, factor):
-    """JOINT-7: a fifth of the median gain earns 1.4 times the mean weight, and half of it earns any weight."""
-    chain = Chain(trainers=5, params=build_joint_params(weight_by="examples"))
-    for _ in range(40):
-        chain.fix_updates(*(chain.update(at, num_examples=400 if at == 0 else 100) for at in range(5)))
-        last = finish(chain, {0: score})
-    assert last.accepted[0].weight == pytest.approx(factor * WEIGHT_ONE / 5, rel=0.02)
+@pytest.mark.parametrize(("score", "trust", "accepted"), [(-0.04, 0.2, 5), (-0.07, 0.125, 5), (-0.1, 0.1, 4)])
+def test_lasting_harm_takes_all_weight_only_if_it_is_as_large_as_a_usual_gain(score, trust, accepted):
+    """TRUST-20, TRUST-22: an honest site's gains can be slightly negative for long, and it is not left out for that."""
+    chain = start()
+    finish(chain, {0: score})
+    for _ in range(45):
+        last = play(chain, {0: score})
+    assert chain.trust(0) == pytest.approx(trust * INITIAL_TRUST, rel=0.01)
+    assert len(last.accepted) == accepted
+
+
+@pytest.mark.parametrize(
+    ("examples", "norm", "changes", "expected"),
+    [
+        (100, 1_000, {}, 0),
+        (400, 1_000, {}, 0.6),  # it has the weight 1/2, and the usual weight is 5/16
+        (400, 10, {}, 0.6),  # a short update dilutes the step
+        (100, 1_500, {}, 1.25),
+        (100, 2_000, {}, 2),
+        (20, 2_000, {}, 0),
+        (400, 2_000, {"norm_factor_ppm": 0}, 0),
+    ],
+)
+def test_influence_above_the_usual_must_be_earned(examples, norm, changes, expected):
+    """JOINT-7: an update without a gain falls short by what is expected of it."""
+    chain = Chain(trainers=5, params=build_joint_params(weight_by="examples", **{"norm_factor_ppm": 2 * PPM} | changes))
+    others = [chain.update(at, num_examples=100, norm=1_000) for at in range(1, 5)]
+    chain.fix_updates(chain.update(0, num_examples=examples, norm=norm), *others)
+    chain.assess({0: 0.0})
+    finish(chain, dict.fromkeys(range(5), 0.0))
+    assert chain.trust(0) == pytest.approx(INITIAL_TRUST * (1 - expected / 4), abs=10)
+
+
+def test_an_agreed_size_need_not_earn_its_influence():
+    """JOINT-7: four times the median size entitles to four times the weight, and to twice the length."""
+    shared = ([4, 1, 1, 1, 1], [20, 10, 10, 10, 10], 10)
+    assert compute_expected(*shared, [2 * PPM] + [PPM] * 4) == [0] * 5
+    assert compute_expected(*shared, [PPM] * 5) == [2 * PPM] + [0] * 4
+
+
+def test_updates_without_weight_raise_no_expectation_of_the_others():
+    """JOINT-7."""
+    assert compute_expected([1, 1] + [0] * 98, [1] * 100, 1, [PPM] * 100) == [0] * 100
 
 
 def test_a_score_that_changes_its_sign_costs_no_weight():
@@ -428,7 +461,7 @@ def test_a_distrusted_trainer_is_scored_without_weight_and_can_return():
         assert chain.trainers[0].public_key in get_active_trainers(chain.state)
     assert chain.trust(0) == FLOOR
     assert len(play(chain, {0: 1.0}).accepted) == 4
-    assert chain.trust(0) == FLOOR + 3 * FLOOR // 4  # in proportion to what is left (TRUST-20)
+    assert chain.trust(0) == FLOOR * (1 + 3 / 4 + 0.9 / 4)  # in proportion to what is left, plus the recovery
     assert len(play(chain).accepted) == 5
 
 
@@ -445,10 +478,10 @@ def test_a_chain_whose_trainers_are_all_distrusted_goes_on():
     [
         (NESTEROV, 1, Backstop.PLAIN_STEP, FACTOR_ONE),
         (NESTEROV, 2, Backstop.SHORT_STEP, FACTOR_ONE // 2),
-        (NESTEROV, 3, Backstop.SHORT_STEP, FACTOR_ONE // 4),
+        (NESTEROV, 3, Backstop.SHORT_STEP, FACTOR_ONE // 8),
         (NESTEROV, 4, Backstop.NO_STEP, None),
         (SIMPLE.optimizer, 1, Backstop.SHORT_STEP, FACTOR_ONE // 2),
-        (SIMPLE.optimizer, 3, Backstop.SHORT_STEP, FACTOR_ONE // 8),
+        (SIMPLE.optimizer, 3, Backstop.SHORT_STEP, FACTOR_ONE // 32),
     ],
 )
 def test_the_backstop_tries_ever_shorter_steps(optimizer, refused, backstop, clip):
@@ -487,7 +520,7 @@ def test_steps_grow_again_from_the_shortest_one_while_the_loss_falls():
         chain.commit()
         chain.fix_updates()
     blocks = [finish(chain), *(play(chain) for _ in range(4))]
-    assert [FACTOR_ONE // block.accepted[0].clip for block in blocks] == [8, 4, 2, 1, 1]
+    assert [FACTOR_ONE // block.accepted[0].clip for block in blocks] == [32, 8, 2, 1, 1]
     assert [block.header.backstop for block in blocks[-2:]] == [Backstop.PLAIN_STEP, Backstop.NONE]
 
 
@@ -529,7 +562,8 @@ def test_the_limit_is_loose_while_running_statistics_lag():
         ((9.0, 0.8, 0.6, 0.4, 0.2), 0.506, True),
         ((0.5, 0.5, 0.5, 0.5), 0.5045, False),  # the limit follows the progress
         ((0.5, 0.5, 0.5, 0.5), 0.5055, True),
-        ((0.5, 0.5, 0.5, 0.7), 0.7, False),  # a chain above the limit can recover
+        ((0.5, 0.5, 0.5, 0.7), 0.7065, False),  # a parent above the mean has the same margin
+        ((0.5, 0.5, 0.5, 0.7), 0.7075, True),
         ((-0.5, -0.5, -0.5, -0.5), -0.496, False),
     ],
 )

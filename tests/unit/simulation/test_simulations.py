@@ -115,7 +115,7 @@ def test_attacking_trainers_are_those_with_the_highest_numbers() -> None:
     actual = simulate_text(BAP + "attacks: {trainers: ['sign_flip:factor=5@0.34']}")
     assert [row.attack for row in actual.results.trainers] == [""] * 4 + ["sign_flip"] * 2
     assert sum(row.summary.rejected for row in actual.results.trainers[4:]) >= 4
-    assert {"low_score"} <= {reason for row in actual.results.rounds for reason in row.block.rejected}
+    assert {"low_trust"} <= {reason for row in actual.results.rounds for reason in row.block.rejected}
 
 
 def test_validators_whose_clocks_are_off_agree_all_the_same() -> None:
