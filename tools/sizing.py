@@ -258,7 +258,8 @@ The table assumes:
 - Kafka deletes old updates (`kafka.keepUpdates: false` in the chart's values, or `flobc up --forget-updates`);
 - network traffic in both directions, averaged over a round. A node that starts without a model fetches a whole one.
 
-Add the memory and disk for the training data, and the memory for training itself: it depends on the model's
+For trainers and for validators, add the memory and disk for their data, and the memory for training.
+The latter depends on the model's
 activations and the batch size. With another scheme than `bsp`, validators also keep late updates. An explorer needs
 160 MiB of memory, and a few hundred bytes of disk per update.
 

@@ -43,7 +43,6 @@ class Measurement:
     frozen: int
     services_bytes: int
     genesis_bytes: int
-    scoring_bytes: int
     training_bytes: int
     tmp_bytes: int
     training_s: float
@@ -63,7 +62,6 @@ def measure_task(name: str, data: Path | None) -> Measurement:
     genesis_bytes = get_max_memory()
     everything = ShardAssignment(0, 1, "iid", settings.seed, data)
     task.evaluate(first, load_validation_shard(task, everything, 1))
-    scoring_bytes = get_max_memory()
     (shard,) = load_training_shards(task, everything, 1)
     start_s = time.monotonic()
     task.train(first, shard, task.default_settings, settings.seed)
@@ -74,7 +72,6 @@ def measure_task(name: str, data: Path | None) -> Measurement:
         frozen=genesis.model.count("frozen"),
         services_bytes=services_bytes,
         genesis_bytes=genesis_bytes,
-        scoring_bytes=scoring_bytes,
         training_bytes=get_max_memory(),
         training_s=time.monotonic() - start_s,
         tmp_bytes=_count_bytes(Path(tempfile.gettempdir())),

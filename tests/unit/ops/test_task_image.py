@@ -40,7 +40,6 @@ WITH_TORCH = Measurement(
     frozen=0,
     services_bytes=160 * MIB,
     genesis_bytes=720 * MIB,
-    scoring_bytes=720 * MIB,
     training_bytes=720 * MIB,
     tmp_bytes=0,
     training_s=1.0,
@@ -151,6 +150,12 @@ def test_the_values_meet_the_formulas_of_the_sizing_page(parameters: int) -> Non
     assert count_bytes(redis["storage"]) >= sizing.compute_redis_disk(chain)
 
 
+def test_a_validator_gets_the_memory_for_training() -> None:
+    """JOINT-3."""
+    values = build_values("task.py", "image", dataclasses.replace(WITH_TORCH, training_bytes=4000 * MIB), 10)
+    assert count_bytes(values["validators"]["resources"]["requests"]["memory"]) > 4000 * MIB
+
+
 def test_a_task_with_exact_updates_gets_room_for_them() -> None:
     tasks = (WITH_TORCH, dataclasses.replace(WITH_TORCH, codec="float32"))
     compressed, exact = (build_values("task.py", "image", each, 10)["validators"]["storage"] for each in tasks)
@@ -200,7 +205,7 @@ def test_the_trial_sees_the_memory_and_the_files_of_training(tmp_path: Path, mon
     done = try_task(tmp_path, GREEDY, monkeypatch)
     assert done.returncode == 0, done.stderr
     measured = Measurement(**json.loads(done.stdout))
-    assert 250 * MIB < measured.training_bytes - measured.scoring_bytes < 350 * MIB
+    assert 250 * MIB < measured.training_bytes - measured.genesis_bytes < 350 * MIB
     assert 5 * MIB <= measured.tmp_bytes < 6 * MIB
 
 
