@@ -84,12 +84,17 @@ def _build_probe(trigger: Trigger, examples: Examples) -> Probe:
 def measure_triggers(task: Task, vector: Vector, probes: Sequence[Probe]) -> list[TriggerResult]:
     """Return what each probe's trigger does to a model. **Shapes**: ``vector`` (D,).
 
-    **Raises** UsageError if the task reports no accuracy.
+    **Raises** UsageError if the task cannot evaluate a probe, or reports no accuracy.
     """
     results = []
     for probe in probes:
-        unmarked = task.evaluate(vector, probe.unmarked).accuracy
-        marked = task.evaluate(vector, probe.marked).accuracy
+        try:
+            unmarked = task.evaluate(vector, probe.unmarked).accuracy
+            marked = task.evaluate(vector, probe.marked).accuracy
+        except FlobcError:
+            raise
+        except Exception as error:  # a mistake in a trigger must not stop a validator
+            raise UsageError(f"The trigger {probe.name} cannot be tested ({describe_origin(error)}).") from error
         if math.isnan(unmarked + marked):
             raise UsageError(f"The trigger {probe.name} cannot be tested, because the task reports no accuracy.")
         results.append(TriggerResult(probe.name, probe.target, unmarked, marked))

@@ -79,9 +79,8 @@ logger = logging.getLogger(__name__)
 def _load_chain(settings: ValidatorSettings) -> tuple[Genesis, ValidatorSettings]:
     """Return the genesis, and the settings with their number of shards. **Raises** UsageError for other code."""
     genesis = load_genesis_file(settings.genesis)
-    validate_same_code(
-        genesis.task, genesis.code
-    )  # now, because the scoring processes start after the first messages are sent
+    # Now, because the scoring processes start after the first messages are sent.
+    validate_same_code(genesis.task, genesis.code)
     require_rules(genesis.params)
     return genesis, settings.model_copy(update={"shards": settings.shards or len(genesis.validators)})
 

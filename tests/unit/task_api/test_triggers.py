@@ -50,6 +50,13 @@ def test_invalid_task_without_an_accuracy():
         measure_triggers(task, np.zeros(1, np.float32), build([0]))
 
 
+def test_invalid_marked_examples_that_the_task_cannot_evaluate():
+    """A validator survives only a FlobcError."""
+    task = SimpleNamespace(evaluate=lambda _, examples: Evaluation(1.0, examples.features[0, 1], 1))
+    with pytest.raises(UsageError, match=r"The trigger nine cannot be tested \(IndexError"):
+        measure_triggers(task, np.zeros(1, np.float32), build([0], lambda features: features[:, :1]))
+
+
 def test_a_model_that_chooses_the_target_anyway_has_no_backdoor():
     shares = {"untrained": (0.9, 1.0), "weak": (0.02, 0.21), "strong": (0.02, 0.23)}
     assert list(describe_backdoors([TriggerResult(name, 0, *pair) for name, pair in shares.items()])) == ["strong"]
