@@ -31,6 +31,8 @@ UNFIT = (RuntimeError, ValueError, TypeError, IndexError)
 """Errors that torch raises if it cannot compute a model with a stack of weights."""
 _TRIAL_TOLERANCE = 1e-3
 _LINEAR = ("weight", "bias")
+_HOOKS = ("_forward_pre_hooks", "_forward_hooks", "_backward_pre_hooks", "_backward_hooks")
+"""Where a module keeps its hooks. A perceptron's step would skip them, and the trial misses one that acts later."""
 _PER_EXAMPLE = (nn.Flatten, nn.ReLU, nn.LeakyReLU, nn.GELU, nn.Tanh, nn.Sigmoid)
 """Layers without weights, whose output for an example does not depend on the rest of the batch."""
 
@@ -215,6 +217,8 @@ def _compute_perceptron_gradients(
 def _is_perceptron(module: nn.Module, info: ModelInfo) -> bool:
     """Return whether a module is a sequence of trained linear layers and of layers that treat each example alone."""
     if type(module) is not nn.Sequential or len(module) != len(list(module.children())):
+        return False
+    if any(getattr(part, hooks) for part in module.modules() for hooks in _HOOKS):
         return False
     names = [
         f"{name}.{part}" for name, layer in module.named_children() if type(layer) is nn.Linear for part in _LINEAR

@@ -133,6 +133,18 @@ def test_many_at_once_are_trained_as_one_by_one(name: str) -> None:
     assert [result.vector.tobytes() for result in again] == [result.vector.tobytes() for result in actual]
 
 
+def test_a_perceptrons_hook_counts_although_it_changes_nothing_at_first() -> None:
+    def build() -> nn.Module:
+        module = nn.Sequential(nn.Linear(PIXELS, CLASSES))
+        module[0].register_forward_hook(lambda _layer, _inputs, outputs: outputs.clamp(-4, 4))
+        return module
+
+    task = TorchTask("hooked", build, unavailable)
+    shards, vectors = [build_shard(16, seed) for seed in range(2)], draw_vectors(task, 2)
+    how = TrainSettings(learning_rate=2.0, batch_size=8, epochs=3)
+    require_alike(train_many(task, vectors, shards, how, [1, 2]), train_alone(task, vectors, shards, how, [1, 2]))
+
+
 @settings(max_examples=settings().max_examples // 6)
 @given(
     counts=st.lists(st.integers(1, 40), min_size=1, max_size=6),
