@@ -24,7 +24,7 @@ from flobc.protocol.messages import Fault, Treatment
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ChainParams
 from flobc.protocol.roles.light_client import LightClient
-from flobc.protocol.trust import WeightParams, find_claim_limit, get_agreed_sizes
+from flobc.protocol.trust import Standing, WeightParams, count_sizes, get_agreed_sizes
 
 Kind = Literal["left_out", "small_share", "backstop", "validators_differ"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
@@ -154,12 +154,9 @@ def _find_small_shares(params: WeightParams, block: Block) -> dict[bytes, str]:
     pairs = zip(block.body.decisions, block.body.headers, strict=True)
     agreed = get_agreed_sizes(params)
     used = [(item, agreed.get(item.trainer) or max(1, header.num_examples)) for item, header in pairs if item.share]
-    claims = [claim for _, claim in used]
-    sizes = [claim for item, claim in used if item.trainer in agreed]
-    only_claimed = [claim for item, claim in used if item.trainer not in agreed]
-    limit = find_claim_limit(only_claimed, params.claims_share_ppm, sizes) if params.weight_by == "examples" else 1
-    counted = [claim if item.trainer in agreed else min(claim, limit) for item, claim in used]
-    examples = sum(claims)
+    standings = [Standing(1, claim, agreed.get(item.trainer, 0)) for item, claim in used]
+    counted = count_sizes(params, standings, standings)
+    examples = sum(claim for _, claim in used)
     masses = sum(counted)
     shares = sum(item.share for item, _ in used)
     weights = sum(item.weight for item, _ in used)

@@ -273,6 +273,17 @@ class Standing(NamedTuple):
     agreed: int = 0
 
 
+def count_sizes(params: WeightParams, standings: Sequence[Standing], active: Sequence[Standing]) -> list[int]:
+    """Return the size with which each of ``standings`` counts among the ``active`` trainers (AGG-W2)."""
+    if params.weight_by == "equal":
+        return [1] * len(standings)
+    claiming = [standing.num_examples for standing in active if not standing.agreed]
+    usual = compute_lower_median([claim for claim in claiming if claim] or [1])
+    agreed = [standing.agreed for standing in active if standing.agreed]
+    maximum = find_claim_limit([claim or usual for claim in claiming], params.claims_share_ppm, agreed)
+    return [standing.agreed or min(standing.num_examples or usual, maximum) for standing in standings]
+
+
 def compute_weights(
     params: WeightParams, submitters: Sequence[Standing], active: Sequence[Standing]
 ) -> tuple[int, ...]:
@@ -282,18 +293,11 @@ def compute_weights(
     that submitted nothing counts with the number of examples that it claimed last. If it has claimed none (0), it
     counts with the median claim. If all trust is 0, all weights are 0.
     """
-    claiming = [standing.num_examples for standing in active if not standing.agreed]
-    usual = compute_lower_median([claim for claim in claiming if claim] or [1])
-    agreed = [standing.agreed for standing in active if standing.agreed]
-    maximum = find_claim_limit([claim or usual for claim in claiming], params.claims_share_ppm, agreed)
-
-    def compute_mass(standing: Standing) -> int:
-        if params.weight_by == "equal":
-            return standing.trust
-        return standing.trust * (standing.agreed or min(standing.num_examples or usual, maximum))
-
-    masses = [compute_mass(standing) for standing in submitters]
-    active_mass = sum(map(compute_mass, active))
+    standings = [*submitters, *active]
+    sizes = count_sizes(params, standings, active)
+    all_masses = [standing.trust * size for standing, size in zip(standings, sizes, strict=True)]
+    masses = all_masses[: len(submitters)]
+    active_mass = sum(all_masses[len(submitters) :])
     denominator = max(PPM * sum(masses), params.min_total_weight_ppm * active_mass)
     if denominator == 0:
         return (0,) * len(masses)
