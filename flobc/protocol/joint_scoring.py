@@ -27,7 +27,7 @@ from statistics import median_high
 from flobc.protocol.messages import Measurement
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ScoringParams
-from flobc.protocol.trust import WEIGHT_ONE
+from flobc.protocol.trust import INITIAL_TRUST, WEIGHT_ONE
 
 LOSS_UNIT_BITS = 149
 """Each finite binary32 is a whole multiple of 2^-149. This is the unit of all losses in this module."""
@@ -36,7 +36,7 @@ _LARGEST = float.fromhex("0x1.fffffep127")
 MAX_EVIDENCE = 3 * PPM
 """Limit for the size of a pass's evidence, so that one outlier does not take a reserve of trust.
 
-It is the same for both signs. Otherwise scores that are mostly noise, as with privacy, would cost trust.
+It is the same for both signs. Otherwise scores that are mostly noise, as with privacy, would drain the reserve.
 """
 MAX_EXPECTED_PPM = 2 * PPM
 """At most this multiple of the median gain is expected. An update of twice the usual length brings it at a usual score.
@@ -139,6 +139,7 @@ def compute_evidence(
     lengths: Sequence[int],
     weights: Sequence[int],
     expected: Sequence[int],
+    trust: Sequence[int],
     is_established: Sequence[bool],
     active: int,
     faulty: int,
@@ -147,21 +148,21 @@ def compute_evidence(
     """Return how far each scored update of a pass speaks for or against its trainer, in 1e-6 (JOINT-6, JOINT-7).
 
     ``scores`` has one row for each validator. Its columns and the other sequences have one item for each update: its
-    norm after discount and clipping in any common unit, its weight, and whether its trainer is established. ``active``
-    is the number of established trainers, including those that are active but have no update in this round.
+    norm after discount and clipping in any common unit, its weight, its trainer's trust before the round, and whether
+    its trainer is established. ``active`` counts the established trainers, also active ones without an update.
     ``expected`` is from ``compute_expected``, and ``lone_share`` from ``compute_lone_share``.
 
     Three of four validators find that the last update undoes their training:
 
     >>> scores = [[200_000, 100_000, -50_000]] * 3 + [[0, 0, 1_000_000]]
     >>> shared = {"lengths": [1] * 3, "weights": [1] * 3, "is_established": [True] * 3, "active": 3, "faulty": 1}
-    >>> compute_evidence(scores, expected=[0] * 3, lone_share=0, **shared)
+    >>> compute_evidence(scores, expected=[0] * 3, trust=[PPM] * 3, lone_share=0, **shared)
     [2000000, 1000000, -500000]
 
     It undoes a sixth of what the others bring. If a quarter is allowed, the fourth validator protects it:
 
-    >>> compute_evidence(scores, expected=[0] * 3, lone_share=250_000, **shared)[2] > 0
-    True
+    >>> compute_evidence(scores, expected=[0] * 3, trust=[PPM] * 3, lone_share=250_000, **shared)[2]
+    0
     """
     rows = [_compute_gains(own, lengths, is_established, active) for own in scores]
     ranked = [sorted(column, reverse=True) for column in zip(*rows, strict=True)]
@@ -176,7 +177,9 @@ def compute_evidence(
         # The steepest evidence keeps the recovery of trust (TRUST-20) from holding them far above it.
         unused = (budget + sum(weights[index] * gains[index] for index in lone)) * MAX_EVIDENCE // budget
         for index in lone:
-            evidence[index] = max(evidence[index], unused)
+            # An unused budget only restores trust. A reserve from harmless rounds would pay for any harm in the others.
+            restoring = MAX_EVIDENCE * max(0, INITIAL_TRUST - trust[index]) // INITIAL_TRUST
+            evidence[index] = max(evidence[index], min(unused, restoring))
     return [max(-MAX_EVIDENCE, min(value, MAX_EVIDENCE)) for value in evidence]
 
 

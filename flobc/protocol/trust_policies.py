@@ -68,14 +68,14 @@ def get_policy(params: TrustParams) -> TrustPolicy:
 
 
 def is_distrusted(params: TrustParams, entry: TrustEntry) -> bool:
-    """Return whether joint scoring gives this trainer's updates no weight until they have shown use (TRUST-22)."""
+    """Return whether joint scoring gives this trainer's updates no weight while its trust is at the floor (TRUST-22)."""
     return get_policy(params).limits_weight and entry.trust <= params.floor < _NEWCOMER_TRUST
 
 
 def apply_penalties(params: TrustParams, state: TrustState, results: Sequence[Scored], _height: int) -> TrustState:
     """Return the trust of all trainers after a round under the policy ``penalty`` (TRUST-20, TRUST-21).
 
-    Evidence multiplies the trust, so even small harm adds up, lost trust returns slowly, and waiting earns nothing.
+    Evidence multiplies the trust, so small harm adds up and lost trust returns slowly. A missed round earns nothing.
     Trust above the initial value gives no more weight. It is a reserve, because an honest score can change its sign
     from round to round.
 

@@ -49,6 +49,7 @@ def judge(share, scores, faulty, lengths=(1,) * UPDATES, weights=(1,) * UPDATES)
         lengths=lengths,
         weights=weights,
         expected=compute_expected(weights, lengths, max(lengths), [10**6] * UPDATES),
+        trust=[INITIAL_TRUST // 2] * UPDATES,
         is_established=established,
         active=UPDATES,
         faulty=faulty,

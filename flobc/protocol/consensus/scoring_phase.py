@@ -27,6 +27,7 @@ from flobc.protocol.consensus.update_weights import clip, find_usual_norm, selec
 from flobc.protocol.encoding import compute_digest
 from flobc.protocol.genesis import SCORE_ONE
 from flobc.protocol.joint_scoring import (
+    MAX_EVIDENCE,
     MAX_PASSES,
     MOMENTUM_RISE_PPM,
     RecentLosses,
@@ -147,9 +148,12 @@ def _end_pass(state: ChainState, scoring: ScoringRound) -> tuple[ChainState, boo
     body = _record_scores(state, scoring.updates, replace(scoring.body, passes=(*scoring.body.passes, done)))
     recent = extend_losses(state.core.recent_losses, done.measurements)
     is_refused = _is_refused(state, done, recent)
-    evidence = _add_evidence(state, scoring)
+    found = _find_evidence(state, scoring)
+    evidence = {index: scoring.evidence.get(index, 0) + value for index, value in found.items()}
     reweighed = _reweigh(state, scoring, body, evidence)
     is_settled = has_settled(done.weights, [item.weight for item in reweighed.decisions])
+    if is_refused:  # a reserve of trust hides the worst evidence from the weights, and would pay for refused steps
+        is_settled &= not any(done.weights[index] and value <= -MAX_EVIDENCE for index, value in found.items())
     can_shorten = is_refused and state.core.backoff < MAX_PASSES
     if can_shorten:
         shortest = 1 if state.params.optimizer.name != "none" else 2  # without an optimiser, 1 is the usual step
@@ -188,8 +192,8 @@ def _set_backoff(state: ChainState, backoff: int) -> ChainState:
     return replace(state, core=replace(state.core, backoff=backoff))
 
 
-def _add_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
-    """Return the evidence of all passes including the current one, by the position of the decision (JOINT-7)."""
+def _find_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
+    """Return the evidence of the current pass, by the position of the decision (JOINT-7)."""
     updates = scoring.updates
     indices = updates.scored
     decisions = [updates.decisions[index] for index in indices]
@@ -206,6 +210,7 @@ def _add_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
         lengths=lengths,
         weights=weights,
         expected=compute_expected(weights, lengths, find_usual_norm(state, updates) * FACTOR_ONE**2, factors),
+        trust=[state.core.trust.entries[item.trainer].trust for item in decisions],
         is_established=[item.trainer in established for item in decisions],
         active=len(select_established(state, trainers.union(get_active_trainers(state)))),
         faulty=state.faulty,
@@ -213,7 +218,7 @@ def _add_evidence(state: ChainState, scoring: ScoringRound) -> dict[int, int]:
             state.params.scoring, state.core.initial_loss, [own.parent for own in measurements]
         ),
     )
-    return {index: scoring.evidence.get(index, 0) + value for index, value in zip(indices, evidence, strict=True)}
+    return dict(zip(indices, evidence, strict=True))
 
 
 def _reweigh(state: ChainState, scoring: ScoringRound, body: Body, evidence: Mapping[int, int]) -> Body:

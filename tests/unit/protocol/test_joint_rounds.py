@@ -442,6 +442,32 @@ def test_protected_updates_settle_at_the_budget():
     assert 1.25 * sum(weights[:2]) / sum(weights[2:]) == pytest.approx(9 / 16, abs=0.01)
 
 
+def test_protection_builds_no_reserve_that_pays_for_harm_beyond_the_budget():
+    """JOINT-7: a liar's accomplice is almost harmless in one round, and very harmful in the next."""
+    chain = start_after_progress()
+    for score in (-0.00001, -0.00001, HARMFUL):
+        assert chain.trust(0) == INITIAL_TRUST
+        while chain.state.scoring is not None:
+            chain.assess({0: 1.0}, by=[3])
+            chain.assess({0: score})
+        block = chain.commit()
+        chain.fix_updates()
+    assert block.body.decisions[0].weight <= WEIGHT_ONE // 17
+
+
+def test_a_reserve_of_trust_does_not_pay_for_refused_steps():
+    """JOINT-9: otherwise a third of the trainers could cancel every third step, and never lose weight."""
+    chain = start(9)
+    finish(chain)
+    for _ in range(3):
+        play(chain)
+    assert chain.trust(0) == chain.state.params.trust.cap
+    chain.fix_updates()
+    while (scoring := chain.state.scoring) is not None:
+        chain.assess(dict.fromkeys(range(3), HARMFUL), model=REFUSED if scoring.current.weights[0] else 0.9)
+    assert list_reasons(chain.commit()) == ["LOW_SCORE"] * 3 + ["ACCEPTED"] * 6
+
+
 def test_one_validator_rejects_nothing():
     """JOINT-7, JOINT-8."""
     chain = start()
