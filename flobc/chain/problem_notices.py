@@ -153,9 +153,12 @@ def _find_small_shares(params: WeightParams, block: Block) -> dict[bytes, str]:
     """Return the cause for each trainer that has far less of the aggregate than of the used updates' examples."""
     pairs = zip(block.body.decisions, block.body.headers, strict=True)
     agreed = get_agreed_sizes(params)
-    used = [(item, agreed.get(item.trainer) or max(1, header.num_examples)) for item, header in pairs if item.share]
-    standings = [Standing(1, claim, agreed.get(item.trainer, 0)) for item, claim in used]
-    counted = count_sizes(params, standings, standings)
+    scored = [
+        (item, agreed.get(item.trainer) or max(1, header.num_examples)) for item, header in pairs if item.is_scored
+    ]
+    used = [(item, claim) for item, claim in scored if item.share]
+    standings = {item.update: Standing(1, claim, agreed.get(item.trainer, 0)) for item, claim in scored}
+    counted = count_sizes(params, [standings[item.update] for item, _ in used], list(standings.values()))
     examples = sum(claim for _, claim in used)
     masses = sum(counted)
     shares = sum(item.share for item, _ in used)

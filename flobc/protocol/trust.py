@@ -285,16 +285,19 @@ def count_sizes(params: WeightParams, standings: Sequence[Standing], active: Seq
 
 
 def compute_weights(
-    params: WeightParams, submitters: Sequence[Standing], active: Sequence[Standing]
+    params: WeightParams, submitters: Sequence[Standing], active: Sequence[Standing], left_out: Sequence[Standing] = ()
 ) -> tuple[int, ...]:
     """Return one integer weight per submitter, in the given order, in units of 2^-20 (AGG-W2 to AGG-W8).
 
     ``submitters`` are the trainers of the accepted updates, and ``active`` are all active trainers. An active trainer
     that submitted nothing counts with the number of examples that it claimed last. If it has claimed none (0), it
     counts with the median claim. If all trust is 0, all weights are 0.
+
+    The trainers in ``left_out`` count only for the truncation of claims. Otherwise the share of a liar that is left out
+    would pass to its accomplices.
     """
     standings = [*submitters, *active]
-    sizes = count_sizes(params, standings, active)
+    sizes = count_sizes(params, standings, [*active, *left_out])
     all_masses = [standing.trust * size for standing, size in zip(standings, sizes, strict=True)]
     masses = all_masses[: len(submitters)]
     active_mass = sum(all_masses[len(submitters) :])

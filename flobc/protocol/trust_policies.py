@@ -68,7 +68,7 @@ def get_policy(params: TrustParams) -> TrustPolicy:
 
 
 def is_distrusted(params: TrustParams, entry: TrustEntry) -> bool:
-    """Return whether joint scoring gives this trainer's updates no weight while its trust is at the floor (TRUST-22)."""
+    """Return whether joint scoring gives this trainer's updates no weight, as its trust is at the floor (TRUST-22)."""
     return get_policy(params).limits_weight and entry.trust <= params.floor < _NEWCOMER_TRUST
 
 

@@ -18,10 +18,11 @@ def weigh(state: ChainState, body: Body) -> Body:
     Trainers that joint scoring left out do not count as missing. Otherwise they would still shorten the step.
     """
     core = state.core
-    pairs = zip(body.decisions, body.headers, strict=True)
+    pairs = list(zip(body.decisions, body.headers, strict=True))
     examples = {item.trainer: header.num_examples for item, header in pairs if item.reason is Reason.ACCEPTED}
-    excluded = {item.trainer for item in body.decisions if item.is_scored and state.params.scoring.mode == "joint"}
-    active = sorted(examples.keys() | (set(get_active_trainers(state)) - excluded))
+    is_joint = state.params.scoring.mode == "joint"
+    scored = {item.trainer: header.num_examples for item, header in pairs if item.is_scored and is_joint}
+    active = sorted(examples.keys() | (set(get_active_trainers(state)) - scored.keys()))
     trust = effective_trust(state.params.trust, core.trust, tuple(active))
     agreed = get_agreed_sizes(state.params.weights)
     weights = compute_weights(
@@ -31,6 +32,7 @@ def weigh(state: ChainState, body: Body) -> Body:
             Standing(trust[key], examples.get(key, core.trainers[key].num_examples), agreed.get(key, 0))
             for key in active
         ],
+        [Standing(0, claimed, agreed.get(key, 0)) for key, claimed in scored.items() if key not in examples],
     )
     by_trainer = dict(zip(examples, weights, strict=True))
     return set_decisions(

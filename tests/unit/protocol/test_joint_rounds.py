@@ -468,6 +468,15 @@ def test_a_reserve_of_trust_does_not_pay_for_refused_steps():
     assert list_reasons(chain.commit()) == ["LOW_SCORE"] * 3 + ["ACCEPTED"] * 6
 
 
+def test_the_share_of_a_liar_that_is_left_out_does_not_pass_to_its_accomplice():
+    """AGG-W2, AGG-W3: each of the two claims counts as 200 examples."""
+    chain = Chain(trainers=6, params=build_joint_params(weight_by="examples"))
+    chain.fix_updates(*(chain.update(at, num_examples=10**6 if at < 2 else 100) for at in range(6)))
+    finish(chain, {0: HARMFUL})
+    chain.fix_updates(*(chain.update(at, num_examples=10**6 if at < 2 else 100) for at in range(6)))
+    assert chain.state.scoring.current.weights[:2] == (0, WEIGHT_ONE // 3)
+
+
 def test_one_validator_rejects_nothing():
     """JOINT-7, JOINT-8."""
     chain = start()
