@@ -202,7 +202,8 @@ def find_notices(params: ChainParams, recent: Sequence[BlockSymptoms]) -> list[N
         sentences = (
             f"The backstop shortened or cancelled the step in {stopped} of the last {len(scored)} rounds, because a "
             "quorum of validators found that a longer step raises their loss. Unless another notice names trainers, "
-            "this concerns all of them: the model has converged, or --learning-rate is too high."
+            "this concerns all of them: the model has converged, or --learning-rate is too high. If neither is so, "
+            "some trainers may be hiding harm from the scores."
         )
         notices.append(Notice("backstop", "regression", (), sentences))
     counts = Counter(pair for signs in scored for pair in signs.disputes)
