@@ -90,7 +90,9 @@ def build_mlp(features: int, hidden: tuple[int, ...], classes: int) -> nn.Module
     for wide in hidden:
         layers += [nn.Linear(width, wide), nn.ReLU()]
         width = wide
-    return nn.Sequential(*layers, nn.Linear(width, classes))
+    module = nn.Sequential(*layers, nn.Linear(width, classes))
+    vars(module)["is_plain_perceptron"] = True  # so stacks of it train without vmap
+    return module
 
 
 def build_paper_cnn() -> nn.Module:

@@ -1,8 +1,8 @@
 """Train or score several copies of a torch model in one pass. Each copy has its own weights and examples.
 
 For a small model, function calls take more time than arithmetic. One pass for eight models needs as many calls as a
-pass for one model. Torch's ``vmap`` applies the module's operations to a stack of weights. A perceptron trains without
-it, because ``vmap`` itself would take two thirds of each step.
+pass for one model. Torch's ``vmap`` applies the module's operations to a stack of weights. Our perceptrons train
+without it, because ``vmap`` itself would take two thirds of each step.
 
 Some models cannot be computed like this, for instance because they draw random numbers or branch on values. A trial run
 detects these models, and their copies are computed one by one.
@@ -31,10 +31,6 @@ UNFIT = (RuntimeError, ValueError, TypeError, IndexError)
 """Errors that torch raises if it cannot compute a model with a stack of weights."""
 _TRIAL_TOLERANCE = 1e-3
 _LINEAR = ("weight", "bias")
-_HOOKS = ("_forward_pre_hooks", "_forward_hooks", "_backward_pre_hooks", "_backward_hooks")
-"""Where a module keeps its hooks. A perceptron's step would skip them, and the trial misses one that acts later."""
-_PER_EXAMPLE = (nn.Flatten, nn.ReLU, nn.LeakyReLU, nn.GELU, nn.Tanh, nn.Sigmoid)
-"""Layers without weights, whose output for an example does not depend on the rest of the batch."""
 
 # For some operations, such as attention, vmap loops over the models and asks for a bug report. Users never called vmap,
 # and the result is right. A context manager would not do here, because all threads share the filters.
@@ -205,7 +201,7 @@ def _compute_perceptron_gradients(
         elif isinstance(layer, nn.Flatten):
             features = layer(features.flatten(0, 1)).unflatten(0, features.shape[:2])
         else:
-            features = layer(features.clone() if getattr(layer, "inplace", False) else features)
+            features = layer(features)
     losses = compute_stack_losses(loss, features, labels)
     gradients = torch.autograd.grad(losses.sum(), outputs)
     for (name, rows), gradient in zip(inputs.items(), gradients, strict=True):
@@ -215,16 +211,16 @@ def _compute_perceptron_gradients(
 
 
 def _is_perceptron(module: nn.Module, info: ModelInfo) -> bool:
-    """Return whether a module is a sequence of trained linear layers and of layers that treat each example alone."""
-    if type(module) is not nn.Sequential or len(module) != len(list(module.children())):
-        return False
-    if any(getattr(part, hooks) for part in module.modules() for hooks in _HOOKS):
+    """Return whether a module is one of FLoBC's own perceptrons, and all its weights are trained.
+
+    A user's module may have hooks, which the perceptron's step would skip. torch has no public way to find them.
+    """
+    if not getattr(module, "is_plain_perceptron", False):
         return False
     names = [
         f"{name}.{part}" for name, layer in module.named_children() if type(layer) is nn.Linear for part in _LINEAR
     ]
-    is_plain = all(type(layer) is nn.Linear or type(layer) in _PER_EXAMPLE for layer in module)
-    return is_plain and names == [tensor.name for tensor, _, _ in info.layout]  # none is missing, frozen or tied
+    return names == [tensor.name for tensor, _, _ in info.layout]  # none is missing, frozen or tied
 
 
 def _unpack(batch: Batch) -> tuple[Tensor, Tensor]:
