@@ -177,6 +177,13 @@ class BatchedModel:
         return all(torch.allclose(a, b, _TRIAL_TOLERANCE, _TRIAL_TOLERANCE, equal_nan=True) for a, b in pairs)
 
 
+class Perceptron(nn.Sequential):
+    """``Flatten``, ``Linear`` and ``ReLU`` layers without hooks. Stacks of it train without ``vmap``.
+
+    Any other module may have hooks, which that step would skip. torch has no public way to find them.
+    """
+
+
 def _compute_perceptron_gradients(
     module: nn.Module,
     weights: Mapping[str, Tensor],
@@ -211,11 +218,8 @@ def _compute_perceptron_gradients(
 
 
 def _is_perceptron(module: nn.Module, info: ModelInfo) -> bool:
-    """Return whether a module is one of FLoBC's own perceptrons, and all its weights are trained.
-
-    A user's module may have hooks, which the perceptron's step would skip. torch has no public way to find them.
-    """
-    if not getattr(module, "is_plain_perceptron", False):
+    """Return whether a module is a ``Perceptron``, and all its weights are trained."""
+    if type(module) is not Perceptron:  # a subclass may have another ``forward``
         return False
     names = [
         f"{name}.{part}" for name, layer in module.named_children() if type(layer) is nn.Linear for part in _LINEAR
