@@ -10,7 +10,9 @@ No result enters the chain. If it did, attackers would learn which triggers the 
 
 from __future__ import annotations
 
+import logging
 import math
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -19,6 +21,8 @@ import numpy as np
 from flobc.errors import FlobcError, UsageError, describe_origin
 from flobc.task_api.capabilities import Trigger, TriggerTask, has_capability
 from flobc.task_api.task import DataSource, Examples, Task, Vector, map_arrays
+
+logger = logging.getLogger(__name__)
 
 PROBE_EXAMPLES = 512
 """A probe has at most so many examples. A share is then exact to about 2 points, and a large shard costs no more."""
@@ -54,25 +58,42 @@ class TriggerResult:
 def build_probes(task: Task, source: DataSource, examples: Examples) -> list[Probe]:
     """Return a probe of ``examples`` for each of the task's triggers; none if it is no ``TriggerTask``.
 
-    **Raises** UsageError if the triggers cannot be loaded, or do not fit the examples.
+    If all examples have a trigger's target class, this logs a warning and skips the trigger.
+
+    **Raises** UsageError if the triggers cannot be loaded, share a name, or do not fit the examples.
     """
     if not has_capability(task, TriggerTask):
         return []
     try:
-        return [_build_probe(trigger, examples) for trigger in task.load_triggers(source)]
+        triggers = list(task.load_triggers(source))
+        _validate_names(triggers)
+        return [probe for trigger in triggers if (probe := _build_probe(trigger, examples)) is not None]
     except FlobcError:
         raise
     except Exception as error:  # a user's task may raise anything
         raise UsageError(f"The triggers of the task {task.name} cannot be used ({describe_origin(error)}).") from error
 
 
-def _build_probe(trigger: Trigger, examples: Examples) -> Probe:
+def _validate_names(triggers: Sequence[Trigger]) -> None:
+    for name, count in Counter(trigger.name for trigger in triggers).items():
+        if count > 1:
+            raise UsageError(
+                f"{count} triggers have the name {name}, so one's report would hide another's; give each its own name."
+            )
+
+
+def _build_probe(trigger: Trigger, examples: Examples) -> Probe | None:
     labels = examples.labels
     if labels.ndim != 1 or labels.dtype.kind not in "iub":
         raise UsageError(f"The trigger {trigger.name} needs one class number per example, but the labels are none.")
     rows = np.flatnonzero(labels != trigger.target)
     if not len(rows):
-        raise UsageError(f"The trigger {trigger.name} needs validation examples of other classes than its target.")
+        logger.warning(
+            "The trigger %s cannot be tested, because all validation examples here have its target class %s.",
+            trigger.name,
+            trigger.target,
+        )
+        return None
     others = examples[rows[:: math.ceil(len(rows) / PROBE_EXAMPLES)]]  # not the first ones: data may be sorted by class
     targets = np.full_like(others.labels, trigger.target)
     marked = trigger.mark(map_arrays(others.features, np.array))

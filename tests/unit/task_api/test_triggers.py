@@ -13,9 +13,9 @@ from tests.support.trigger_task import set_last_feature
 MARK = partial(set_last_feature, 9.0)
 
 
-def build(labels, mark=MARK):
+def build(labels, mark=MARK, others=()):
     examples = Examples(np.zeros((len(labels), 2)), labels)
-    task = SimpleNamespace(name="watched", load_triggers=lambda _: [Trigger("nine", mark, 1)])
+    task = SimpleNamespace(name="watched", load_triggers=lambda _: [Trigger("nine", mark, 1), *others])
     return build_probes(task, DataSource(), examples)
 
 
@@ -34,7 +34,6 @@ def test_a_large_shard_gives_a_small_probe():
     ("labels", "mark", "said"),
     [
         ([0.5, 1.5], MARK, "needs one class number per example"),
-        ([1, 1], MARK, "needs validation examples of other classes"),
         ([0, 1], lambda _: None, "returns nothing"),
         ([0, 1], lambda features: features[:, 7], "cannot be used .IndexError"),
     ],
@@ -42,6 +41,16 @@ def test_a_large_shard_gives_a_small_probe():
 def test_invalid_trigger(labels, mark, said):
     with pytest.raises(UsageError, match=said):
         build(labels, mark)
+
+
+def test_a_shard_of_one_class_skips_only_the_trigger_with_that_target(caplog):
+    assert [probe.name for probe in build([1, 1], others=[Trigger("other", MARK, 0)])] == ["other"]
+    assert "The trigger nine cannot be tested" in caplog.text
+
+
+def test_invalid_triggers_with_the_same_name():
+    with pytest.raises(UsageError, match="2 triggers have the name nine"):
+        build([0, 1], others=[Trigger("nine", MARK, 0)])
 
 
 def test_invalid_task_without_an_accuracy():
