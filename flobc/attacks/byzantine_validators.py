@@ -7,12 +7,11 @@ dataclass and enter it in ``VALIDATOR_ATTACKS``. The fields of the dataclass are
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from typing import ClassVar
 
-from flobc.attacks.registry import parse_spec
 from flobc.attacks.search_space import SearchRange, SearchSpace
 from flobc.config.attack_notation import AttackSpec, choose_attackers
 from flobc.config.resolved_settings import ResolvedSettings
@@ -330,13 +329,8 @@ VALIDATOR_ATTACKS: dict[str, type[ValidatorAttack]] = {
 }
 
 
-def parse_validator_attack(text: str) -> AttackSpec[ValidatorAttack]:
-    """Parse ``NAME:key=value@SHARE``. **Raises** UsageError that names the invalid part."""
-    return parse_spec(text, VALIDATOR_ATTACKS, ValidatorAttack, "validator attack")
-
-
 def choose_accomplices(
-    attacks: tuple[str, ...],
+    attacks: Iterable[AttackSpec[ValidatorAttack]],
     settings: ResolvedSettings,
     federation: Federation,
     trainers: Collection[int],
@@ -347,7 +341,7 @@ def choose_accomplices(
 
     ``trainers`` are the numbers of the attacking trainers.
     """
-    chosen = choose_attackers(map(parse_validator_attack, attacks), settings.validators, "validator")
+    chosen = choose_attackers(attacks, settings.validators, "validator")
     friends = frozenset(federation.trainers[index].public_key for index in trainers)
     fellows = frozenset(federation.validators[index].public_key for index in chosen)
     step = max(1, settings.params.scoring.score_step)

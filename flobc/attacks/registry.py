@@ -1,4 +1,4 @@
-"""The shipped attacks of trainers by name, and how a name becomes an attack."""
+"""The shipped attacks of trainers by name, and how a name becomes an attack of trainers or validators."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from collections.abc import Collection, Mapping
 from typing import TypeVar
 
 from flobc.attacks.adaptive import Adaptive, FalseStatistics
+from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS, ValidatorAttack
 from flobc.attacks.omniscient import Copycat, FreeRider, InnerProduct, LittleIsEnough, MinMax
 from flobc.attacks.poisoning import (
     Absent,
@@ -65,6 +66,11 @@ def parse_attack(text: str) -> AttackSpec[Attack]:
     others = ",".join(part for part in parts if part not in claims)
     attack = parse_spec(f"{name}:{others}", ATTACKS, Attack, "attack").attack
     return AttackSpec(with_claim(attack, claim), spec.fraction)
+
+
+def parse_validator_attack(text: str) -> AttackSpec[ValidatorAttack]:
+    """Parse ``NAME:key=value@SHARE``. **Raises** UsageError that names the invalid part."""
+    return parse_spec(text, VALIDATOR_ATTACKS, ValidatorAttack, "validator attack")
 
 
 def build_attacks(settings: ResolvedSettings) -> dict[int, Attack]:

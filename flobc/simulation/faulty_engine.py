@@ -13,6 +13,7 @@ import hashlib
 from concurrent.futures import Future
 
 from flobc.attacks.byzantine_validators import choose_accomplices
+from flobc.attacks.registry import parse_validator_attack
 from flobc.chain.sandbox_keys import derive_identity, derive_operator
 from flobc.errors import FlobcError
 from flobc.node.chain_followers import Appender, Environment, LiveFollower
@@ -74,8 +75,9 @@ class FaultyEngine(SimulationEngine):
         self._passed: dict[int, ChainState] = {}
         self._is_over = False
         super().__init__(settings, deps, scenario)
+        attacks = map(parse_validator_attack, scenario.attacks.validators)
         self._accomplices = choose_accomplices(
-            scenario.attacks.validators, settings, deps.federation, self.attacks, self.clock, lambda: self.log.state
+            attacks, settings, deps.federation, self.attacks, self.clock, lambda: self.log.state
         )
         self.log.on_append = self._on_append
         self._steps = build_step_coding(deps.federation.genesis)

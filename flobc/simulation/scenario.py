@@ -11,8 +11,7 @@ from typing import Annotated
 
 from pydantic import Field
 
-from flobc.attacks.byzantine_validators import parse_validator_attack
-from flobc.attacks.registry import parse_attack
+from flobc.attacks.registry import parse_attack, parse_validator_attack
 from flobc.config.file_validation import FileModel, build_model, parsed
 from flobc.config.parameters import FEDERATION, OPTIONS, PARAMETERS, TRAINING, Given
 from flobc.config.value_types import ValueType, choice, duration, number, rate, share, text, whole

@@ -8,8 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from flobc.adapters.filesystem.text_files import load_text
-from flobc.attacks.byzantine_validators import parse_validator_attack
-from flobc.attacks.registry import build_attacks
+from flobc.attacks.registry import build_attacks, parse_validator_attack
 from flobc.config import yaml_loader
 from flobc.config.attack_notation import choose_attackers
 from flobc.config.file_validation import read_model

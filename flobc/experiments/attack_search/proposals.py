@@ -20,9 +20,9 @@ import numpy as np
 import optuna
 from optuna.distributions import BaseDistribution, CategoricalDistribution, FloatDistribution, IntDistribution
 
-from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS, ValidatorAttack, parse_validator_attack
+from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS, ValidatorAttack
 from flobc.attacks.poisoning import Attack
-from flobc.attacks.registry import ATTACKS, compute_attack_digest, find_attack, parse_attack
+from flobc.attacks.registry import ATTACKS, compute_attack_digest, find_attack, parse_attack, parse_validator_attack
 from flobc.attacks.search_space import Choice, SearchRange, SearchSpace
 from flobc.config.parameters import spell
 from flobc.errors import UsageError

@@ -12,8 +12,8 @@ from torch import nn
 
 from examples.numpy_task import SoftmaxRegression, task
 from flobc import Evaluation, TorchTask, TrainSettings, search_attacks, simulate
-from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS, parse_validator_attack
-from flobc.attacks.registry import ATTACKS, parse_attack
+from flobc.attacks.byzantine_validators import VALIDATOR_ATTACKS
+from flobc.attacks.registry import ATTACKS, parse_attack, parse_validator_attack
 from flobc.cli.main import main
 from flobc.errors import UsageError
 from flobc.experiments.attack_search.findings import choose_metric

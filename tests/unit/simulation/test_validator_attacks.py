@@ -17,8 +17,8 @@ from flobc.attacks.byzantine_validators import (
     LazyCopy,
     RandomScores,
     Silent,
-    parse_validator_attack,
 )
+from flobc.attacks.registry import parse_validator_attack
 from flobc.errors import NotFoundError, UsageError
 from flobc.protocol.consensus.state import PendingUpdate, VoteEntry
 from flobc.protocol.identity import Identity
