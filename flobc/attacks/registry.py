@@ -52,6 +52,12 @@ ATTACKS: dict[str, type[Attack]] = {
     "stale_pumping": StalePumping,
     "absent": Absent,
 }
+_SHIPPED: dict[str, type] = {**ATTACKS, **VALIDATOR_ATTACKS}
+_USAGES = {
+    Attack: "trainers, not by validators; give it to --attack, or list it under attacks.trainers of a scenario",
+    ValidatorAttack: "validators, not by trainers; list it under attacks.validators of a scenario, and run that with "
+    "flobc simulate (docs/simulation.md)",
+}
 
 
 def parse_attack(text: str) -> AttackSpec[Attack]:
@@ -95,10 +101,13 @@ def find_attack(text: str, shipped: Mapping[str, type[A]], base: type[A], what: 
     kind = shipped.get(name)
     if kind is None:
         name, options = split_arguments(text)
-        kind = load_plugin(find_source(name, ATTACK_GROUP, what, shipped))
-    if not (isinstance(kind, type) and issubclass(kind, base)):
-        raise UsageError(f"The {what} {name} is not a subclass of flobc.{base.__name__}; see docs/plugins.md.")
-    return name, kind, options
+        kind = _SHIPPED.get(name) or load_plugin(find_source(name, ATTACK_GROUP, what, shipped))
+    if isinstance(kind, type) and issubclass(kind, base):
+        return name, kind, options
+    for other, usage in _USAGES.items():
+        if isinstance(kind, type) and issubclass(kind, other):
+            raise UsageError(f"{name} is an attack by {usage}.")
+    raise UsageError(f"The {what} {name} is not a subclass of flobc.{base.__name__}; see docs/plugins.md.")
 
 
 def compute_attack_digest(text: str, shipped: Collection[str]) -> bytes:

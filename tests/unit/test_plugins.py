@@ -132,7 +132,7 @@ def test_invalid_names_in_params(name: str) -> None:
         ("aggregator", "mine:lowest:needs=1,needs=2", "given twice"),
         ("trust", "mine:Constant", "is not a function"),
         ("attack", "mine:lowest", "not a subclass of flobc.Attack"),
-        ("attack", "mine:Grudge@0.5", "not a subclass of flobc.Attack"),
+        ("attack", "mine:Grudge@0.5", "list it under attacks.validators"),
         ("attack", "mine:Constant:value=nan", "Expected a number for value"),
     ],
 )

@@ -420,3 +420,11 @@ def test_a_plan_can_raise_the_limit_of_an_allowlist() -> None:
 def test_local_adam_gets_less_server_momentum(asked: dict[str, Any], momentum: float) -> None:
     settings = resolve(read_values({"task": "synthetic", **asked})).settings
     assert settings.params.optimizer.momentum / 10**12 == momentum
+
+
+def test_invalid_attack_of_the_other_role(ways: WaysIn, tmp_path: Path) -> None:
+    for way in (ways.command_line, ways.keywords, ways.up):
+        with pytest.raises((UsageError, Refused), match=r"collusion is an attack by validators.*attacks\.validators"):
+            way({"attack": "collusion:size=0.5@0.25"}, tmp_path / "chain")
+    with pytest.raises(UsageError, match=r"sign_flip is an attack by trainers.*attacks\.trainers"):
+        flobc.simulate({"attacks": {"validators": ["sign_flip@0.25"]}})
