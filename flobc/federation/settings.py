@@ -23,7 +23,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from flobc.chain.run_directory import is_run_directory, load_genesis, load_settings, validate_no_simulation
+from flobc.chain.run_directory import is_run_directory, load_genesis, load_height, load_settings, validate_no_simulation
 from flobc.chain.sandbox_keys import derive_operator
 from flobc.config.directories import get_data_directory
 from flobc.config.parameters import PARAMETERS, TRAINING, Given, expand_arguments, read_values, write_values
@@ -230,6 +230,8 @@ def _begin(asked: dict[str, Any], task: Task | None, purpose: Purpose) -> tuple[
     for derived, source in _derive(values.by_name, asked, has_end=has_end):
         values.apply({name: value for name, value in derived.items() if name not in asked}, f"follows from {source}")
     _validate_combination(values.by_name, asked, purpose)
+    if values.by_name["codec"] == AUTO:
+        values.sources["codec"] = _MODEL  # the genesis will hold only the result
     return values, task
 
 
@@ -340,7 +342,8 @@ def _continue(
         item = PARAMETERS[name]
         # Running services would not notice a new value. They are restarted only for another last round.
         may_change = item.node and (purpose == "run" or name == "rounds")
-        if value != values.by_name[name] and not may_change and (name, value) != ("codec", AUTO):
+        was_auto = (name, value) == ("codec", AUTO) and stored.sources.get(name, _MODEL) == _MODEL
+        if value != values.by_name[name] and not may_change and not was_auto:
             anew = ", or start a new run with --new" if purpose == "run" else ""
             raise ParameterError(
                 name,
@@ -348,7 +351,19 @@ def _continue(
                 f"{item.flag} {item.show(value)}; leave {item.flag} out to resume it, or choose another --dir{anew}.",
             )
     values.apply({name: value for name, value in asked.items() if PARAMETERS[name].node}, GIVEN)
+    if purpose == "run":
+        _validate_rounds(values.by_name["rounds"], directory)
     return values
+
+
+def _validate_rounds(rounds: int, directory: Path) -> None:
+    height = load_height(directory)
+    if height > rounds:
+        raise ParameterError(
+            "rounds",
+            f"The run in {directory} already has {show_count(height, 'block')}, more than --rounds {rounds}; "
+            "blocks are final, so leave --rounds out or give a larger number.",
+        )
 
 
 def _require_read(values: _Values, asked: Given) -> None:

@@ -293,13 +293,8 @@ def build_plan(given: Given, root: Path | None, *, anew: bool, console: Console)
 
 
 def check_resumable(root: Path, settings: ResolvedSettings, console: Console) -> None:
-    """Check that a stored run can continue, and say from where. **Raises** UsageError, VerificationError."""
+    """Check that a stored run can continue, and say from where. **Raises** VerificationError."""
     height = load_height(root)
-    if height > settings.rounds:
-        raise UsageError(
-            f"The run in {root} already has {show_count(height, 'block')}, more than --rounds {settings.rounds}; "
-            "blocks are final, so leave --rounds out or give a larger number."
-        )
     if height:
         check_chain(root, console)  # never continue a damaged chain
     if height == settings.rounds:

@@ -428,3 +428,17 @@ def test_invalid_attack_of_the_other_role(ways: WaysIn, tmp_path: Path) -> None:
             way({"attack": "collusion:size=0.5@0.25"}, tmp_path / "chain")
     with pytest.raises(UsageError, match=r"sign_flip is an attack by trainers.*attacks\.trainers"):
         flobc.simulate({"attacks": {"validators": ["sign_flip@0.25"]}})
+
+
+def test_only_a_run_that_began_with_the_codec_auto_resumes_with_it(tmp_path: Path) -> None:
+    for codec in ("auto", "sign"):
+        flobc.run(directory=tmp_path / codec, rounds=1, codec=codec, **SMALL)
+    assert flobc.run(directory=tmp_path / "auto", rounds=2, codec="auto").state.params.codec == "int16"
+    with pytest.raises(UsageError, match="has --codec sign, but you asked for --codec auto"):
+        flobc.run(directory=tmp_path / "sign", rounds=2, codec="auto")
+
+
+def test_invalid_resume_with_fewer_rounds_and_a_budget_that_is_already_exceeded(tmp_path: Path) -> None:
+    flobc.run(directory=tmp_path, rounds=2, dp_epsilon=1, **SMALL)
+    with pytest.raises(UsageError, match="already has 2 blocks, more than --rounds 1"):
+        flobc.run(directory=tmp_path, rounds=1, dp_epsilon=0.8)
