@@ -35,8 +35,9 @@ from flobc.errors import DataError, MissingExtraError, ParameterError, UsageErro
 from flobc.federation import privacy_defaults
 from flobc.federation.presets import ADAPTABLE, IMPLIED, PRESETS, WITH_LOCAL_ADAM
 from flobc.plugins import load_own_rules, pin_rule
+from flobc.protocol.configuration import Configuration
 from flobc.protocol.genesis import ModelSpec
-from flobc.protocol.params import AUTO, COORDINATE_RULES, RULES, ChainParams
+from flobc.protocol.params import AUTO, COORDINATE_RULES, RULES, ChainParams, get_sizes
 from flobc.task_api.capabilities import (
     LoopDeclaringTask,
     PartitionedTask,
@@ -73,7 +74,11 @@ class Resolution(NamedTuple):
 
 
 def resolve(
-    given: Given, task: Task | None = None, directory: Path | None = None, purpose: Purpose = "run"
+    given: Given,
+    task: Task | None = None,
+    directory: Path | None = None,
+    purpose: Purpose = "run",
+    in_force: Configuration | None = None,
 ) -> Resolution:
     """Return the settings for a request, and its task. This loads no data and writes nothing.
 
@@ -82,6 +87,7 @@ def resolve(
         task: The task, if the caller has it as an object. Otherwise the parameter ``task`` names it.
         directory: If it holds a chain, the request continues this chain.
         purpose: What the settings are for. Some parameters serve only one purpose.
+        in_force: The stored chain's validators and params, if a plan may have replaced those of its genesis.
 
     **Raises** ParameterError if a value would have no effect, or contradicts another value or the stored chain;
     DataError if the stored chain is damaged.
@@ -96,8 +102,10 @@ def resolve(
         validate_no_simulation(directory)
         genesis = load_genesis(directory)
         stored = load_settings(directory, genesis.params)
+        if in_force is not None:
+            stored = _apply_configuration(stored, genesis.params, in_force)
         values = _continue(stored, asked, task, directory, purpose)
-        load_own_rules(stored.params)
+        load_own_rules(genesis.params)
         if task is None:
             validate_same_code(stored.task, genesis.code)
             task = _load_task(stored.task)
@@ -326,6 +334,13 @@ def _validate_sizes(sizes: str, trainers: int, purpose: Purpose) -> None:
             "sizes",
             f"--sizes has {show_count(count, 'number')}, but --trainers is {trainers}; give one for each.",
         )
+
+
+def _apply_configuration(stored: ResolvedSettings, first: ChainParams, in_force: Configuration) -> ResolvedSettings:
+    """Return the settings of a chain after its plans. ``first`` are the params of its genesis."""
+    # A plan gives sizes by key, so no list in the order of the trainers stands for them.
+    sizes = stored.sizes if get_sizes(in_force.params) == get_sizes(first) else "from a plan"
+    return dataclasses.replace(stored, params=in_force.params, validators=len(in_force.validators), sizes=sizes)
 
 
 def _continue(

@@ -73,7 +73,7 @@ def test_trainers_go_come_back_and_join(tmp_path: Path, capsys: pytest.CaptureFi
         assert main(["ops", "scale", "--trainers", "3", "--dir", str(root), "--quiet"]) == 0
         assert list_running(system) == ["trainer-0", "trainer-1", "trainer-2"]
         wait_for_trainers(system, 3, capsys)
-        system.up()  # knows of the third
+        system.restart()  # knows of the third
         assert load_plan(root).trainers == 3
         assert main(["verify", str(root), "--full", "--quiet"]) == 0
         system.down()

@@ -88,6 +88,8 @@ def test_operators_change_rules_and_remove_a_trainer(system: WholeSystem, tmp_pa
     assert (sum(map(bool, waiting["approvals"].values())), waiting["scheduled_plan"]) == (2, None)
     height = ask(capsys, *approve(2, "--yes", "--wait"))["in_force_after_block"]
     system.wait_for_height(height + 2)
+    assert main(["up", "--dir", str(root), "--aggregator", "weighted_mean"]) == 2
+    ask(capsys, "up", "--dir", root, "--aggregator", "median")
     assert main(approve(3, "--yes")) == 2
     assert "propose it again" in capsys.readouterr().err
     after = read_blocks(system)[height:]

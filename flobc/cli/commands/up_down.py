@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
+from contextlib import closing
 from dataclasses import asdict
 from pathlib import Path
 
-from flobc.chain.local_system_directory import is_system_directory, list_processes, load_plan
+from flobc.chain.local_system_directory import find_sealed_height, is_system_directory, list_processes, load_plan
+from flobc.chain.readers import open_chain
 from flobc.chain.run_directory import is_run_directory, load_genesis
 from flobc.cli.click_extensions import command, flag, option
 from flobc.cli.output import Console
@@ -20,10 +23,13 @@ from flobc.cli.run_options import (
 from flobc.cli.shared_options import system_option
 from flobc.config.parameters import PARAMETERS, Given
 from flobc.config.value_types import whole
-from flobc.errors import UsageError
+from flobc.errors import DataError, TransientError, UsageError
 from flobc.extras import has_extra
 from flobc.federation.settings import resolve
 from flobc.ops.local.system import create_system, start_system, stop_system
+from flobc.plugins import load_own_rules
+from flobc.protocol.configuration import Configuration
+from flobc.protocol.genesis import get_chain_id
 from flobc.report.traffic import compute_traffic
 from flobc.text_formatting import show_count
 
@@ -57,7 +63,7 @@ _REFUSED = {flag: reason for flag, reason in NOT_FOR_SYSTEMS.items() if flag != 
 @option(
     "--trainers-per-process", whole(1), "number of trainers per process (default: 1)", "together", section=_SERVICES
 )
-@flag("--no-explorer", "do not start the explorer, which shows the chain as web pages", section=_SERVICES)
+@flag("--no-explorer", "run without the explorer, which shows the chain as web pages", section=_SERVICES)
 @flag("--traces", "write traces to DIR/traces; services that already run are not affected", section=_SERVICES)
 @option("--keep-blocks", whole(1), "keep only this many of the newest blocks (default: all)", section=_SERVICES)
 @flag("--forget-updates", "let Kafka delete old updates; old models can then not be recomputed", section=_SERVICES)
@@ -77,6 +83,11 @@ def up(
     console: Console,
 ) -> None:
     """Start Kafka, Redis and every service of a chain on this machine, and return when all are ready."""
+    if os.environ.get("FLOBC_DP_EPSILON"):
+        raise UsageError(
+            "FLOBC_DP_EPSILON has no effect, because flobc up gives all trainers the chain's budget; unset it, and use "
+            "--dp-epsilon."
+        )
     given = add_own_data(given, own)
     if rounds:  # 0 means no end, and no privacy budget can last for that
         given = {**given, "rounds": rounds}
@@ -128,10 +139,17 @@ def require_same(
     """Check that a stored system has the requested settings. **Raises** UsageError."""
     if not (root / "nodes").is_dir():
         raise UsageError(f"The directory {root} holds a run of flobc run, not a system; choose another --dir.")
-    resolve(given, directory=root, purpose="system")
     if not is_system_directory(root):
+        resolve(given, directory=root, purpose="system")
         return
     plan = load_plan(root)
+    others = {name: value for name, value in given.items() if name != "trainers"}  # scaling changes their number
+    resolve(others, directory=root, purpose="system", in_force=read_configuration(root, given))
+    if given.get("trainers") not in (None, plan.trainers):
+        raise UsageError(
+            f"The system in {root} has --trainers {plan.trainers}, but you asked for --trainers {given['trainers']}; "
+            "leave --trainers out, and change their number with flobc ops scale."
+        )
     if ledgers not in (None, len(plan.ledgers)):
         raise UsageError(f"The system in {root} has {show_count(len(plan.ledgers), 'ledger')}; leave --ledgers out.")
     if together not in (None, plan.trainers_per_process):
@@ -143,6 +161,26 @@ def require_same(
         raise UsageError(f"The system in {root} keeps {plan.keep_blocks or 'all'} blocks; leave --keep-blocks out.")
     if forget_updates and plan.keeps_updates:
         raise UsageError(f"The system in {root} keeps its updates; leave --forget-updates out.")
+
+
+def read_configuration(root: Path, given: Given) -> Configuration | None:
+    """Return a system's validators and params in force, or None if no plan can have changed a given value.
+
+    So a system whose chain is unreadable still starts without these options. **Raises** UsageError.
+    """
+    flags = [PARAMETERS[name].flag for name in given if PARAMETERS[name].is_of_chain or name in ("validators", "sizes")]
+    genesis = load_genesis(root)
+    if not flags or not find_sealed_height(root, get_chain_id(genesis)):
+        return None
+    load_own_rules(genesis.params)  # a stopped system's blocks are computed from its log
+    try:
+        with closing(open_chain(root)) as reader:
+            return reader.find_configuration()
+    except (DataError, TransientError) as error:
+        raise UsageError(
+            f"The chain in {root} cannot be read now to check {', '.join(flags)}, which a plan may have changed; "
+            f"start the system as it is with: flobc up --dir {root}"
+        ) from error
 
 
 @command(example="down --dir chain")

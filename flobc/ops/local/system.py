@@ -122,7 +122,7 @@ def start_system(
     ledgers: int,
     say: Say,
     trainers_per_process: int = 1,
-    explorer: bool = False,
+    explorer: bool | None = None,
     traces: bool = False,
     *,
     keep_updates: bool = True,
@@ -133,6 +133,7 @@ def start_system(
 
     ``ledgers``, ``trainers_per_process``, ``keep_updates`` and ``keep_blocks`` apply to the first start only.
     ``rounds`` is the height at which training ends. If it changes, all services that know it are restarted.
+    ``explorer`` adds or removes the explorer; None changes nothing.
 
     **Raises** UsageError when Kafka or Redis is not available here, FlobcError naming the service that did not start.
     """
@@ -149,6 +150,9 @@ def start_system(
     plan = dataclasses.replace(plan, kafka=kafka, redis=redis)
     if explorer and not plan.explorer:
         plan = dataclasses.replace(plan, explorer=f"{HOST}:{find_free_port(HOST)}")
+    if explorer is False and plan.explorer:
+        stop_processes([get_process(root, "explorer", 0)])
+        plan = dataclasses.replace(plan, explorer="")
     if traces:
         plan = dataclasses.replace(plan, traces=True)
     if rounds not in (None, plan.rounds):
