@@ -7,7 +7,7 @@ WORKERS ?= 2
 ARGS ?=
 TAG ?= 0.1.0
 TRAINERS ?= 6
-PLAN ?= examples/load/ratio.yaml
+PLAN ?= examples/load/release.yaml
 FLOWER_VENV ?= .venv-flower
 BIN := $(VENV)/bin
 READY := $(if $(filter .venv,$(VENV)),.venv/.ready)
@@ -120,7 +120,7 @@ up: ## install or upgrade the chart in the cluster that kubectl speaks to, and w
 scale: $(READY) ## another number of trainers there: make scale TRAINERS=6
 	@$(BIN)/flobc ops scale --trainers $(TRAINERS) -n flobc --release flobc $(ARGS)
 
-load: $(READY) ## measure it by a plan: make load PLAN=examples/load/ratio.yaml
+load: $(READY) ## measure it by a plan: make load PLAN=examples/load/release.yaml
 	@$(BIN)/flobc ops load-test $(PLAN) --out .bench/load -n flobc --release flobc $(ARGS)
 
 down: ## uninstall it; keys, chain and volumes stay

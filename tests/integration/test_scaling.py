@@ -24,16 +24,16 @@ pytestmark = pytest.mark.slow
 ROOT = Path(__file__).resolve().parents[2]
 TASK = "synthetic:parameters=1000,training_ms=200,scoring_ms=20"
 OPTIONS = ("--task", TASK, "--trainers", "2", "--validators", "1", "--sync", "bsp", "--round-timeout", "5s")
-PLAN = f"""
+PLAN = """
 name: quick
-steps: [{{trainers: 1, validators: 1}}, {{trainers: 2, validators: 1}}]
+steps: [{trainers: 1, validators: 1}, {trainers: 2, validators: 1}]
 repeats: 1
-warm_up: {{rounds: 1}}
-measure: {{rounds: 3}}
-drain: {{quiet_s: 2}}
+warm_up: {rounds: 1}
+measure: {rounds: 3}
+drain: {quiet_s: 2}
 ready_timeout_s: 120
-system: {{task: "{TASK}", sync: bsp, round_timeout: 5s}}
 """
+SYSTEM = f'system: {{task: "{TASK}", sync: bsp, round_timeout: 5s}}'
 
 
 def list_running(system: WholeSystem) -> list[str]:
@@ -86,7 +86,7 @@ def test_trainers_go_come_back_and_join(tmp_path: Path, capsys: pytest.CaptureFi
 def test_a_load_test_and_its_going_on(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Each step in a system of its own; no update is lost or counted twice (ROUND-12); what is measured stays."""
     plan, out = tmp_path / "plan.yaml", tmp_path / "out"
-    plan.write_text(PLAN)
+    plan.write_text(PLAN + SYSTEM)
     command = ["ops", "load-test", str(plan), "--out", str(out), "--json", "--quiet"]
     skip_without_servers(main(command), capsys)
     data = json.loads(capsys.readouterr().out)

@@ -11,7 +11,7 @@ from pydantic import model_validator
 
 from flobc.adapters.filesystem.text_files import load_text
 from flobc.config.file_validation import FileModel, build_model, parsed, read_model
-from flobc.config.parameters import Given, list_options
+from flobc.config.parameters import Given, list_options, read_values
 from flobc.config.value_types import ValueType, number, text, whole
 from flobc.config.yaml_loader import SourceFile, parse_document
 from flobc.errors import UsageError
@@ -113,7 +113,7 @@ class LoadPlan(_PlanSettings):
     @property
     def given(self) -> Given:
         """Parameters by name, for the systems that the load test starts itself."""
-        return {name: _SYSTEM[name].parse(text) for name, text in self.system.list_given().items() if name != _LEDGERS}
+        return read_values({name: text for name, text in self.system.list_given().items() if name != _LEDGERS})
 
     @property
     def ledgers(self) -> int:

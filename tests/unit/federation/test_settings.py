@@ -423,7 +423,7 @@ def test_local_adam_gets_less_server_momentum(asked: dict[str, Any], momentum: f
 
 
 def test_invalid_attack_of_the_other_role(ways: WaysIn, tmp_path: Path) -> None:
-    for way in (ways.command_line, ways.keywords, ways.up):
+    for way in (ways.command_line, ways.keywords, ways.up, ways.load_plan):
         with pytest.raises((UsageError, Refused), match=r"collusion is an attack by validators.*attacks\.validators"):
             way({"attack": "collusion:size=0.5@0.25"}, tmp_path / "chain")
     with pytest.raises(UsageError, match=r"sign_flip is an attack by trainers.*attacks\.trainers"):

@@ -158,11 +158,11 @@ def open_system(
     """Yield the system to measure: a release, a running system, or new systems to start. **Raises** UsageError."""
     from flobc.ops.load_test.targets import OwnSystems, RunningSystem  # noqa: PLC0415 - optional packages
 
-    fixed = [name for name in plan.given if name in ("encryption", "attack") or name.startswith("dp_")]
-    if fixed and (target.root or target.release):
+    unread = [f"system.{name}" for name in plan.system.list_given()] + (["--keep"] if keep else [])
+    if unread and (target.root or target.release):
         raise UsageError(
-            f"system.{fixed[0]} of the plan cannot apply to a system that exists already; leave it out, or let the "
-            "load test start its own systems."
+            f"A system that exists already is measured as it is; leave out {', '.join(unread)}, or let the load test "
+            "start its own systems."
         )
     if target.root is not None:
         target.refuse_cluster_options(ledger=ledger, kafka=kafka)
@@ -176,7 +176,8 @@ def open_system(
         yield Release(cluster, target.namespace, target.release, plan, console.say, ledger, kafka, helm)
     else:
         target.refuse_cluster_options(ledger=ledger, kafka=kafka)
-        resolve(plan.given, purpose="system")  # finds mistakes before a system starts
+        for step in plan.steps:  # finds mistakes before a system starts
+            resolve({**plan.given, "trainers": step.trainers, "validators": step.validators}, purpose="system")
         folder = Path(tempfile.mkdtemp(prefix="flobc-load-"))
         try:
             yield OwnSystems(folder, plan.given, plan.ledgers, console.say, keep=keep)

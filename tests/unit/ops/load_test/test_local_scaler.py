@@ -113,6 +113,9 @@ def test_invalid_place(tmp_path: Path) -> None:
         ("ops load-test plan.yaml --out out --relaese x", "did you mean '--release'?"),
         ("ops load-test wrong.yaml --out out", "system.tassk is not a known key; did you mean 'task'?"),
         ("ops load-test plan.yaml --out out --release x --dir system", "--release is only for a release on Kubernetes"),
+        ("ops load-test sized.yaml --out out --release x", "leave out system.sizes,"),
+        ("ops load-test sized.yaml --out out --dir system --keep", "leave out system.sizes, --keep,"),
+        ("ops load-test sized.yaml --out out", "--sizes has 2 numbers, but --trainers is 3"),
         ("ops load-test plan.yaml --out out --kafka here:9092", "--kafka is only for a release on Kubernetes"),
     ],
 )
@@ -121,6 +124,7 @@ def test_invalid_command_lines(
 ) -> None:
     make_system(tmp_path / "system")
     (tmp_path / "plan.yaml").write_text('nodes: 2\nratios: ["1:1"]\n')
+    (tmp_path / "sized.yaml").write_text('nodes: 4\nratios: ["1:1", "3:1"]\nsystem: {sizes: "5,9"}\n')
     (tmp_path / "wrong.yaml").write_text('nodes: 2\nratios: ["1:1"]\nsystem: {tassk: digits}\n')
     monkeypatch.chdir(tmp_path)
     assert main(line.split()) == 2
