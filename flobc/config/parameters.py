@@ -8,7 +8,7 @@ keys of scenarios and load plans, and docs/parameters.md are all generated from 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 from functools import partial
@@ -119,6 +119,8 @@ class Parameter:
         kind = accept_plain(self.kind)
         if self.repeatable:
             values = [value] if isinstance(value, str) else value
+            if not isinstance(values, Sequence):  # a dict would lose its values, and a set has no order
+                raise UsageError(f"{self.name} must be {kind.expected}, as a text or a list of texts, not {value!r}.")
             return tuple(kind.read(self.name, spell(item)) for item in values)
         return kind.read(self.name, spell(value))
 

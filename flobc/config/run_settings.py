@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from flobc.config.parameters import read_values
+from flobc.errors import UsageError
+from flobc.task_api.task import Task
 
 
 class RunSettings:
@@ -13,7 +15,7 @@ class RunSettings:
     ``run(RunSettings(**keywords))`` is the same as ``run(**keywords)``. ``RunResult.settings`` has the resolved values.
 
     Args:
-        **parameters: The parameters of docs/parameters.md, written as for ``run``.
+        **parameters: The parameters of docs/parameters.md, written as for ``run``. ``task`` must be a name.
 
     **Raises** UsageError if a name or value is invalid.
 
@@ -27,6 +29,8 @@ class RunSettings:
     __slots__ = ("given",)
 
     def __init__(self, **parameters: Any) -> None:
+        if isinstance(parameters.get("task"), Task):
+            raise UsageError("RunSettings holds only a task's name; give the object as run(settings, task=task).")
         self.given = read_values(parameters)
 
     def __repr__(self) -> str:

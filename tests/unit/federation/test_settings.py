@@ -442,3 +442,16 @@ def test_invalid_resume_with_fewer_rounds_and_a_budget_that_is_already_exceeded(
     flobc.run(directory=tmp_path, rounds=2, dp_epsilon=1, **SMALL)
     with pytest.raises(UsageError, match="already has 2 blocks, more than --rounds 1"):
         flobc.run(directory=tmp_path, rounds=1, dp_epsilon=0.8)
+
+
+@pytest.mark.parametrize(
+    ("request_", "words"),
+    [
+        ({"attack": {"sign_flip": 0.3}}, "as a text or a list of texts"),
+        ({"attack": flobc.Attack}, "as a text or a list of texts"),
+        ({"task": numpy_task}, "only a task's name"),
+    ],
+)
+def test_invalid_object_in_place_of_a_text(request_: Request, words: str) -> None:
+    with pytest.raises(UsageError, match=words):
+        RunSettings(**request_)
