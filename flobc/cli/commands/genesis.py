@@ -123,7 +123,7 @@ def _write_chain(settings: ResolvedSettings, task: Task, root: Path, console: Co
     counts = {"trainers": settings.trainers, "validators": settings.validators}
     hint = (
         f"The chain's genesis is in {root}. The nodes' secret keys are in {root / 'nodes'}; keep a copy of them in a "
-        f"safe place.\nInfluence on the model: {influence}."
+        f"safe place. Influence on the model: {influence}."
     )
     console.answer({"directory": str(root), "chain": chain, **counts, "influence": influence}, chain, hint=hint)
 
