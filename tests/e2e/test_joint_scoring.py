@@ -254,7 +254,37 @@ def test_a_validator_that_cannot_train_says_so_and_the_chain_goes_on(caplog: pyt
 
     result = flobc.run(task=Demanding(), trainers=3, validators=4, rounds=2, workers=1)
     assert {(row["score"], row["outcome"]) for row in result.updates} == {(0, "accepted")}
-    assert "cannot train on its shard, so it gives every update the score 0: The shard is too small." in caplog.text
+    assert "cannot train on its shard, so its scores lack this training: The shard is too small." in caplog.text
+
+
+class SteepInOneCoordinate(type(task)):
+    """The loss is linear, and a hundred times as steep in the first coordinate. Adam then follows the signs."""
+
+    default_settings = flobc.TrainSettings(optimizer="adam", learning_rate=0.01)
+    slopes = np.array([100, 1, 1, 1, 1, 1, 1, 1, 1], np.float32)
+
+    def train(self, vector, examples, settings, seed):
+        direction = self.slopes if settings.optimizer == "sgd" else np.sign(self.slopes)
+        noise = np.random.default_rng(flobc.get_public_seed(seed)).uniform(0.99, 1.01, 9).astype(np.float32)
+        return flobc.TrainResult(vector - settings.learning_rate * direction * noise, len(examples), 0.0)
+
+    def evaluate(self, vector, examples):
+        return flobc.Evaluation(10 + float(self.slopes @ vector), 0.5, len(examples))
+
+
+def test_harm_that_adam_hardly_undoes_costs_weight_and_the_chain_goes_on(tmp_path: Path) -> None:
+    """JOINT-3: the attackers' cosine with Adam's direction is positive, but any step with them raises the loss."""
+    (tmp_path / "steep.py").write_text(
+        "import flobc\n"
+        "class Uphill(flobc.OmniscientAttack):\n"
+        "    def forge(self, delta, known, rng, index):\n"
+        "        return (delta * [-3, 1, 1, 1, 1, 1, 1, 1, 1]).astype(delta.dtype)\n"
+    )
+    attack = f"{tmp_path / 'steep.py'}:Uphill@0.34"
+    result = flobc.run(task=SteepInOneCoordinate(), trainers=6, rounds=4, attack=attack, workers=1)
+    attackers = list_trainers(4, 5)
+    assert all((item.score < 0) == (item.trainer in attackers) for item in result.blocks[0].body.decisions)
+    assert result.history[-1]["loss"] < result.history[0]["loss"]
 
 
 @pytest.mark.slow
