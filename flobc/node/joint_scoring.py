@@ -1,12 +1,11 @@
 """Compute a validator's measurement for one pass of joint scoring (JOINT-3).
 
 **Theory of operation.** The validator evaluates the model that the block would get. It trains this model and its parent
-briefly on its own shard. The mean of the two directions in which they move is the *reference*. An update's score is its
+briefly on its own shard. The sum of the two directions in which they move is the *reference*. An update's score is its
 cosine with the reference: positive if the validator's training does what the update did, and negative if it undoes it.
-If the loss has risen under Adam, a third direction from plain SGD shows which updates raised it.
 
-The parent is the last round's model. So a pass costs one evaluation and one short training, however many trainers there
-are. Each update adds only a dot product. A task needs no gradients, because ``train`` is all that is called.
+The parent is the last round's model. So a pass costs one evaluation and one short training, or two with Adam, however
+many trainers there are. Each update adds only a dot product. A task needs no gradients: only ``train`` is called.
 
 Nothing here has to be exact: validators vote with their results.
 """
@@ -60,44 +59,44 @@ class References:
         **Shapes**: ``model`` (D,); the result has only the trained parameters.
         """
         key = digest + height.to_bytes(8)
-        compute = partial(self._train, model, self._read_settings(height), derive_seed(0, "reference", key.hex()))
+        compute = partial(self._train, model, height, derive_seed(0, "reference", key.hex()))
         return self._known.get(key, compute) if self._keeps else compute()
 
-    def compute_descent(self, digest: bytes, model: Vector, height: int) -> Vector | None:
-        """Return like ``get_direction``, but for plain SGD instead of Adam. None if FLoBC does not train with Adam.
-
-        Adam moves all coordinates about equally far. So its direction hardly shows harm in the few where the loss is
-        steep, such as a classifier's head. At Adam's learning rate, SGD only adds up gradients, which show it.
-        """
-        settings = self._read_settings(height)
-        if settings.optimizer == "sgd" or _has_own_loop(self._engine.task):
-            return None
-        plain = replace(settings, optimizer="sgd", momentum=0.0, weight_decay=0.0)
-        return self._train(model, plain, derive_seed(height, "descent", digest.hex()))
-
-    def _read_settings(self, height: int) -> TrainSettings:
+    def _train(self, model: Vector, height: int, seed: int) -> Vector:
         engine = self._engine
+        trained = engine.coding.layout.trained
         # The learning rate of a private chain is meant for clipped gradients, and a validator does not clip.
         is_private = engine.genesis.params.privacy.noise
         settings = engine.task.default_settings if is_private else read_training(engine.genesis)[0]
-        return replace(settings.at_round(height), round=0)  # no task needs to know the round for this
-
-    def _train(self, model: Vector, settings: TrainSettings, seed: int) -> Vector:
-        engine = self._engine
-        trained = engine.coding.layout.trained
+        settings = replace(settings.at_round(height), round=0)  # no task needs to know the round for this
         try:
-            change = train_briefly(engine.task, model, self._shard, settings, seed)[:trained]
+            direction = _normalize(train_briefly(engine.task, model, self._shard, settings, seed)[:trained])
+            if settings.optimizer == "sgd" or _has_own_loop(engine.task):
+                return direction
+            # Adam moves all coordinates about equally far. So it hardly shows harm in the few where the loss is steep,
+            # such as a classifier's head. At Adam's learning rate, SGD only adds up gradients, which show it.
+            plain = replace(settings, optimizer="sgd", momentum=0.0, weight_decay=0.0)
+            direction += _normalize(train_briefly(engine.task, model, self._shard, plain, seed)[:trained])
         except (TransientError, WorkerDied):
             raise
         except Exception as error:  # a user's task may raise anything; the losses still count, and the round goes on
-            logger.warning("A validator cannot train on its shard, so its scores lack this training: %s", error)
+            logger.warning("A validator cannot train on its shard, so it gives every update the score 0: %s", error)
             return np.zeros(trained, np.float32)
-        with np.errstate(all="ignore"):
-            length = np.linalg.norm(change)
-        if not 0 < length < np.inf:
-            return np.zeros(trained, np.float32)
-        change /= length
-        return change
+        return _normalize(direction)
+
+
+def _normalize(change: Vector) -> Vector:
+    """Scale a vector to the length 1 in place, and return it. Return zeros if it has no direction."""
+    with np.errstate(all="ignore"):
+        length = np.linalg.norm(change)
+    if not 0 < length < np.inf:
+        return np.zeros(len(change), np.float32)
+    change /= length
+    return change
+
+
+def _has_own_loop(task: Task) -> bool:
+    return has_capability(task, LoopDeclaringTask) and task.has_own_loop
 
 
 def assess(
@@ -121,11 +120,6 @@ def assess(
     # they can reverse the first step of a network, and training then continues in their direction.
     before = references.get_direction(duty.parent.model, parent, duty.parent.height)
     reference = before + references.get_direction(built.result.model, built.model, scoring.height)
-    # Without a score that explains a rise, the backstop would shorten every step and nobody would lose weight.
-    if model_loss > parent_loss:
-        descent = references.compute_descent(built.result.model, built.model, scoring.height)
-        if descent is not None:
-            reference = reference / 2 + descent
     last_step = _get_last_step(engine, duty)
     pairs = zip(scoring.body.decisions, scoring.body.headers, strict=True)
     headers = [header for item, header in pairs if item.is_scored]
@@ -163,10 +157,6 @@ def train_briefly(task: Task, model: Vector, shard: Examples, settings: TrainSet
     changes = (train_many(task, [model], [part], settings, [seed])[0].vector - model for part in parts)
     with np.errstate(all="ignore"):
         return sum(changes, start=next(changes))
-
-
-def _has_own_loop(task: Task) -> bool:
-    return has_capability(task, LoopDeclaringTask) and task.has_own_loop
 
 
 def _get_last_step(engine: LearningEngine, duty: Assess) -> Vector | None:

@@ -114,7 +114,7 @@ def compute_expected(
     ``lengths`` and ``usual_length`` have any common unit. ``factors`` are those of agreed sizes, in 1e-6 (AGG-W10).
 
     A score sees only the part of an update along the reference. The rest raises the loss with the square of its length,
-    or dilutes the step. So more *influence* than usual, which is weight times squared length, must be earned. Nothing
+    or dilutes the step. So more *leverage* than usual, which is weight times squared length, must be earned. Nothing
     is expected of the others: an honest site's gains stay near 0 once the model has enough of its kind of data.
 
     >>> compute_expected([1, 1, 1], [5, 10, 15], 10, [PPM] * 3)
@@ -126,11 +126,11 @@ def compute_expected(
     if not usual:
         return [0] * len(weights)
     # The square of a factor is the agreed size in medians. It entitles to as many times the weight and squared length.
-    influences = (
+    leverages = (
         weight * total * max(length, usual_length) ** 2 * PPM**5 // (usual * factor**4)
         for weight, length, factor in zip(weights, lengths, factors, strict=True)
     )
-    return [max(0, min(influence - PPM, MAX_EXPECTED_PPM)) for influence in influences]
+    return [max(0, min(leverage - PPM, MAX_EXPECTED_PPM)) for leverage in leverages]
 
 
 def compute_evidence(

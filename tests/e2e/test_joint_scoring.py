@@ -254,7 +254,7 @@ def test_a_validator_that_cannot_train_says_so_and_the_chain_goes_on(caplog: pyt
 
     result = flobc.run(task=Demanding(), trainers=3, validators=4, rounds=2, workers=1)
     assert {(row["score"], row["outcome"]) for row in result.updates} == {(0, "accepted")}
-    assert "cannot train on its shard, so its scores lack this training: The shard is too small." in caplog.text
+    assert "cannot train on its shard, so it gives every update the score 0: The shard is too small." in caplog.text
 
 
 class SteepInOneCoordinate(type(task)):

@@ -333,7 +333,7 @@ def test_lasting_harm_takes_all_weight_only_if_it_is_as_large_as_a_usual_gain(sc
         (400, 2_000, {"norm_factor_ppm": 0}, 0),
     ],
 )
-def test_influence_above_the_usual_must_be_earned(examples, norm, changes, expected):
+def test_leverage_above_the_usual_must_be_earned(examples, norm, changes, expected):
     """JOINT-7: an update without a gain falls short by what is expected of it."""
     chain = Chain(trainers=5, params=build_joint_params(weight_by="examples", **{"norm_factor_ppm": 2 * PPM} | changes))
     others = [chain.update(at, num_examples=100, norm=1_000) for at in range(1, 5)]
@@ -343,7 +343,7 @@ def test_influence_above_the_usual_must_be_earned(examples, norm, changes, expec
     assert chain.trust(0) == pytest.approx(INITIAL_TRUST * (1 - expected / 4), abs=10)
 
 
-def test_an_agreed_size_need_not_earn_its_influence():
+def test_an_agreed_size_need_not_earn_its_leverage():
     """JOINT-7: four times the median size entitles to four times the weight, and to twice the length."""
     shared = ([4, 1, 1, 1, 1], [20, 10, 10, 10, 10], 10)
     assert compute_expected(*shared, [2 * PPM] + [PPM] * 4) == [0] * 5
