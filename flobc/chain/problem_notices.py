@@ -40,19 +40,20 @@ _CLEAR_HARM = -0.5
 """A score is disputed only if it is this far below 0, relative to the usual size. Small shards differ by chance."""
 
 _LEFT_OUT = {
-    "harm": "they, or its earlier ones, did harm on the validators' data. Check its labels and "
+    "harm": "validators gave them, or its earlier ones, low scores. Check its labels and "
     "preprocessing. If these are right, its data may be of a kind that too few validators have; give "
     "validators some of it",
     "fault": "their payloads are faulty. Check that it runs the chain's release and task, and that its training does "
     "not diverge",
     "duplicate": "they are identical to other updates. Check that it trains on its own data",
-    "too_long": "they are much longer than the others. Check its learning rate and the scale of its data",
+    "too_long": "they are much longer than the others. Check the scale of its data, and that it runs the chain's task",
     "rule": "the aggregation rule drops updates that differ from the majority. If its data only differs, change "
     "--aggregator with flobc reconfigure",
 }
 _SMALL = {
-    "clipped": "they are much longer than the others and are shortened. Check its learning rate and the scale of its "
-    "data. If it just has far more examples, agree on them with --sizes in flobc reconfigure",
+    "clipped": "they are much longer than the others and are shortened. This also happens to an honest site once the "
+    "model fits the other sites' data. If it does not yet, check the scale of this site's data. If the site has far "
+    "more examples, agree on them with --sizes in flobc reconfigure",
     "stale": "they arrive late and are discounted. Give it a faster machine or fewer training steps",
     "reweighted": "the aggregation rule lowers the weight of updates that differ from the majority. If its data only "
     "differs, change --aggregator with flobc reconfigure",
@@ -61,7 +62,7 @@ _SMALL = {
     "claim": "the chain limits how much the largest claims of examples count. If the claim is true, agree on it with "
     "--sizes in flobc reconfigure",
     "trust": "it is on probation, or validators' scores have lowered its trust. This also happens to an honest site "
-    "whose kind of data is common among the trainers, or rare among the validators",
+    "once the model has converged, or if its kind of data is common among the trainers or rare among the validators",
 }
 
 
@@ -213,8 +214,9 @@ def find_notices(params: ChainParams, recent: Sequence[BlockSymptoms]) -> list[N
         more = f" and {len(trainers) - MAX_SHOWN} more" if len(trainers) > MAX_SHOWN else ""
         sentences = (
             f"Validators differ: in at least half of the last {len(scored)} rounds, {{}} found updates useful "
-            f"that most other validators found harmful (trainers: {', '.join(trainers[:MAX_SHOWN])}{more}). The votes "
-            "cannot tell different data from a lie. Updates that only one validator finds useful may undo more of the "
+            f"that most other validators found harmful (trainers: {', '.join(trainers[:MAX_SHOWN])}{more}). Honest "
+            "validators do this if their data differs, or by chance once the model has converged. The votes cannot "
+            "tell different data from a lie. Updates that only one validator finds useful may undo more of the "
             f"others' progress as the loss falls, up to about {params.scoring.lone_validator_ppm / PPM:.0%} of it "
             "(--lone-validator)."
         )

@@ -142,6 +142,7 @@ def test_a_notice_ends_with_its_cause(attacked: RunResult, honest: RunResult) ->
 def test_validators_with_other_labels_are_noticed() -> None:
     result = run(rounds=ROUNDS, partition="label:2", validator_partition="label:3", **OPTIONS | {"task": "digits:mlp"})
     (message,) = [row["message"] for row in result.notices if row["kind"] == "validators_differ"]
+    assert "or by chance once the model has converged" in message
     assert "cannot tell different data from a lie" in message
     assert "up to about 100% of it (--lone-validator)" in message
 
