@@ -93,6 +93,8 @@ def new(
             "flobc genesis new needs either --dir DIR, to create all keys here, or --draft FILE, to which each party "
             "adds its own keys."
         )
+    if draft is not None:
+        _validate_no_partition(given)
     given = add_own_data(given, own, counts_trainers=draft is None)  # the trainers of a draft are its keys
     if rounds is not None:
         given = {**given, "rounds": rounds}
@@ -111,6 +113,16 @@ def new(
         _write_chain(settings, task, root, console)
     if draft is not None:
         _write_draft(settings, task, given, draft, console)
+
+
+def _validate_no_partition(given: Given) -> None:
+    for name in ("partition", "validator_partition"):
+        # The services' default is allowed, because a private chain must be able to replace a preset's "shared".
+        if given.get(name, "iid") != "iid":
+            raise UsageError(
+                f"{PARAMETERS[name].flag} has no effect with --draft, because each party starts its own services; "
+                f"leave it out, and set FLOBC_{name.upper()} for services that divide one data set."
+            )
 
 
 def _write_chain(settings: ResolvedSettings, task: Task, root: Path, console: Console) -> None:

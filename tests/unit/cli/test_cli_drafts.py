@@ -203,6 +203,8 @@ def test_invalid_nothing_is_overwritten(draft: Path, capsys: pytest.CaptureFixtu
         ((), "needs either --dir DIR, to create all keys here, or --draft FILE"),
         (("--dir", "a", "--draft", "b"), "needs either --dir DIR, to create all keys here, or --draft FILE"),
         (("--draft", "b", "--trainers", "3"), "--trainers cannot be used with --draft"),
+        (("--draft", "b", "--partition", "label:2"), "set FLOBC_PARTITION"),
+        (("--draft", "b", "--validator-partition", "label:2"), "set FLOBC_VALIDATOR_PARTITION"),
         (("--draft", "b", "--admission", "invited"), "did you mean 'invite'?"),
         (("--dir", "a", "--admission", "invite"), "--operator KEY"),
     ],
