@@ -167,8 +167,9 @@ def compute_trainer_memory(chain: Deployment) -> float:
 
 
 def compute_validator_memory(chain: Deployment) -> float:
-    """A validator's memory: 880 MiB with torch, 7 times the model, and each update of a round once."""
-    return 880 * MIB + 7 * chain.model_bytes + chain.trainers * chain.update_bytes
+    """A validator's memory: 880 MiB with torch, 11 times the model, and each update of a round once."""
+    # Scoring takes four of these copies: two directions, the model before the parent, and the last step.
+    return 880 * MIB + 11 * chain.model_bytes + chain.trainers * chain.update_bytes
 
 
 def compute_ledger_memory(chain: Deployment) -> float:

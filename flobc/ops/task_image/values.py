@@ -46,7 +46,7 @@ def build_values(task: str, image: str, measured: Measurement, trainers: int) ->
     # The Job and a validator are two processes each, of which only one loads the task.
     genesis_bytes = measured.services_bytes + measured.genesis_bytes + measured.tmp_bytes + 2 * model_bytes
     # A validator trains too (JOINT-3).
-    validator_bytes = measured.services_bytes + measured.training_bytes + 7 * model_bytes + trainers * update_bytes
+    validator_bytes = measured.services_bytes + measured.training_bytes + 11 * model_bytes + trainers * update_bytes
     redis_bytes = max(4 * (_BLOCKS_BYTES + _STORED_MODELS * model_bytes + steps_bytes), GIB)
     return {
         "image": {"references": {"trainer": image, "validator": image}},
