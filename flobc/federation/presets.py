@@ -87,5 +87,5 @@ IMPLIED: Mapping[tuple[str, str], Mapping[str, Any]] = {
 }
 """The values that come with a rule if it replaces another one. A default rule comes with their declared defaults."""
 
-WITH_LOCAL_ADAM: Mapping[str, Any] = {"server_learning_rate": 0.666667, "server_momentum": 0.5}
+WITH_LOCAL_ADAM: Mapping[str, Any] = {"server_learning_rate": 0.769231, "server_momentum": 0.3}
 """The defaults of nesterov if trainers use Adam or AdamW. More momentum ends above FedAvg's loss (docs/adr/0044)."""

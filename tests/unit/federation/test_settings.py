@@ -412,7 +412,7 @@ def test_a_plan_can_raise_the_limit_of_an_allowlist() -> None:
     ("asked", "momentum"),
     [
         ({}, 0.8),
-        ({"optimizer": "adamw"}, 0.5),
+        ({"optimizer": "adamw"}, 0.3),
         ({"optimizer": "adamw", "server_momentum": 0.8}, 0.8),
         ({"optimizer": "adamw", "server_optimizer": "momentum"}, 0.7),
     ],
