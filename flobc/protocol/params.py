@@ -197,7 +197,7 @@ class OptimizerParams:
     )
     momentum: U64 = declare(
         8 * PICO // 10,
-        "momentum of the server optimiser; 0.5 by default if trainers use adam or adamw; beta 1 of adam and yogi",
+        "momentum of the server optimiser; 0.3 by default if trainers use adam or adamw; beta 1 of adam and yogi",
         name="server_momentum",
         maximum=PICO - 1,
         unit="pico",
