@@ -87,5 +87,10 @@ IMPLIED: Mapping[tuple[str, str], Mapping[str, Any]] = {
 }
 """The values that come with a rule if it replaces another one. A default rule comes with their declared defaults."""
 
-WITH_LOCAL_ADAM: Mapping[str, Any] = {"server_learning_rate": 0.769231, "server_momentum": 0.3}
-"""The defaults of nesterov if trainers use Adam or AdamW. More momentum ends above FedAvg's loss (docs/adr/0044)."""
+WITH_LOCAL_ADAM: Mapping[tuple[str, str], Mapping[str, Any]] = {
+    # More momentum ends above FedAvg's loss.
+    ("server_optimizer", "nesterov"): {"server_learning_rate": 0.769231, "server_momentum": 0.3},
+    # The first rounds of a fine-tuning can lead over a loss that is 7 % higher. Short steps do not get past it.
+    ("scoring", "joint"): {"max_regression": "10%"},
+}
+"""The defaults of these rules if trainers use Adam or AdamW (docs/adr/0044)."""

@@ -291,14 +291,11 @@ def _derive(values: Given, asked: Given, *, has_end: bool) -> Iterator[tuple[Giv
         yield {"max_trainers": values["trainers"]}, "--trainers"
     if asked.get("schedule", "constant") != "constant":
         yield {"schedule_rounds": values["rounds"]}, "--rounds"
-    is_default = all(values[name] == PARAMETERS[name].default and name not in asked for name in WITH_LOCAL_ADAM)
-    if (
-        values["optimizer"] != "sgd"
-        and values["server_optimizer"] == "nesterov"
-        and is_default
-        and not _is_private(values)
-    ):
-        yield read_values(WITH_LOCAL_ADAM), f"--optimizer {values['optimizer']}"
+    if values["optimizer"] != "sgd" and not _is_private(values):
+        for (parameter, rule), defaults in WITH_LOCAL_ADAM.items():
+            is_default = all(values[name] == PARAMETERS[name].default and name not in asked for name in defaults)
+            if values[parameter] == rule and is_default:
+                yield read_values(defaults), f"--optimizer {values['optimizer']}"
     if _is_private(values):
         yield privacy_defaults.derive_noise(values), "--dp-epsilon"
         yield privacy_defaults.derive_training(values, asked, has_end=has_end), "differential privacy"

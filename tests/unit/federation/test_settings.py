@@ -422,6 +422,21 @@ def test_local_adam_gets_less_server_momentum(asked: dict[str, Any], momentum: f
     assert settings.params.optimizer.momentum / 10**12 == momentum
 
 
+@pytest.mark.parametrize(
+    ("asked", "percent"),
+    [
+        ({}, 1),
+        ({"optimizer": "adamw"}, 10),
+        ({"optimizer": "adam", "server_optimizer": "none"}, 10),
+        ({"optimizer": "adamw", "max_regression": "1%"}, 1),
+        ({"optimizer": "adamw", "preset": "flower"}, 0),
+    ],
+)
+def test_local_adam_gets_a_looser_backstop(asked: dict[str, Any], percent: int) -> None:
+    settings = resolve(read_values({"task": "synthetic", **asked})).settings
+    assert settings.params.scoring.max_regression_ppm == percent * 10_000
+
+
 def test_invalid_attack_of_the_other_role(ways: WaysIn, tmp_path: Path) -> None:
     for way in (ways.command_line, ways.keywords, ways.up, ways.load_plan):
         with pytest.raises((UsageError, Refused), match=r"collusion is an attack by validators.*attacks\.validators"):
