@@ -166,14 +166,15 @@ class ProcessMeter:
 
     def read(self) -> Usage:
         """Return the CPU seconds used so far. Processes that have ended are not included."""
-        times = psutil.cpu_times()._asdict().items()
-        machine_s = sum(seconds for name, seconds in times if name not in _NOT_BUSY)
         used_s, children = _read_processes()
         by_role: dict[str, float] = defaultdict(float)
         for name, pid in list_processes(self._root).items():
             if pid is not None:
                 by_role[name.partition("-")[0]] += sum(used_s.get(each, 0.0) for each in _list_family(pid, children))
         by_role[LOAD] = used_s.get(os.getpid(), 0.0)
+        # Read together with the clock: on a busy machine, listing the processes takes long enough to distort a share.
+        times = psutil.cpu_times()._asdict().items()
+        machine_s = sum(seconds for name, seconds in times if name not in _NOT_BUSY)
         return Usage(time.monotonic(), dict(by_role), {MACHINE: machine_s}, {MACHINE: self._cores})
 
 
