@@ -1,0 +1,90 @@
+"""Ports of a site: where its studies run, and how commands reach it. A machine and Kubernetes implement each."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal, Protocol
+
+Queue = Literal["proposals", "decisions"]
+"""Researchers write to the first and stewards to the second, so that access rights can separate the two roles."""
+QUEUES: tuple[Queue, ...] = ("proposals", "decisions")
+
+SUPERVISOR = "flobc.ops.site.supervisor"
+"""The program that runs one study's nodes: ``python -m SUPERVISOR INPUT WORK DATA``.
+
+INPUT is read-only, and WORK must survive restarts. DATA holds the data sets, as ``Assignment.datasets`` names them. It
+starts a Redis unless ``FLOBC_REDIS`` is set. With ``FLOBC_METRICS=HOST:PORT``, the ledger, the trainer and the
+validator serve metrics on PORT, PORT + 1 and PORT + 2. SIGTERM stops it.
+"""
+
+
+@dataclass(frozen=True)
+class Assignment:
+    """A study that must run at this site.
+
+    Attributes:
+        name: The study's name. It is a valid part of a name in Kubernetes.
+        folder: The study's folder in the site's directory, with the folders ``input`` and ``work``.
+        slot: The number of the site's slot, from 0.
+        port: The port on which other sites reach the validator, or None without a validator.
+        datasets: The data that the study may read: the site's path for each folder below DATA. If that path is a file,
+            the folder holds it under the folder's name, with the file's suffix.
+        has_code: Whether the study brings code of its own.
+    """
+
+    name: str
+    folder: Path
+    slot: int
+    port: int | None
+    datasets: Mapping[str, str]
+    has_code: bool
+
+
+class Runner(Protocol):
+    """Starts and stops the supervisors of studies, each isolated from the site and from other studies.
+
+    No supervisor outlives the site for long. All methods return soon, and **raise** FlobcError if they fail.
+    """
+
+    def is_isolating(self) -> bool:
+        """Return whether a study's code is kept from the site's key and other data sets."""
+
+    def describe_missing(self, path: str) -> str | None:
+        """Return why the data set with this path cannot be used, or None."""
+
+    def list_started(self) -> Mapping[str, str | None]:
+        """Return the studies of which a process may still run. The value says why one is stuck, or is None."""
+
+    def start(self, assignment: Assignment) -> None:
+        """Start a study that ``list_started`` lacks."""
+
+    def stop(self, name: str) -> None:
+        """Ask a study to stop. The caller repeats this until ``list_started`` lacks it."""
+
+
+class Inbox(Protocol):
+    """The requests that wait for a site. Their names and contents are unchecked. Methods **raise** FlobcError."""
+
+    def read_all(self, queue: Queue) -> Mapping[str, bytes]:
+        """Return the requests in a queue by name."""
+
+    def remove(self, queue: Queue, name: str) -> None:
+        """Remove a request, if it exists."""
+
+
+class SiteClient(Protocol):
+    """How a command reaches a site. It never gets a secret. Methods **raise** FlobcError."""
+
+    def read(self, name: str) -> bytes | None:
+        """Return a file of the site's folder ``public``, such as ``overview.json``, or None if it does not exist."""
+
+    def copy(self, name: str, out: Path) -> None:
+        """Copy a file of that folder, which may be large, to ``out``."""
+
+    def submit(self, queue: Queue, name: str, request: bytes) -> None:
+        """Leave a request of at most a megabyte. ``name`` consists of letters and digits."""
+
+    def retract(self, queue: Queue, name: str) -> None:
+        """Remove a request that the site has not taken yet, if it exists."""
