@@ -47,6 +47,9 @@ SECTIONS = {
         ),
     ),
     "Learn with other organisations": (
+        LazyCommand("site", "flobc.cli.commands.site:site", "init | run | card | restore-account"),
+        LazyCommand("federation", "flobc.cli.commands.federation:federation", "new | show | change | approve"),
+        LazyCommand("study", "flobc.cli.commands.study:study", "propose | show | approve | decline | cancel | export"),
         LazyCommand("genesis", "flobc.cli.commands.genesis:genesis", "new | add | seal | show"),
         LazyCommand(
             "member", "flobc.cli.commands.member:member", "keygen | public-key | invite | join | forget | grant-audit"

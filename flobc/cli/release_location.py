@@ -8,14 +8,13 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 from flobc.cli.chain_location import ChainLocation
-from flobc.cli.click_extensions import bundle, option
+from flobc.cli.click_extensions import Decorator, bundle, option
 from flobc.cli.shared_options import NAME
 from flobc.config.value_types import text
 from flobc.errors import UsageError
 from flobc.ops.polling import wait_until
 
 _LEDGER_PORT = 7000
-_SECTION = "a chain on Kubernetes (in place of PATH)"
 
 
 @dataclass(frozen=True)
@@ -55,13 +54,22 @@ class ReleaseLocation:
             yield dataclasses.replace(location, given=forward.address)
 
 
-release_options = bundle(
-    "release",
-    ReleaseLocation,
-    [item.name for item in dataclasses.fields(ReleaseLocation)],
-    option("--release", NAME, "a Helm release with ledgers", "name", section=_SECTION),
-    option("--namespace", NAME, "its namespace (default: default)", "-n", section=_SECTION),
-    option("--kubeconfig", text("a path", metavar="FILE"), "the kubeconfig file, as for kubectl", section=_SECTION),
-    option("--context", NAME, "context in the kubeconfig (default: the current one)", section=_SECTION),
-)
-"""Gives a command ``release: ReleaseLocation``."""
+def _locate(release_name: str | None, **access: str | None) -> ReleaseLocation:
+    """The option's value has another name than the field, because commands have a ``name`` of their own."""
+    return ReleaseLocation(release_name, **access)
+
+
+def declare_release_options(help: str, section: str) -> Decorator:
+    """Declare ``--release`` and the access to its cluster. The command gets ``release: ReleaseLocation``."""
+    return bundle(
+        "release",
+        _locate,
+        ("release_name", "namespace", "kubeconfig", "context"),
+        option("--release", NAME, help, "release_name", section=section),
+        option("--namespace", NAME, "its namespace (default: default)", "-n", section=section),
+        option("--kubeconfig", text("a path", metavar="FILE"), "the kubeconfig file, as for kubectl", section=section),
+        option("--context", NAME, "context in the kubeconfig (default: the current one)", section=section),
+    )
+
+
+release_options = declare_release_options("a Helm release with ledgers", "a chain on Kubernetes (in place of PATH)")

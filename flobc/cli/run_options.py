@@ -198,15 +198,21 @@ def name_task(own: OwnData, data: Path) -> TaskUri:
         raise UsageError(
             f"Put the schema {schema.name} into {data.parent}, because each party looks for it beside its data."
         )
-    names = ("label", "partition_by", "group_by", "split_by", "class_weight", "text", "tune", "validation_examples")
-    chosen = {name: getattr(own, name) or "" for name in names} | {"size": own.image_size or ""}
+    chosen = {"schema": schema.name if schema else ""}
     model = name_model(own.model or "", data.parent)
     if own.start_from is not None:
         known = read_exported_encoding(own.start_from)
         model = model or known["model"]
-        chosen["tune"] = chosen["tune"] or known.get("tune", "")
+        chosen["tune"] = own.tune or known.get("tune", "")
         chosen["start_from"] = own.start_from.name if own.start_from.parent == data.parent else str(own.start_from)
-    return TaskUri(data.name, schema=schema.name if schema else "", drop=own.drop, model=model, **chosen)
+    return dataclasses.replace(describe_task(own, data.name, model), **chosen)  # type: ignore[arg-type]
+
+
+def describe_task(own: OwnData, path: str, model: str) -> TaskUri:
+    """Return the task with those options that name no files. **Raises** UsageError if they contradict each other."""
+    names = ("label", "partition_by", "group_by", "split_by", "class_weight", "text", "tune", "validation_examples")
+    chosen = {name: getattr(own, name) or "" for name in names}
+    return TaskUri(path, size=own.image_size or "", drop=own.drop, model=model, **chosen)
 
 
 def name_model(model: str, directory: Path) -> str:

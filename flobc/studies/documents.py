@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import asdict
 from functools import cache
 from typing import Any, TypeVar
 
 from pydantic import ConfigDict, TypeAdapter, ValidationError
 
-from flobc.errors import DataError, LocalProtocolError
+from flobc.errors import DataError, LocalProtocolError, UsageError
 from flobc.protocol.encoding import encode
 
 T = TypeVar("T")
@@ -23,6 +25,15 @@ def require(condition: object, problem: str) -> None:
     """**Raises** DataError with ``problem`` unless the condition holds."""
     if not condition:
         raise DataError(problem)
+
+
+@contextmanager
+def explaining(failure: str, remedy: str = "") -> Iterator[None]:
+    """Context manager: make a sentence of a check's problem, as "``failure``, because PROBLEM; ``remedy``."."""
+    try:
+        yield
+    except UsageError as error:
+        raise DataError(f"{failure}, because {str(error).removesuffix('.')}{remedy and f'; {remedy}'}.") from error
 
 
 def validate_names(*names: str) -> None:

@@ -9,22 +9,29 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from ipaddress import ip_address
 from itertools import pairwise
 
 from cryptography import x509
-from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 
 from flobc.errors import DataError
 from flobc.protocol.blocks import NO_DIGEST
 from flobc.protocol.encoding import Digest, Key, Signable, Signature, compute_digest, tagged
 from flobc.protocol.genesis import get_quorum, validate_keys
 from flobc.protocol.identity import Identity, verify_signature
-from flobc.studies.documents import require, validate_names, validate_text
+from flobc.studies.documents import require, validate_names
 
 UNSIGNED = bytes(64)
 MAX_MEMBERS = 256
 """A version with so many cards of 3 KB still fits into a record."""
+CERTIFICATE_LIFETIME = timedelta(days=3650)
+"""A new certificate needs a new version of the federation. Members revoke one by removing its card."""
 _ADDRESS = re.compile(r"(?:[a-z0-9.-]{1,253}|\[[0-9a-f:]{2,39}\]):([1-9][0-9]{0,4})")
+_KAFKA = re.compile(rf"(?:(ssl|sasl_plaintext|sasl_ssl)://)?({_ADDRESS.pattern}(?:,{_ADDRESS.pattern})*)")
 
 
 @dataclass(frozen=True)
@@ -41,12 +48,16 @@ class Card(Signable):
 
 @dataclass(frozen=True)
 class FederationVersion:
-    """The members at one time, sorted by name. ``parent`` is the digest of the version before."""
+    """The members at one time, sorted by name. ``parent`` is the digest of the version before.
+
+    ``kafka`` is ``[SECURITY://]HOST:PORT``. ``kafka_ca`` is its authority as PEM, or empty if systems trust it anyway.
+    """
 
     name: str
     kafka: str
     parent: Digest
     cards: tuple[Card, ...]
+    kafka_ca: str = ""
 
     def find_card(self, key: bytes) -> Card | None:
         """Return the card with this site key, or None."""
@@ -105,6 +116,55 @@ class FederationFile:
         raise DataError(f"the federation has no version {digest.hex()[:12]}")
 
 
+def create_tls_key() -> str:
+    """Return a new secret key for TLS, as PEM. It is on the curve P-256, because gRPC accepts no Ed25519."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
+
+
+def create_certificate(tls_key: str, name: str, address: str, now: datetime) -> str:
+    """Return a self-signed certificate for a site's address and for its own machine, as PEM. **Raises** DataError."""
+    validate_names(name)
+    _validate_address(name, address)
+    key = load_pem_private_key(tls_key.encode(), None)
+    if not isinstance(key, ec.EllipticCurvePrivateKey):
+        raise DataError("the site's key for TLS is not on an elliptic curve")
+    subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
+    hosts = dict.fromkeys(filter(None, (address.rpartition(":")[0].strip("[]"), "127.0.0.1")))
+    since = now - timedelta(days=1)  # the clocks of other sites may be behind
+    builder = (
+        x509.CertificateBuilder(
+            subject, subject, key.public_key(), x509.random_serial_number(), since, now + CERTIFICATE_LIFETIME
+        )
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(x509.SubjectAlternativeName(list(map(_name_host, hosts))), critical=False)
+    )
+    return builder.sign(key, SHA256()).public_bytes(Encoding.PEM).decode()
+
+
+def _name_host(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ip_address(host))
+    except ValueError:
+        return x509.DNSName(host)
+
+
+def get_expiry(card: Card) -> datetime:
+    """Return when the certificate of a valid card expires."""
+    return x509.load_pem_x509_certificate(card.certificate.encode()).not_valid_after_utc
+
+
+def split_kafka(text: str) -> tuple[str, str]:
+    """Return the security protocol and the addresses in a version's ``kafka``. **Raises** DataError.
+
+    >>> split_kafka("sasl_ssl://a.example.org:9094,b.example.org:9094"), split_kafka("localhost:9092")
+    (('sasl_ssl', 'a.example.org:9094,b.example.org:9094'), ('plaintext', 'localhost:9092'))
+    """
+    if (match := _KAFKA.fullmatch(text)) is None:
+        raise DataError(f"Kafka's address {text[:80]!r} is not HOST:PORT, sasl_ssl://HOST:PORT or ssl://HOST:PORT")
+    return match[1] or "plaintext", match[2]
+
+
 def build_card(identity: Identity, name: str, certificate: str, address: str, datasets: Iterable[str]) -> Card:
     """Return a site's signed card. **Raises** DataError if a field is invalid."""
     card = Card(name, identity.public_key, certificate, address, tuple(sorted(set(datasets))))
@@ -118,9 +178,13 @@ def validate_card(card: Card) -> None:
     validate_names(card.name, *card.datasets)
     is_signed = verify_signature(card.key, tagged("Card", card.covered), card.signature)
     require(is_signed, f"the card of {card.name} was changed after it was signed")
-    match = _ADDRESS.fullmatch(card.address)
-    require(not card.address or (match and int(match[1]) < 2**16), f"the address of {card.name} is not HOST:PORT")
+    _validate_address(card.name, card.address)
     require(_is_leaf(card.certificate), f"the card of {card.name} needs one certificate that cannot sign others")
+
+
+def _validate_address(name: str, address: str) -> None:
+    match = _ADDRESS.fullmatch(address)
+    require(not address or (match and int(match[1]) < 2**16), f"the address of {name} is not HOST:PORT")
 
 
 def _is_leaf(pem: str) -> bool:
@@ -133,9 +197,9 @@ def _is_leaf(pem: str) -> bool:
     return not constraints.value.ca and certificate.public_bytes(Encoding.PEM).decode() == pem
 
 
-def build_federation_file(name: str, kafka: str, cards: Iterable[Card]) -> FederationFile:
+def build_federation_file(name: str, kafka: str, cards: Iterable[Card], kafka_ca: str = "") -> FederationFile:
     """Return a new federation. **Raises** UsageError if a card is invalid, or two have the same name or key."""
-    version = FederationVersion(name, kafka, NO_DIGEST, _sort(cards))
+    version = FederationVersion(name, kafka, NO_DIGEST, _sort(cards), kafka_ca)
     _validate_version(version)
     return FederationFile(version)
 
@@ -160,7 +224,8 @@ def approve_version(identity: Identity, version: FederationVersion) -> Change:
 def validate_change(current: FederationVersion, change: Change) -> None:
     """Check that a change follows ``current``, and that its approvals hold, however few. **Raises** UsageError."""
     version = change.version
-    is_next = (version.parent, version.name) == (compute_digest(current), current.name)
+    # Another Kafka would get every site's password, and stewards review only the cards.
+    is_next = version == replace(current, parent=compute_digest(current), cards=version.cards)
     require(is_next, f"a version of {current.name} does not follow the one before")
     _validate_version(version)
     require(len({item.site for item in change.approvals}) == len(change.approvals), "a member approves twice")
@@ -187,7 +252,8 @@ def validate_federation(federation: FederationFile, expected_id: bytes) -> None:
 
 def _validate_version(version: FederationVersion) -> None:
     validate_names(version.name)
-    validate_text("the address of Kafka", version.kafka)
+    security, _ = split_kafka(version.kafka)
+    require(security.endswith("ssl") or not version.kafka_ca, "Kafka has an authority, but its address has no TLS")
     require(1 <= len(version.cards) <= MAX_MEMBERS, f"a federation needs 1 to {MAX_MEMBERS} members")
     for card in version.cards:
         validate_card(card)

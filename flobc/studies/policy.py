@@ -16,6 +16,9 @@ from flobc.protocol.params import PICO, PrivacyParams
 from flobc.studies.proposals import ProposedStudy
 from flobc.task_api.train_settings import decode_train_settings
 
+FEWEST_VALIDATORS = 2
+"""The default minimum, because a single validator decides alone."""
+
 
 class Rule(FileModel):
     """Conditions under which a site consents without its steward. Without ``from``, any member may propose."""
@@ -24,8 +27,7 @@ class Rule(FileModel):
     code: Annotated[Literal["none", "approved-before"], parsed(choice("none", "approved-before"))] = "none"
     # Of two sites, each can compute the other's updates from the models.
     min_sites: Annotated[int, parsed(whole(1))] = 3
-    # A single validator decides alone.
-    min_validators: Annotated[int, parsed(whole(1))] = 2
+    min_validators: Annotated[int, parsed(whole(1))] = FEWEST_VALIDATORS
     min_steps: Annotated[int, parsed(whole(0))] = 0
     max_rounds: Annotated[int | None, parsed(whole(1))] = None
     max_epsilon: Annotated[float | None, parsed(number(above=True))] = None
@@ -40,6 +42,7 @@ class Rule(FileModel):
             ("proposers" not in self.model_fields_set or study.proposer in self.proposers)
             and (is_reviewed if self.code == "approved-before" else not proposal.files)
             and params.payloads == "encrypted"
+            and not proposal.sizes  # with one huge size, the public models would reveal that site's updates
             and proposal.min_sites >= self.min_sites
             and proposal.min_validators >= self.min_validators
             and (decode_train_settings(proposal.genesis.training).steps or 0) >= self.min_steps
@@ -64,10 +67,21 @@ class DatasetPolicy(FileModel):
 
 
 class SitePolicy(FileModel):
-    """How many studies run at once, and the data sets by name."""
+    """What a site's operator decides.
+
+    Attributes:
+        slots: How many studies run at once.
+        datasets: The data sets by name.
+        environment: Variables for the nodes of every study, which inherit almost none from the site.
+        readable: Further paths that every study may read, such as a cache of pretrained models.
+        sandbox: With ``none``, a machine runs approved code with all rights of the site.
+    """
 
     slots: Annotated[int, parsed(whole(1, 1000))] = 1
     datasets: dict[str, DatasetPolicy] = Field(default_factory=dict)
+    environment: dict[str, Annotated[str, parsed(text("a value"))]] = Field(default_factory=dict)
+    readable: tuple[Annotated[str, parsed(text("a path"))], ...] = ()
+    sandbox: Annotated[Literal["bubblewrap", "none"], parsed(choice("bubblewrap", "none"))] = "bubblewrap"
 
     @model_validator(mode="after")
     def _check_budgets(self) -> Self:
@@ -85,4 +99,4 @@ def _overlap(first: str, second: str) -> bool:
 
 def parse_policy(name: str, content: str) -> SitePolicy:
     """Return the policy in the YAML text of the file ``name``. **Raises** UsageError that names the line."""
-    return read_model(SitePolicy, *parse_document(name, content, "site's policy", "spec/STUDY.md"))
+    return read_model(SitePolicy, *parse_document(name, content, "site's policy", "docs/sites.md"))

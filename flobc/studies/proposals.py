@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import io
 import json
 import re
+import tokenize
 from dataclasses import dataclass, replace
 
 from flobc.data.task_uri import PREFIX, parse_data_name, validate_paths
@@ -11,6 +13,7 @@ from flobc.errors import PACKAGES
 from flobc.plugins import list_plugin_rules
 from flobc.protocol.genesis import validate_genesis
 from flobc.protocol.identity import Identity
+from flobc.protocol.params import set_sizes
 from flobc.studies.documents import require, validate_names, validate_text
 from flobc.studies.members import FederationFile, FederationVersion
 from flobc.studies.records import BoardRecord, Proposal, decode_body, verify_record
@@ -19,6 +22,8 @@ from flobc.tasks.registry import shipped_names, split_flower_name
 from flobc.tasks.task_code import PROJECT
 from flobc.user_code import compute_listing_digest
 
+SCHEMA = "schema.json"
+"""The name under which a study's task finds its schema."""
 _SOURCE = re.compile(r"([\w-]{1,100}/){0,8}[\w-]{1,100}\.py", re.ASCII)
 _ANY_VALIDATOR = Identity.from_seed(bytes(32)).public_key
 _MAX_TASK_CHARACTERS = 4096
@@ -83,8 +88,11 @@ def _validate_rules(proposal: Proposal, version: FederationVersion) -> None:
     require(
         not list(list_plugin_rules(params)), "a study cannot have plug-in rules, because stewards would not see them"
     )
-    invited = sorted(card.key for card in version.cards if card.name in proposal.sites)
-    validate_genesis(replace(genesis, trainers=tuple(invited), validators=(_ANY_VALIDATOR,)))
+    invited = {card.name: card.key for card in version.cards if card.name in proposal.sites}
+    require(proposal.sizes.keys() <= invited.keys(), "only invited sites can have an agreed size")
+    sized = set_sizes(params, {invited[name]: size for name, size in proposal.sizes.items()})
+    trainers = tuple(sorted(invited.values()))
+    validate_genesis(replace(genesis, params=sized, trainers=trainers, validators=(_ANY_VALIDATOR,)))
     validate_text("the genesis", genesis.name + genesis.task + genesis.training)
     decode_train_settings(genesis.training)
     require(BUDGET_NAME not in json.loads(genesis.training), "a study states no budget, because its rounds give it")
@@ -96,6 +104,7 @@ def _validate_files(proposal: Proposal) -> None:
         require(name == PROJECT or _SOURCE.fullmatch(name), f"{name[:80]!r} is no Python file in the study's folder")
         require(name.partition("/")[0].removesuffix(".py") not in PACKAGES, f"{name} would replace a part of FLoBC")
         require(b"\r" not in content, f"{name} has carriage returns, which can hide code on a screen")
+        require(_is_utf8(content), f"{name} is not in UTF-8, so Python would read other code than a steward sees")
     require(len({name.lower() for name in files}) == len(files), "the names of two files differ only in case")
     for line in proposal.requirements:
         # With two spaces, a requirement could pass for a file in the digest's listing.
@@ -105,13 +114,23 @@ def _validate_files(proposal: Proposal) -> None:
     require(digest == proposal.genesis.code, "the proposal's code is not that of its genesis")
 
 
+def _is_utf8(source: bytes) -> bool:
+    try:
+        source.decode()
+        return tokenize.detect_encoding(io.BytesIO(source).readline)[0] in ("utf-8", "utf-8-sig")
+    except (UnicodeDecodeError, SyntaxError):
+        return False
+
+
 def _validate_task(proposal: Proposal) -> None:
     task = proposal.genesis.task
     require(len(task) <= _MAX_TASK_CHARACTERS, f"the task's name has more than {_MAX_TASK_CHARACTERS} characters")
     validate_paths(task)
     kind, _, rest = task.partition(":")
-    names_schema = kind == PREFIX and parse_data_name(rest).schema
-    require(bool(names_schema) == bool(proposal.schema), "a proposal has a schema exactly if its task names one")
+    data = parse_data_name(rest) if kind == PREFIX else None
+    expected = SCHEMA if proposal.schema else ""
+    require((data.schema if data else "") == expected, f"a proposal has a schema exactly if its task names {SCHEMA}")
+    require(data is None or data.path == proposal.dataset, f"the task reads other data than {proposal.dataset}")
     if kind in (*shipped_names(), PREFIX):
         require(not proposal.files, f"the task {kind} takes no code")
     else:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Literal, TypeVar
 
@@ -49,6 +49,7 @@ class Proposal:
         files: The task's code by path, with the line ends of Unix.
         requirements: The lines of the code's requirements.
         schema: The content of the schema that the task names, or no bytes.
+        sizes: The agreed numbers of examples, by site. Other sites only claim theirs (spec/WEIGHTS.md).
     """
 
     version: Digest
@@ -65,6 +66,7 @@ class Proposal:
     files: dict[str, bytes]
     requirements: tuple[str, ...] = ()
     schema: bytes = b""
+    sizes: dict[str, U64] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)

@@ -18,6 +18,7 @@ from typing import Literal
 from flobc.errors import DataError
 from flobc.privacy.accountant import compute_epsilon, count_affordable, get_epsilon
 from flobc.protocol.encoding import U32, U64, Digest, Key, tagged
+from flobc.protocol.genesis import get_quorum
 from flobc.protocol.identity import Identity
 from flobc.protocol.parameter_fields import PPM
 from flobc.studies.board import Board, BoardStudy
@@ -32,6 +33,8 @@ START_WITHIN_S = 24 * 3600
 """An unused consent expires so long after the deadline. This outlasts a night in which a site is offline."""
 MAX_STANDING_S = 14 * 24 * 3600
 """A steward decides about a later deadline, because a consent holds a slot until then."""
+SERVE_S = 24 * 3600
+"""So long after it has the model, a site still serves it to the others. This too outlasts a night."""
 
 
 @dataclass(frozen=True)
@@ -47,9 +50,11 @@ class Participation:
         reviewed: The digests of code and schema, and the task's name, if a steward approved the study.
         proof: The Start for which the consent was used.
         end: The site's final status.
+        finished_s: When the site got the study's model, in seconds since 1970, or 0.
     """
 
     study: Digest
+    name: str
     dataset: str
     noise: U64
     updates: U32
@@ -59,6 +64,7 @@ class Participation:
     reviewed: str = ""
     proof: StudyProof | None = None
     end: Status | None = None
+    finished_s: U64 = 0
 
 
 @dataclass(frozen=True)
@@ -76,10 +82,11 @@ class SiteState:
 
 @dataclass(frozen=True)
 class Site:
-    """A site's signing key and policy."""
+    """A site's signing key and policy. ``runs_code``: it has a sandbox, or its operator does without one."""
 
     identity: Identity
     policy: SitePolicy
+    runs_code: bool = True
 
 
 def derive_node_seed(identity: Identity, study: bytes, role: Literal["trainer", "validator"]) -> bytes:
@@ -99,6 +106,11 @@ def compute_spent(participations: Iterable[Participation], dataset: str, delta: 
     return compute_epsilon(1, 1 / loss, delta) if loss else 0.0
 
 
+def compute_spent_with(state: SiteState, study: ProposedStudy, delta: float) -> float:
+    """Return the epsilon of a study's data set if the site consented to this unanswered study too."""
+    return compute_spent((*state.participations, _reserve(study)), study.proposal.dataset, delta)
+
+
 def compute_trainer_budget(study: ProposedStudy) -> float | None:
     """Return the ``FLOBC_DP_EPSILON`` with which a trainer stops after the reserved updates; None without noise."""
     return get_epsilon(study.proposal.genesis.params.privacy, study.proposal.rounds)
@@ -110,20 +122,29 @@ def find_refusal(site: Site, state: SiteState, study: ProposedStudy) -> str | No
     dataset = site.policy.datasets.get(name)
     if dataset is None:
         return f"the site has no data set {name}"
+    if study.proposal.files and not site.runs_code:
+        return "the site has no sandbox, so it runs only studies without code"
+    if any(item.name == study.proposal.name and (item.proof or not item.end) for item in state.participations):
+        return f"the site has already taken part in a study {study.proposal.name}"
     budget = compute_trainer_budget(study)
     if budget is None:
         return None if dataset.epsilon is None else f"{name} has a privacy budget, but the study adds no noise"
     if count_affordable(study.proposal.genesis.params.privacy, budget) != study.proposal.rounds:
         return "with this noise and delta, no epsilon limits a trainer to the study's rounds"
-    total = compute_spent((*state.participations, _reserve(study)), name, dataset.delta)
+    total = compute_spent_with(state, study, dataset.delta)
     if dataset.epsilon is not None and total > dataset.epsilon:
         return f"the study would raise the epsilon of {name} to {total:.4g}, but its budget is {dataset.epsilon:g}"
     return None
 
 
+def has_forgotten(state: SiteState, board: Board) -> bool:
+    """Return whether the board has a consent of this site that its state lacks, as after a lost disk."""
+    return any(_list_forgotten(state, board))
+
+
 def find_obstacle(site: Site, state: SiteState, board: Board) -> str | None:
     """Return why the site can consent to nothing at present, or None."""
-    if any(_list_forgotten(state, board)):
+    if has_forgotten(state, board):
         return "the board has consents of this site that its account lacks, so a steward must restore the account"
     if len(_list_slots(state)) >= site.policy.slots:
         return "the site has no free slot"
@@ -147,7 +168,7 @@ def apply_board(site: Site, state: SiteState, board: Board, now_s: int) -> SiteS
     for item in state.participations:
         if item.proof is None and item.end is None:
             state = _set(state, _follow(state, item, board.studies.get(item.study), now_s))
-    if any(_list_forgotten(state, board)):
+    if has_forgotten(state, board):
         return state
     for study in list_unanswered(state, board, now_s):
         if refusal := find_refusal(site, state, study):
@@ -196,6 +217,40 @@ def settle(state: SiteState, end: Status, published: int | None) -> SiteState:
     return _set(state, replace(_end(item, end), updates=item.updates if published is None else published))
 
 
+def finish(state: SiteState, study: bytes, published: int | None, now_s: int) -> SiteState:
+    """Return the state after the site has got a running study's model. See ``settle``."""
+    state = settle(state, Status(study, "finished"), published)
+    return _set(state, replace(next(item for item in state.participations if item.study == study), finished_s=now_s))
+
+
+def describe_departures(study: StartedStudy, board: Board) -> str | None:
+    """Return why a running study can get no further block, because sites have left it, or None (STUDY-13)."""
+    statuses = board.studies[study.proposed.id].statuses if study.proposed.id in board.studies else {}
+    states = {name: statuses[name].state for name in study.consents if name in statuses}
+    gone = {name for name, state in states.items() if state not in ("running", "finished")}
+    validators = study.validator_addresses
+    for role, left, needed in (
+        ("sites", len(study.consents) - len(gone), study.proposed.proposal.min_sites),
+        ("validators", len(validators.keys() - gone), get_quorum(len(validators))),
+    ):
+        if left < needed:
+            return f"without {', '.join(sorted(gone))}, the study has {left} of the {needed} {role} that it needs"
+    return None
+
+
+def list_serving(state: SiteState, board: Board, now_s: int) -> list[Participation]:
+    """Return the finished studies whose validator must still serve the model to slower sites (STUDY-13)."""
+    serving = {}
+    for item in sorted(state.participations, key=lambda item: item.finished_s):  # of one slot, the newest counts
+        study = board.studies.get(item.study)
+        if item.consent and item.consent.validator and item.finished_s and now_s < item.finished_s + SERVE_S:
+            ended = {name for name, status in (study.statuses if study else {}).items() if status.state != "running"}
+            if study and study.started and study.started.consents.keys() - ended:
+                serving[item.consent.slot] = item
+    running = {item.consent.slot for item in state.participations if item.consent and item.proof and not item.end}
+    return [item for slot, item in serving.items() if slot not in running]
+
+
 def restore_account(state: SiteState, board: Board) -> SiteState:
     """Return the state in which all consents that only the board remembers are ended, and charged in full."""
     for study, consent in list(_list_forgotten(state, board)):
@@ -205,7 +260,7 @@ def restore_account(state: SiteState, board: Board) -> SiteState:
 
 
 def list_running(state: SiteState) -> list[StartedStudy]:
-    """Return the studies whose nodes must run. No other chain may run at the site."""
+    """Return the studies whose nodes must run. No other chain may train or score at the site."""
     proofs = (item.proof for item in state.participations if item.proof is not None and item.end is None)
     return [read_proof(proof, state.federation.id) for proof in proofs]
 
@@ -263,7 +318,7 @@ def _reserve(study: ProposedStudy) -> Participation:
     proposal = study.proposal
     noise = proposal.genesis.params.privacy.noise
     expires_s = min(proposal.deadline_s + START_WITHIN_S, 2**64 - 1)
-    return Participation(study.id, proposal.dataset, noise, proposal.rounds, expires_s)
+    return Participation(study.id, proposal.name, proposal.dataset, noise, proposal.rounds, expires_s)
 
 
 def _build_participation(site: Site, state: SiteState, study: ProposedStudy) -> Participation:

@@ -213,5 +213,17 @@ EXPLORER = (
     ),
     Metric("flobc_web_verifications_total", "Verifications that viewers started, by result.", ("result",)),
 )
-CATALOGUE = SERVICE + CHAIN + LEARNING + GRPC + KAFKA + REDIS + STORES + EXPLORER
+SITE = (
+    Metric(
+        "flobc_site_studies", "Studies that invite this site, by its answer or status, such as waiting.", ("state",)
+    ),
+    Metric("flobc_site_problems", "Problems that the site's operator must fix; flobc doctor lists them."),
+    Metric("flobc_site_ignored_records", "Records of the federation's board that have no effect.", ("defect",)),
+    Metric(
+        "flobc_site_epsilon",
+        "Epsilon that studies have spent or reserved on a data set; absent after a study without noise.",
+        ("dataset",),
+    ),
+)
+CATALOGUE = SERVICE + CHAIN + LEARNING + GRPC + KAFKA + REDIS + STORES + EXPLORER + SITE
 """All metrics. ``docs/metrics.md`` lists them; dashboards and alerts can use no others."""

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
+import time
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -11,10 +13,14 @@ import click
 from flobc.cli.chain_location import read_genesis
 from flobc.cli.click_extensions import command, option
 from flobc.cli.output import Console, show_text
+from flobc.cli.release_location import ReleaseLocation
 from flobc.cli.shared_options import genesis_option, kafka_option, ledger_option, redis_option, system_option
+from flobc.cli.site_location import SiteLocation, read_overview, site_release_options
 from flobc.config.value_types import whole
 from flobc.errors import UsageError
 from flobc.ops.doctor import CheckResult, DoctorTarget, examine, find_target
+from flobc.ops.site.diagnosis import examine_site
+from flobc.ops.site.directory import SECRETS
 from flobc.runtime.settings import split_addresses
 
 EXIT_PROBLEM = 1
@@ -27,8 +33,10 @@ EXIT_PROBLEM = 1
 @ledger_option()
 @genesis_option()
 @option("--rounds", whole(1), "number of rounds that the chain trains; after them, it may stand still")
+@site_release_options
 def doctor(
     root: Path | None,
+    release: ReleaseLocation,
     kafka: str | None,
     redis: str | None,
     ledger: str | None,
@@ -39,11 +47,18 @@ def doctor(
     """Find faults of a chain's servers, and say how to fix them.
 
     --dir checks all servers that a system names. With --genesis, the chain's topics and validators are checked too.
-    The exit code is 1 if there is a problem.
+    For a site, give its --dir or its --release. The exit code is 1 if there is a problem.
     """
     findings = []
-    target = read_target(root, kafka, redis, ledger, genesis_path)
-    for finding in examine(dataclasses.replace(target, rounds=rounds or target.rounds)):
+    if release.name or (root is not None and (root / SECRETS).exists()):
+        if kafka or redis or ledger or genesis_path or rounds:
+            raise UsageError("A site knows its servers; give only --dir or --release.")
+        with SiteLocation(root, release).open() as client:
+            results: Iterable[CheckResult] = list(examine_site(read_overview(client), int(time.time())))
+    else:
+        target = read_target(root, kafka, redis, ledger, genesis_path)
+        results = examine(dataclasses.replace(target, rounds=rounds or target.rounds))
+    for finding in results:
         findings.append(finding)
         if not console.json and not (console.quiet and finding.level == "ok"):
             print(describe(finding), flush=True)

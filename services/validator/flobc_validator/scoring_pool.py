@@ -23,7 +23,7 @@ from flobc.adapters.grpc import BlobClient
 from flobc.adapters.prometheus import Metrics
 from flobc.errors import DataError, FlobcError, TransientError, UsageError, describe_origin
 from flobc.federation.data_shards import find_nonfinite_validation_value, find_source, load_validation_shard
-from flobc.federation.genesis_builder import validate_same_model
+from flobc.federation.genesis_builder import compute_first_model, validate_same_model
 from flobc.frameworks.pytorch.device import set_device
 from flobc.frameworks.thread_limits import prepare_worker
 from flobc.node.learning_engine import LearningEngine
@@ -53,6 +53,8 @@ from flobc.protocol.roles.optimizer_access import build_credential
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.main import LoggedOutput, set_up_logging
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
+from flobc.task_api.model_digest import compute_model_digest
+from flobc.task_api.task import Task
 from flobc.task_api.triggers import Probe, TriggerResult, build_probes, measure_triggers
 from flobc.tasks.task_code import get_agreed_task
 
@@ -312,6 +314,7 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
         )
         shard = load_validation_shard(task, settings.get_shard_assignment(), len(genesis.trainers))
         validate_same_model(task, genesis)
+        _ensure_first_model(task, genesis, settings)
         warm_up_validator(genesis)
         _Worker.engine = engine
         _Worker.scorer = LocalScorer(engine, shard)
@@ -324,6 +327,21 @@ def _begin(settings: ValidatorSettings, genesis: Genesis) -> None:
         raise UsageError(str(error)) from error
     except Exception as error:  # a user's task may raise any exception
         raise UsageError(f"A scoring process cannot start ({describe_origin(error)}).") from error
+
+
+def _ensure_first_model(task: Task, genesis: Genesis, settings: ValidatorSettings) -> None:
+    """Compute the chain's first model if this validator lacks it, because in a study no validator is given one."""
+    models = FileModels(settings.data / "models")
+    if models.has(genesis.initial_model):
+        return
+    first = compute_first_model(task, genesis.model, settings.seed)
+    if compute_model_digest(first, genesis.model.chunk_size) == genesis.initial_model:
+        models.put(genesis.initial_model, first)
+    else:
+        logger.warning(
+            "The task computes another first model here than the chain has, so this validator fetches it from the "
+            "others. If none has it, the chain cannot start; use the seed and the libraries of the chain's author."
+        )
 
 
 def _release_memory_regularly() -> None:

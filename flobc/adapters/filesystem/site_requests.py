@@ -1,0 +1,64 @@
+"""A site's requests and public files in its directory. The folders' rights say who proposes and who decides."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+
+from flobc.adapters.filesystem.atomic_files import read_regular, write_atomically
+from flobc.errors import DataError
+from flobc.ports.sites import Queue
+
+PUBLIC = "public"
+REQUESTS = "requests"
+_MAX_REQUEST_BYTES = 1 << 20
+
+
+class SiteFiles:
+    """Implements the ports ``Inbox`` and ``SiteClient`` on one machine. All methods **raise** DataError."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+
+    def read_all(self, queue: Queue) -> Mapping[str, bytes]:
+        """See ``Inbox``. An unreadable request has no bytes. Hidden files are still being written."""
+        requests = {}
+        for path in sorted((self._root / REQUESTS / queue).glob("[!.]*")):
+            try:
+                if (request := read_regular(path, _MAX_REQUEST_BYTES)) is not None:
+                    requests[path.name] = request
+            except (DataError, OSError):
+                requests[path.name] = b""
+        return requests
+
+    def remove(self, queue: Queue, name: str) -> None:
+        """See ``Inbox``."""
+        with _using(path := self._root / REQUESTS / queue / name, "remove"):
+            path.unlink(missing_ok=True)
+
+    retract = remove
+
+    def submit(self, queue: Queue, name: str, request: bytes) -> None:
+        """See ``SiteClient``."""
+        with _using(path := self._root / REQUESTS / queue / name, "write"):
+            write_atomically(path, [request])
+
+    def read(self, name: str) -> bytes | None:
+        """See ``SiteClient``."""
+        with _using(path := self._root / PUBLIC / name, "read"):
+            return path.read_bytes() if path.exists() else None
+
+    def copy(self, name: str, out: Path) -> None:
+        """See ``SiteClient``."""
+        with _using(path := self._root / PUBLIC / name, "copy"):
+            shutil.copyfile(path, out)
+
+
+@contextmanager
+def _using(path: Path, verb: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise DataError(f"Cannot {verb} {path}: {error.strerror}; ask the site's operator for the right.") from error

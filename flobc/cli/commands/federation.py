@@ -1,0 +1,166 @@
+"""``flobc federation``: found a federation, and change its members."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import Any
+
+import click
+
+from flobc.adapters.filesystem.atomic_files import write_atomically
+from flobc.chain.export import writing
+from flobc.cli.click_extensions import Group, argument, option
+from flobc.cli.output import Console, Table
+from flobc.cli.shared_options import FILE, NAME
+from flobc.cli.site_location import SiteLocation, ask_site, read_overview, read_running, site_options
+from flobc.cli.study_review import SHORT_DIGEST, SHORT_DIGITS
+from flobc.config.value_types import text
+from flobc.errors import DataError, UsageError
+from flobc.ops.site.directory import load_document
+from flobc.ops.site.overview import Overview, PendingChange
+from flobc.protocol.encoding import compute_digest
+from flobc.protocol.genesis import get_quorum
+from flobc.studies.documents import encode_document, explaining
+from flobc.studies.members import Card, FederationVersion, build_federation_file, build_next_version
+
+_KAFKA = text("an address such as sasl_ssl://HOST:PORT", metavar="ADDRESS")
+
+
+@click.group(cls=Group)
+def federation() -> None:
+    """Found a federation, and change its members."""
+
+
+@federation.command(example="federation new oncology */*.card --kafka sasl_ssl://kafka.example.org:9094")
+@argument("name", NAME)
+@argument("cards", FILE, nargs=-1, required=True)
+@option("--kafka", _KAFKA, "HOST:PORT, ssl://HOST:PORT, or sasl_ssl://HOST:PORT with a user per site", required=True)
+@option("--kafka-ca", FILE, "PEM file of Kafka's certificate authority, if systems do not trust it anyway")
+@option("--out", FILE, "the file to write (default: NAME.json)")
+def new(
+    name: str, cards: tuple[Path, ...], kafka: str, kafka_ca: Path | None, out: Path | None, console: Console
+) -> None:
+    """Write the file of the federation NAME, whose members have sent their cards as FILE, and print its id.
+
+    The founder has no more rights than any other member.
+    """
+    out = out or Path(f"{name}.json")
+    members = [load_document(Card, path) for path in cards]
+    with explaining("The federation cannot be founded"):
+        made = build_federation_file(name, kafka, members, "" if kafka_ca is None else _read_authority(kafka_ca))
+    if out.exists():
+        raise UsageError(f"{out} exists already, and a federation is never overwritten; choose another --out.")
+    with writing(out):
+        write_atomically(out, [encode_document(made)])
+    names = [card.name for card in made.first.cards]
+    hint = (
+        f"Send {out} to {', '.join(names)}. Tell them this id over another channel, such as the phone. Each then runs: "
+        f"flobc site run DIR --federation {out.name} --id ID"
+    )
+    console.answer({"file": str(out), "id": made.id.hex(), "members": names}, made.id.hex(), hint=hint)
+
+
+def _read_authority(path: Path) -> str:
+    try:
+        pem = path.read_text(encoding="ascii")
+    except (OSError, ValueError) as error:
+        raise DataError(f"{path} cannot be read as PEM ({error})") from error
+    if "BEGIN CERTIFICATE" not in pem or "PRIVATE KEY" in pem:
+        raise DataError(f"{path} must hold certificates, and no secret key")
+    return pem
+
+
+@federation.command(example="federation show --dir south")
+@site_options
+def show(location: SiteLocation, console: Console) -> None:
+    """Show the members, and the changes that wait for approvals."""
+    with location.open() as client:
+        overview = read_overview(client)
+    if not overview.is_running(int(time.time())):
+        console.warn(f"The site {overview.name} does not run, so this may be out of date.")
+    _print_members(overview, console)
+
+
+@federation.command(example="federation change --add east.card --dir south")
+@option("--add", FILE, "the card of a new member, or the new card of a member; repeatable", multiple=True)
+@option("--remove", NAME, "the name of a member that leaves; repeatable", multiple=True)
+@site_options
+def change(add: tuple[Path, ...], remove: tuple[str, ...], location: SiteLocation, console: Console) -> None:
+    """Propose other members, and approve this. It holds when more than two thirds of the members approve.
+
+    Running studies keep their sites. Studies that have not started are cancelled.
+    """
+    if not add and not remove:
+        raise UsageError("flobc federation change needs --add or --remove.")
+    cards = [load_document(Card, path) for path in add]
+    with location.open() as client:
+        current = read_running(client).federation.newest
+        renewed = {card.name for card in cards} & {card.name for card in current.cards}
+        with explaining("The members cannot be changed"):
+            version = build_next_version(current, cards, {*remove, *renewed})
+        if version.cards == current.cards:
+            raise UsageError(f"{current.name} already has these cards, so nothing would change.")
+        _print_members(ask_site(client, version), console)
+
+
+@federation.command(example="federation approve 4f0c1b7a92de63b85e01 --dir south")
+@argument("digest", SHORT_DIGEST)
+@site_options
+def approve(digest: str, location: SiteLocation, console: Console) -> None:
+    """Approve the change of members that flobc federation show lists with DIGEST.
+
+    First ask a new member, over a channel that you trust, whether the key shown there is its own.
+    """
+    with location.open() as client:
+        changes = read_running(client).changes
+        version = next(
+            (item.version for item in changes if compute_digest(item.version).hex().startswith(digest)), None
+        )
+        if version is None:
+            raise UsageError(f"No change with the digest {digest} waits for approvals; see: flobc federation show")
+        _print_members(ask_site(client, version), console)
+
+
+def _print_members(overview: Overview, console: Console) -> None:
+    known = overview.federation
+    current = known.newest
+    changes = [_describe_change(current, item) for item in overview.changes]
+    data = {
+        "name": current.name,
+        "id": known.id.hex(),
+        "version": len(known.versions),
+        "kafka": current.kafka,
+        "members": [
+            {"name": card.name, "key": card.key.hex(), "address": card.address or None, "datasets": list(card.datasets)}
+            for card in current.cards
+        ],
+        "changes": changes,
+    }
+    fields = [(name, data[name]) for name in ("name", "id", "version", "kafka")]
+    for item in changes:
+        approvals = f"approved by {', '.join(item['approved_by'])}; it needs {get_quorum(len(current.cards))} members"
+        fields.append((f"change {item['digest'][:SHORT_DIGITS]}", f"{'; '.join(item['effects'])}; {approvals}"))
+    hint = "Approve a change with: flobc federation approve DIGEST" if changes else ""
+    console.answer(data, fields, _build_table(current), hint)
+
+
+def _build_table(version: FederationVersion) -> Table:
+    rows = [
+        (card.name, ", ".join(card.datasets) or "-", card.address or "-", card.key.hex()[:SHORT_DIGITS])
+        for card in version.cards
+    ]
+    return ("member", "data sets", "validates at", "key"), rows
+
+
+def _describe_change(current: FederationVersion, change: PendingChange) -> dict[str, Any]:
+    """Return all that a version changes. Its author may be a dishonest member."""
+    version = change.version
+    before = {card.name: card for card in current.cards}
+    effects = [f"removes {name}" for name in before if all(card.name != name for card in version.cards)]
+    for card in version.cards:
+        if (old := before.get(card.name)) != card:
+            verb = "adds" if old is None else "renews the card of" if old.key == card.key else "REPLACES THE KEY of"
+            details = f"key {card.key.hex()[:SHORT_DIGITS]}, address {card.address or 'none'}"
+            effects.append(f"{verb} {card.name} ({details}, data sets {', '.join(card.datasets) or 'none'})")
+    return {"digest": compute_digest(version).hex(), "effects": effects, "approved_by": list(change.approvers)}

@@ -1,0 +1,128 @@
+"""``flobc site``: create and run one member's site."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import click
+
+from flobc.adapters.filesystem.site_requests import SiteFiles
+from flobc.cli.click_extensions import Group, argument, option
+from flobc.cli.output import Console
+from flobc.cli.shared_options import ADDRESS, DIR, FILE, NAME
+from flobc.cli.site_location import SiteLocation, ask_site, read_running, site_options
+from flobc.config.value_types import choice, digest, expand_path, text, whole
+from flobc.errors import UsageError
+from flobc.ops.site.directory import (
+    SECRETS,
+    SiteDirectory,
+    create_card,
+    create_site,
+    get_card_path,
+    load_document,
+    save_card,
+)
+from flobc.ops.site.requests import RestoreAccount
+from flobc.ops.site.sandbox import LocalRunner
+from flobc.ops.site.service import run_site
+from flobc.studies.members import Card, FederationFile
+
+_CLAIM = "claim:"
+"""The beginning of a data set's path on Kubernetes."""
+_STANDING = {"without-code": "none", "approved-before": "approved-before"}
+"""The ``code`` of the rule for each value of ``--approve``."""
+_DATASET = text("a data set as NAME=PATH", metavar="NAME=PATH")
+
+
+@click.group(cls=Group)
+def site() -> None:
+    """Create and run one member's site."""
+
+
+@site.command(example="site init south --dataset patients=patients.csv --address south.example.org:7000")
+@argument("name", NAME)
+@option("--dataset", _DATASET, "a file or folder, or claim:VOLUME on Kubernetes; repeatable", "datasets", multiple=True)
+@option("--address", ADDRESS, "where other sites reach this one; without it, the site only trains")
+@option("--slots", whole(1, 1000), "number of studies at once; each uses one port, from that of --address", default=2)
+@option("--approve", choice(*_STANDING), "studies to which the site consents by itself; repeatable", multiple=True)
+@option("--dir", DIR, "the new directory (default: NAME)", "root")
+def init(
+    name: str,
+    datasets: tuple[str, ...],
+    address: str | None,
+    slots: int,
+    approve: tuple[str, ...],
+    root: Path | None,
+    console: Console,
+) -> None:
+    """Create the directory of the site NAME, with its keys, its policy and its public card."""
+    root = root or Path(name)
+    paths = dict(map(_read_dataset, datasets))
+    if len(paths) < len(datasets):
+        raise UsageError("Two data sets have the same name; give each --dataset its own.")
+    card = create_site(root, name, address or "", paths, slots, (_STANDING[word] for word in approve))
+    path = get_card_path(root, name)
+    hint = f"Send {path} to the federation's founder. Keep {root / SECRETS} secret, and a copy of it in a safe place."
+    console.answer({"directory": str(root), "card": str(path), "key": card.key.hex()}, str(path), hint=hint)
+
+
+def _read_dataset(given: str) -> tuple[str, str]:
+    name, _, path = given.partition("=")
+    if not path:
+        raise UsageError(f"--dataset {given} lacks the name or the path; write for example patients=patients.csv.")
+    if path.startswith(_CLAIM):
+        return name, path
+    if not expand_path(path).exists():
+        raise UsageError(f"There is no file or folder {expand_path(path)} for the data set {name}; check the path.")
+    return name, str(expand_path(path))
+
+
+@site.command(example="site run south --federation oncology.json --id ID")
+@argument("root", DIR)
+@option("--federation", FILE, "the file that the founder has sent", "file", required=True)
+@option("--id", digest("ID"), "the federation's id; get it from the founder by phone", "expected", required=True)
+@option("--metrics", ADDRESS, "serve the site's metrics for Prometheus here")
+def run(root: Path, file: Path, expected: bytes, metrics: str | None, console: Console) -> None:
+    """Run the site in DIR until it is stopped. It answers proposals, and runs the studies to which it consents.
+
+    If Kafka needs a password, set FLOBC_KAFKA_PASSWORD or FLOBC_KAFKA_PASSWORD_FILE.
+    """
+    directory = SiteDirectory(root)
+    policy = directory.load_policy()
+    federation = load_document(FederationFile, file)
+    secrets = (os.environ.get(name) for name in ("FLOBC_KAFKA_PASSWORD_FILE", "FLOBC_KAFKA_KEY"))
+    runner = LocalRunner(directory, map(Path, filter(None, secrets)))
+    if policy.sandbox == "none":
+        console.warn("With sandbox: none, approved code can read the site's key and all its data sets.")
+    elif runner.sandbox_problem is not None:
+        console.warn(f"The site declines all studies with code, because {runner.sandbox_problem}.")
+    run_site(directory, federation, expected, runner, SiteFiles(directory.root), metrics or "")
+
+
+@site.command(example="site card south")
+@argument("root", DIR)
+@option("--address", ADDRESS, "another address, or none (default: as before)")
+def card(root: Path, address: str | None, console: Console) -> None:
+    """Write a new card for the site in DIR, with the data sets of its policy and a new certificate."""
+    directory = SiteDirectory(root)
+    keys = directory.load_secrets()
+    path = get_card_path(root, keys.name)
+    if address is None:
+        address = load_document(Card, path).address
+    save_card(root, create_card(keys, "" if address == "none" else address, tuple(directory.load_policy().datasets)))
+    hint = f"The card counts once the members approve it: flobc federation change --add {path}"
+    console.answer({"card": str(path)}, str(path), hint=hint)
+
+
+@site.command("restore-account", example="site restore-account --dir south")
+@site_options
+def restore_account(location: SiteLocation, console: Console) -> None:
+    """Charge all consents that the site has forgotten to its privacy budgets, so that it can consent again.
+
+    This is needed after the site has lost its state. It can count only the consents that the board still has.
+    """
+    with location.open() as client:
+        overview = ask_site(client, RestoreAccount(read_running(client).name))
+    spent = {name: dataset.spent for name, dataset in overview.datasets.items()}
+    console.answer({"spent": spent}, "The account now has all consents on the board; see: flobc study show")

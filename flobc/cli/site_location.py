@@ -1,0 +1,146 @@
+"""The options with which a command reaches a site, in its directory or as a Helm release, and asks it for something."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from pydantic import ValidationError
+
+from flobc.adapters.filesystem.site_requests import SiteFiles
+from flobc.cli.click_extensions import bundle, option, stack
+from flobc.cli.release_location import ReleaseLocation, declare_release_options
+from flobc.cli.shared_options import DIR
+from flobc.did_you_mean import suggest
+from flobc.errors import DataError, RemoteProtocolError, TransientError, UsageError
+from flobc.ops.site.overview import OVERVIEW, PROPOSALS, Overview, StudyView
+from flobc.ops.site.requests import Request, encode_request, get_queue
+from flobc.ports.sites import SiteClient
+from flobc.protocol.encoding import decode
+from flobc.studies.proposals import ProposedStudy, read_proposal
+from flobc.studies.records import BoardRecord
+
+_ANSWER_S = 90.0
+"""How long a command waits for its site. This allows for a record that the site has to send three times."""
+_POLL_S = 0.1
+_START = "start it with: flobc site run"
+
+
+@dataclass(frozen=True)
+class SiteLocation:
+    """Where the user says that a site is. By default, it is in the working directory."""
+
+    directory: Path | None
+    release: ReleaseLocation
+
+    @property
+    def root(self) -> Path | None:
+        """The site's directory, or None if it is on Kubernetes."""
+        return None if self.release.name else self.directory or Path.cwd()
+
+    @contextmanager
+    def open(self) -> Iterator[SiteClient]:
+        """Context manager: yield the site's client. **Raises** UsageError, TransientError."""
+        release = self.release
+        if release.name is None:
+            if release != ReleaseLocation():
+                raise UsageError("--namespace, --kubeconfig and --context describe a release; give --release NAME too.")
+            yield SiteFiles(self.directory or Path.cwd())
+            return
+        if self.directory is not None:
+            raise UsageError("--dir and --release both name a site; give one of them.")
+        from flobc.adapters.kubernetes import connect  # noqa: PLC0415 - optional package
+        from flobc.adapters.kubernetes.sites import open_site_client  # noqa: PLC0415
+
+        cluster = connect(release.kubeconfig, release.context)
+        with open_site_client(cluster, release.namespace or "default", release.name) as client:
+            yield client
+
+
+site_release_options = declare_release_options("the Helm release of a site", "a site on Kubernetes (in place of --dir)")
+site_options = stack(
+    site_release_options,
+    bundle(
+        "location",
+        SiteLocation,
+        ("directory", "release"),
+        option("--dir", DIR, "the site's directory (default: the working directory)", "directory"),
+    ),
+)
+"""Gives a command ``location: SiteLocation``."""
+
+
+def read_overview(client: SiteClient) -> Overview:
+    """Return what the site last reported. **Raises** DataError if it has never run."""
+    data = client.read(OVERVIEW)
+    if data is None:
+        raise DataError(f"No site has run here; name yours with --dir or --release, and {_START}")
+    try:
+        return Overview.model_validate_json(data)
+    except ValidationError as error:
+        raise DataError(f"The site's {OVERVIEW} cannot be read; use the same version of FLoBC as the site.") from error
+
+
+def read_running(client: SiteClient) -> Overview:
+    """Return the overview of a running site, once it has read the board. **Raises** UsageError."""
+    until_s = time.monotonic() + _ANSWER_S
+    while True:
+        overview = read_overview(client)
+        if not overview.is_running(int(time.time())):
+            raise UsageError(f"The site {overview.name} does not run; {_START}")
+        if overview.has_board:
+            return overview
+        if overview.problems or time.monotonic() > until_s:
+            raise UsageError(" ".join((f"The site {overview.name} has not read the board yet.", *overview.problems)))
+        time.sleep(_POLL_S)
+
+
+def find_study(overview: Overview, name: str) -> StudyView:
+    """Return the study with this name. **Raises** UsageError if the site knows none."""
+    study = overview.find_study(name)
+    if study is None:
+        names = [study.name for study in overview.studies]
+        raise UsageError(f"{overview.name} knows no study {name!r}{suggest(name, names)} See: flobc study show")
+    return study
+
+
+def read_study(client: SiteClient, overview: Overview, study: StudyView) -> ProposedStudy:
+    """Return a study's proposal, checked against its digest. **Raises** DataError."""
+    try:
+        record = decode(BoardRecord, client.read(f"{PROPOSALS}/{study.digest.hex()}") or b"")
+    except RemoteProtocolError as error:
+        raise DataError(f"The site's copy of the proposal {study.name} is damaged; delete it there.") from error
+    if record.digest != study.digest:
+        raise DataError(f"The site's copy of the proposal {study.name} has another digest; delete it there.")
+    return read_proposal(overview.federation, record)
+
+
+def leave_request(client: SiteClient, request: Request) -> str:
+    """Leave a request, and return its name. Names grow with time, so the site takes requests in their order."""
+    name = f"{time.time_ns():x}{secrets.token_hex(4)}"
+    client.submit(get_queue(request), name, encode_request(request))
+    return name
+
+
+def ask_site(client: SiteClient, request: Request) -> Overview:
+    """Let the site carry out a request, and return its overview afterwards.
+
+    **Raises** UsageError if the site refuses, and TransientError if it does not answer.
+    """
+    name = leave_request(client, request)
+    until_s = time.monotonic() + _ANSWER_S
+    try:
+        while name not in (overview := read_overview(client)).answers:
+            if time.monotonic() > until_s:
+                raise TransientError("The site does not answer; check it with flobc doctor and flobc study show.", 0.0)
+            time.sleep(_POLL_S)
+    except BaseException:
+        client.retract(get_queue(request), name)  # otherwise it could take effect days later
+        raise
+    if refusal := overview.answers[name]:
+        raise UsageError(f"{overview.name} refuses this, because {refusal.removesuffix('.')}.")
+    return overview

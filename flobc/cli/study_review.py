@@ -1,0 +1,262 @@
+"""Show a steward all that a study would do with the site's data. Nothing here runs the study's code.
+
+Every text comes from another organisation, so each line is printed without control characters.
+"""
+
+from __future__ import annotations
+
+import difflib
+import json
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any
+
+from flobc.cli.output import show_text
+from flobc.config.parameters import PARAMETERS, TRAINING
+from flobc.config.resolved_settings import ResolvedSettings
+from flobc.config.value_types import ValueType
+from flobc.data.table_encoding import read_encoding
+from flobc.data.task_uri import PREFIX, parse_data_name
+from flobc.errors import UsageError
+from flobc.federation.genesis_builder import FEWEST_HIDING
+from flobc.federation.settings import describe_params, describe_settings
+from flobc.ops.site.overview import DatasetView, Overview, StudyView
+from flobc.protocol.genesis import get_fault_tolerance
+from flobc.protocol.params import PICO
+from flobc.studies.proposals import SCHEMA, ProposedStudy
+from flobc.studies.records import Proposal
+from flobc.studies.site import compute_trainer_budget
+from flobc.task_api.train_settings import decode_train_settings
+from flobc.text_formatting import show_count
+from flobc.user_code import REQUIREMENTS
+
+SHORT_DIGITS = 32
+"""People give at least so many digits of a digest. With fewer, a proposer could find two studies that share them."""
+_LAST_DEADLINE_S = 253_402_300_799
+"""The end of the year 9999, where Python's dates end."""
+
+
+def _parse_digest(text: str) -> str:
+    if not re.fullmatch(f"[0-9a-f]{{{SHORT_DIGITS},64}}", text):
+        raise ValueError(text)
+    return text
+
+
+SHORT_DIGEST = ValueType("DIGEST", f"the first {SHORT_DIGITS} or more hex digits of a digest", _parse_digest)
+
+
+@dataclass(frozen=True)
+class Review:
+    """A study at one site. ``before`` is the newest other study that a steward has approved there, if any."""
+
+    overview: Overview
+    view: StudyView
+    study: ProposedStudy
+    before: ProposedStudy | None
+
+    @property
+    def dataset(self) -> DatasetView | None:
+        """The site's data set for the study, or None if it has none of this name."""
+        return self.overview.datasets.get(self.study.proposal.dataset)
+
+
+def describe_review(review: Review) -> dict[str, Any]:
+    """Return a study as JSON data."""
+    proposal = review.study.proposal
+    genesis = proposal.genesis
+    return {
+        **review.view.model_dump(mode="json"),
+        "purpose": proposal.purpose,
+        "min_sites": proposal.min_sites,
+        "min_validators": proposal.min_validators,
+        "deadline_s": proposal.deadline_s,
+        "task": genesis.task,
+        "code": genesis.code.hex() or None,
+        "sources": _list_sources(proposal),
+        "settings": _list_settings(proposal),
+        "epsilon": compute_trainer_budget(review.study),
+        "compared_with": review.before and review.before.proposal.name,
+    }
+
+
+def show_terms(review: Review) -> Iterator[tuple[str, str]]:
+    """Yield what a study is, and what it would read and reveal, as names and values."""
+    view = review.view
+    proposal = review.study.proposal
+    yield "study", f"{proposal.name}, proposed by {view.proposer}"
+    yield "purpose", proposal.purpose
+    yield "digest", view.digest.hex()
+    yield "stage", view.describe_stage() + (view.reason and f", because {view.reason}")
+    if view.stage == "proposed":
+        deadline = datetime.fromtimestamp(min(proposal.deadline_s, _LAST_DEADLINE_S), UTC)
+        yield "answers until", f"{deadline:%Y-%m-%d %H:%M} UTC; no answer means no"
+    for name, answer in view.sites.items():
+        yield f"site {name}", str(answer)
+    yield "needs", f"{show_count(proposal.min_sites, 'site')}, and {proposal.min_validators} of them as validators"
+    yield "data set", proposal.dataset + (f", here {review.dataset.path}" if review.dataset else "")
+    yield from _show_task(proposal)
+    yield "rounds", str(proposal.rounds)
+    yield "training", _join(_list_training(proposal))
+    yield "rules", _join(describe_params(proposal.genesis.params))
+    if proposal.sizes:
+        yield "agreed sizes", _join(proposal.sizes)
+    yield "privacy", _show_privacy(review)
+    yield from _show_readers(review)
+    yield from (("caution", sentence) for sentence in _list_cautions(review))
+
+
+def show_progress(review: Review) -> Iterator[tuple[str, str]]:
+    """Yield what this site knows about a study that has started, as names and values."""
+    view = review.view
+    progress = view.progress
+    if view.chain is not None:
+        yield "chain", view.chain.hex()
+    if progress is not None and progress.explorer and not view.files:
+        yield "explorer", f"http://{progress.explorer}, on the site's machine"
+    for problem in () if progress is None else (*filter(None, [progress.failure]), *progress.problems):
+        yield "problem", problem
+    if view.files:
+        yield "result", f"the site has the verified model; get it with: flobc study export {view.name} --out DIR"
+
+
+def show_code(review: Review, *, is_whole: bool) -> Iterator[str]:
+    """Yield the lines of a study's code, and what differs from the study that was approved before.
+
+    Without ``is_whole``, files that a steward has approved appear only as their differences.
+    """
+    proposal = review.study.proposal
+    before = None if review.before is None else review.before.proposal
+    old = {} if before is None else _list_sources(before)
+    sources = _list_sources(proposal)
+    if before is not None:
+        yield f"Compared with {before.name}, which a steward has approved here:"
+        yield from _show_changed_settings(before, proposal)
+        yield from (f"  {name} is removed" for name in old if name not in sources)
+    for name, source in sources.items():
+        if source == old.get(name) and not is_whole:
+            yield f"  {name} is unchanged"
+    for name, source in sources.items():
+        # Not splitlines(), which also breaks at characters at which Python does not.
+        lines = source.removesuffix("\n").split("\n")
+        if is_whole or (name not in old and name != SCHEMA):
+            yield from ("", f"{name}:", *(f"{number:>5}  {_show_line(line)}" for number, line in enumerate(lines, 1)))
+        elif name in old and source != old[name]:
+            differences = difflib.unified_diff(old[name].removesuffix("\n").split("\n"), lines, lineterm="", n=3)
+            yield from ("", f"{name} has changed:", *(f"  {_show_line(line)}" for line in list(differences)[2:]))
+
+
+def _show_line(line: str) -> str:
+    return show_text(line.expandtabs())
+
+
+def _list_sources(proposal: Proposal) -> dict[str, str]:
+    files = {**proposal.files, REQUIREMENTS: "\n".join(proposal.requirements).encode(), SCHEMA: proposal.schema}
+    return {name: files[name].decode(errors="replace") for name in files if files[name] or name in proposal.files}
+
+
+def _list_training(proposal: Proposal) -> dict[str, object]:
+    """Return the training settings that have an effect under the study's rules."""
+    genesis = proposal.genesis
+    rows = describe_settings(ResolvedSettings(params=genesis.params, training=decode_train_settings(genesis.training)))
+    return {row["parameter"]: row["value"] for row in rows if PARAMETERS[row["parameter"]].group == TRAINING}
+
+
+def _list_settings(proposal: Proposal) -> dict[str, object]:
+    return {
+        "task": proposal.genesis.task,
+        "dataset": proposal.dataset,
+        "sites": ", ".join(proposal.sites),
+        "min_validators": proposal.min_validators,
+        "rounds": proposal.rounds,
+        "sizes": _join(proposal.sizes) or "none",
+        **_list_training(proposal),
+        **describe_params(proposal.genesis.params),
+    }
+
+
+def _show_changed_settings(before: Proposal, after: Proposal) -> Iterator[str]:
+    old = _list_settings(before)
+    new = _list_settings(after)
+    for name in {**old, **new}:
+        if old.get(name) != new.get(name):
+            yield show_text(f"  {name} is {new.get(name, 'not used')}, and was {old.get(name, 'not used')}")
+
+
+def _join(values: Mapping[str, object]) -> str:
+    return ", ".join(f"{name} {value}" for name, value in values.items())
+
+
+def _show_task(proposal: Proposal) -> Iterator[tuple[str, str]]:
+    genesis = proposal.genesis
+    yield "task", genesis.task
+    if proposal.schema:
+        try:
+            encoding = read_encoding(json.loads(proposal.schema), "The schema")
+            yield "predicts", encoding.label.name
+            yield "reads", ", ".join(encoding.inputs)
+        except (ValueError, RecursionError, UsageError):
+            yield "reads", "unknown, because the schema is damaged; the study cannot run"
+    elif genesis.task.startswith(f"{PREFIX}:"):
+        yield "predicts", parse_data_name(genesis.task.removeprefix(f"{PREFIX}:")).label or "the label or class"
+        yield "reads", "the whole data set"
+    yield "model", f"{genesis.model.size:,} numbers"
+    if not proposal.files:
+        yield "code", "none; only FLoBC's own code runs"
+        return
+    yield "code", f"{', '.join(proposal.files)}, with the digest {genesis.code.hex()}"
+    yield (
+        "requirements",
+        f"{', '.join(proposal.requirements)}; the site installs nothing" if proposal.requirements else "none",
+    )
+
+
+def _show_privacy(review: Review) -> str:
+    privacy = review.study.proposal.genesis.params.privacy
+    epsilon = compute_trainer_budget(review.study)
+    if epsilon is None:
+        return "no differential privacy, so updates and models may reveal examples"
+    asked = f"epsilon {epsilon:.3g} at delta {privacy.delta / PICO:g}"
+    dataset = review.dataset
+    if dataset is None or dataset.spent is None:
+        return asked
+    after = "" if review.view.epsilon_after is None else f", and {review.view.epsilon_after:.3g} with this study"
+    budget = "it has no budget" if dataset.budget is None else f"its budget is {dataset.budget:g}"
+    return f"{asked}; the data set is at {dataset.spent:.3g}{after}; {budget} (at delta {dataset.delta:g})"
+
+
+def _list_validators(review: Review) -> list[str]:
+    """Return the sites that validate, or before the start those that may."""
+    if review.view.chain is not None:
+        return list(review.view.validators)
+    possible = {name for name, answer in review.view.sites.items() if answer.state in ("waiting", "consented")}
+    return [card.name for card in review.study.version.cards if card.address and card.name in possible]
+
+
+def _show_readers(review: Review) -> Iterator[tuple[str, str]]:
+    version = review.study.version
+    everyone = f"every member of {version.name} ({', '.join(card.name for card in version.cards)}) and Kafka's operator"
+    verb = "are" if review.view.chain else "may be"
+    validators = f"the validators, which {verb} {', '.join(_list_validators(review)) or 'none'}"
+    is_encrypted = review.study.proposal.genesis.params.payloads == "encrypted"
+    yield "updates go to", validators if is_encrypted else f"{everyone}, because they are not encrypted"
+    yield "scores go to", f"{everyone}: each site's number of examples, its weight, and its validator's losses"
+    yield "models go to", "the sites that take part, and whomever they pass them on to"
+
+
+def _list_cautions(review: Review) -> Iterator[str]:
+    proposal = review.study.proposal
+    if review.view.stage != "proposed":
+        return
+    if proposal.files:
+        yield "the code can send the data set anywhere, and can evade any noise; only your review prevents this"
+    if proposal.min_sites < FEWEST_HIDING:
+        yield f"with fewer than {FEWEST_HIDING} sites, each can compute the others' updates from the models"
+    if proposal.min_validators == 1:
+        yield "a single validator may be left to decide alone"
+    count = len(_list_validators(review))
+    if count and not get_fault_tolerance(count):
+        yield "with fewer than 4 validators, the study stops if one of them fails"
+    if decode_train_settings(proposal.genesis.training).steps == 1 and not proposal.genesis.params.privacy.noise:
+        yield "after a single step, updates reveal most examples from which they were learnt"
