@@ -1,13 +1,17 @@
-"""Fill the cache of kernels for every codec, aggregation rule and server optimiser. The build of an image runs this.
+"""Fill the cache of kernels for every codec, aggregation rule and server optimiser. Images and sites run this.
 
 **Example**: ``XDG_CACHE_HOME=/usr/local/share python -m flobc.ops.compile_kernels``
 """
 
 from __future__ import annotations
 
+import fcntl
+from pathlib import Path
+
 from flobc.federation.genesis_builder import build_federation
 from flobc.federation.settings import resolve
 from flobc.node.warm_up import warm_up_trainer, warm_up_validator
+from flobc.numerics.kernel_cache import open_kernel_cache
 from flobc.protocol.parameter_fields import CODECS
 from flobc.protocol.params import OPTIMIZERS, RULES
 
@@ -26,5 +30,23 @@ def compile_kernels() -> None:
         warm_up_validator(genesis)
 
 
+def main() -> None:
+    """Compile the kernels, unless another process has done so or is doing it."""
+    folder = open_kernel_cache()
+    if folder is None:
+        raise SystemExit(1)
+    with (folder / "complete").open("a+") as marker:
+        fcntl.flock(marker, fcntl.LOCK_EX)
+        # The cache is emptied if it is damaged, and numba keeps the kernels of each installation apart.
+        marker.seek(0)
+        if _describe(folder) not in marker.read().splitlines():
+            compile_kernels()
+            marker.write(f"{_describe(folder)}\n")
+
+
+def _describe(folder: Path) -> str:
+    return f"{__file__} {len(list(folder.glob('*/*.nbc')))}"
+
+
 if __name__ == "__main__":
-    compile_kernels()
+    main()

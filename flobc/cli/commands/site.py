@@ -24,7 +24,7 @@ from flobc.ops.site.directory import (
     save_card,
 )
 from flobc.ops.site.requests import RestoreAccount
-from flobc.ops.site.sandbox import LocalRunner
+from flobc.ops.site.sandbox import LocalRunner, compiling_kernels
 from flobc.ops.site.service import run_site
 from flobc.studies.members import Card, FederationFile
 
@@ -97,7 +97,8 @@ def run(root: Path, file: Path, expected: bytes, metrics: str | None, console: C
         console.warn("With sandbox: none, approved code can read the site's key and all its data sets.")
     elif runner.sandbox_problem is not None:
         console.warn(f"The site declines all studies with code, because {runner.sandbox_problem}.")
-    run_site(directory, federation, expected, runner, SiteFiles(directory.root), metrics or "")
+    with compiling_kernels():
+        run_site(directory, federation, expected, runner, SiteFiles(directory.root), metrics or "")
 
 
 @site.command(example="site card south")

@@ -74,8 +74,8 @@ def start_together(launches: Sequence[Launch], genesis: Genesis) -> None:
 
 
 @collecting_rarely()
-def _launch(parent: int, launches: Sequence[Launch], genesis: Genesis) -> Launch | None:
-    """Start the services. In each fork, return the service that it has to become."""
+def fork_services(parent: int, launches: Sequence[Launch], genesis: Genesis) -> Launch | None:
+    """Start the services as forks, while this process has this ``parent``. Each fork must ``become`` the result."""
     warm_up_trainer(genesis)
     warm_up_validator(genesis)
     for launch in launches:
@@ -96,7 +96,7 @@ def _can_fork() -> bool:
     return sys.platform == "linux" and psutil.Process().num_threads() == 1
 
 
-def _become(launch: Launch) -> None:
+def become(launch: Launch) -> None:
     """Run a service in this new fork."""
     os.environ.update(launch.environment)
     sys.orig_argv = launch.command  # a service that has lost its log starts again with this
@@ -106,5 +106,5 @@ def _become(launch: Launch) -> None:
     runpy.run_module(launch.program, run_name="__main__", alter_sys=True)
 
 
-if __name__ == "__main__" and (own := _launch(*pickle.load(sys.stdin.buffer))):
-    _become(own)
+if __name__ == "__main__" and (own := fork_services(*pickle.load(sys.stdin.buffer))):
+    become(own)

@@ -14,11 +14,13 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from flobc.cache_directory import get_cache
 from flobc.errors import PACKAGES, UsageError
+from flobc.ops.local.launcher import ONE_THREAD
 from flobc.ops.site.directory import SiteDirectory
 from flobc.ops.site.study_folder import NODES, StudyFolder, get_node
 from flobc.ports.sites import SUPERVISOR, Assignment
@@ -61,6 +63,21 @@ def find_sandbox_problem() -> str | None:
     command = ["bwrap", *_ISOLATION, *_mount({Path(path): Path(path) for path in _SYSTEM}, ()), "true"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=_PROBE_S, check=False)
     return f"bubblewrap does not work here ({' '.join(done.stderr.split())})" if done.returncode else None
+
+
+@contextmanager
+def compiling_kernels() -> Iterator[None]:
+    """Context manager: fill this user's cache of kernels while the machine is idle.
+
+    A study starts with a copy of this cache. It cannot add to the original, so each study would compile again.
+    """
+    command = ["nice", "-n", "19", sys.executable, "-P", "-m", "flobc.ops.compile_kernels"]
+    quiet = subprocess.DEVNULL
+    with subprocess.Popen(command, stdin=quiet, stdout=quiet, stderr=quiet, env=os.environ | ONE_THREAD) as process:
+        try:
+            yield
+        finally:
+            process.kill()
 
 
 class LocalRunner:
@@ -211,6 +228,7 @@ def _build_environment(work: Path, kernels: Path) -> dict[str, str]:
         "XDG_DATA_DIRS": f"{kernels}:/usr/local/share:/usr/share",
         "PYTHONPATH": os.pathsep.join(dict.fromkeys(map(str, folders))),
         "PYTHONDONTWRITEBYTECODE": "1",
+        **ONE_THREAD,
     }
 
 

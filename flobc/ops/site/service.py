@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import logging
 import signal
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -24,7 +23,6 @@ from flobc.adapters.filesystem.atomic_files import write_atomically
 from flobc.adapters.prometheus import Metrics
 from flobc.chain.run_directory import lock_directory
 from flobc.errors import DataError, FlobcError, RemoteProtocolError, UsageError
-from flobc.node.warm_up import warm_up_trainer, warm_up_validator
 from flobc.ops.site.board_link import BoardLink, find_kafka_access, open_board
 from flobc.ops.site.directory import SiteDirectory
 from flobc.ops.site.nodes import StudyNodes
@@ -42,7 +40,6 @@ from flobc.ops.site.requests import Approve, Cancel, Decline, Request, RestoreAc
 from flobc.ports.sites import QUEUES, Inbox, Queue, Runner
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.protocol.encoding import decode, encode
-from flobc.protocol.genesis import Genesis
 from flobc.runtime.credentials import KafkaAccess
 from flobc.runtime.main import set_up_logging
 from flobc.studies.board import Board, apply_record, build_board, conclude_proposal
@@ -246,10 +243,6 @@ class SiteService:
             path = self._directory.public / PROPOSALS / study.proposed.id.hex()
             if not path.exists():
                 write_atomically(path, [encode(study.proposed.record)])
-                if study.is_open:
-                    threading.Thread(
-                        target=_compile_kernels, args=(study.proposed.proposal.genesis,), daemon=True
-                    ).start()
 
     def _load_proposal(self, digest: bytes) -> ProposedStudy:
         """Return a study from the site's own files, so that Kafka's operator cannot prevent a withdrawal."""
@@ -353,13 +346,6 @@ class SiteService:
 def _without_rules(policy: SitePolicy, names: dict[str, str]) -> SitePolicy:
     datasets = {name: policy.datasets[name].model_copy(update={"approve": ()}) for name in names}
     return policy.model_copy(update={"datasets": policy.datasets | datasets})
-
-
-def _compile_kernels(genesis: Genesis) -> None:
-    """Fill the site's cache while stewards decide. Each study starts with a copy, and cannot add to the original."""
-    with suppress(FlobcError):
-        warm_up_trainer(genesis)
-        warm_up_validator(genesis)
 
 
 def run_site(

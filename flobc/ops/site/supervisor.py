@@ -35,7 +35,7 @@ from flobc.extras import has_extra
 from flobc.federation.data_shards import find_source
 from flobc.federation.model_export import export_folder
 from flobc.ops.local.free_ports import find_free_port
-from flobc.ops.local.launcher import Launch, start_together
+from flobc.ops.local.launcher import Launch, become, fork_services
 from flobc.ops.local.redis import start_redis
 from flobc.ops.local.system import HOST, stop_processes
 from flobc.ops.site.study_folder import CHAIN, MODEL, NODES, PLAN, PROGRESS, RESULT, Plan, Progress, get_node
@@ -79,10 +79,26 @@ class Supervisor:
         os.environ["no_grpc_proxy"] = HOST  # noqa: SIM112 - gRPC reads this name; a proxy cannot reach these nodes
         os.chdir(given / "code")
 
+    def start(self) -> Launch | None:
+        """Start Redis and the nodes. In each fork, return the node that it must become. **Raises** FlobcError."""
+        for name in NODES:
+            (self._work / name).mkdir(exist_ok=True)
+        if "FLOBC_REDIS" not in os.environ:
+            os.environ["FLOBC_REDIS"] = start_redis(self._work / "redis").address
+        if not (self._work / RESULT).exists():
+            self._roles.append("trainer")
+        return fork_services(os.getppid(), [self._build_launch(role) for role in self._roles], self._study.genesis)
+
+    def fail(self, error: Exception) -> int:
+        """Report why the supervisor ends, and return its exit code."""
+        logger.error("the study's nodes stop", exc_info=error)
+        failure = str(error) if isinstance(error, FlobcError) else describe_origin(error)
+        self._report(failure=failure[:_MAX_SENTENCE])
+        return EXIT_STOPPED
+
     def run(self, stopping: threading.Event) -> int:
         """Run the nodes until ``stopping`` is set or one of them ends, and return the exit code."""
         try:
-            self._start()
             with closing(watch_ledgers([str(self._progress.ledger)], self._tls, self._study.genesis, ASKING)) as reader:
                 while not stopping.wait(_LOOK_S):
                     self._require_nodes()
@@ -90,24 +106,11 @@ class Supervisor:
                         self._look(reader)
                     self._report(problems=self._list_problems())
         except Exception as error:  # the export runs the task's own code
-            logger.exception("the study's nodes stop")
-            self._report(
-                failure=(str(error) if isinstance(error, FlobcError) else describe_origin(error))[:_MAX_SENTENCE]
-            )
-            return EXIT_STOPPED
+            return self.fail(error)
         finally:
             for names in (NODES[:-1], NODES[-1:]):  # the ledger needs Redis until it ends
                 stop_processes([get_node(self._work, name) for name in names])
         return 0
-
-    def _start(self) -> None:
-        for name in NODES:
-            (self._work / name).mkdir(exist_ok=True)
-        if "FLOBC_REDIS" not in os.environ:
-            os.environ["FLOBC_REDIS"] = start_redis(self._work / "redis").address
-        if not (self._work / RESULT).exists():
-            self._roles.append("trainer")
-        start_together([self._build_launch(role) for role in self._roles], self._study.genesis)
 
     def _build_launch(self, role: str) -> Launch:
         plan = self._plan
@@ -123,7 +126,14 @@ class Supervisor:
             settings |= {"KEY": self._given / f"{role}.key", "INDEX": 0, "SHARDS": 1, "SEED": plan.seed}
             settings |= {"DATA_SETS": self._find_data(role), "DP_EPSILON": plan.dp_epsilon or 0}
         environment = {f"FLOBC_{name}": str(value) for name, value in settings.items()}
-        return Launch(get_node(self._work, role), f"flobc_{role}", environment, (f"flobc_{role}.service",))
+        libraries = ("torch",) if role == "trainer" and self._needs_torch() else ()
+        return Launch(get_node(self._work, role), f"flobc_{role}", environment, (f"flobc_{role}.service", *libraries))
+
+    def _needs_torch(self) -> bool:
+        """Return whether the trainer and the export should share one import of torch. A wrong guess only costs time."""
+        proposal = self._study.proposed.proposal
+        is_named = any(b"torch" in source for source in proposal.files.values())
+        return has_extra("torch") and (is_named or proposal.genesis.task.startswith(f"{PREFIX}:"))
 
     def _find_data(self, role: str) -> Path:
         """Return a node's data directory. A task without code names the data set, and any other gets its folder."""
@@ -232,10 +242,19 @@ def _await_stop(stopping: threading.Event) -> None:
 def main() -> int:
     """Run the study in the folders that the command line names."""
     set_up_logging("INFO")
+    given, work, data = map(Path, sys.argv[1:])
+    supervisor = Supervisor(given, work, data)
+    try:
+        node = supervisor.start()  # before any thread starts, which would rule out forks
+    except FlobcError as error:
+        return supervisor.fail(error)
+    if node is not None:
+        del sys.argv[1:]
+        become(node)
+        return 0
     stopping = threading.Event()
     _await_stop(stopping)
-    given, work, data = map(Path, sys.argv[1:])
-    return Supervisor(given, work, data).run(stopping)
+    return supervisor.run(stopping)
 
 
 if __name__ == "__main__":
