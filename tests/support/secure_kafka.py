@@ -11,7 +11,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from kafka.admin import ACL, ACLOperation, ACLPermissionType, KafkaAdminClient, ResourcePattern, ResourceType
+from kafka.admin import (
+    ACL,
+    ACLOperation,
+    ACLPermissionType,
+    ACLResourcePatternType,
+    KafkaAdminClient,
+    ResourcePattern,
+    ResourceType,
+)
 
 from flobc.adapters.detached_processes import LocalServer
 from flobc.adapters.grpc import TlsSettings
@@ -22,6 +30,7 @@ from flobc.ops.local.kafka import start_kafka
 from tests.support.certificates import build_tls
 
 SCRIPT = Path(__file__).resolve().parents[2] / "docs" / "security" / "kafka-acls.sh"
+SITE_SCRIPT = SCRIPT.with_name("kafka-site-acls.sh")
 ADMIN = "admin"
 _RECORDER = '#!/bin/sh\nprintf "%s\\0" "$(basename "$0")" "$@" >> "$RECORD"\nprintf "\\n" >> "$RECORD"\n'
 _PROPERTIES = {
@@ -144,11 +153,18 @@ def run_script(
 ) -> None:
     """Run the sample script with the programs of a folder before all others."""
     roles = {
-        f"{role.upper()}S": " ".join(users.get(role, ())) for role in ("trainer", "validator", "ledger", "operator")
+        f"{role.upper()}S": " ".join(users.get(role, ()))
+        for role in ("trainer", "validator", "ledger", "operator", "site")
     }
     path = {"PATH": f"{programs}:{os.environ['PATH']}"}
     environment = {**os.environ, **path, **roles, **more, "KAFKA": address, "ADMIN": str(admin), "CHAIN": chain}
-    subprocess.run(["sh", str(SCRIPT)], env=environment, check=True, capture_output=True, text=True)
+    subprocess.run(
+        ["sh", str(SITE_SCRIPT if "site" in users else SCRIPT)],
+        env=environment,
+        check=True,
+        capture_output=True,
+        text=True,
+    )
 
 
 def read_rules(command: Sequence[str]) -> list[ACL]:
@@ -159,10 +175,11 @@ def read_rules(command: Sequence[str]) -> list[ACL]:
     rest = iter(command[1:])
     for flag in rest:
         actual.setdefault(flag, []).append("" if flag in ("--add", "--cluster") else next(rest))
-    assert set(actual) - {"--topic", "--cluster"} == {
+    assert set(actual) - {"--topic", "--cluster", "--resource-pattern-type"} == {
         "--bootstrap-server", "--command-config", "--add", "--operation", "--allow-principal",
     }  # fmt: skip
-    resources = [ResourcePattern(ResourceType.TOPIC, topic) for topic in actual.get("--topic", [])]
+    pattern = ACLResourcePatternType[actual.get("--resource-pattern-type", ["literal"])[0].upper()]
+    resources = [ResourcePattern(ResourceType.TOPIC, topic, pattern) for topic in actual.get("--topic", [])]
     resources += [ResourcePattern(ResourceType.CLUSTER, "kafka-cluster") for _ in actual.get("--cluster", [])]
     names = {operation.name.replace("_", "").lower(): operation for operation in ACLOperation}
     return [

@@ -1,0 +1,159 @@
+"""Three real sites with a secured Kafka: study code is isolated, budgets hold, and faults do not harm a study."""
+
+import faulthandler
+import json
+import socket
+import ssl
+from pathlib import Path
+
+import pytest
+
+from flobc.adapters.kafka import KafkaTopic
+from flobc.ops.site.board_link import get_board_name
+from tests.support.certificates import build_authority
+from tests.support.running_sites import ROOT, find_free_ports, require_programs, running_sites
+from tests.support.secure_kafka import start_secure_kafka
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow
+SITES = ("north", "south", "west")
+PROBE = """
+import json, os, pathlib, time
+
+def can_read(path):
+    try:
+        return bool(pathlib.Path(path).read_bytes())
+    except OSError:
+        return False
+
+class Probing(SoftmaxRegression):
+    def load(self, source):
+        self.gate = source.directory / "gate"
+        others = [str(path) for path in pathlib.Path("/proc").glob("[0-9]*/environ")]
+        seen = {{
+            "own data": can_read(source.directory / "rows.txt"),
+            "readable": [path for path in {paths!r} if can_read(path)],
+            "can write data": os.access(source.directory, os.W_OK),
+            "variables": [path for path in others if can_read(path) and b"SITE_ONLY" in open(path, "rb").read()],
+        }}
+        print("probe", json.dumps(seen))
+        return super().load(source)
+
+    def train(self, vector, examples, settings, seed):
+        while settings.round == 3 and not self.gate.exists():
+            time.sleep(0.1)
+        return super().train(vector, examples, settings, seed)
+
+task = Probing()
+"""
+
+
+@pytest.fixture(scope="module")
+def federation(tmp_path_factory):
+    require_programs()
+    faulthandler.cancel_dump_traceback_later()
+    folder = tmp_path_factory.mktemp("federation")
+    kafka = start_secure_kafka(folder / "kafka", build_authority(folder / "authority"), SITES)
+    port = find_free_ports(2 * len(SITES))
+    try:
+        kafka.allow("", {"site": SITES})
+        with running_sites(folder) as sites:
+            for number, name in enumerate(SITES):
+                for dataset in ("patients", "genomes"):
+                    (folder / "data" / name / dataset).mkdir(parents=True)
+                    (folder / "data" / name / dataset / "rows.txt").write_text(f"the {dataset} of {name}")
+                datasets = " ".join(f"--dataset {each}=data/{name}/{each}" for each in ("patients", "genomes"))
+                sites.run(
+                    f"flobc site init {name} {datasets} --address 127.0.0.1:{port + 2 * number} --approve without-code"
+                )
+            made = sites.ask(
+                f"flobc federation new trial */*.card --kafka sasl_ssl://{kafka.address} --kafka-ca {kafka.ca}"
+            )
+            for name in SITES:
+                secrets = {"FLOBC_KAFKA_PASSWORD": kafka.passwords[name], "SITE_ONLY": "1"}
+                sites.start(name, f"flobc site run {name} --federation trial.json --id {made['id']}", secrets)
+            yield sites, kafka, made["id"], port
+    finally:
+        kafka.server.stop()
+
+
+def read_probes(log: Path):
+    messages = (json.loads(line)["message"] for line in log.read_text().splitlines() if line.startswith("{"))
+    return [json.loads(message.removeprefix("probe ")) for message in messages if message.startswith("probe ")]
+
+
+def test_isolated_code_survives_a_killed_site_and_a_flooded_board(federation):
+    """STUDY-7, STUDY-8."""
+    sites, kafka, identifier, port = federation
+    folder = sites.folder
+    private = [f"{name}/{file}" for name in SITES for file in ("secrets.json", "state.json")]
+    paths = [str(folder / path) for path in (*private, "data/south/genomes/rows.txt", "data/north/patients/rows.txt")]
+    (folder / "code").mkdir()
+    (folder / "code" / "task.py").write_text(
+        (ROOT / "examples" / "numpy_task.py").read_text() + PROBE.format(paths=paths)
+    )
+    terms = "--dataset patients --rounds 5 --round-timeout 1h --purpose 'Look around' --dir north"
+    digest = sites.ask(f"flobc study propose probe code/task.py {terms}")["digest"]
+    for name in SITES:
+        sites.wait_for(name, "probe")
+        sites.run(f"flobc study approve probe --digest {digest} --dir {name}")
+    sites.wait_for("south", "probe", lambda view: view.progress and view.progress.height == 2)
+
+    expected = {"own data": True, "readable": [], "can write data": False, "variables": []}
+    for role in ("trainer", "validator"):
+        assert read_probes(folder / "south/studies/probe/work" / f"{role}.log")[0] == expected
+    assert all(Path(path).read_bytes() for path in paths), "outside the sandbox, all of them can be read"
+    card = json.loads((folder / "south" / "south.card").read_text())
+    with socket.create_connection(("127.0.0.1", port + 2)) as connection:
+        context = ssl.create_default_context(cadata=card["certificate"])
+        context.set_alpn_protocols(["h2"])
+        with (
+            pytest.raises((ssl.SSLError, ConnectionError)),
+            context.wrap_socket(connection, server_hostname="127.0.0.1") as tls,
+        ):
+            tls.recv(1) or tls.unwrap()  # a stranger has no certificate
+
+    before = json.loads((folder / "south" / "state.json").read_text())
+    sites.processes["south"].kill()
+    with KafkaTopic(kafka.build_settings("west"), get_board_name(bytes.fromhex(identifier))) as board:
+        genuine = []
+        wait_until(lambda: genuine.extend(board.read(0.1)) or genuine)
+        record = genuine[0].value
+        for garbage in (b"garbage", record, record[:-1] + bytes([record[-1] ^ 1]), bytes(1_000_001)):
+            board.append(b"", garbage).result()
+    sites.start("south")
+    assert json.loads((folder / "south" / "state.json").read_text()) == before
+    assert sites.read("south").ignored == {"malformed": 1, "replayed": 1, "forged": 1, "oversized": 1}
+    assert "1 forged" in sites.run("flobc doctor --dir south")
+
+    for name in SITES:
+        (folder / "data" / name / "patients" / "gate").touch()
+    sites.run("flobc study export probe --out probe --wait --dir south")
+    report = sites.ask(f"flobc verify probe/model --federation {identifier}")
+    assert {trainer["name"]: trainer["rounds"] for trainer in report["trainers"]} == dict.fromkeys(SITES, 5)
+    assert sites.ask("flobc verify probe/chain.flobc.zip")["height"] == 5
+    wait_until(lambda: not (folder / "south" / "studies" / "probe").exists(), "The removal of the study's keys")
+
+
+def test_a_budget_holds_across_studies(federation):
+    """STUDY-10."""
+    sites, _, identifier, _ = federation
+    policy = sites.folder / "west" / "site.yaml"
+    before, _, after = policy.read_text().rpartition("# epsilon: 8")
+    policy.write_text(f"{before}epsilon: 4{after}")
+    wait_until(lambda: sites.read("west").datasets["genomes"].budget == 4)
+    terms = "synthetic --dataset genomes --rounds 3 --round-timeout 1h --dp-epsilon 3 --purpose Private --dir north"
+    sites.run(f"flobc study propose first {terms}")
+    sites.run("flobc study export first --out first --wait --dir north")
+    assert sites.wait_for("west", "first", lambda view: view.files).validators == ("north", "south")
+    assert sites.ask(f"flobc verify first/model --federation {identifier}")["epsilon"] == pytest.approx(3, abs=0.01)
+    assert sites.read("west").datasets["genomes"].spent == pytest.approx(3, abs=0.01)
+
+    sites.run(f"flobc study propose second {terms}")
+    view = sites.wait_for("north", "second", lambda view: view.stage == "cancelled")
+    assert (
+        str(view.sites["west"])
+        == "declined: the study would raise the epsilon of genomes to 4.457, but its budget is 4"
+    )
+    assert view.reason == "the study has 2 of the 3 sites that it needs, and lacks west"
+    assert sites.read("west").datasets["genomes"].spent == pytest.approx(3, abs=0.01)
