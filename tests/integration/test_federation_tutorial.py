@@ -1,4 +1,4 @@
-"""The tutorial of a federation works as its page shows it: four sites with real data, Kafka, Redis, TLS and sandboxes."""
+"""The tutorial of a federation works as written: four sites with real data, Kafka, Redis, TLS and sandboxes."""
 
 import faulthandler
 import json

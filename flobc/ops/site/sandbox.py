@@ -129,12 +129,9 @@ class LocalRunner:
         if assignment.has_code and not is_sandboxed and policy.sandbox != "none":
             raise UsageError(f"Its code needs a sandbox, but {self.sandbox_problem}.")
         base = _INSIDE if is_sandboxed else folder.root
-        data = {base / "data" / place: source for place, source in self._list_data(assignment)}
-        if is_sandboxed:
-            prefix = self._build_sandbox(folder, data, policy)
-        else:
-            prefix = []
-            _link_data(base / "data", data)
+        prefix = self.build_sandbox(assignment, policy) if is_sandboxed else []
+        if not is_sandboxed:
+            _link_data(base / "data", self._place_data(assignment, base))
         folders = [str(base / name) for name in ("input", "work", "data")]
         command = [*prefix, sys.executable, "-P", "-m", SUPERVISOR, *folders]
         logs = self._directory.logs / assignment.name
@@ -164,12 +161,19 @@ class LocalRunner:
         """Return the real path of an entry in the policy. A relative one starts at the site's directory."""
         return (self._directory.root / Path(path).expanduser()).resolve()
 
-    def _list_data(self, assignment: Assignment) -> Iterator[tuple[Path, Path]]:
+    def _place_data(self, assignment: Assignment, base: Path) -> dict[Path, Path]:
+        """Return the real path of each data set by its place below the study's folder ``base``."""
+        places = {}
         for name, path in assignment.datasets.items():
             source = self._resolve(path)
-            yield Path(name) if source.is_dir() else Path(name, Path(name).name + Path(path).suffix), source
+            place = base / "data" / name
+            places[place if source.is_dir() else place / f"{place.name}{Path(path).suffix}"] = source
+        return places
 
-    def _build_sandbox(self, folder: StudyFolder, data: Mapping[Path, Path], policy: SitePolicy) -> list[str]:
+    def build_sandbox(self, assignment: Assignment, policy: SitePolicy) -> list[str]:
+        """Return the words that make a following command run in the study's sandbox."""
+        folder = StudyFolder(assignment.folder)
+        data = self._place_data(assignment, _INSIDE)
         shared = [*map(Path, _SYSTEM), *_list_python(), self._redis, *map(self._resolve, policy.readable)]
         if (libraries := self._redis.resolve().parents[1] / "lib").is_dir():  # as in an environment of conda
             shared.append(libraries)
