@@ -113,7 +113,7 @@ def run_service(
         return 0
     except FlobcError as error:
         print(f"{program}: {error}", file=sys.stderr, flush=True)
-        return EXIT_USAGE if isinstance(error, UsageError) else EXIT_STOPPED
+        return _get_exit_code(error)
     except Exception as error:
         if find_own_code(error) is None:  # a bug in flobc: show the traceback
             raise
@@ -121,6 +121,10 @@ def run_service(
         return EXIT_USAGE
     logger.info("%s ends", program)
     return 0
+
+
+def _get_exit_code(error: FlobcError) -> int:
+    return EXIT_USAGE if isinstance(error, UsageError) else EXIT_STOPPED
 
 
 def _serve_metrics(loop: EventLoop, settings: ProgramSettings) -> None:
@@ -185,7 +189,7 @@ def _limit_drain(program: str, loop: EventLoop, has_ended: threading.Event) -> N
     if loop.failure is not None:
         logger.error("%s", loop.failure)
     logging.shutdown()
-    os._exit(0 if loop.failure is None else EXIT_STOPPED)
+    os._exit(0 if loop.failure is None else _get_exit_code(loop.failure))
 
 
 MAX_LOG_BYTES = 16 * 1024 * 1024

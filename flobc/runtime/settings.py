@@ -59,6 +59,7 @@ class ProgramSettings(GrpcAccess, BaseSettings):
     model_config = _FROM_ENVIRONMENT
 
     genesis: Path = Field(description="file with the chain's genesis, the same for every node")
+    study: File = Field(default=None, description="file study.json, if the chain is a study's: names and consents")
     metrics: str = Field(default="", description="address to serve Prometheus metrics on, HOST:PORT; none if empty")
     allow_rules: str = Field(default="", description="plug-in rules that this node may import, as module:object,...")
     log_level: str = Field(default="INFO", description="DEBUG, INFO, WARNING or ERROR")

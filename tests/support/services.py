@@ -40,6 +40,7 @@ from flobc.protocol.roles.log_checkpoint import Checkpoint
 from flobc.runtime.event_loop import UPDATE_PARTITIONS, EventLoop, Topics
 from flobc.runtime.log_start_position import Snapshots, Start, find_validator_start
 from flobc.runtime.metrics import StopHeight
+from flobc.runtime.study_guard import ServiceChain
 from flobc.tasks import get_task
 from flobc_ledger.pruning import Pruner
 from flobc_ledger.recorder import Recorder
@@ -50,6 +51,7 @@ from flobc_validator.service import ServiceParts, ValidatorService
 from tests.support.memory_peers import MemoryLedgerPeer
 from tests.support.memory_stores import MemoryCheckpoints, MemoryModelIndex, MemoryStates, MemorySteps
 from tests.support.memory_topics import MemoryBroker
+from tests.support.study_chain import start_study
 from tests.support.waiting import PATIENCE_S, wait_until
 
 TASK = "examples.numpy_task:task"
@@ -80,7 +82,7 @@ class PausingStopHeight(StopHeight):
     """Also keeps trainers from working while the chain is at the simulation's ``pause_height``."""
 
     def __init__(self, meter: Meter, simulation: ServiceSimulation) -> None:
-        super().__init__(meter, simulation.rounds)
+        super().__init__(meter, simulation.chain.limit_rounds(simulation.rounds))
         self._simulation = simulation
 
     def is_reached(self, height: int) -> bool:
@@ -118,10 +120,13 @@ class Service:
 class ServiceSimulation:
     """Validators, trainers and a ledger that know each other by topics and peers alone."""
 
-    def __init__(self, settings: ResolvedSettings, directory: Path) -> None:
+    def __init__(self, settings: ResolvedSettings, directory: Path, *, is_study: bool = False) -> None:
         self.settings, self.directory = settings, directory
         self.task = get_task(settings.task)
         self.federation = build_federation(settings, self.task)
+        self.chain = ServiceChain(self.federation.genesis)
+        if is_study:
+            self.federation, self.chain = start_study(self.federation)
         self.genesis = self.federation.genesis
         self.shards = build_shards(settings, self.task)
         self.identities = list(self.federation.trainers)
@@ -214,7 +219,7 @@ class ServiceSimulation:
                 self.genesis, topics, snapshot, self.ask, self.federation.validators[index].public_key
             )
             parts = ServiceParts(
-                self.genesis,
+                self.chain,
                 self.federation.validators[index],
                 LocalScorer(engine, self.shards.validators[index]),
                 payloads,
@@ -293,6 +298,7 @@ class ServiceSimulation:
             together = BatchedTraining(engine, loop.scheduler) if joint else None
             host = TrainerHost(updates, follower, loop, together)
             models.on_fetch = host.on_fetch
+            host.chain = self.chain
             host.stop_height = PausingStopHeight(loop.metrics, self)
             host.min_interval_ms = self.min_interval_ms
             for index, keep in zip(indices, keeps, strict=True):

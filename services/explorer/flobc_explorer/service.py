@@ -6,12 +6,12 @@ import logging
 
 from flobc.chain.offchain_metadata import Annotations, load_names
 from flobc.chain.readers.remote_ledgers import watch_ledgers
-from flobc.chain.run_directory import load_genesis_file
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
 from flobc.runtime.disk_usage import DiskUsageMonitor
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import ExplorerSettings, split_addresses
+from flobc.runtime.study_guard import load_chain
 
 logger = logging.getLogger(__name__)
 
@@ -19,8 +19,8 @@ logger = logging.getLogger(__name__)
 def run_explorer(settings: ExplorerSettings, loop: EventLoop) -> None:
     """Run an explorer until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
     files = settings.get_web_files()
-    genesis = load_genesis_file(settings.genesis)
-    reader = watch_ledgers(split_addresses(settings.ledgers), settings.build_tls(), genesis)
+    chain = load_chain(settings)
+    reader = watch_ledgers(split_addresses(settings.ledgers), settings.build_tls(), chain.genesis)
     annotations = Annotations(
         {} if settings.names is None else load_names(settings.names), rounds=settings.rounds or None
     )

@@ -21,7 +21,6 @@ from flobc.adapters.kafka import list_volumes
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.stores import LedgerStores, build_stores, get_prefix
 from flobc.chain.model_history import ModelHistory
-from flobc.chain.run_directory import load_genesis_file
 from flobc.errors import FlobcError
 from flobc.node.chain_followers import LiveFollower
 from flobc.node.topic_threads import TopicReader
@@ -38,6 +37,7 @@ from flobc.runtime.event_loop import EventLoop, open_log
 from flobc.runtime.log_start_position import Start
 from flobc.runtime.metrics import SHOWN_DIGITS, ChainMetrics, announce_chain, count_fetched
 from flobc.runtime.settings import LedgerSettings, find_validator_addresses
+from flobc.runtime.study_guard import load_chain
 from flobc.runtime.tracing import list_trace_ids
 from flobc_ledger.pruning import Pruner, get_readers_checkpoint
 from flobc_ledger.recorder import Recorder, watch_redis
@@ -52,7 +52,8 @@ logger = logging.getLogger(__name__)
 
 def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
     """Run a ledger until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
-    genesis = load_genesis_file(settings.genesis)
+    chain = load_chain(settings)
+    genesis = chain.genesis
     loop.metrics.set("flobc_ready", 0)
     redis = RedisClient(settings.build_redis(get_prefix(genesis)), loop.metrics)
     stores = build_stores(redis, genesis)

@@ -18,11 +18,9 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
-from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.invitations import find_join
-from flobc.chain.run_directory import load_genesis_file
 from flobc.errors import FlobcError, LogLostError
 from flobc.federation.data_shards import find_nonfinite_training_value
 from flobc.node.batched_training import BatchedTraining
@@ -55,6 +53,7 @@ from flobc.runtime.participation_monitor import (
     ShareReview,
 )
 from flobc.runtime.settings import TrainerSettings, split_addresses
+from flobc.runtime.study_guard import ServiceChain, load_chain
 from flobc.task_api.task import Vector
 from flobc_trainer.task_setup import KEPT_MODELS, build_engine, build_joint, build_learning, load_task
 from flobc_trainer.update_spool import SavedModelFiles, TrainerStorage, open_storage, recall_headers
@@ -81,10 +80,11 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
 
     **Raises** FlobcError after an error that a retry cannot fix.
     """
-    genesis = load_genesis_file(settings.genesis)
+    chain = load_chain(settings)
+    genesis = chain.genesis
     loop.metrics.set("flobc_ready", 0)
     indices = settings.list_indices()
-    identities = [load_key_file(settings.get_key_path(index)) for index in indices]
+    identities = [chain.load_key("trainer", settings.get_key_path(index)) for index in indices]
     joins = [find_join(genesis, identity, settings.invitation) for identity in identities]
     task, shards = load_task(genesis, settings, len(indices))
     keep_freed_models(4 * genesis.model.size)
@@ -108,7 +108,8 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
             return
         engine = build_engine(task, genesis, models)
         host = TrainerHost(updates, follower, loop, build_joint(engine, shards, loop))
-        host.stop_height = StopHeight(loop.metrics, settings.rounds)
+        host.stop_height = StopHeight(loop.metrics, chain.limit_rounds(settings.rounds))
+        host.chain = chain
         host.min_interval_ms = settings.min_interval_ms
         assignment = settings.get_shard_assignment()
         host.health_issues = HealthIssues(loop.metrics, settings.data / FILE_NAME)
@@ -157,6 +158,7 @@ class TrainerHost:
         self.loop = loop
         self.joint = joint
         self.sender = UpdateSender(updates, loop.scheduler, loop.fail)
+        self.chain = ServiceChain(follower.state.genesis)
         self.stop_height = StopHeight(loop.metrics)
         self.min_interval_ms = 0
         self.health_issues = HealthIssues(loop.metrics)
@@ -299,6 +301,8 @@ class TrainerHost:
         self.loop.metrics.set("flobc_ready", 1)
         height = self.follower.state.height
         if self.stop_height.is_reached(height) or not self._enter_round(height):
+            return
+        if not self.chain.allows_work(self.follower.state, self.loop.fail):
             return
         for service in self._services:
             if not self._has_started:  # an earlier process may have left in this round, which no block shows yet

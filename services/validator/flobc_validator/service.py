@@ -24,10 +24,8 @@ from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import remove_unfinished
 from flobc.adapters.filesystem.decryption_key_store import FileSecrets
-from flobc.adapters.filesystem.key_files import load_key_file
 from flobc.adapters.filesystem.stores import FileModels, FilePayloads, FileSeals, FileSteps
 from flobc.adapters.grpc import BlobClient, BlobServer
-from flobc.chain.run_directory import load_genesis_file
 from flobc.errors import UsageError
 from flobc.node.aggregation import is_genuine
 from flobc.node.chain_followers import Environment, LiveFollower
@@ -59,6 +57,7 @@ from flobc.runtime.log_start_position import Snapshot, Snapshots, Start, find_va
 from flobc.runtime.metrics import SHOWN_DIGITS, ChainMetrics, StopHeight, announce_chain
 from flobc.runtime.participation_monitor import BACKDOORS_FILE_NAME, FILE_NAME, HealthIssues
 from flobc.runtime.settings import ValidatorSettings, find_validator_addresses
+from flobc.runtime.study_guard import ServiceChain, load_chain
 from flobc.runtime.tracing import list_trace_ids
 from flobc.task_api.model_spec import build_step_coding
 from flobc.tasks.task_code import validate_same_code
@@ -76,20 +75,22 @@ _UPDATES_PAUSE_S = 0.02
 logger = logging.getLogger(__name__)
 
 
-def _load_chain(settings: ValidatorSettings) -> tuple[Genesis, ValidatorSettings]:
-    """Return the genesis, and the settings with their number of shards. **Raises** UsageError for other code."""
-    genesis = load_genesis_file(settings.genesis)
+def _load_chain(settings: ValidatorSettings) -> tuple[ServiceChain, ValidatorSettings]:
+    """Return the chain, and the settings with their number of shards. **Raises** UsageError for other code."""
+    chain = load_chain(settings)
+    genesis = chain.genesis
     # Now, because the scoring processes start after the first messages are sent.
     validate_same_code(genesis.task, genesis.code)
     require_rules(genesis.params)
-    return genesis, settings.model_copy(update={"shards": settings.shards or len(genesis.validators)})
+    return chain, settings.model_copy(update={"shards": settings.shards or len(genesis.validators)})
 
 
 def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
     """Run a validator until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
-    genesis, settings = _load_chain(settings)
+    chain, settings = _load_chain(settings)
+    genesis = chain.genesis
     loop.metrics.set("flobc_ready", 0)
-    identity = load_key_file(settings.key)
+    identity = chain.load_key("validator", settings.key)
     lock = lock_data_directory(settings.data, loop)
     models, payloads, seals, reading = open_stores(settings, genesis)
     snapshots = Snapshots(settings.data / "snapshot", loop)
@@ -109,7 +110,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
         start = None if topics is None else wait_for_start(settings, genesis, identity, topics, snapshot, loop)
         if topics is not None and start is not None:
             parts = ServiceParts(
-                genesis,
+                chain,
                 identity,
                 scorer,
                 payloads,
@@ -295,7 +296,7 @@ class ServiceParts:
     that change; None if updates are not encrypted.
     """
 
-    genesis: Genesis
+    chain: ServiceChain
     identity: Identity
     scorer: Scorer
     payloads: PayloadStore
@@ -336,6 +337,7 @@ class ValidatorService:
 
     def __init__(self, parts: ServiceParts, loop: EventLoop) -> None:
         self._loop = loop
+        self._chain = parts.chain
         self._key = parts.identity.public_key
         self.on_membership: Callable[[bool], None] = lambda _: None
         self._is_member = True
@@ -348,8 +350,8 @@ class ValidatorService:
         self._retention = Retention(
             parts.held,
             None if parts.keep_payloads else parts.payloads,
-            parts.genesis.initial_model,
-            max(FEWEST_STEPS, build_step_coding(parts.genesis).steps_per_model),
+            parts.chain.genesis.initial_model,
+            max(FEWEST_STEPS, build_step_coding(parts.chain.genesis).steps_per_model),
         )
         self._traces = ValidatorTraces(loop.tracer)
         self._outbox = Outbox(parts.topics.log)
@@ -378,7 +380,7 @@ class ValidatorService:
         loop.watchdog.watch("The reader of the log", self._log.get_progress)
         loop.watchdog.watch("The reader of updates", self._updates.get_progress)
         self._progress = ChainMetrics(loop.metrics, self._from.state)
-        self._stop_height = StopHeight(loop.metrics, parts.rounds)
+        self._stop_height = StopHeight(loop.metrics, parts.chain.limit_rounds(parts.rounds))
         self._follower.on_record.append(self._progress.on_record)
         self._follower.on_refused.append(self._progress.on_refused)
         self._on_caught_up = _nothing
@@ -436,7 +438,9 @@ class ValidatorService:
         if takes_part(state, self._key) != self._is_member:
             self._is_member = not self._is_member
             self.on_membership(self._is_member)
-        if self._is_looked_over and not self._stop_height.is_reached(state.height):
+        if not self._is_looked_over or self._stop_height.is_reached(state.height):
+            return
+        if self._chain.allows_work(state, self._loop.fail):
             self._node.step()
 
     def _wants(self, header: UpdateHeader) -> bool:

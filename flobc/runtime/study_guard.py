@@ -1,0 +1,84 @@
+"""Keep a service within what the sites of its study have consented to (STUDY-12).
+
+A quorum of validators can carry out any plan, and can certify blocks beyond the study's rounds. So a node does not rely
+on the chain to protect its data. It compares the chain's state with the consents each time before it starts work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from flobc.adapters.filesystem.key_files import load_key_file
+from flobc.chain.run_directory import load_genesis_file
+from flobc.errors import DataError, FlobcError, UsageError
+from flobc.federation.chain_study import read_study
+from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.genesis import Genesis
+from flobc.protocol.identity import Identity, short_id
+from flobc.runtime.settings import ProgramSettings
+from flobc.studies.documents import require
+from flobc.studies.proof import StartedStudy, validate_configuration
+
+
+@dataclass(frozen=True)
+class ServiceChain:
+    """A service's chain. If it is a study's, ``proof`` is the content of ``study.json``, which proves ``study``."""
+
+    genesis: Genesis
+    study: StartedStudy | None = None
+    proof: bytes | None = None
+
+    def limit_rounds(self, rounds: int) -> int:
+        """Return the height at which work ends: ``rounds``, but at most those of the study. 0 means never."""
+        if self.study is None:
+            return rounds
+        consented = self.study.proposed.proposal.rounds
+        return min(rounds or consented, consented)
+
+    def load_key(self, role: str, path: Path) -> Identity:
+        """Return a trainer's or validator's key. **Raises** UsageError if no consent to the study names it."""
+        identity = load_key_file(path)
+        key = identity.public_key
+        members = self.genesis.trainers if role == "trainer" else self.genesis.validators
+        if self.study is not None and key not in members:
+            raise UsageError(
+                f"No consent to the study {self.study.proposed.proposal.name} names the {role} {short_id(key)}; "
+                "correct FLOBC_KEY."
+            )
+        return identity
+
+    def allows_work(self, state: ChainState, fail: Callable[[FlobcError], None]) -> bool:
+        """Return whether a node may train or score in this state. If not, call ``fail`` with the reason."""
+        if self.study is None:
+            return True
+        try:
+            _validate_state(self.study, state)
+        except DataError as error:
+            name = self.study.proposed.proposal.name
+            fail(UsageError(f"This node leaves the study {name}, because {error}; tell the other members."))
+            return False
+        return True
+
+
+def _validate_state(study: StartedStudy, state: ChainState) -> None:
+    validate_configuration(study, state.configuration)
+    trainers = set(state.core.trainers)
+    # Trainers encrypt their updates for a plan's new validators before the plan is in force.
+    if (scheduled := state.core.scheduled) is not None:
+        validate_configuration(study, scheduled.plan.configuration)
+        trainers.update(scheduled.plan.admitted)
+    require(trainers.issubset(study.genesis.trainers), "a trainer was added without a consent")
+
+
+def load_chain(settings: ProgramSettings) -> ServiceChain:
+    """Return the chain of FLOBC_GENESIS and FLOBC_STUDY. **Raises** DataError unless the proof leads to the genesis."""
+    genesis = load_genesis_file(settings.genesis)
+    if settings.study is None:
+        return ServiceChain(genesis)
+    try:
+        proof = settings.study.read_bytes()
+    except OSError as error:
+        raise DataError(f"Cannot read {settings.study} ({error.strerror}); correct FLOBC_STUDY.") from error
+    return ServiceChain(genesis, read_study(proof, genesis, str(settings.study)), proof)
