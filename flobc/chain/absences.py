@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from flobc.chain.readers import ChainReader
 
 CAUSES = {
-    "stopped": "It was stopped. Start it again, or remove it with flobc reconfigure",
+    "stopped": "It was stopped",
     "failed": "It reported an error, or a training without a usable result. See its log",
     "budget_spent": "Its privacy budget is spent",
     "deadline": "It missed a deadline. Check that it runs, and that --round-timeout gives it enough time",

@@ -187,6 +187,7 @@ class _Part(ChainReader):
 
     def __init__(self, source: ChainReader, joint: _Joint, models: dict[bytes, Vector], payloads: bool) -> None:
         super().__init__(source.name, source.genesis, 0, _find_start(source, joint))
+        self.study_proof = source.study_proof
         self._source = source
         self._joint = joint
         self._models = models

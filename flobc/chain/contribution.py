@@ -273,7 +273,7 @@ def list_cells(item: Contribution, name: str) -> tuple[str, ...]:
     return str(item.rank), name, f"{item.value:.4g}", error, *map(str, counts)
 
 
-def build_card_section(reader: ChainReader, height: int) -> str:
+def build_card_section(reader: ChainReader, height: int, names: Mapping[bytes, str]) -> str:
     """Return the section of a model card, in Markdown, about the blocks up to ``height``.
 
     **Raises** like ``read_statement``, but not for a chain without joint scoring.
@@ -284,7 +284,9 @@ def build_card_section(reader: ChainReader, height: int) -> str:
     statement = read_statement(reader, last=height)
     lines = ["## Contributions", "", describe_range(statement)]
     if statement.contributions:
-        rows = [list_cells(item, f"`{item.trainer.hex()}`") for item in statement.contributions]
+        rows = [
+            list_cells(item, names.get(item.trainer, f"`{item.trainer.hex()}`")) for item in statement.contributions
+        ]
         lines += ["", MEANING, "", *build_table(TITLES, rows)]
         lines += ["", f"To recompute this table from the chain, run `flobc chain contribution PATH --to {height}`."]
     return "\n".join(lines) + "\n"

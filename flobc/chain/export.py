@@ -18,6 +18,7 @@ from flobc.adapters.filesystem.stores import (
 )
 from flobc.chain.best_model import read_pruned_best
 from flobc.chain.readers import ChainReader
+from flobc.chain.readers.base import STUDY
 from flobc.chain.readers.export import (
     BEST,
     CHECKPOINT,
@@ -122,7 +123,7 @@ def write_export(
         models.add(best.block.header.model)
     is_encrypted = reader.genesis.params.payloads == "encrypted"
     payload_reader = PayloadReader(reader.genesis, reader.keys, reader.secrets) if readable and is_encrypted else None
-    total = reader.height - reader.first + len(models) + len(updates) + 5
+    total = reader.height - reader.first + len(models) + len(updates) + 5 + (reader.study_proof is not None)
     with zipfile.ZipFile(file, "w") as target:
         _write_entry(target, BEST, None if pruned is None else [encode(pruned)])
         for done, (name, pieces) in enumerate(_read_entries(reader, updates, models, head, payload_reader), 1):
@@ -152,6 +153,8 @@ def _read_entries(
     if reader.checkpoint is not None:
         yield CHECKPOINT, [encode(reader.checkpoint)]
     yield GENESIS, [encode(reader.genesis)]
+    if reader.study_proof is not None:
+        yield STUDY, [reader.study_proof]
     yield LOG, map(frame_record, reader.records()) if reader.has_log else None
     if reader.end is not None:
         yield END, [encode(reader.end)]

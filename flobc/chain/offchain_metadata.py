@@ -1,4 +1,4 @@
-"""What an operator knows about a chain although no block contains it: names, attackers, and where training ends."""
+"""What an operator knows about a chain although no block contains it: names, attackers, rounds and its study."""
 
 from __future__ import annotations
 
@@ -13,22 +13,60 @@ from flobc.chain.run_directory import is_run_directory, load_genesis, load_setti
 from flobc.chain.sandbox_keys import derive_identity
 from flobc.config.attack_notation import name_attackers
 from flobc.errors import DataError
+from flobc.protocol.identity import short_id
 
 _MAX_BYTES = 1 << 24
 _MAX_NAME = 60
 
 
 @dataclass(frozen=True)
-class Annotations:
-    """Names and attacks of trainers by public key, and the height at which training ends; None if it is unknown.
+class StudyMember:
+    """A site that takes part in a study, with the keys of its nodes."""
 
-    ``run`` is the directory of a run in one process, which may get results per site when it ends.
+    name: str
+    trainer: bytes
+    validator: bytes | None
+
+    @property
+    def roles(self) -> str:
+        """The site's roles in words."""
+        return "trainer" if self.validator is None else "trainer and validator"
+
+
+@dataclass(frozen=True)
+class StudySummary:
+    """What a checked proof says about a study. ``not_taking_part`` names the invited sites that are no ``members``.
+
+    The proposer chose the ``purpose``, which can be any printable text. All names are letters, digits and hyphens.
+    """
+
+    name: str
+    purpose: str
+    federation: str
+    federation_id: bytes
+    proposer: str
+    dataset: str
+    members: tuple[StudyMember, ...]
+    not_taking_part: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class Annotations:
+    """Names and attacks of nodes by public key, and the height at which training ends; None if it is unknown.
+
+    ``run`` is the directory of a run in one process, which may get results per site when it ends. In a ``study``, a
+    site's trainer and validator both have the site's name.
     """
 
     names: Mapping[bytes, str] = field(default_factory=dict)
     attacks: Mapping[bytes, str] = field(default_factory=dict)
     rounds: int | None = None
     run: Path | None = field(default=None, compare=False)
+    study: StudySummary | None = None
+
+    def get_name(self, key: bytes) -> str:
+        """Return a node's name, or else the beginning of its key."""
+        return self.names.get(key, short_id(key))
 
 
 NO_ANNOTATIONS = Annotations()
@@ -44,7 +82,7 @@ def find_last_height(path: Path) -> int | None:
 
 
 def find_annotations(path: Path) -> Annotations:
-    """Return what is known about the chain in a directory. An export has no annotations. **Raises** DataError."""
+    """Return what a run's or system's directory says about its chain; nothing for other paths. **Raises** DataError."""
     if not path.is_dir() or not is_run_directory(path):
         return Annotations()
     settings = load_settings(path, load_genesis(path).params)

@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from typing import Literal, get_args
 
 from flobc.chain.block_checks import require_certified
+from flobc.chain.offchain_metadata import Annotations
 from flobc.protocol.blocks import EMPTY_BODY, FACTOR_ONE, Backstop, Block, Body, Decision, Reason
 from flobc.protocol.identity import short_id
 from flobc.protocol.messages import Fault, Treatment
@@ -48,23 +49,28 @@ _LEFT_OUT = {
     "not diverge",
     "duplicate": "they are identical to other updates. Check that it trains on its own data",
     "too_long": "they are much longer than the others. Check the scale of its data, and that it runs the chain's task",
-    "rule": "the aggregation rule drops updates that differ from the majority. If its data only differs, change "
-    "--aggregator with flobc reconfigure",
+    "rule": "the aggregation rule drops updates that differ from the majority",
 }
 _SMALL = {
     "clipped": "they are much longer than the others and are shortened. This also happens to an honest site once the "
-    "model fits the other sites' data. If it does not yet, check the scale of this site's data. If the site has far "
-    "more examples, agree on them with --sizes in flobc reconfigure",
+    "model fits the other sites' data. If it does not yet, check the scale of this site's data",
     "stale": "they arrive late and are discounted. Give it a faster machine or fewer training steps",
-    "reweighted": "the aggregation rule lowers the weight of updates that differ from the majority. If its data only "
-    "differs, change --aggregator with flobc reconfigure",
-    "equal": "this chain gives all trainers the same weight. To change that, choose --weight-by examples with "
-    "flobc reconfigure",
-    "claim": "the chain limits how much the largest claims of examples count. If the claim is true, agree on it with "
-    "--sizes in flobc reconfigure",
+    "reweighted": "the aggregation rule lowers the weight of updates that differ from the majority",
+    "equal": "this chain gives all trainers the same weight",
+    "claim": "the chain limits how much the largest claims of examples count",
     "trust": "it is on probation, or validators' scores have lowered its trust. This also happens to an honest site "
     "once the model has converged, or if its kind of data is common among the trainers or rare among the validators",
 }
+_OTHER_RULE = "If its data only differs, change --aggregator with flobc reconfigure."
+_PLAN_ADVICE = {
+    "rule": _OTHER_RULE,
+    "reweighted": _OTHER_RULE,
+    "clipped": "If the site has far more examples, agree on them with --sizes in flobc reconfigure.",
+    "equal": "To change that, choose --weight-by examples with flobc reconfigure.",
+    "claim": "If the claim is true, agree on it with --sizes in flobc reconfigure.",
+    "stopped": "Start it again, or remove it with flobc reconfigure.",
+}
+"""Advice to change the chain, by cause. A study gets none, because its sites consented to fixed settings."""
 
 
 @dataclass(frozen=True)
@@ -90,18 +96,26 @@ class BlockSymptoms:
 class Notice:
     """Something that keeps happening. ``parties`` are the trainer or the validators that it is about.
 
-    ``cause`` is one word for programs. ``sentences`` is the text for people, with ``{}`` for the parties' names.
+    ``cause`` is one word for programs. ``sentences`` is the text for people, with ``{}`` for the parties' names. A
+    second ``{}`` stands for the ``trainers`` about which validators differ.
     """
 
     kind: Kind
     cause: str
     parties: tuple[bytes, ...]
     sentences: str
+    trainers: tuple[bytes, ...] = ()
 
-    def describe(self, names: Mapping[bytes, str]) -> str:
-        """Return the text for people. A party without an entry in ``names`` is named by its key."""
+    def describe(self, annotations: Annotations) -> str:
+        """Return the text for people. A party without a name is named by its role and key."""
         role = "validator" if self.kind == "validators_differ" else "trainer"
-        return self.sentences.format(", ".join(names.get(key, f"{role} {short_id(key)}") for key in self.parties))
+        parties = ", ".join(annotations.names.get(key, f"{role} {short_id(key)}") for key in self.parties)
+        trainers = sorted(map(annotations.get_name, self.trainers))
+        more = f" and {len(trainers) - MAX_SHOWN} more" if len(trainers) > MAX_SHOWN else ""
+        text = self.sentences.format(parties, ", ".join(trainers[:MAX_SHOWN]) + more)
+        return (
+            f"{text} {_PLAN_ADVICE[self.cause]}" if annotations.study is None and self.cause in _PLAN_ADVICE else text
+        )
 
 
 def read_symptoms(params: ChainParams, block: Block) -> BlockSymptoms:
@@ -211,17 +225,16 @@ def find_notices(params: ChainParams, recent: Sequence[BlockSymptoms]) -> list[N
     counts = Counter(pair for signs in scored for pair in signs.disputes)
     disputes = [pair for pair in counts if _is_repeated(counts[pair], len(scored))]
     if disputes:
-        trainers = sorted({short_id(trainer) for _, trainer in disputes})
-        more = f" and {len(trainers) - MAX_SHOWN} more" if len(trainers) > MAX_SHOWN else ""
+        validators, trainers = (tuple(sorted(set(keys))) for keys in zip(*disputes, strict=True))
         sentences = (
             f"Validators differ: in at least half of the last {len(scored)} rounds, {{}} found updates useful "
-            f"that most other validators found harmful (trainers: {', '.join(trainers[:MAX_SHOWN])}{more}). Honest "
+            "that most other validators found harmful (trainers: {}). Honest "
             "validators do this if their data differs, or by chance once the model has converged. The votes cannot "
             "tell different data from a lie. Updates that only one validator finds useful may undo more of the "
             f"others' progress as the loss falls, up to about {params.scoring.lone_validator_ppm / PPM:.0%} of it "
             "(--lone-validator)."
         )
-        notices.append(Notice("validators_differ", "dispute", tuple(sorted({key for key, _ in disputes})), sentences))
+        notices.append(Notice("validators_differ", "dispute", validators, sentences, trainers))
     return notices + _find_trainer_notices(recent)
 
 
@@ -298,7 +311,7 @@ def read_notices(client: LightClient, get_block: Callable[[int], Block | None], 
     return watch.list_notices()
 
 
-def list_sentences(notices: Sequence[Notice], names: Mapping[bytes, str]) -> list[str]:
+def list_sentences(notices: Sequence[Notice], annotations: Annotations) -> list[str]:
     """Return the texts of the first ``MAX_SHOWN`` notices, and a sentence that counts the rest.
 
     Notices of absent trainers come last and have their own limit, so that neither group hides the other.
@@ -306,13 +319,13 @@ def list_sentences(notices: Sequence[Notice], names: Mapping[bytes, str]) -> lis
     sentences = []
     for is_absence in (False, True):
         group = [notice for notice in notices if (notice.kind == "absent") == is_absence]
-        sentences += [notice.describe(names) for notice in group[:MAX_SHOWN]]
+        sentences += [notice.describe(annotations) for notice in group[:MAX_SHOWN]]
         if len(group) > MAX_SHOWN:
             sentences.append(f"Trainers with further notices of this kind: {len(group) - MAX_SHOWN}.")
     return sentences
 
 
-def describe_notice(notice: Notice, names: Mapping[bytes, str]) -> dict[str, object]:
+def describe_notice(notice: Notice, annotations: Annotations) -> dict[str, object]:
     """Return a notice as JSON data."""
     keys = [key.hex() for key in notice.parties]
-    return {"kind": notice.kind, "cause": notice.cause, "keys": keys, "message": notice.describe(names)}
+    return {"kind": notice.kind, "cause": notice.cause, "keys": keys, "message": notice.describe(annotations)}

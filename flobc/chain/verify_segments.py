@@ -39,11 +39,17 @@ class Segment:
     open: Callable[[], ChainReader]
 
 
-def verify_segments(segments: Iterable[Segment], *, full: bool, progress: Progress | None = None) -> VerifyReport:
+def verify_segments(
+    segments: Iterable[Segment],
+    *,
+    full: bool,
+    progress: Progress | None = None,
+    check: Callable[[ChainReader], None] = lambda _: None,
+) -> VerifyReport:
     """Verify each segment like ``verify_chain``, and check that together they are one chain. Return one report.
 
     Only the segments at a joint are open at the same time. Blocks that were deleted before they were archived cause a
-    warning. All other missing blocks are errors.
+    warning. All other missing blocks are errors. ``check`` gets each verified segment, to check further rules.
 
     **Raises** VerificationError, DataError, TransientError.
     """
@@ -56,6 +62,7 @@ def verify_segments(segments: Iterable[Segment], *, full: bool, progress: Progre
                 reader = opened.enter_context(closing(segment.open()))
                 if joined.take(reader):
                     older.close()
+                check(reader)
                 older.enter_context(opened.pop_all())
         return joined.build_report()
 

@@ -26,7 +26,7 @@ def describe_model_report(report: ModelReport) -> dict[str, Any]:
         "verified": True,
         "chain": get_chain_id(report.genesis).hex(),
         "height": report.height,
-        "study": None if report.study is None else _describe_study(report.study),
+        "study": None if report.study is None else describe_study(report.study),
         "task": report.genesis.task,
         "code": report.genesis.code.hex() or None,
         "tensors": asdict(report.tensors),
@@ -48,7 +48,7 @@ def show_model_report(report: ModelReport) -> Iterator[tuple[str, str]]:
     yield "chain", get_chain_id(genesis).hex()
     yield "model", f"height {report.height}; {show_count(report.tensors.checked, 'tensor')} with the chain's values"
     if report.study is not None:
-        yield from _show_study(report.study)
+        yield from show_study(report.study)
     yield "task", _escape(genesis.task)
     yield "code", genesis.code.hex() or "the genesis names none"
     if report.reconfigurations:
@@ -76,7 +76,8 @@ def _name(report: ModelReport, key: bytes) -> str:
     return short_id(key) if report.study is None else report.study.names[key]
 
 
-def _describe_study(study: StartedStudy) -> dict[str, Any]:
+def describe_study(study: StartedStudy) -> dict[str, Any]:
+    """Return who consented to what as JSON data."""
     proposed = study.proposed
     return {
         "federation": proposed.record.federation.hex(),
@@ -92,7 +93,8 @@ def _describe_study(study: StartedStudy) -> dict[str, Any]:
     }
 
 
-def _show_study(study: StartedStudy) -> Iterator[tuple[str, str]]:
+def show_study(study: StartedStudy) -> Iterator[tuple[str, str]]:
+    """Yield who consented to what as names and values for people."""
     proposed = study.proposed
     proposal = proposed.proposal
     training = ", ".join(f"{name} {value}" for name, value in json.loads(study.genesis.training).items() if value)

@@ -359,7 +359,7 @@ class LiveWatch:
             last = decided[-1]
             scores = draw_line([item["score"] for item in decided], SCORE_WIDTH, self._bars)
             row = (
-                key[:8],
+                last.get("trainer_name", key[:8]),
                 str(accepted),
                 str(len(decided) - accepted),
                 show_share(last["score"]),

@@ -78,8 +78,14 @@ def read_query(request: Request) -> str:
 
 
 def search(explorer: Explorer, text: str) -> list[SearchResult]:
-    """Return everything that matches ``query``: a height, or the first digits of a digest, id or key."""
-    results = []
+    """Return everything that matches ``query``: a height, a site, or the first digits of a digest, id or key."""
+    study = explorer.annotations.study
+    members = () if study is None else study.members
+    results = [
+        SearchResult("trainer", item.name, f"/trainers/{item.trainer.hex()}")
+        for item in members
+        if item.name == text.lower()
+    ]
     if _HEIGHT.fullmatch(text) and 1 <= int(text) <= explorer.index.height:
         results.append(SearchResult("block", text, f"/blocks/{int(text)}"))
     digits = text.lower().removeprefix("0x")

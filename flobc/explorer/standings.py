@@ -3,8 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
+from flobc.chain.absences import Absence
+from flobc.chain.offchain_metadata import StudyMember
+from flobc.protocol.consensus.state import CoreState
 from flobc.text_formatting import show_count
+
+_ABSENCES = {
+    "stopped": "It was stopped.",
+    "failed": "It reported an error.",
+    "budget_spent": "Its privacy budget is spent.",
+    "deadline": "It missed a deadline.",
+    "unknown": "It gave no reason.",
+}
+
+
+class MemberStanding(NamedTuple):
+    """A site's standing in a few ``words``, and their ``reason``. ``tone`` is good, soft or bad."""
+
+    tone: str
+    words: str
+    reason: str
 
 
 def describe_standing(outcomes: Sequence[str], probation: int) -> str:
@@ -13,5 +33,33 @@ def describe_standing(outcomes: Sequence[str], probation: int) -> str:
     if not outcomes:
         return f"no update yet{remark}"
     used = outcomes.count("accepted")
-    words = "contributing" if 2 * used >= len(outcomes) else "rarely contributing" if used else "not contributing"
+    _, words = _rate(used, len(outcomes))
     return f"{words}: {used} of {show_count(len(outcomes), 'recent update')} used{remark}"
+
+
+def describe_member(
+    member: StudyMember, core: CoreState | None, absence: Absence | None, outcomes: Sequence[str]
+) -> MemberStanding:
+    """Return the standing of a study's site, for readers who know nothing about the chain's rules."""
+    if core is not None and member.trainer not in core.trainers:
+        return MemberStanding("bad", "Removed", "The validators have removed it from the training.")
+    if absence is not None:
+        since = (
+            "It has sent no update"
+            if absence.last_height is None
+            else f"Its last update was in round {absence.last_height}"
+        )
+        return MemberStanding("bad", "Absent", f"{since}. {_ABSENCES[absence.cause]}")
+    if not outcomes:
+        return MemberStanding("soft", "No update yet", "No round has had an update from it.")
+    used = outcomes.count("accepted")
+    tone, words = _rate(used, len(outcomes))
+    return MemberStanding(
+        tone, words.capitalize(), f"{used} of its last {show_count(len(outcomes), 'update')} went into the model."
+    )
+
+
+def _rate(used: int, updates: int) -> tuple[str, str]:
+    if 2 * used >= updates:
+        return "good", "contributing"
+    return "bad", "rarely contributing" if used else "not contributing"

@@ -13,7 +13,7 @@ from typing import Any, Literal, NamedTuple
 from markupsafe import Markup
 
 from flobc.chain.absences import compute_attendance
-from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations
+from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations, StudyMember
 from flobc.chain.problem_notices import list_sentences
 from flobc.chain.readers import ChainReader
 from flobc.chain.round_observers import list_curves
@@ -22,6 +22,7 @@ from flobc.explorer.contributions_and_notices import read_notices
 from flobc.explorer.live_indexer import EventBroadcaster, FollowerStatus, Indexer, find_defect
 from flobc.explorer.queries import Queries
 from flobc.explorer.sqlite_index import Index, Row
+from flobc.explorer.standings import MemberStanding, describe_member
 from flobc.explorer.svg_charts import Point, Series, build_environment, draw_chart
 from flobc.ports.telemetry import SILENCE, Meter
 from flobc.protocol.blocks import Block
@@ -136,7 +137,7 @@ class Explorer:
 
     - ``is_trusted``: whether the genesis comes from the operator and not from the ledgers.
     - ``directory``: where the index is stored. By default, it is in a temporary directory.
-    - ``annotations``: the trainers' names and attacks, and the height at which training ends.
+    - ``annotations``: names and attacks of nodes, the height at which training ends, and the chain's study.
 
     **Raises** UsageError if the directory cannot be used.
     """
@@ -175,6 +176,7 @@ class Explorer:
             "PPM": PPM,
             "is_trusted": is_trusted,
             "annotations": annotations,
+            "study": annotations.study,
             "source_name": reader.name,
             "version": __version__,
         }
@@ -208,7 +210,8 @@ class Explorer:
         state = (self.index.version, self.follower.condition)
         kept = self._kept_overview
         if kept is None or kept[0] != state:
-            kept = (state, Markup(self.render("live.html", **self._describe_overview())))
+            template = "live.html" if self.annotations.study is None else "study.html"
+            kept = (state, Markup(self.render(template, **self._describe_overview())))
             self._kept_overview = kept
         return kept[1]
 
@@ -278,7 +281,7 @@ class Explorer:
         if (core := self.follower.core) is not None:
             notices += compute_attendance(self.configuration.params, core).list_notices()
         wanted = [item for item in notices if parties is None or any(key in parties for key in item.parties)]
-        return list_sentences(wanted, self.annotations.names)
+        return list_sentences(wanted, self.annotations)
 
     def _describe_overview(self) -> dict[str, Any]:
         queries = self.queries
@@ -293,10 +296,24 @@ class Explorer:
             "totals": queries.read_totals(),
             "broken": queries.list_broken(),
             "notices": self.list_notices(),
+            "members": self._list_members(),
             "rate": queries.measure_rate(),
             "headline": self._find_headline(blocks),
             **self.draw_learning(),
         }
+
+    def _list_members(self) -> list[tuple[StudyMember, MemberStanding]]:
+        study = self.annotations.study
+        if study is None:
+            return []
+        core = self.follower.core
+        attendance = () if core is None else compute_attendance(self.configuration.params, core).absences
+        absences = {item.trainer: item for item in attendance}
+        outcomes = self.queries.list_recent_outcomes
+        return [
+            (item, describe_member(item, core, absences.get(item.trainer), outcomes(item.trainer)))
+            for item in study.members
+        ]
 
     def _find_headline(self, blocks: Sequence[Row]) -> Headline | None:
         """Return the figure of the newest measured model. Validators measure a model only in the round after it."""

@@ -5,22 +5,28 @@ from __future__ import annotations
 import json
 import math
 import re
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from flobc.chain.absences import read_attendance
+from flobc.chain.block_checks import require_certified
 from flobc.chain.contribution import build_card_section
+from flobc.chain.offchain_metadata import Annotations, StudySummary
 from flobc.chain.privacy_budget import read_spending
 from flobc.chain.readers import ChainReader
 from flobc.chain.summary import read_figures
 from flobc.data.task_uri import PREFIX, parse_data_name
 from flobc.errors import FlobcError
+from flobc.federation.chain_study import read_annotations
 from flobc.federation.settings import describe_params
 from flobc.protocol.params import PICO
-from flobc.text_formatting import build_table
+from flobc.text_formatting import build_table, show_count
 
 NO_TEST_SET = "it had no test set"
 _METADATA = re.compile(r"---\n.*?\n---\n", re.DOTALL)
+_MARKUP = re.compile(r"[!-+/:-@\[-`{-~]")
+"""ASCII punctuation except commas, hyphens and full stops. After a backslash, Markdown shows it as it is."""
 _RULES = ("sync", "scoring", "aggregator", "weight_by", "trust", "server_optimizer", "codec")
 
 
@@ -32,6 +38,7 @@ def build_card(
     ``results`` are rows with ``site``, ``examples`` and metrics, or the reason why there are none.
     **Raises** like ``build_card_section``.
     """
+    annotations = read_annotations(reader)
     metadata = _METADATA.match(begun)
     start = metadata.end() if metadata else 0
     opening = (
@@ -42,16 +49,47 @@ def build_card(
     sections = (
         begun[:start],
         opening,
+        "" if annotations.study is None else _describe_study(reader, manifest["height"], annotations.study),
         begun[start:],
         _describe_outputs(manifest.get("encoding", {})),
         _describe_results(results, manifest["task"]),
         _describe_validation(reader, manifest["height"]),
         _describe_rules(reader, manifest),
         _describe_privacy(reader),
-        _describe_trainers(reader, manifest["height"]),
-        build_card_section(reader, manifest["height"]),
+        _describe_trainers(reader, manifest["height"], annotations),
+        build_card_section(reader, manifest["height"], annotations.names),
     )
     return "\n\n".join(section.strip() for section in sections if section.strip()) + "\n"
+
+
+def _describe_study(reader: ChainReader, height: int, study: StudySummary) -> str:
+    purpose = _MARKUP.sub(r"\\\g<0>", study.purpose)
+    blocks, trained, used = _count_rounds(reader, height)
+    rows = [(item.name, item.roles, str(trained[item.trainer]), str(used[item.trainer])) for item in study.members]
+    paragraphs = [
+        "## Study",
+        f"This model is from the study {study.name} of the federation {study.federation}. The site {study.proposer} "
+        f"proposed it for this purpose: {purpose}",
+        f"These sites consented to its code and settings, each with its data set {study.dataset}. The table counts the "
+        f"{show_count(blocks, 'round')} whose blocks are in this folder.",
+        "\n".join(build_table(("site", "roles", "rounds trained", "rounds used"), rows)),
+        f"Invited, but not taking part: {', '.join(study.not_taking_part)}." if study.not_taking_part else "",
+        "To check the consents, get the federation's id from a member and run `flobc verify FOLDER --federation ID`.",
+    ]
+    return "\n\n".join(filter(None, paragraphs))
+
+
+def _count_rounds(reader: ChainReader, height: int) -> tuple[int, Counter[bytes], Counter[bytes]]:
+    """Return how many blocks lead up to ``height`` without a gap, and how often each trainer trained and was used."""
+    trained: Counter[bytes] = Counter()
+    used: Counter[bytes] = Counter()
+    number = height
+    while number >= reader.first and (block := reader.block(number)) is not None:
+        decisions = require_certified(reader.light_client, block, number).body.decisions
+        trained.update({item.trainer for item in decisions})
+        used.update({item.trainer for item in decisions if item.is_aggregated and not item.is_left_out})
+        number -= 1
+    return height - number, trained, used
 
 
 def _describe_outputs(encoding: Mapping[str, Any]) -> str:
@@ -112,7 +150,7 @@ def _describe_rules(reader: ChainReader, manifest: Mapping[str, Any]) -> str:
     )
 
 
-def _describe_trainers(reader: ChainReader, height: int) -> str:
+def _describe_trainers(reader: ChainReader, height: int, annotations: Annotations) -> str:
     try:
         attendance = read_attendance(reader, height)
     except FlobcError:
@@ -122,7 +160,10 @@ def _describe_trainers(reader: ChainReader, height: int) -> str:
     )
     if not attendance.absences:
         return opening
-    rows = [(f"`{item.trainer.hex()}`", item.describe(), item.cause.replace("_", " ")) for item in attendance.absences]
+    rows = [
+        (annotations.names.get(item.trainer, f"`{item.trainer.hex()}`"), item.describe(), item.cause.replace("_", " "))
+        for item in attendance.absences
+    ]
     table = "\n".join(build_table(("absent trainer", "updates", "cause"), rows))
     return f"{opening} The model may be worse on data like that of the others.\n\n{table}"
 

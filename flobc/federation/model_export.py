@@ -23,6 +23,7 @@ from flobc.data.party_files import new_directory, require_new
 from flobc.data.site_results import measure_all
 from flobc.data.task_uri import ENCODING, format_encoding
 from flobc.errors import DataError, UsageError
+from flobc.federation.chain_study import find_study
 from flobc.federation.model_card import NO_TEST_SET, build_card
 from flobc.federation.model_proof import (
     ABSENT,
@@ -43,7 +44,6 @@ from flobc.protocol.blocks import EMPTY_BODY, Block
 from flobc.protocol.consensus.state import build_initial_state
 from flobc.protocol.encoding import encode
 from flobc.protocol.genesis import Genesis, place_tensors
-from flobc.studies.proof import StudyProof
 from flobc.task_api.capabilities import ExplainedTask, ExportableTask, has_capability
 from flobc.task_api.task import Splits, Task, Vector
 
@@ -119,7 +119,6 @@ def export_folder(
     *,
     key: Path | None = None,
     splits: Splits | str = NO_TEST_SET,
-    study: StudyProof | None = None,
 ) -> dict[str, Any]:
     """Write the model of ``height`` as a folder. Return the manifest.
 
@@ -129,13 +128,14 @@ def export_folder(
     also has the results on their test set; a text in their place says why there are none. After an error, there is no
     incomplete folder.
 
-    With ``key``, the folder is signed (:mod:`flobc.federation.model_signature`). With ``study``, it also proves
-    who consented.
+    With ``key``, the folder is signed (:mod:`flobc.federation.model_signature`). If the reader has a study's
+    proof, the folder also proves who consented.
 
-    **Raises** the errors of :func:`export_model`, and UsageError if ``out`` is not empty, the key cannot be used, or
-    the folder loads as another model.
+    **Raises** the errors of :func:`export_model`, and UsageError if ``out`` is not empty, the key cannot be used, the
+    study's proof is invalid, or the folder loads as another model.
     """
     require_new(out)
+    study = find_study(reader)
     block, model = _load_model(reader, height, rebuild=True)
     manifest = _build_manifest(reader, block, task)
     with new_directory(out) as partial:
@@ -143,8 +143,8 @@ def export_folder(
             task.save_folder(model, reader.genesis.model, partial)
         else:
             write_atomically(partial / "model.safetensors", [_encode_tensors(reader.genesis, model, None)])
-        if study is not None:
-            write_study(study, reader.genesis, partial)
+        if study is not None and reader.study_proof is not None:
+            write_study(study, reader.study_proof, partial)
         card = partial / "README.md"
         begun = card.read_text(encoding="utf-8") if card.exists() else ""
         results: list[dict[str, Any]] | str = splits if isinstance(splits, str) else NO_TEST_SET

@@ -18,10 +18,12 @@ from typing import Any
 from flobc.adapters.filesystem.stores import decode_model
 from flobc.chain.block_checks import require_body, require_certified
 from flobc.chain.readers import ChainReader
+from flobc.chain.readers.base import STUDY
 from flobc.chain.run_directory import load_genesis_file, require_usable
 from flobc.chain.verification import require_chain_id
 from flobc.data.task_uri import ENCODING, format_encoding
 from flobc.errors import DataError, IncompleteError, ProtocolError, UsageError, VerificationError
+from flobc.federation.chain_study import read_study, validate_height, validate_trainers
 from flobc.federation.model_signature import SIGNATURE
 from flobc.federation.tensor_files import WEIGHTS, TensorReport, compare_tensors
 from flobc.privacy.accountant import get_epsilon
@@ -30,8 +32,7 @@ from flobc.protocol.certificates import extend, require_quorum
 from flobc.protocol.encoding import decode, encode
 from flobc.protocol.genesis import Genesis, get_chain_id, get_quorum, place_tensors
 from flobc.protocol.messages import Seal
-from flobc.studies.documents import decode_document, encode_document
-from flobc.studies.proof import StartedStudy, StudyProof, read_proof, validate_configuration
+from flobc.studies.proof import StartedStudy, validate_configuration
 from flobc.task_api.model_digest import compute_model_digest
 from flobc.task_api.task import Vector, compute_tensor_digest
 from flobc.user_code import REQUIREMENTS
@@ -40,7 +41,6 @@ MANIFEST = "flobc.json"
 VECTOR = "flobc.vector"
 BLOCKS = "flobc.blocks"
 GENESIS = "genesis"
-STUDY = "study.json"
 ABSENT = "absent_tensors"
 CONVERTED = "has_converted_tensors"
 """The manifest's key that says that the model's library wrote other tensors than those of the chain."""
@@ -96,12 +96,9 @@ def write_blocks(reader: ChainReader, height: int, path: Path) -> None:
             file.write(len(data).to_bytes(_LENGTH_BYTES, "big") + data)
 
 
-def write_study(proof: StudyProof, genesis: Genesis, folder: Path) -> None:
-    """Write a study's proof, and readable copies of its code and schema. **Raises** UsageError if it is invalid."""
-    study = read_proof(proof)
-    if study.genesis != genesis:
-        raise UsageError(f"The study {study.proposed.proposal.name} has another chain; export the model from that one.")
-    for name, content in {STUDY: encode_document(proof), **_list_study_files(study)}.items():
+def write_study(study: StartedStudy, proof: bytes, folder: Path) -> None:
+    """Write the proof of a study, and readable copies of its code and schema."""
+    for name, content in {STUDY: proof, **_list_study_files(study)}.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_bytes(content)
 
@@ -160,9 +157,7 @@ def _read_study(folder: Path, genesis: Genesis, federation_id: bytes | None) -> 
         if federation_id is not None:
             raise DataError(f"the folder has no {STUDY}, so nothing ties this model to a federation")
         return None
-    study = read_proof(decode_document(StudyProof, (folder / STUDY).read_bytes(), STUDY), federation_id)
-    if study.genesis != genesis:
-        raise DataError(f"the consents in {STUDY} are for another chain")
+    study = read_study((folder / STUDY).read_bytes(), genesis, STUDY, federation_id)
     agreed = _list_study_files(study)
     present = {path.relative_to(folder).as_posix() for path in folder.glob("study/**/*") if path.is_file()}
     for name in sorted({*agreed, *present}):
@@ -173,15 +168,12 @@ def _read_study(folder: Path, genesis: Genesis, federation_id: bytes | None) -> 
 
 def _validate_consented(study: StartedStudy, height: int, known: Reconfigurations, history: History) -> None:
     """Check that the chain did no more than the sites consented to (STUDY-11)."""
-    rounds = study.proposed.proposal.rounds
-    if height > rounds:
-        raise DataError(f"the sites consented only to the rounds up to {rounds}")
+    validate_height(study, height)
     for configuration in filter(None, (item.header.next_configuration for item in known)):
         validate_configuration(study, configuration)
     if known and known[0].header.height + 1 not in history.heights:
         raise DataError(f"a plan may have added trainers, and {BLOCKS} lacks the blocks that would show it")
-    if others := history.trained.keys() - set(study.genesis.trainers):
-        raise DataError(f"the trainer {min(others).hex()[:12]} took part without a consent")
+    validate_trainers(study, history.trained)
 
 
 def _read_manifest(folder: Path) -> tuple[dict[str, Any], CertifiedHeader | None, Reconfigurations]:

@@ -34,12 +34,13 @@ from flobc.adapters.redis.stores import get_prefix
 from flobc.chain.absences import compute_attendance, read_attendance
 from flobc.chain.block_checks import read_certified_state
 from flobc.chain.local_system_directory import is_system_directory, list_processes, load_plan
-from flobc.chain.offchain_metadata import find_annotations
+from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations, find_annotations
 from flobc.chain.problem_notices import WINDOW, Notice, list_sentences, read_notices
 from flobc.chain.readers import open_chain
 from flobc.chain.reconfiguration import describe_progress
 from flobc.chain.run_directory import is_run_directory, load_genesis
 from flobc.errors import FlobcError, UsageError
+from flobc.federation.chain_study import build_annotations, read_study
 from flobc.node.retention import compute_updates_window_s
 from flobc.ports.ledger_client import LedgerPeer, build_light_client
 from flobc.ports.stores import Usage
@@ -49,7 +50,6 @@ from flobc.protocol.certificates import get_configured_at
 from flobc.protocol.consensus.reconfiguration import list_unconfirmed
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import PROTOCOL_VERSION, Genesis
-from flobc.protocol.identity import short_id
 from flobc.protocol.messages import Seal, read_record, verify_message
 from flobc.protocol.roles.light_client import LightClient
 from flobc.runtime.disk_usage import SOON_DAYS, UsageRecord, find_records, measure_disk, measure_redis, show_record
@@ -433,12 +433,18 @@ def check_participation(
     with closing(LedgerClient(addresses, find_tls(), _TIMEOUTS)) as client:
         try:
             state = read_certified_state(genesis, client)
-            yield from compare_members(state, client)
+            annotations = NO_ANNOTATIONS if root is None else find_annotations(root)
+            if (proof := client.get_study()) is not None:
+                study = read_study(proof, genesis, ",".join(addresses))
+                annotations = build_annotations(study)
+                yield CheckResult(
+                    "ok", "study", f"{study.proposed.proposal.name}: {', '.join(study.consents)} consented"
+                )
+            yield from compare_members(state, client, annotations)
             yield from check_plans(state)
-            names = {} if root is None else find_annotations(root).names
             notices = read_notices(build_light_client(genesis, client), client.get_block, state.height)
             notices += compute_attendance(state.params, state.core).list_notices()
-            yield from check_notices(notices, state.height, names)
+            yield from check_notices(notices, state.height, annotations)
         except FlobcError as error:
             yield CheckResult("problem", "participation", str(error))
 
@@ -475,20 +481,22 @@ def check_run(root: Path) -> Iterator[CheckResult]:
                 notices += read_attendance(reader, reader.height).list_notices()
             except UsageError as error:  # the log needs a plug-in rule that is not allowed here
                 yield CheckResult("warning", "learning", f"Absent trainers are not shown: {error}")
-            yield from check_notices(notices, reader.height, find_annotations(root).names)
+            yield from check_notices(notices, reader.height, find_annotations(root))
     except FlobcError as error:
         yield CheckResult("problem", "learning", str(error))
 
 
-def check_notices(notices: Sequence[Notice], height: int, names: Mapping[bytes, str]) -> Iterator[CheckResult]:
+def check_notices(notices: Sequence[Notice], height: int, annotations: Annotations) -> Iterator[CheckResult]:
     """Yield the notices that hold after the block at ``height`` as warnings, or that there are none."""
-    sentences = list_sentences(notices, names)
+    sentences = list_sentences(notices, annotations)
     yield from (CheckResult("warning", "learning", sentence) for sentence in sentences)
     if height and not sentences:
         yield CheckResult("ok", "learning", f"the last {min(height, WINDOW)} blocks give no notice")
 
 
-def compare_members(state: ChainState, ledger: LedgerPeer) -> Iterator[CheckResult]:
+def compare_members(
+    state: ChainState, ledger: LedgerPeer, annotations: Annotations = NO_ANNOTATIONS
+) -> Iterator[CheckResult]:
     """Yield how many trainers recently had an update accepted, and how many validators voted.
 
     A trainer that was admitted recently is not missed yet, but it does not count as active either.
@@ -501,7 +509,11 @@ def compare_members(state: ChainState, ledger: LedgerPeer) -> Iterator[CheckResu
         for key, entry in trainers.items()
         if entry.last_accepted_height is not None and entry.last_accepted_height > start
     }
-    quiet = [key for key, entry in trainers.items() if key not in active and entry.admitted_height <= start]
+    quiet = [
+        annotations.get_name(key)
+        for key, entry in trainers.items()
+        if key not in active and entry.admitted_height <= start
+    ]
     yield _describe("trainers", len(active), len(trainers), f"had an update accepted in the last {span} blocks", quiet)
     heard: set[bytes] = set()
     for height in range(max(1, state.height - HEARD_BLOCKS + 1), state.height + 1):
@@ -510,17 +522,17 @@ def compare_members(state: ChainState, ledger: LedgerPeer) -> Iterator[CheckResu
             heard.update(vote.validator for votes in block.body.votes for vote in votes.votes)
             heard.update(seal.validator for seal in block.certificate)
     validators = state.validators
-    silent = [key for key in validators if key not in heard]
+    silent = [annotations.get_name(key) for key in validators if key not in heard]
     voted = f"voted in the last {HEARD_BLOCKS} blocks"
     yield _describe("validators", len(validators) - len(silent), len(validators), voted, silent if state.height else [])
 
 
-def _describe(role: str, active: int, count: int, what: str, missed: Sequence[bytes]) -> CheckResult:
+def _describe(role: str, active: int, count: int, what: str, missed: Sequence[str]) -> CheckResult:
     """Return how many members did ``what``, with the names of those that should have done it."""
     message = f"{active} of {count} {what}"
     if not missed:
         return CheckResult("ok", f"active {role}", message)
-    names = ", ".join(map(short_id, missed[:MAX_NAMED])) + (", ..." if len(missed) > MAX_NAMED else "")
+    names = ", ".join(missed[:MAX_NAMED]) + (", ..." if len(missed) > MAX_NAMED else "")
     return CheckResult("warning", f"active {role}", f"{message}; see the logs of {names}.")
 
 
@@ -546,6 +558,15 @@ def find_target(root: Path) -> DoctorTarget:
     return DoctorTarget(root, genesis, plan.kafka, plan.redis, plan.ledgers, plan.validators, plan.rounds)
 
 
+def find_rounds(subject: DoctorTarget) -> int | None:
+    """Return the rounds of the study that the ledgers serve, or None. Other checks report ledgers that fail."""
+    if subject.ledgers and subject.genesis is not None:
+        with closing(LedgerClient(subject.ledgers, find_tls(), _TIMEOUTS)) as ledger, suppress(FlobcError):
+            if (proof := ledger.get_study()) is not None:
+                return read_study(proof, subject.genesis, "the ledgers").proposed.proposal.rounds
+    return None
+
+
 def examine(subject: DoctorTarget) -> Iterator[CheckResult]:
     """Run all checks that apply to a subject and yield their findings."""
     yield from check_versions()
@@ -559,7 +580,9 @@ def examine(subject: DoctorTarget) -> Iterator[CheckResult]:
             yield from check_run(subject.root)
     if subject.kafka is not None:
         client = None if subject.genesis is None else learn_reconfigurations(subject.ledgers, subject.genesis)
-        yield from check_kafka(subject.kafka, subject.genesis, subject.root, subject.rounds, client)
+        yield from check_kafka(
+            subject.kafka, subject.genesis, subject.root, subject.rounds or find_rounds(subject), client
+        )
     elif subject.ledgers:
         yield CheckResult(
             "warning", "progress", "not checked, because blocks have no time; give --kafka and --genesis."

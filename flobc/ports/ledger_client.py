@@ -17,6 +17,8 @@ from flobc.task_api.task import Vector
 
 MAX_PAGE = 1_000
 """The most blocks that a ledger lists at once."""
+MAX_STUDY_BYTES = 1 << 24
+"""The largest ``study.json`` that is read. Its proposal and its consents have at most 2 MB each."""
 
 
 class ModelSource(Protocol):
@@ -55,6 +57,9 @@ class LedgerPeer(ModelSource, Protocol):
 
     def get_best(self) -> BestModel | None:
         """Return the headers that name the best model, or None. The caller must check them."""
+
+    def get_study(self) -> bytes | None:
+        """Return the content of the chain's ``study.json``, or None. The caller must check it."""
 
     def get_checkpoint(self) -> Checkpoint | None:
         """Return the checkpoint from which to read the chain, or None if the replica has all blocks.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
@@ -13,7 +13,7 @@ from typing import Any
 from flobc.adapters.filesystem.text_files import load_json
 from flobc.chain import contribution
 from flobc.chain.absences import compute_attendance
-from flobc.chain.offchain_metadata import Annotations, find_annotations
+from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.privacy_budget import compute_spending
 from flobc.chain.problem_notices import NoticeWatch, list_sentences
 from flobc.chain.readers import ChainReader
@@ -30,12 +30,12 @@ from flobc.chain.summary import (
     summarize_block,
 )
 from flobc.errors import DataError
+from flobc.federation.chain_study import read_annotations
 from flobc.protocol.blocks import Backstop
 from flobc.protocol.chain_metric import ChainMetric
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import fold_log
 from flobc.protocol.genesis import get_chain_id
-from flobc.protocol.identity import short_id
 from flobc.report.html import build_html
 from flobc.report.machine_info import describe_machine
 from flobc.report.plots import AxisLabels, Line, Panel, draw_bars, draw_lines, draw_masks
@@ -81,12 +81,12 @@ class ChainSummary:
 
     def get_name(self, key: bytes) -> str:
         """Return a trainer's name, or else the beginning of its key."""
-        return self.annotations.names.get(key, short_id(key))
+        return self.annotations.get_name(key)
 
 
-def _describe_notices(watch: NoticeWatch, state: ChainState, names: Mapping[bytes, str]) -> tuple[str, ...]:
+def _describe_notices(watch: NoticeWatch, state: ChainState, annotations: Annotations) -> tuple[str, ...]:
     absent = compute_attendance(state.params, state.core).list_notices()
-    return tuple(list_sentences(watch.list_notices() + absent, names))
+    return tuple(list_sentences(watch.list_notices() + absent, annotations))
 
 
 def read_summary(reader: ChainReader, path: Path, progress: Progress | None = None) -> ChainSummary:
@@ -106,7 +106,7 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
     watch = NoticeWatch(state.params)
     tally = contribution.ContributionTotals(genesis)
     start = state.height
-    annotations = find_annotations(path)
+    annotations = read_annotations(reader, path)
     log_bytes = 0
     for step in fold_log(state, reader.records()):
         log_bytes += len(step.record)
@@ -139,7 +139,7 @@ def read_summary(reader: ChainReader, path: Path, progress: Progress | None = No
         blocks=tuple(rows),
         trainers=tuple(totals.summarize(state, keys)),
         outcomes=dict(outcomes.most_common()),
-        notices=_describe_notices(watch, state, annotations.names),
+        notices=_describe_notices(watch, state, annotations),
         statement=_build_statement(tally, state, start),
         annotations=annotations,
         trust={key: [shares.get(key) for shares in trust] for key in keys},
@@ -385,6 +385,14 @@ def choose_metric(rows: Sequence[BlockSummary]) -> str:
     return stated if stated in tested or not tested else tested[0]
 
 
+def _describe_study(annotations: Annotations) -> list[tuple[str, str]]:
+    study = annotations.study
+    if study is None:
+        return []
+    members = ", ".join(f"{member.name} ({member.roles})" for member in study.members)
+    return [("study", f"{study.name}, of the federation {study.federation}"), ("members", members)]
+
+
 def _build_summary(summary: ChainSummary) -> list[str]:
     metric = choose_metric(summary.blocks)
     tests = [(row.test[metric], row.height) for row in summary.blocks if metric in row.test]
@@ -393,6 +401,7 @@ def _build_summary(summary: ChainSummary) -> list[str]:
     value, height = (max if higher_is_better else min)(tests, key=lambda test: test[0], default=(0.0, 0))
     form = ".2%" if metric == "accuracy" else ".4f"
     rows = [
+        *_describe_study(summary.annotations),
         ("task", summary.task),
         ("trainers, validators", f"{len(summary.trainers)}, {summary.validators}"),
         ("synchronisation, trust, rule", f"{summary.scheme}, {summary.policy}, {summary.rule}"),

@@ -7,9 +7,11 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 
 from flobc.chain.absences import CAUSES, compute_attendance
 from flobc.chain.contribution import Account, ContributionTotals, estimate_block
+from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations
 from flobc.chain.privacy_budget import compute_spending
 from flobc.chain.problem_notices import KINDS, Kind, Notice, NoticeWatch
 from flobc.ports.telemetry import Meter
@@ -42,12 +44,21 @@ OTHER = "other"
 _DIGITS = 8
 
 
-def build_validator_names(keys: Sequence[bytes]) -> dict[bytes, str]:
-    """Return each validator's name for metrics, which is its position in the order of appointment.
+def _get_label(annotations: Annotations, key: bytes, default: str) -> str:
+    """Return a node's name as a label. A site may be called "other", but that label stands for many nodes."""
+    name = annotations.names.get(key, default)
+    return default if name == OTHER else name
+
+
+def build_validator_names(keys: Sequence[bytes], annotations: Annotations = NO_ANNOTATIONS) -> dict[bytes, str]:
+    """Return each validator's name for metrics: that of its site, or else its position in the order of appointment.
 
     Positions from ``MAX_VALIDATORS`` on share one name.
     """
-    return {key: str(index) if index < MAX_VALIDATORS else OTHER for index, key in enumerate(keys)}
+    return {
+        key: _get_label(annotations, key, str(index)) if index < MAX_VALIDATORS else OTHER
+        for index, key in enumerate(keys)
+    }
 
 
 QUANTILES = (0.0, 0.25, 0.5, 0.75, 1.0)
@@ -74,7 +85,8 @@ def count_notices(meter: Meter, notices: Sequence[Notice]) -> None:
 class TrustGauges:
     """Sets metrics of learning and trust after each block."""
 
-    def __init__(self, meter: Meter, validators: dict[bytes, str]) -> None:
+    def __init__(self, meter: Meter, validators: dict[bytes, str], annotations: Annotations = NO_ANNOTATIONS) -> None:
+        self._annotations = annotations
         self._meter = meter
         self._validators = validators
         self._configured_at = 0
@@ -151,11 +163,13 @@ class TrustGauges:
             self._meter.add("flobc_trainer_updates_total", 0, trainer=name, outcome="left_out")
 
     def _name(self, key: bytes) -> str:
-        """Return a trainer's name for metrics: the beginning of its key. Trainers after ``MAX_TRAINERS`` share a name.
+        """Return a trainer's name for metrics: that of its site, or else the beginning of its key.
 
-        The name does not change when other trainers join. A number in a sorted list would change.
+        The name does not change when other trainers join. A number in a sorted list would change. Trainers after
+        ``MAX_TRAINERS`` share a name.
         """
-        return self._trainers.setdefault(key, key.hex()[:_DIGITS] if len(self._trainers) < MAX_TRAINERS else OTHER)
+        name = _get_label(self._annotations, key, key.hex()[:_DIGITS])
+        return self._trainers.setdefault(key, name if len(self._trainers) < MAX_TRAINERS else OTHER)
 
     def _set_quantiles(self, name: str, ordered: Sequence[float]) -> None:
         for quantile in QUANTILES:
@@ -275,11 +289,12 @@ class ChainMetrics:
     because its age is unknown.
     """
 
-    def __init__(self, meter: Meter, state: ChainState) -> None:
+    def __init__(self, meter: Meter, state: ChainState, annotations: Annotations = NO_ANNOTATIONS) -> None:
         self._meter = meter
+        self._annotations = annotations
         self._names: dict[bytes, str] = {}
         self._described: tuple[int, int] | None = None
-        self._standing = TrustGauges(meter, self._names)
+        self._standing = TrustGauges(meter, self._names, annotations)
         self._watch = NoticeWatch(state.params)
         self._told: set[Kind] = set()
         self._heard: deque[set[bytes]] = deque([set()], maxlen=HEARD_ROUNDS)
@@ -297,7 +312,8 @@ class ChainMetrics:
         if described == self._described:
             return
         if self._described is None or self._described[0] != state.configured_at:
-            self._names |= build_validator_names(list_all_validators(state.genesis, state.reconfigurations))
+            validators = list_all_validators(state.genesis, state.reconfigurations)
+            self._names |= build_validator_names(validators, self._annotations)
             for name in ("flobc_validator_loss", "flobc_validator_metric"):
                 self._meter.clear(name)  # those of validators that have left would stay for ever
             for key in state.validators:
@@ -415,7 +431,9 @@ class ChainMetrics:
         general = {notice.kind: notice for notice in notices if notice.kind in ("backstop", "validators_differ")}
         for kind in sorted(general.keys() - self._told):
             names = {key: f"validator {name}" for key, name in self._names.items() if name != OTHER}
-            logger.warning("%s", general[kind].describe(names))
+            logger.warning(
+                "%s", general[kind].describe(replace(self._annotations, names={**self._annotations.names, **names}))
+            )
         self._told = set(general)
 
     def _count(self, block: Block) -> None:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import contextlib
 import logging
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
 from flobc.chain.invitations import find_health_issue
+from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.problem_notices import WINDOW, Notice, NoticeWatch
 from flobc.errors import FlobcError
 from flobc.ports.scheduler import Scheduler
@@ -90,19 +91,18 @@ class Participation:
 
     def __init__(
         self,
-        index: int,
+        name: str,
         key: bytes,
         health_issues: HealthIssues,
         scheduler: Scheduler,
-        find_nonfinite_value: Callable[[int], str | None] = lambda _: None,
+        find_nonfinite_value: Callable[[], str | None] = lambda: None,
         get_block: Callable[[int], Block | None] = lambda _: None,
     ) -> None:
         self._get_block = get_block
         self._searched = 0
         self._in_time = -1
-        self._name = f"trainer {index}"
+        self._name = name
         self._key = key
-        self._index = index
         self._health_issues = health_issues
         self._scheduler = scheduler
         self._find_gap = find_nonfinite_value
@@ -143,7 +143,7 @@ class Participation:
 
         def explain() -> str:
             try:
-                gap = self._find_gap(self._index)
+                gap = self._find_gap()
             except FlobcError as error:
                 return (
                     f"its training gives no finite numbers, and its data cannot be searched for the cause ({error}); "
@@ -277,21 +277,22 @@ class ShareReview:
     """Tells the trainers of this process if their updates are left out again and again, and why.
 
     Trainers follow only headers and states, which do not say this. So a review fetches the bodies of the last blocks
-    with ``get_block``. It runs on its own thread, because a slow ledger must not delay the training. ``names`` has the
-    names of this process's trainers by their keys. The methods run on the loop.
+    with ``get_block``. It runs on its own thread, because a slow ledger must not delay the training. ``annotations``
+    name only this process's trainers. The methods run on the loop.
     """
 
     def __init__(
         self,
         client: LightClient,
-        names: Mapping[bytes, str],
+        annotations: Annotations,
         get_block: Callable[[int], Block | None],
         scheduler: Scheduler,
         meter: Meter,
     ) -> None:
         self._watch = NoticeWatch(client.genesis.params)
         self._client = client
-        self._names = names
+        self._annotations = annotations
+        self._names = annotations.names
         self._get_block = get_block
         self._scheduler = scheduler
         self._meter = meter
@@ -322,7 +323,7 @@ class ShareReview:
         causes: dict[bytes, tuple[str, str]] = {key: (notice.kind, notice.cause) for key, notice in own.items()}
         for key, notice in own.items():
             if self._causes.get(key) != causes[key]:
-                logger.warning("%s", notice.describe(self._names))
+                logger.warning("%s", notice.describe(self._annotations))
         for key in sorted(self._causes.keys() - causes.keys()):
             logger.info("%s has its usual share again", self._names[key])
         self._causes = causes

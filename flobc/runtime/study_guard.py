@@ -6,20 +6,24 @@ on the chain to protect its data. It compares the chain's state with the consent
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 
 from flobc.adapters.filesystem.key_files import load_key_file
+from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations
 from flobc.chain.run_directory import load_genesis_file
 from flobc.errors import DataError, FlobcError, UsageError
-from flobc.federation.chain_study import read_study
+from flobc.federation.chain_study import build_annotations, read_study, validate_trainers
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.genesis import Genesis
 from flobc.protocol.identity import Identity, short_id
 from flobc.runtime.settings import ProgramSettings
-from flobc.studies.documents import require
 from flobc.studies.proof import StartedStudy, validate_configuration
+
+logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
@@ -29,6 +33,15 @@ class ServiceChain:
     genesis: Genesis
     study: StartedStudy | None = None
     proof: bytes | None = None
+
+    @cached_property
+    def annotations(self) -> Annotations:
+        """The names and the rounds of the study, if there is one."""
+        return NO_ANNOTATIONS if self.study is None else build_annotations(self.study)
+
+    def name_node(self, role: str, key: bytes, index: int) -> str:
+        """Return what a node calls itself: its role, with its site's name or else with its ``index``."""
+        return f"{role} {self.annotations.names.get(key, index)}"
 
     def limit_rounds(self, rounds: int) -> int:
         """Return the height at which work ends: ``rounds``, but at most those of the study. 0 means never."""
@@ -41,12 +54,13 @@ class ServiceChain:
         """Return a trainer's or validator's key. **Raises** UsageError if no consent to the study names it."""
         identity = load_key_file(path)
         key = identity.public_key
+        if self.study is None:
+            return identity
+        name = self.study.proposed.proposal.name
         members = self.genesis.trainers if role == "trainer" else self.genesis.validators
-        if self.study is not None and key not in members:
-            raise UsageError(
-                f"No consent to the study {self.study.proposed.proposal.name} names the {role} {short_id(key)}; "
-                "correct FLOBC_KEY."
-            )
+        if key not in members:
+            raise UsageError(f"No consent to the study {name} names the {role} {short_id(key)}; correct FLOBC_KEY.")
+        logger.info("this is %s %s of the study %s", role, self.study.names[key], name)
         return identity
 
     def allows_work(self, state: ChainState, fail: Callable[[FlobcError], None]) -> bool:
@@ -64,12 +78,11 @@ class ServiceChain:
 
 def _validate_state(study: StartedStudy, state: ChainState) -> None:
     validate_configuration(study, state.configuration)
-    trainers = set(state.core.trainers)
+    validate_trainers(study, state.core.trainers)
     # Trainers encrypt their updates for a plan's new validators before the plan is in force.
     if (scheduled := state.core.scheduled) is not None:
         validate_configuration(study, scheduled.plan.configuration)
-        trainers.update(scheduled.plan.admitted)
-    require(trainers.issubset(study.genesis.trainers), "a trainer was added without a consent")
+        validate_trainers(study, scheduled.plan.admitted)
 
 
 def load_chain(settings: ProgramSettings) -> ServiceChain:

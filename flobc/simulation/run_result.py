@@ -13,6 +13,7 @@ import numpy.typing as npt
 
 from flobc.chain.absences import compute_attendance
 from flobc.chain.contribution import describe_contribution, describe_range, read_statement
+from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.problem_notices import WINDOW, Notice, NoticeWatch, describe_notice
 from flobc.chain.readers import ChainReader, open_chain
 from flobc.chain.readers.in_process import StoresReader
@@ -195,7 +196,7 @@ class RunResult:
         They name trainers that are left out or absent, a backstop that acts repeatedly, and validators that differ
         (docs/notices.md).
         """
-        return [describe_notice(notice, self.names) for notice in self.list_notices()]
+        return [describe_notice(notice, Annotations(self.names)) for notice in self.list_notices()]
 
     def list_notices(self) -> list[Notice]:
         """Return ``notices`` as objects."""

@@ -66,6 +66,9 @@ class MemoryLedgerPeer:
                 yield _drop_body(block)
                 height += 1
 
+    def get_study(self) -> None:
+        return None
+
     def get_best(self) -> None:
         """Return None, because all blocks are there."""
 

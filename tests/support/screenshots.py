@@ -1,21 +1,26 @@
 """Photographs the explorer's pages for the documentation, from a chain that ``flobc run`` or ``flobc up`` has made.
 
-Usage: python -m tests.support.screenshots --dir DIR [--out docs/screenshots]
+Usage: python -m tests.support.screenshots [--dir DIR] [--out docs/screenshots]
 """
 
 from __future__ import annotations
 
 import argparse
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from playwright.sync_api import Page
 
-from flobc.chain.offchain_metadata import find_annotations
 from flobc.chain.readers import open_chain
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
+from flobc.federation.chain_study import read_annotations
+from flobc.tasks import get_task
 from tests.support.browser import PHONE, open_browser, open_page
+from tests.support.study_chain import export_study
 
 MAX_BYTES = 150_000
 VIEW = {"width": 1000, "height": 860}
@@ -34,34 +39,66 @@ def take(page: Page, path: str, file: Path) -> None:
     print(f"{file}: {size} bytes")
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--dir", type=Path, required=True, help="a run's directory")
-    parser.add_argument("--out", type=Path, default=Path("docs/screenshots"))
-    options = parser.parse_args()
-    options.out.mkdir(parents=True, exist_ok=True)
-    explorer = Explorer(open_chain(options.dir), is_trusted=True, annotations=find_annotations(options.dir))
+@contextmanager
+def exploring(path: Path) -> Iterator[tuple[Explorer, Page]]:
+    reader = open_chain(path)
+    explorer = Explorer(reader, is_trusted=True, annotations=read_annotations(reader, path))
     server = WebServer(explorer)
     address = server.start("127.0.0.1:0")
     try:
         while explorer.follower.condition.word != "live":
             time.sleep(0.1)
-        height = explorer.index.height
-        rows = explorer.index.select("SELECT * FROM updates WHERE height = ? ORDER BY score DESC", height)
         with open_browser() as browser, open_page(browser, address) as (page, _):
             page.set_viewport_size(VIEW)
-            take(page, "/", options.out / "explorer-overview.png")
-            take(page, "/trainers", options.out / "explorer-trainers.png")
-            take(page, "/contribution", options.out / "explorer-contribution.png")
-            take(page, f"/blocks/{height}", options.out / "explorer-block.png")
-            take(page, f"/updates/{rows[0]['id'].hex()}", options.out / "explorer-update.png")
-            take(page, f"/trainers/{rows[-1]['trainer'].hex()}", options.out / "explorer-trainer.png")
-            page.emulate_media(color_scheme="dark")
-            take(page, "/training", options.out / "explorer-training-dark.png")
-            page.set_viewport_size(PHONE)
-            take(page, "/", options.out / "explorer-phone-dark.png")
+            yield explorer, page
     finally:
         server.stop()
+
+
+def take_run(root: Path, out: Path) -> None:
+    with exploring(root) as (explorer, page):
+        height = explorer.index.height
+        rows = explorer.index.select("SELECT * FROM updates WHERE height = ? ORDER BY score DESC", height)
+        take(page, "/", out / "explorer-overview.png")
+        take(page, "/trainers", out / "explorer-trainers.png")
+        take(page, "/contribution", out / "explorer-contribution.png")
+        take(page, f"/blocks/{height}", out / "explorer-block.png")
+        take(page, f"/updates/{rows[0]['id'].hex()}", out / "explorer-update.png")
+        take(page, f"/trainers/{rows[-1]['trainer'].hex()}", out / "explorer-trainer.png")
+        page.emulate_media(color_scheme="dark")
+        take(page, "/training", out / "explorer-training-dark.png")
+        page.set_viewport_size(PHONE)
+        take(page, "/", out / "explorer-phone-dark.png")
+
+
+def take_study(out: Path) -> None:
+    """Train a study in which one site's updates are harmful, and photograph its first page."""
+    with TemporaryDirectory() as folder:
+        file = Path(folder, "study.flobc.zip")
+        purpose = "Read the handwritten digits on the forms of our patients."
+        export_study(
+            file,
+            8,
+            {"attack": "sign_flip@0.33"},
+            get_task("digits"),
+            rounds=12,
+            purpose=purpose,
+            files=None,
+            name="forms",
+        )
+        with exploring(file) as (_, page):
+            take(page, "/", out / "explorer-study.png")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--dir", type=Path, help="a run's directory; without it, only the study is photographed")
+    parser.add_argument("--out", type=Path, default=Path("docs/screenshots"))
+    options = parser.parse_args()
+    options.out.mkdir(parents=True, exist_ok=True)
+    take_study(options.out)
+    if options.dir is not None:
+        take_run(options.dir, options.out)
 
 
 if __name__ == "__main__":

@@ -1,12 +1,21 @@
 """Turn a sandbox's chain into a study of east, north and south. West is invited, but does not answer."""
 
 from dataclasses import replace
+from pathlib import Path
 
-from flobc.federation.genesis_builder import Federation
+from flobc.chain.export import export_chain
+from flobc.chain.readers.in_process import StoresReader
+from flobc.chain.round_observers import Observer
+from flobc.federation.data_shards import build_shards
+from flobc.federation.genesis_builder import Federation, build_federation
+from flobc.federation.settings import resolve
 from flobc.protocol.identity import Identity
 from flobc.runtime.study_guard import ServiceChain
+from flobc.simulation.engine import EngineDeps, SimulationEngine
+from flobc.simulation.runner import open_stores
 from flobc.studies.documents import encode_document
 from flobc.studies.site import derive_node_seed
+from tests.support.small_chain import build_task
 from tests.support.studies import CODE, KEYS, NAMES, Sites, build_proposal
 
 CONSENTED = NAMES[:3]
@@ -18,8 +27,9 @@ def start_study(sandbox: Federation, **changes) -> tuple[Federation, ServiceChai
     sites = Sites()
     genesis = replace(sandbox.genesis, trainers=(), validators=())
     changes = {"files": CODE, "rounds": ROUNDS, "min_sites": genesis.params.sync.min_updates, **changes}
-    sites.propose(build_proposal(genesis=genesis, **changes), CONSENTED)
-    study = sites.conclude().started
+    proposal = build_proposal(genesis=genesis, **changes)
+    sites.propose(proposal, CONSENTED)
+    study = sites.conclude(proposal.name).started
     nodes = {
         f"{role}s": tuple(
             Identity.from_seed(derive_node_seed(KEYS[name], study.proposed.id, role)) for name in CONSENTED
@@ -28,3 +38,21 @@ def start_study(sandbox: Federation, **changes) -> tuple[Federation, ServiceChai
     }
     proof = encode_document(sites.states["south"].find(study.proposed.id).proof)
     return replace(sandbox, genesis=study.genesis, **nodes), ServiceChain(study.genesis, study, proof)
+
+
+def export_study(out: Path, height: int = ROUNDS, request: dict | None = None, task=None, **changes) -> ServiceChain:
+    """Train a study up to ``height``, and export its chain. ``changes`` are those of the proposal."""
+    request = {"trainers": 3, "validators": 3, "min_updates": 3, "sync": "bsp", **(request or {})}
+    settings, task = resolve(request, task or build_task())
+    federation, chain = start_study(build_federation(settings, task), **changes)
+    with open_stores(None, settings, federation) as stores:
+        parts = EngineDeps(federation, build_shards(settings, task), stores, Observer(), 1, None)
+        engine = SimulationEngine(settings, parts)
+        try:
+            engine.run(height)
+        finally:
+            engine.close()
+        reader = StoresReader(chain.genesis, stores)
+        reader.study_proof = chain.proof
+        export_chain(reader, out)
+    return chain

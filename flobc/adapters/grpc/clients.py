@@ -25,6 +25,7 @@ from flobc.adapters.grpc.resumable_downloads import (
 from flobc.adapters.grpc.streaming import DIGEST_BYTES, MAX_BLOCK_BYTES, MAX_HEIGHT
 from flobc.adapters.grpc.stubs import BlobsStub, LedgerStub
 from flobc.errors import DataError, RemoteProtocolError, UsageError
+from flobc.ports.ledger_client import MAX_STUDY_BYTES
 from flobc.ports.stores import Payload
 from flobc.protocol.best_model import BestModel
 from flobc.protocol.blocks import EMPTY_BODY, Block, UpdateProof
@@ -322,6 +323,13 @@ class LedgerClient:
             return BestModel(*(_decode_certified(data).certified_header for data in (answer.block, answer.child)))
 
         return self._servers.ask("the best model", ask)
+
+    def get_study(self) -> bytes | None:
+        """Return the content of the chain's ``study.json``, or None. The caller must check it."""
+        request = ledger_pb2.GetStudyRequest()
+        return self._servers.ask(
+            "the study", lambda stub: download_object(partial(stub.GetStudy, request), self._stream_s, MAX_STUDY_BYTES)
+        )
 
     def get_checkpoint(self) -> Checkpoint | None:
         """Return the checkpoint from which to read a server's chain, or None. The caller must check it."""

@@ -156,7 +156,10 @@ def _have_none() -> None:
 
 
 class LedgerServer(ServiceServer):
-    """Serves a chain's blocks, states, models and steps. ``get_checkpoint`` returns where its readers start."""
+    """Serves a chain's blocks, states, models and steps.
+
+    ``get_checkpoint`` returns where its readers start. ``study`` is the content of the chain's ``study.json``.
+    """
 
     def __init__(
         self,
@@ -171,10 +174,12 @@ class LedgerServer(ServiceServer):
         *,
         steps: Readable[bytes] | None = None,
         get_best: GetBest = _have_none,
+        study: bytes | None = None,
     ) -> None:
         super().__init__(LEDGER.full_name, tls, meter, tracer)
         self._get_checkpoint = get_checkpoint
         self._get_best = get_best
+        self._study = study
         self._parts = (genesis, blocks, states, models, steps)
         self._certified = CertifiedBlocks(blocks)
 
@@ -188,9 +193,10 @@ class LedgerServer(ServiceServer):
 
     def _add_to(self, server: grpc.aio.Server) -> None:
         self._certified = CertifiedBlocks(self._parts[1])
-        add_service(
-            LEDGER, LedgerServicer(*self._parts, self._certified, self._get_checkpoint, get_best=self._get_best), server
+        servicer = LedgerServicer(
+            *self._parts, self._certified, self._get_checkpoint, get_best=self._get_best, study=self._study
         )
+        add_service(LEDGER, servicer, server)
 
     def _before_stop(self) -> None:
         self._certified.stop()

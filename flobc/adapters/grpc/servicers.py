@@ -63,6 +63,7 @@ class LedgerServicer:
         get_checkpoint: GetCheckpoint,
         *,
         get_best: GetBest,
+        study: bytes | None,
     ) -> None:
         self._genesis = genesis
         self._genesis_header = build_initial_state(genesis).head.header
@@ -74,6 +75,7 @@ class LedgerServicer:
         self._certified = certified
         self._get_checkpoint = get_checkpoint
         self._get_best = get_best
+        self._study = study
 
     @answering
     async def GetHead(
@@ -189,6 +191,11 @@ class LedgerServicer:
         best = require_held(await asyncio.to_thread(self._get_best), "a best model yet")
         block, child = (encode(Block(item.header, item.certificate, EMPTY_BODY)) for item in (best.block, best.child))
         return ledger_pb2.GetBestResponse(block=block, child=child)
+
+    @answering
+    async def GetStudy(self, request: ledger_pb2.GetStudyRequest, context: grpc.aio.ServicerContext) -> None:
+        """Stream the proof of the chain's study."""
+        await send_object(context, ledger_pb2.GetStudyResponse, require_held(self._study, "a study"), "the study")
 
     async def _read_block(self, height: int) -> Block:
         return require_held(await asyncio.to_thread(self._blocks.get, height), f"block {height}")

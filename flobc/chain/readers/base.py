@@ -24,6 +24,8 @@ from flobc.protocol.roles.light_client import LightClient
 from flobc.protocol.roles.log_checkpoint import Checkpoint, resume
 from flobc.task_api.task import Vector
 
+STUDY = "study.json"
+"""The name of a study's proof in a directory, an export and a model's folder."""
 POLL_S = 0.5
 """Time between two checks of stored files for new blocks."""
 REST = 4
@@ -121,6 +123,11 @@ class ChainReader(ABC):
         Values that are not finite are left out.
         """
         return {}
+
+    @cached_property
+    def study_proof(self) -> bytes | None:
+        """The unchecked content of ``study.json``, or None. ``flobc.federation.chain_study`` checks and reads it."""
+        return None
 
     @abstractmethod
     def _open_again(self) -> ChainReader:

@@ -5,12 +5,13 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import cached_property
 from pathlib import Path
 
 from flobc.adapters.filesystem.atomic_files import open_regular, read_regular
 from flobc.adapters.filesystem.record_log import LogReader
 from flobc.adapters.filesystem.stores import MAX_BLOCK_BYTES, FileModels, FilePayloads, get_block_path, read_block
-from flobc.chain.readers.base import ChainReader
+from flobc.chain.readers.base import STUDY, ChainReader
 from flobc.chain.run_directory import (
     is_run_directory,
     load_genesis,
@@ -22,6 +23,7 @@ from flobc.chain.run_directory import (
 )
 from flobc.chain.sandbox_keys import derive_identity
 from flobc.errors import DataError
+from flobc.ports.ledger_client import MAX_STUDY_BYTES
 from flobc.ports.stores import Payload
 from flobc.protocol.blocks import Block
 from flobc.protocol.encoding import encode
@@ -88,6 +90,12 @@ class DirectoryReader(ChainReader):
         with self._damage_named(), suppress(FileNotFoundError):
             return self._models.get(digest)
         return None
+
+    @cached_property
+    def study_proof(self) -> bytes | None:
+        """See ``ChainReader``."""
+        with self._damage_named():
+            return read_regular(self._root / STUDY, MAX_STUDY_BYTES)
 
     def _open_again(self) -> ChainReader:
         return DirectoryReader(self._root)

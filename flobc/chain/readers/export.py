@@ -8,6 +8,7 @@
     tests.json      test results by height                     checkpoint      where the log begins, if not at block 1
     end             in parts of an archive: the checkpoint at which the next part begins
     best            if the best model is older than the blocks: its two headers; the model is in models/
+    study.json      only for a study's chain: the proof of who consented
     secrets.json    only if the receiver may read encrypted updates: the secret of each update
 
 An export from ledgers has no log, and its manifest says so.
@@ -24,6 +25,7 @@ import struct
 import zipfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import cached_property
 from pathlib import Path
 from typing import IO, Any
 
@@ -36,7 +38,7 @@ from flobc.adapters.filesystem.stores import (
     get_model_name,
     get_payload_name,
 )
-from flobc.chain.readers.base import ChainReader
+from flobc.chain.readers.base import STUDY, ChainReader
 from flobc.chain.run_directory import require_usable
 from flobc.errors import DataError, RemoteProtocolError
 from flobc.ports.stores import Payload
@@ -223,6 +225,11 @@ class ExportReader(ChainReader):
             if not isinstance(content, dict) or not all(map(_has_finite_values, content.values())):
                 raise ValueError("expected finite numbers by height and name")
             return {int(height): values for height, values in content.items()}
+
+    @cached_property
+    def study_proof(self) -> bytes | None:
+        """See ``ChainReader``."""
+        return self._read(STUDY)
 
     def _open_again(self) -> ChainReader:
         return ExportReader(self.name, self._open_file)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 
 from flobc.adapters.grpc import LedgerClient, Timeouts, TlsSettings
@@ -112,6 +112,11 @@ class LedgerReader(ChainReader):
     def state(self, digest: bytes) -> bytes | None:
         """Return a core state from the ledger, or None."""
         return self._ledger.get_state(digest)
+
+    @cached_property
+    def study_proof(self) -> bytes | None:
+        """See ``ChainReader``."""
+        return self._ledger.get_study()
 
     def _open_again(self) -> ChainReader:
         return LedgerReader(self._addresses, self._tls)

@@ -15,7 +15,7 @@ from flobc.chain.archive import ArchiveReport, archive_chain, open_object_store
 from flobc.chain.contribution import TITLES, describe_range, describe_statement, list_cells, read_statement
 from flobc.chain.export import export_chain
 from flobc.chain.locations import parse_ledgers
-from flobc.chain.offchain_metadata import NO_ANNOTATIONS, find_annotations, find_last_height
+from flobc.chain.offchain_metadata import Annotations, find_last_height
 from flobc.chain.readers import open_chain
 from flobc.chain.readers.decryption_keys import load_decryption_keys
 from flobc.chain.summary import describe_block
@@ -59,7 +59,9 @@ from flobc.cli.shared_options import (
 from flobc.config.value_types import expand_path, text
 from flobc.errors import NotFoundError, UsageError
 from flobc.extras import require_extras
-from flobc.protocol.identity import short_id
+from flobc.federation.chain_study import find_study, read_annotations
+from flobc.protocol.blocks import Block
+from flobc.protocol.genesis import Genesis
 
 if TYPE_CHECKING:
     from flobc.chain.readers import ChainReader
@@ -68,6 +70,7 @@ LAST_BLOCKS = 5
 """Number of existing blocks that ``flobc chain watch`` prints before new ones, if it does not use a live display."""
 _WIDTHS = (6, 9, 8, 8, 9, 8, 5, 16, 16)
 _DECISION_TITLES = ("update", "trainer", "base", "k", "score", "reason", "staleness", "weight", "explanation")
+_OUTCOMES = ("accepted", "rejected", "unused")
 EXIT_LATE = 1
 
 
@@ -91,7 +94,9 @@ def blocks(location: ChainLocation, first: int | None, last: int | None, only: i
     if only is not None:
         first = last = require_height(only, "--height", reader.height)
     first, last = require_range(first, last, reader.height)
-    described = (describe_block(reader.genesis, reader.require_block(height)) for height in range(first, last + 1))
+    annotations = read_annotations(reader)
+    stored = map(reader.require_block, range(first, last + 1))
+    described = (describe_with_names(reader.genesis, block, annotations) for block in stored)
     if console.json:
         for block in described:
             print(json.dumps(block), flush=True)
@@ -103,17 +108,25 @@ def blocks(location: ChainLocation, first: int | None, last: int | None, only: i
         console.say(BLOCK_LEGEND)
 
 
+def describe_with_names(genesis: Genesis, block: Block, annotations: Annotations) -> dict[str, Any]:
+    """Return a block as JSON data. Each decision on a trainer with a name also has ``trainer_name``."""
+    described: dict[str, Any] = describe_block(genesis, block)
+    for item in (item for outcome in _OUTCOMES for item in described[outcome]):
+        if name := annotations.names.get(bytes.fromhex(item["trainer"])):
+            item["trainer_name"] = name
+    return described
+
+
 def print_block(block: dict[str, Any]) -> None:
     """Print one block with its decisions."""
-    lists = ("accepted", "rejected", "unused")
-    print_fields(describe_fields({name: value for name, value in block.items() if name not in lists}))
+    print_fields(describe_fields({name: value for name, value in block.items() if name not in _OUTCOMES}))
     print()
     print_table(
         _DECISION_TITLES,
         (
             (
                 item["update"][:16],
-                item["trainer"][:8],
+                item.get("trainer_name", item["trainer"][:8]),
                 str(item["base_height"]),
                 str(item["k"]),
                 show_share(item["score"]),
@@ -122,7 +135,7 @@ def print_block(block: dict[str, Any]) -> None:
                 show_share(item["weight"]),
                 item["explanation"],
             )
-            for name in lists
+            for name in _OUTCOMES
             for item in block[name]
         ),
     )
@@ -143,7 +156,8 @@ def watch(location: ChainLocation, until: int | None, console: Console) -> None:
 def show_new_blocks(reader: ChainReader, path: Path | None, until: int | None, console: Console) -> None:
     """Show the newest blocks and then each new one, up to the height ``until`` or the end of the training."""
     height = reader.height
-    until = find_end(until, path, height)
+    annotations = read_annotations(reader)
+    until = find_end(until, path, height, annotations.rounds)
     if path is not None and (until is None or height < until) and not describe_run(path, reader.genesis)["running"]:
         console.say(f"Nothing is running in {path}; waiting for new blocks. Ctrl-C stops this.")
     if not console.json:
@@ -158,7 +172,7 @@ def show_new_blocks(reader: ChainReader, path: Path | None, until: int | None, c
     watching: AbstractContextManager[LiveWatch | None] = LiveWatch() if is_live else nullcontext()
     with watching as live:
         for block in reader.follow_blocks(first):
-            shown = describe_block(reader.genesis, block)
+            shown = describe_with_names(reader.genesis, block, annotations)
             if live is not None:
                 live.show(shown, block.height > height, reader.read_tests())
             elif console.json:
@@ -169,13 +183,13 @@ def show_new_blocks(reader: ChainReader, path: Path | None, until: int | None, c
                 break
 
 
-def find_end(until: int | None, path: Path | None, height: int) -> int | None:
+def find_end(until: int | None, path: Path | None, height: int, rounds: int | None) -> int | None:
     """Return the height after which ``flobc chain watch`` stops, or None.
 
-    An export ends at its newest block, ``height``.
+    An export ends at its newest block, ``height``, and a study after its ``rounds``.
     """
     last = None if path is None else height if path.is_file() else find_last_height(path)
-    return min(filter(None, (until, last)), default=None)
+    return min(filter(None, (until, last, rounds)), default=None)
 
 
 def print_row(cells: tuple[str, ...], titles: tuple[str, ...]) -> None:
@@ -199,13 +213,15 @@ def contribution(
         require_chain_id(reader.genesis, chain_id)
         first, last = require_range(first, last, reader.height)
         statement = read_statement(reader, first, last, progress)
-    names = (NO_ANNOTATIONS if location.path is None else find_annotations(location.path)).names
+        annotations = read_annotations(reader, location.path)
     if statement.missing and console.json:
         console.warn(describe_range(statement))
-    rows = [list_cells(item, names.get(item.trainer, short_id(item.trainer))) for item in statement.contributions]
+    rows = [list_cells(item, annotations.get_name(item.trainer)) for item in statement.contributions]
     shown = f"Chain {statement.chain.hex()}\n{describe_range(statement)}"
     hint = "Contributions are parts of the fall of the validators' loss; docs/contribution.md explains their limits."
-    console.answer(describe_statement(statement), shown, (TITLES, rows), hint)
+    names = {key.hex(): name for key, name in annotations.names.items()}
+    data = describe_statement(statement) | ({} if annotations.study is None else {"names": names})
+    console.answer(data, shown, (TITLES, rows), hint)
 
 
 @chain.command(example="chain report --out page")
@@ -265,6 +281,7 @@ def export(
     """
     check_parent_folder(out)
     reader = load_decryption_keys(location.open(), key_file, secrets)
+    find_study(reader)  # an invalid proof is not passed on
     with show_steps("exporting", console) as progress:
         try:
             export_chain(

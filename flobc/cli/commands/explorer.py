@@ -11,8 +11,9 @@ from flobc.cli.click_extensions import command, option
 from flobc.cli.output import Console
 from flobc.cli.shared_options import PORT, genesis_option
 from flobc.config.value_types import text
-from flobc.errors import UsageError
+from flobc.errors import TransientError, UsageError
 from flobc.extras import require_extras
+from flobc.federation.chain_study import read_annotations
 
 DEFAULT_PORT = 8080
 
@@ -40,7 +41,11 @@ def explorer(location: ChainLocation, genesis_path: Path | None, host: str, port
     from flobc.explorer.server import WebServer  # noqa: PLC0415
     from flobc.explorer.state import Explorer  # noqa: PLC0415 - loads the web's libraries
 
-    annotations = Annotations() if location.path is None else find_annotations(location.path)
+    try:
+        annotations = read_annotations(reader, location.path)
+    except TransientError:  # the explorer itself waits for the ledgers
+        console.warn("No ledger answers, so the pages will lack a study's names; start again later to see them.")
+        annotations = Annotations() if location.path is None else find_annotations(location.path)
     server = WebServer(Explorer(reader, is_trusted=genesis is not None or not is_served, annotations=annotations))
     try:
         address = server.start(f"{host}:{port}")

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from flobc.attacks.registry import build_attacks
 from flobc.chain.best_model import describe_best
+from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.privacy_budget import compute_spending, describe_spending
 from flobc.chain.problem_notices import list_sentences
 from flobc.chain.readers import open_chain
@@ -208,7 +209,7 @@ def list_warnings(result: RunResult) -> list[str]:
     """Return what to try if the run learnt nothing, and otherwise notices about its last rounds and its model."""
     reasons = {item.reason for block in result.blocks for item in block.body.decisions if item.is_scored}
     if not reasons or Reason.ACCEPTED in reasons:
-        return [*list_sentences(result.list_notices(), result.names), *result.advice]
+        return [*list_sentences(result.list_notices(), Annotations(result.names)), *result.advice]
     return [
         "No update was accepted, because the validators found that the updates make the model worse. Try a lower "
         "--learning-rate. If the loss cannot be compared between rounds, as with a queue of earlier examples, "

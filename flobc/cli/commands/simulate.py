@@ -6,6 +6,7 @@ import time
 from pathlib import Path
 
 from flobc.chain.absences import compute_attendance
+from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.problem_notices import list_sentences
 from flobc.chain.run_directory import is_run_directory, load_height, validate_room
 from flobc.cli.click_extensions import argument, command, flag, option
@@ -94,7 +95,9 @@ def simulate(
 def warn_of_absences(result: SimulationResult, console: Console) -> None:
     """Name the trainers that are absent at the end of a simulation."""
     names = {item.summary.key: f"trainer {item.index}" for item in result.results.trainers}
-    for sentence in list_sentences(compute_attendance(result.state.params, result.state.core).list_notices(), names):
+    for sentence in list_sentences(
+        compute_attendance(result.state.params, result.state.core).list_notices(), Annotations(names)
+    ):
         console.warn(sentence)
 
 

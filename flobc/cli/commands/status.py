@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+import json
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING
 from flobc.chain.absences import Attendance, read_attendance
 from flobc.chain.influence import describe_influence
 from flobc.chain.local_system_directory import is_system_directory, list_processes
-from flobc.chain.offchain_metadata import find_annotations, find_last_height
+from flobc.chain.offchain_metadata import Annotations, find_last_height
 from flobc.chain.privacy_budget import describe_spending, read_spending
 from flobc.chain.problem_notices import Notice, describe_notice, list_sentences, read_notices
 from flobc.chain.run_directory import find_holder, is_run_directory, load_settings
@@ -19,17 +20,18 @@ from flobc.cli.chain_location import ChainLocation, chain_argument
 from flobc.cli.click_extensions import command
 from flobc.cli.output import Console, describe_fields, describe_test
 from flobc.errors import DataError, FlobcError, VerificationError
+from flobc.federation.chain_study import read_annotations
 from flobc.protocol.blocks import compute_header_digest
 from flobc.protocol.consensus.erasure import count_forgetting
 from flobc.protocol.consensus.state import CoreState, decode_state
 from flobc.protocol.genesis import Genesis, get_chain_id
-from flobc.protocol.identity import short_id
 from flobc.protocol.parameter_fields import PPM
 from flobc.protocol.params import ChainParams
 from flobc.protocol.trust import get_agreed_sizes
 from flobc.report.traffic import compute_traffic
 from flobc.runtime.disk_usage import UsageRecord, find_records, show_record
 from flobc.runtime.participation_monitor import read_health_issues
+from flobc.studies.documents import encode_document
 
 if TYPE_CHECKING:
     from flobc.chain.readers import ChainReader
@@ -47,20 +49,42 @@ def status(location: ChainLocation, console: Console) -> None:
     """
     reader = location.open()
     path = location.path
+    annotations = read_annotations(reader, path)
     attendance = find_attendance(reader)
-    data = describe_chain(reader, path, attendance)
+    data = describe_chain(reader, path, attendance, annotations.rounds)
     records = {} if path is None else find_records(path)
     spent = read_spending(reader)
     traffic = compute_traffic(reader.genesis, len(reader.find_configuration().validators))
-    shown = [*describe_fields(data), ("traffic", traffic)]
+    shown = [*show_members(annotations), *describe_fields(data), ("traffic", traffic)]
     shown += [(store, show_record(record)) for store, record in records.items()]
-    first_spent = sorted(spent.items())[:MAX_SPENT]
-    shown += [(f"epsilon spent by {short_id(key)}", f"{epsilon:.4g}") for key, epsilon in first_spent]
+    first_spent = sorted((annotations.get_name(key), epsilon) for key, epsilon in spent.items())[:MAX_SPENT]
+    shown += [(f"epsilon spent by {name}", f"{epsilon:.4g}") for name, epsilon in first_spent]
     notices = find_status_notices(reader) + ([] if attendance is None else attendance.list_notices())
-    names = {} if path is None else find_annotations(path).names
-    shown += [("notice", sentence) for sentence in list_sentences(notices, names)]
-    data["notices"] = [describe_notice(notice, names) for notice in notices]
+    shown += [("notice", sentence) for sentence in list_sentences(notices, annotations)]
+    data["notices"] = [describe_notice(notice, annotations) for notice in notices]
+    data |= describe_members(annotations)
     console.answer({**data, "traffic": asdict(traffic), **describe_stores(records), **describe_spending(spent)}, shown)
+
+
+def show_members(annotations: Annotations) -> Iterator[tuple[str, str]]:
+    """Yield a chain's study as names and values for people; nothing if it has none."""
+    study = annotations.study
+    if study is None:
+        return
+    yield "study", f"{study.name}, proposed by {study.proposer}"
+    yield "purpose", study.purpose
+    yield "federation", f"{study.federation}, {study.federation_id.hex()}"
+    yield from ((f"member {member.name}", member.roles) for member in study.members)
+    if study.not_taking_part:
+        yield "invited, not taking part", ", ".join(study.not_taking_part)
+    yield "rounds", str(annotations.rounds)
+
+
+def describe_members(annotations: Annotations) -> dict[str, object]:
+    """Return a chain's study and its rounds as JSON data, with keys in hexadecimal; nothing if it has none."""
+    if annotations.study is None:
+        return {}
+    return {"study": json.loads(encode_document(annotations.study)), "rounds": annotations.rounds}
 
 
 def find_status_notices(reader: ChainReader) -> list[Notice]:
@@ -94,7 +118,9 @@ def describe_stores(records: Mapping[str, UsageRecord]) -> dict[str, object]:
     return {"stores": stores} if stores else {}
 
 
-def describe_chain(reader: ChainReader, path: Path | None, attendance: Attendance | None) -> dict[str, object]:
+def describe_chain(
+    reader: ChainReader, path: Path | None, attendance: Attendance | None, rounds: int | None
+) -> dict[str, object]:
     """Return a chain's status as JSON data; ``path`` is None if ledgers serve the chain."""
     tests = reader.tests()
     height = reader.height
@@ -104,7 +130,6 @@ def describe_chain(reader: ChainReader, path: Path | None, attendance: Attendanc
     head = reader.require_block(height).header if height else None
     figures = {} if head is None else read_figures(genesis, head)
     core = find_core_state(reader)
-    rounds = None if path is None else find_last_height(path)
     return {
         "height": height,
         "head": None if head is None else compute_header_digest(head).hex(),

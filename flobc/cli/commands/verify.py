@@ -5,20 +5,30 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 from flobc.chain.locations import open_segments
+from flobc.chain.readers import ChainReader
 from flobc.chain.verification import VerifyReport, count_blocks, require_chain_id, require_complete
 from flobc.chain.verify_segments import verify_segments
 from flobc.cli.chain_location import ChainLocation, chain_argument, reader_options
 from flobc.cli.click_extensions import argument, command, flag, option
-from flobc.cli.model_report import describe_model_report, list_model_warnings, show_model_report
+from flobc.cli.model_report import (
+    describe_model_report,
+    describe_study,
+    list_model_warnings,
+    show_model_report,
+    show_study,
+)
 from flobc.cli.output import Console, Fields, show_steps
 from flobc.cli.shared_options import ANY_PATH, chain_id_option
 from flobc.config.value_types import digest
-from flobc.errors import UsageError, VerificationError
+from flobc.errors import DataError, UsageError, VerificationError
+from flobc.federation.chain_study import find_study, require_consented
 from flobc.federation.model_proof import is_model_folder, verify_model
 from flobc.process_memory import keep_freed_memory
+from flobc.studies.proof import StartedStudy
 
 
 @command(example="verify chain --full")
@@ -27,7 +37,7 @@ from flobc.process_memory import keep_freed_memory
 @flag("--full", "also recompute each model from its updates")
 @reader_options
 @chain_id_option
-@option("--federation", digest("ID"), "the expected federation of a study's model; get its id from a member")
+@option("--federation", digest("ID"), "the expected federation of a study; get its id from a member")
 def verify(
     location: ChainLocation,
     more: tuple[str, ...],
@@ -50,20 +60,42 @@ def verify(
             raise UsageError("A model's folder has no updates; verify it alone, without --full, --key and --secrets.")
         _verify_folder(folders[0], chain_id, federation, console)
         return
-    if federation is not None:
-        raise UsageError("--federation works only with a model's folder; for a chain, give --chain-id.")
     reader, segments = open_segments([each.text for each in locations], lambda: tls, key_file, secrets)
     with _answering_failure(console):
         require_chain_id(reader.genesis, chain_id)
+        study = _find_study(reader, federation)
+        check = (lambda _: None) if study is None else partial(require_consented, study)
         keep_freed_memory()  # every block needs arrays of the same sizes
         with show_steps("verifying", console) as progress:
-            report = verify_segments(segments, full=full, progress=progress)
+            report = verify_segments(segments, full=full, progress=progress, check=check)
         for warning in report.warnings:
             console.warn(warning)
         require_complete(report)
     data = dataclasses.asdict(report) | {"chain": report.chain.hex(), "head": report.head.hex()}
     data = {"verified": True, **data, "complete": report.complete}
-    console.answer(data, show_report(report, full=full))
+    shown = list(show_report(report, full=full))
+    if study is not None:
+        data["study"] = describe_study(study)
+        shown += show_study(study)
+        if chain_id is None and federation is None:
+            console.warn(_ask_for_id("federation", "--federation"))
+    console.answer(data, shown)
+
+
+def _find_study(reader: ChainReader, federation: bytes | None) -> StartedStudy | None:
+    try:
+        study = find_study(reader, federation)
+    except DataError as error:
+        raise VerificationError(0, "STUDY-11", str(error)) from error
+    if study is None and federation is not None:
+        raise VerificationError(
+            0, "STUDY-11", f"{reader.name} has no study.json, so nothing ties this chain to a federation."
+        )
+    return study
+
+
+def _ask_for_id(what: str, flag_name: str) -> str:
+    return f"Anyone can make a {what}; get its id from a member, and give it with {flag_name}."
 
 
 def _verify_folder(folder: Path, chain_id: bytes | None, federation: bytes | None, console: Console) -> None:
@@ -72,7 +104,7 @@ def _verify_folder(folder: Path, chain_id: bytes | None, federation: bytes | Non
     warnings = list(list_model_warnings(report))
     if chain_id is None and federation is None:
         what, flag_name = ("chain", "--chain-id") if report.study is None else ("federation", "--federation")
-        warnings.append(f"Anyone can make a {what}; get its id from a member, and give it with {flag_name}.")
+        warnings.append(_ask_for_id(what, flag_name))
     for warning in warnings:
         console.warn(warning)
     console.answer({**describe_model_report(report), "warnings": warnings}, tuple(show_model_report(report)))

@@ -11,6 +11,7 @@ from itertools import islice
 
 import cloudpickle  # type: ignore[import-untyped]
 
+from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.problem_notices import WINDOW, NoticeWatch
 from flobc.chain.round_observers import Observer
 from flobc.config.attack_notation import choose_attackers, split_share
@@ -131,7 +132,7 @@ class Simulator:
             heights=list(tests),
             tests=[test.values for test in tests.values()],
             weight=shares / WEIGHT_ONE / max(1, len(blocks)),
-            notices=[notice.describe(names) for notice in notices],
+            notices=[notice.describe(Annotations(names)) for notice in notices],
             named=len(parties & (attackers | liars)),
             accused=len(parties - attackers - liars),
             stopped=stopped,

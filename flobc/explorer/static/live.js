@@ -2,6 +2,7 @@
 
 const live = document.getElementById("live");
 const connection = document.getElementById("connection");
+const title = document.title;
 let waiting = null;
 let height = null;
 
@@ -27,7 +28,7 @@ function take(event) {
   if (condition === "live") say("good", "Live: this page follows the chain.");
   else if (condition === "reconnecting") say("bad", "Reconnecting: the explorer has lost its ledger.");
   else say("", "Catching up with the chain …");
-  document.title = height !== null && newest !== height ? `${newest} · Overview · FLoBC explorer` : document.title;
+  document.title = height !== null && newest !== height ? `${newest} · ${title}` : document.title;
   height = newest;
 }
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import logging
+from dataclasses import replace
 
-from flobc.chain.offchain_metadata import Annotations, load_names
+from flobc.chain.offchain_metadata import load_names
 from flobc.chain.readers.remote_ledgers import watch_ledgers
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
@@ -21,8 +22,12 @@ def run_explorer(settings: ExplorerSettings, loop: EventLoop) -> None:
     files = settings.get_web_files()
     chain = load_chain(settings)
     reader = watch_ledgers(split_addresses(settings.ledgers), settings.build_tls(), chain.genesis)
-    annotations = Annotations(
-        {} if settings.names is None else load_names(settings.names), rounds=settings.rounds or None
+    names = {} if settings.names is None else load_names(settings.names)
+    # The names of a study are proved, so no file replaces them.
+    annotations = replace(
+        chain.annotations,
+        names={**names, **chain.annotations.names},
+        rounds=chain.limit_rounds(settings.rounds) or None,
     )
     server = WebServer(Explorer(reader, True, settings.data, loop.metrics, annotations), files)
     try:

@@ -21,6 +21,7 @@ from flobc.adapters.kafka import list_volumes
 from flobc.adapters.redis.client import RedisClient, check_server
 from flobc.adapters.redis.stores import LedgerStores, build_stores, get_prefix
 from flobc.chain.model_history import ModelHistory
+from flobc.chain.offchain_metadata import NO_ANNOTATIONS, Annotations
 from flobc.errors import FlobcError
 from flobc.node.chain_followers import LiveFollower
 from flobc.node.topic_threads import TopicReader
@@ -30,14 +31,13 @@ from flobc.protocol.blocks import Header
 from flobc.protocol.consensus.state import ChainState
 from flobc.protocol.consensus.state_machine import Step
 from flobc.protocol.encoding import encode
-from flobc.protocol.genesis import Genesis
 from flobc.protocol.roles.log_checkpoint import Checkpoint, CheckpointKeeper
 from flobc.runtime.disk_usage import DiskUsageMonitor, measure_redis
 from flobc.runtime.event_loop import EventLoop, open_log
 from flobc.runtime.log_start_position import Start
 from flobc.runtime.metrics import SHOWN_DIGITS, ChainMetrics, announce_chain, count_fetched
 from flobc.runtime.settings import LedgerSettings, find_validator_addresses
-from flobc.runtime.study_guard import load_chain
+from flobc.runtime.study_guard import ServiceChain, load_chain
 from flobc.runtime.tracing import list_trace_ids
 from flobc_ledger.pruning import Pruner, get_readers_checkpoint
 from flobc_ledger.recorder import Recorder, watch_redis
@@ -65,7 +65,7 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
     peers = BlobClient(find_validator_addresses(settings.validators), settings.build_tls())
     models = ModelHistory(genesis, stores, peers)
     models.on_fetch = count_fetched(loop.metrics)
-    server = _build_server(genesis, stores, models, settings, loop)
+    server = _build_server(chain, stores, models, settings, loop)
     server.set_serving(False)
     log = None
     try:
@@ -91,7 +91,7 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
             recorder.skip_to = history.skip_to
             recorder.make_room = history.make_room
             loop.on_stop.append(peers.close)
-            service = LedgerService(log, recorder, loop, history, checkpoint[0])
+            service = LedgerService(log, recorder, loop, history, checkpoint[0], annotations=chain.annotations)
             service.on_step_locked = models.prefetch_step
 
             def have_caught_up() -> None:
@@ -109,10 +109,10 @@ def run_ledger(settings: LedgerSettings, loop: EventLoop) -> None:
 
 
 def _build_server(
-    genesis: Genesis, stores: LedgerStores, models: ModelHistory, settings: LedgerSettings, loop: EventLoop
+    chain: ServiceChain, stores: LedgerStores, models: ModelHistory, settings: LedgerSettings, loop: EventLoop
 ) -> LedgerServer:
     return LedgerServer(
-        genesis,
+        chain.genesis,
         stores.blocks,
         stores.states,
         models,
@@ -122,6 +122,7 @@ def _build_server(
         partial(get_readers_checkpoint, stores),
         steps=stores.steps,
         get_best=stores.index.get_best,
+        study=chain.proof,
     )
 
 
@@ -139,7 +140,16 @@ class LedgerService:
     itself and keep it waiting.
     """
 
-    def __init__(self, log: Topic, recorder: Recorder, loop: EventLoop, history: Pruner, start: Start) -> None:
+    def __init__(
+        self,
+        log: Topic,
+        recorder: Recorder,
+        loop: EventLoop,
+        history: Pruner,
+        start: Start,
+        *,
+        annotations: Annotations = NO_ANNOTATIONS,
+    ) -> None:
         self._recorder = recorder
         self._recorder.on_behind = self._start_again
         self._recorder.remember(start.state.height)
@@ -160,7 +170,7 @@ class LedgerService:
         self._before_recovery: Header | None = None
         self._log = TopicReader(log, loop.scheduler, self._on_log, loop.fail)
         loop.watchdog.watch("The reader of the log", self._log.get_progress)
-        self._progress = ChainMetrics(loop.metrics, self._start.state)
+        self._progress = ChainMetrics(loop.metrics, self._start.state, annotations)
         self._traces = LedgerTraces(loop.tracer)
         self._follower.on_record.append(self._progress.on_record)
         self._follower.on_refused.append(self._progress.on_refused)

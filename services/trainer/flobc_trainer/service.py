@@ -15,12 +15,14 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 
 from flobc.adapters.grpc import LedgerClient
 from flobc.adapters.memory_stores import MemoryModels
 from flobc.chain.invitations import find_join
+from flobc.chain.offchain_metadata import Annotations
 from flobc.errors import FlobcError, LogLostError
 from flobc.federation.data_shards import find_nonfinite_training_value
 from flobc.node.batched_training import BatchedTraining
@@ -40,6 +42,7 @@ from flobc.ports.topics import Topic
 from flobc.process_memory import keep_freed_models
 from flobc.protocol.blocks import Block
 from flobc.protocol.consensus.state import ChainState
+from flobc.protocol.identity import Identity
 from flobc.protocol.messages import Join, Presence, Status, UpdateHeader, compute_update_id, decode_record
 from flobc.protocol.roles.duty_types import Train
 from flobc.protocol.sync_schemes import is_base_allowed
@@ -114,9 +117,9 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
         assignment = settings.get_shard_assignment()
         host.health_issues = HealthIssues(loop.metrics, settings.data / FILE_NAME)
         host.find_nonfinite_value = lambda index: find_nonfinite_training_value(task, assignment, index - indices[0])
-        names = {identity.public_key: f"trainer {index}" for identity, index in zip(identities, indices, strict=True)}
+        own = name_trainers(chain, identities, indices)
         host.review = ShareReview(
-            build_light_client(genesis, ledger), names, ledger.get_block, loop.scheduler, loop.metrics
+            build_light_client(genesis, ledger), own, ledger.get_block, loop.scheduler, loop.metrics
         )
         host.get_block = ledger.get_block
         models.on_fetch = host.on_fetch
@@ -132,6 +135,13 @@ def run_trainer(settings: TrainerSettings, loop: EventLoop, wrap: WrapTrainer = 
             host.stop()
             ledger.close()  # otherwise the follower would wait for the next block
             follower.stop(THREAD_STOP_S)
+
+
+def name_trainers(chain: ServiceChain, identities: Sequence[Identity], indices: range) -> Annotations:
+    """Return the chain's annotations with only the names of this process's trainers."""
+    keys = (identity.public_key for identity in identities)
+    names = {key: chain.name_node("trainer", key, index) for key, index in zip(keys, indices, strict=True)}
+    return replace(chain.annotations, names=names)
 
 
 def follow_models(updater: ModelUpdater, follower: LightFollower, loop: EventLoop) -> FetchedModels:
@@ -346,7 +356,12 @@ class TrainerService:
             starting=self.trace_training,
         )
         self._participation = Participation(
-            member.index, self.key, host.health_issues, self._loop.scheduler, host.find_nonfinite_value, host.get_block
+            host.chain.name_node("trainer", self.key, member.index),
+            self.key,
+            host.health_issues,
+            self._loop.scheduler,
+            partial(host.find_nonfinite_value, member.index),
+            host.get_block,
         )
         for payload in spooled:
             self._send(payload)

@@ -99,7 +99,8 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
     scorer = ScoringProcesses(settings, genesis, loop.metrics)
     loop.on_stop.append(scorer.close)
     health_issues = HealthIssues(loop.metrics, settings.data / FILE_NAME)
-    scorer.on_nonfinite_loss = build_loss_monitor(loop, health_issues, settings.index)
+    name = chain.name_node("validator", identity.public_key, settings.index)
+    scorer.on_nonfinite_loss = build_loss_monitor(loop, health_issues, name)
     access = VectorAccess(genesis)
     server = _build_server(settings, genesis, (payloads, models), snapshots, access, loop)
     topics = None
@@ -125,7 +126,7 @@ def run_validator(settings: ValidatorSettings, loop: EventLoop) -> None:
                 reading=reading,
             )
             service = ValidatorService(parts, loop)
-            service.on_membership = build_membership_monitor(health_issues, settings.index, identity.public_key)
+            service.on_membership = build_membership_monitor(health_issues, name, identity.public_key, chain)
             service.on_certified = build_block_handler(scorer, settings, loop)
             access.service = service
             drop_unused_secrets(settings, genesis, reading)
@@ -202,12 +203,11 @@ def wait_for_start(
     return starts[0] if loop.wait_for("The log", attempt) else None
 
 
-def build_loss_monitor(loop: EventLoop, health_issues: HealthIssues, index: int) -> Callable[[str | None], None]:
+def build_loss_monitor(loop: EventLoop, health_issues: HealthIssues, name: str) -> Callable[[str | None], None]:
     """Return the function for ``ScoringProcesses.on_nonfinite_loss``.
 
     It passes the cause to ``health_issues``, on the loop.
     """
-    name = f"validator {index}"
 
     def take(cause: str | None) -> None:
         loop.scheduler.post(lambda: health_issues.clear(name) if cause is None else health_issues.report(name, cause))
@@ -228,13 +228,16 @@ def build_block_handler(
     return take
 
 
-def build_membership_monitor(health_issues: HealthIssues, index: int, key: bytes) -> Callable[[bool], None]:
+def build_membership_monitor(
+    health_issues: HealthIssues, name: str, key: bytes, chain: ServiceChain
+) -> Callable[[bool], None]:
     """Return the function for ``ValidatorService.on_membership``. It reports a validator that is not in force."""
-    name = f"validator {index}"
     cause = (
         f"its key {key.hex()} is not one of the chain's validators, and no approved plan adds it; correct FLOBC_KEY, "
         "add it with flobc reconfigure, or stop it."
     )
+    if chain.study is not None:  # its key is in the genesis
+        cause = "the validators have removed it from the study's chain; stop it."
     return lambda is_member: health_issues.clear(name) if is_member else health_issues.report(name, cause)
 
 
@@ -379,7 +382,7 @@ class ValidatorService:
         )
         loop.watchdog.watch("The reader of the log", self._log.get_progress)
         loop.watchdog.watch("The reader of updates", self._updates.get_progress)
-        self._progress = ChainMetrics(loop.metrics, self._from.state)
+        self._progress = ChainMetrics(loop.metrics, self._from.state, parts.chain.annotations)
         self._stop_height = StopHeight(loop.metrics, parts.chain.limit_rounds(parts.rounds))
         self._follower.on_record.append(self._progress.on_record)
         self._follower.on_refused.append(self._progress.on_refused)

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from flobc import RunResult, run
+from flobc.chain.offchain_metadata import Annotations
 from flobc.chain.problem_notices import (
     WINDOW,
     Notice,
@@ -103,7 +104,7 @@ def test_a_repeated_finding_is_told_with_its_cause(
     key = honest.federation.trainers[2].public_key
     (notice,) = find(honest, lambda block: change_decision(block, key, **changes), blocks=3)
     assert (notice.kind, notice.cause, notice.parties) == (kind, cause, (key,))
-    assert notice.describe(honest.names).startswith("The updates of trainer 2 ")
+    assert notice.describe(Annotations(honest.names)).startswith("The updates of trainer 2 ")
     assert find(honest, lambda block: change_decision(block, key, **changes), blocks=2) == []
 
 
@@ -125,7 +126,7 @@ def test_a_repeated_backstop_is_not_blamed_on_trainers(honest: RunResult) -> Non
             block = change_decision(block, item.trainer, reason=Reason.BACKSTOP, share=0, weight=0)
         return dataclasses.replace(block, header=dataclasses.replace(block.header, backstop=Backstop.NO_STEP))
 
-    (sentence,) = list_sentences(find(honest, stop, blocks=4), {})
+    (sentence,) = list_sentences(find(honest, stop, blocks=4), Annotations())
     assert "cancelled the step in 4 of the last 6 rounds" in sentence
 
 
@@ -177,7 +178,7 @@ def test_the_operator_is_told(attacked: RunResult, capsys: pytest.CaptureFixture
 
 def test_the_doctor_says_that_there_is_no_notice(honest: RunResult) -> None:
     (finding,) = check_notices(
-        read_notices(LightClient(honest.state.genesis), honest.open_chain().block, ROUNDS), ROUNDS, {}
+        read_notices(LightClient(honest.state.genesis), honest.open_chain().block, ROUNDS), ROUNDS, Annotations()
     )
     assert finding.level == "ok"
 
@@ -211,7 +212,9 @@ def test_a_trainer_is_told_once_and_only_about_itself(
 ) -> None:
     loop: Any = WaitingLoop()
     names, meter = {attacked.federation.trainers[trainer].public_key: "this trainer"}, NotingMeter()
-    review = ShareReview(LightClient(attacked.state.genesis), names, attacked.open_chain().block, loop, meter)
+    review = ShareReview(
+        LightClient(attacked.state.genesis), Annotations(names), attacked.open_chain().block, loop, meter
+    )
     with caplog.at_level(logging.WARNING):
         review.on_block(5)
         loop.posted.get(timeout=PATIENCE_S)()

@@ -61,7 +61,7 @@ def watch(
 ) -> tuple[Participation, HealthIssues, HandScheduler]:
     health_issues, scheduler = HealthIssues(SILENCE, path), HandScheduler()
     key = chain.trainers[trainer].public_key
-    actual = Participation(trainer, key, health_issues, scheduler, lambda _: "row 3 has nan", get_block)  # type: ignore[arg-type]
+    actual = Participation(f"trainer {trainer}", key, health_issues, scheduler, lambda: "row 3 has nan", get_block)  # type: ignore[arg-type]
     actual._begun = 0
     return actual, health_issues, scheduler
 

@@ -2,69 +2,38 @@
 
 import json
 import shutil
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
 
-from flobc.chain.readers.in_process import StoresReader
-from flobc.chain.round_observers import Observer
+from flobc.chain.readers import open_chain
 from flobc.cli.main import main
 from flobc.errors import DataError, VerificationError
-from flobc.federation.data_shards import build_shards
-from flobc.federation.genesis_builder import build_federation
 from flobc.federation.model_export import export_folder
 from flobc.federation.model_proof import verify_model
-from flobc.federation.settings import resolve
 from flobc.protocol.configuration import get_first_configuration
-from flobc.protocol.identity import Identity
-from flobc.simulation.engine import EngineDeps, SimulationEngine
-from flobc.simulation.runner import open_stores
 from flobc.studies.documents import encode_document
 from flobc.studies.proof import validate_configuration
-from flobc.studies.site import (
-    derive_node_seed,
-)
-from tests.support.small_chain import build_task, flip_byte
+from tests.support.small_chain import flip_byte
 from tests.support.studies import (
     CARDS,
-    CODE,
     FEDERATION,
-    KEYS,
     NAMES,
     Sites,
     build_proposal,
 )
+from tests.support.study_chain import export_study
 
 
 @pytest.fixture(scope="module")
 def models(tmp_path_factory):
     """The folders of heights 2 and 3 of a study with 2 rounds."""
     root = tmp_path_factory.mktemp("study")
-    settings, task = resolve({"trainers": 3, "validators": 3, "min_updates": 3, "sync": "bsp"}, build_task())
-    sandbox = build_federation(settings, task)
-    sites = Sites()
-    sites.propose(
-        build_proposal(files=CODE, genesis=replace(sandbox.genesis, trainers=(), validators=()), rounds=2), NAMES[:3]
-    )
-    study = sites.conclude().started
-    nodes = {
-        f"{role}s": tuple(
-            Identity.from_seed(derive_node_seed(KEYS[name], study.proposed.id, role)) for name in NAMES[:3]
-        )
-        for role in ("trainer", "validator")
-    }
-    federation = replace(sandbox, genesis=study.genesis, **nodes)
-    proof = sites.states["south"].find(study.proposed.id).proof
-    with open_stores(None, settings, federation) as stores:
-        engine = SimulationEngine(
-            settings, EngineDeps(federation, build_shards(settings, task), stores, Observer(), 1, None)
-        )
-        try:
-            engine.run(3)
-        finally:
-            engine.close()
+    export_study(root / "chain.zip", 3, rounds=2)
+    with closing(open_chain(root / "chain.zip")) as reader:
         for height in (2, 3):
-            export_folder(StoresReader(study.genesis, stores), root / str(height), height, study=proof)
+            export_folder(reader, root / str(height), height)
     return root
 
 

@@ -158,3 +158,15 @@ class GetBestResponse(_message.Message):
     block: bytes
     child: bytes
     def __init__(self, block: _Optional[bytes] = ..., child: _Optional[bytes] = ...) -> None: ...
+
+class GetStudyRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class GetStudyResponse(_message.Message):
+    __slots__ = ("contents", "piece")
+    CONTENTS_FIELD_NUMBER: _ClassVar[int]
+    PIECE_FIELD_NUMBER: _ClassVar[int]
+    contents: _pieces_pb2.Contents
+    piece: bytes
+    def __init__(self, contents: _Optional[_Union[_pieces_pb2.Contents, _Mapping]] = ..., piece: _Optional[bytes] = ...) -> None: ...
