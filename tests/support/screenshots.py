@@ -79,12 +79,11 @@ def take_study(out: Path) -> None:
         export_study(
             file,
             8,
-            {"attack": "sign_flip@0.33"},
             get_task("digits"),
             rounds=12,
             purpose=purpose,
             files=None,
-            name="forms",
+            name="handwriting",
         )
         with exploring(file) as (_, page):
             take(page, "/", out / "explorer-study.png")

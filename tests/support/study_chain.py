@@ -40,9 +40,9 @@ def start_study(sandbox: Federation, **changes) -> tuple[Federation, ServiceChai
     return replace(sandbox, genesis=study.genesis, **nodes), ServiceChain(study.genesis, study, proof)
 
 
-def export_study(out: Path, height: int = ROUNDS, request: dict | None = None, task=None, **changes) -> ServiceChain:
+def export_study(out: Path, height: int = ROUNDS, task=None, **changes) -> ServiceChain:
     """Train a study up to ``height``, and export its chain. ``changes`` are those of the proposal."""
-    request = {"trainers": 3, "validators": 3, "min_updates": 3, "sync": "bsp", **(request or {})}
+    request = {"trainers": 3, "validators": 3, "min_updates": 3, "sync": "bsp"}
     settings, task = resolve(request, task or build_task())
     federation, chain = start_study(build_federation(settings, task), **changes)
     with open_stores(None, settings, federation) as stores:
