@@ -72,7 +72,7 @@ def take_run(root: Path, out: Path) -> None:
 
 
 def take_study(out: Path) -> None:
-    """Train a study in which one site's updates are harmful, and photograph its first page."""
+    """Train a study of three sites, and photograph its first page."""
     with TemporaryDirectory() as folder:
         file = Path(folder, "study.flobc.zip")
         purpose = "Read the handwritten digits on the forms of our patients."
