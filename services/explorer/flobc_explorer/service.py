@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import logging
+from dataclasses import replace
 
-from flobc.chain.offchain_metadata import Annotations, load_names
+from flobc.chain.offchain_metadata import load_names
 from flobc.chain.readers.remote_ledgers import watch_ledgers
-from flobc.chain.run_directory import load_genesis_file
 from flobc.explorer.server import WebServer
 from flobc.explorer.state import Explorer
 from flobc.runtime.disk_usage import DiskUsageMonitor
 from flobc.runtime.event_loop import EventLoop
 from flobc.runtime.settings import ExplorerSettings, split_addresses
+from flobc.runtime.study_guard import load_chain
 
 logger = logging.getLogger(__name__)
 
@@ -19,10 +20,14 @@ logger = logging.getLogger(__name__)
 def run_explorer(settings: ExplorerSettings, loop: EventLoop) -> None:
     """Run an explorer until the loop stops. **Raises** FlobcError after an error that a retry cannot fix."""
     files = settings.get_web_files()
-    genesis = load_genesis_file(settings.genesis)
-    reader = watch_ledgers(split_addresses(settings.ledgers), settings.build_tls(), genesis)
-    annotations = Annotations(
-        {} if settings.names is None else load_names(settings.names), rounds=settings.rounds or None
+    chain = load_chain(settings)
+    reader = watch_ledgers(split_addresses(settings.ledgers), settings.build_tls(), chain.genesis)
+    names = {} if settings.names is None else load_names(settings.names)
+    # The names of a study are proved, so no file replaces them.
+    annotations = replace(
+        chain.annotations,
+        names={**names, **chain.annotations.names},
+        rounds=chain.limit_rounds(settings.rounds) or None,
     )
     server = WebServer(Explorer(reader, True, settings.data, loop.metrics, annotations), files)
     try:
