@@ -162,7 +162,7 @@ class Supervisor:
             with closing(reader.reopen()) as chain:
                 notices = read_notices(chain.light_client, chain.block, chain.height)
                 notices += read_attendance(chain, chain.height).list_notices()
-            self._notices = list_sentences(notices, self._study.names)
+            self._notices = list_sentences(notices, annotate_study(self._study))
 
     def _list_problems(self) -> tuple[str, ...]:
         if "trainer" not in self._roles:
@@ -202,8 +202,7 @@ class Supervisor:
         folder.mkdir()
         try:
             with closing(LedgerReader([str(self._progress.ledger)], self._tls, genesis)) as reader:
-                proof = decode_document(StudyProof, (self._given / "files" / "study").read_bytes(), "study")
-                export_folder(reader, folder / MODEL, self._plan.rounds, task, splits=_NO_RESULTS, study=proof)
+                export_folder(reader, folder / MODEL, self._plan.rounds, task, splits=_NO_RESULTS)
                 export_chain(reader, folder / CHAIN, payloads=False)
         except TransientError as error:
             raise FlobcError(f"The model cannot be exported: {error}") from error
