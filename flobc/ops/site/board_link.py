@@ -6,9 +6,9 @@ So a site that cannot reach Kafka still carries out a steward's withdrawal, and 
 from __future__ import annotations
 
 import os
-import queue
 import threading
 import time
+from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 
@@ -75,7 +75,7 @@ class BoardLink:
         self.news = threading.Event()
         self._open_topic = open_topic
         self._federation = federation
-        self._outbox: queue.SimpleQueue[BoardRecord] = queue.SimpleQueue()
+        self._outbox: deque[BoardRecord] = deque()
         self._sent_s: dict[bytes, float] = {}
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="flobc-board", daemon=True)
@@ -94,13 +94,18 @@ class BoardLink:
         """Whether the thread runs. Only a bug ends it before ``stop``."""
         return self._thread.is_alive()
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether all published records have been handed to Kafka's client."""
+        return not self._outbox
+
     def publish(self, record: BoardRecord) -> None:
         """Send a record, unless it was just sent. The caller repeats this until the board has the record."""
         now_s = time.monotonic()
         self._sent_s = {digest: at_s for digest, at_s in self._sent_s.items() if now_s < at_s + _RESEND_S}
         if self.problem is None and record.digest not in self._sent_s:
             self._sent_s[record.digest] = now_s
-            self._outbox.put(record)
+            self._outbox.append(record)
 
     def _run(self) -> None:
         while not self._stopping.is_set():
@@ -112,6 +117,7 @@ class BoardLink:
                     topic.close(_RETRY_S)
             except FlobcError as error:
                 self.problem = str(error)
+                self._sent_s = {}
                 self._stopping.wait(_RETRY_S)
 
     def _follow(self, topic: Topic) -> None:
@@ -126,9 +132,10 @@ class BoardLink:
                 if board is not self.board:
                     self.board = board
                     self.news.set()
-            while not self._outbox.empty():
-                record = self._outbox.get()
+            while self._outbox:
+                record = self._outbox[0]
                 sending.append(topic.append(record.site, encode(record)))
+                self._outbox.popleft()
             for future in [future for future in sending if future.done()]:
                 sending.remove(future)
                 future.result()

@@ -32,6 +32,7 @@ from flobc.chain.readers.remote_ledgers import ASKING, LedgerReader, watch_ledge
 from flobc.data.task_uri import PREFIX
 from flobc.errors import FlobcError, TransientError, describe_origin
 from flobc.extras import has_extra
+from flobc.federation.chain_study import build_annotations
 from flobc.federation.data_shards import find_source
 from flobc.federation.model_export import export_folder
 from flobc.ops.local.free_ports import find_free_port
@@ -162,7 +163,7 @@ class Supervisor:
             with closing(reader.reopen()) as chain:
                 notices = read_notices(chain.light_client, chain.block, chain.height)
                 notices += read_attendance(chain, chain.height).list_notices()
-            self._notices = list_sentences(notices, annotate_study(self._study))
+            self._notices = list_sentences(notices, build_annotations(self._study))
 
     def _list_problems(self) -> tuple[str, ...]:
         if "trainer" not in self._roles:

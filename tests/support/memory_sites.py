@@ -1,0 +1,194 @@
+"""Sites with real directories and services, but with a board in memory, a virtual clock, and studies that never run."""
+
+from __future__ import annotations
+
+import itertools
+import threading
+import time
+from contextlib import contextmanager
+from dataclasses import replace
+
+from flobc.adapters.filesystem.site_requests import SiteFiles
+from flobc.ops.site.board_link import BoardLink
+from flobc.ops.site.directory import SiteDirectory, create_site
+from flobc.ops.site.overview import Overview
+from flobc.ops.site.requests import encode_request, get_queue
+from flobc.ops.site.service import SiteService
+from flobc.ops.site.study_folder import PROGRESS, Progress
+from flobc.protocol.encoding import compute_digest
+from flobc.runtime.credentials import KafkaAccess
+from flobc.studies.members import build_federation_file
+from tests.support.memory_topics import MemoryBroker
+from tests.support.studies import NAMES, build_proposal
+from tests.support.waiting import wait_until
+
+STANDING = "approve: [{code: none}]"
+
+
+class RecordingRunner:
+    """A runner whose studies do nothing until a test ends them."""
+
+    def __init__(self):
+        self.running = {}
+        self.starts = []
+        self.has_sandbox = True
+        self.missing = set()
+
+    def is_isolating(self):
+        return self.has_sandbox
+
+    def describe_missing(self, path):
+        return f"{path} is missing" if path in self.missing else None
+
+    def list_started(self):
+        return dict.fromkeys(self.running)
+
+    def start(self, assignment):
+        assert all(other.slot != assignment.slot for other in self.running.values()), "two studies on one port"
+        self.running[assignment.name] = assignment
+        self.starts.append(assignment.name)
+
+    def stop(self, name):
+        del self.running[name]
+
+
+class MemorySite:
+    def __init__(self, sites, name):
+        self.name = name
+        self.root = sites.folder / name
+        self.directory = SiteDirectory(self.root)
+        self.files = SiteFiles(self.root)
+        self.runner = RecordingRunner()
+        self.link = None
+        self._sites = sites
+
+    def start(self):
+        """Start the site, or start it again as after a crash, which its studies do not survive."""
+        self.stop()
+        self.runner.running.clear()
+        self.link = BoardLink(lambda: self._sites.broker.open("board"), self._sites.federation)
+        ports = (self.link, self.runner, self.files)
+        self.service = SiteService(self.directory, self._sites.federation, KafkaAccess(kafka="kafka:9092"), ports)
+        self.link.start()
+
+    def stop(self):
+        if self.link is not None:
+            self.link.stop()
+
+    def set_policy(self, dataset="", slots=2):
+        self.directory.policy.write_text(f"slots: {slots}\ndatasets:\n  patients: {{path: /patients, {dataset}}}\n")
+
+    @property
+    def overview(self):
+        return Overview.model_validate_json(self.files.read("overview.json"))
+
+    def get_answer(self, study="relapse", site=None):
+        return str(self.overview.find_study(study).sites[site or self.name])
+
+    def submit(self, request):
+        name = f"{next(self._sites.numbers):09}"
+        self.files.submit(get_queue(request), name, encode_request(request))
+        return name
+
+    def ask(self, request):
+        """Return why the site refuses a request, or an empty text."""
+        name = self.submit(request)
+        self._sites.settle()
+        return self.overview.answers[name]
+
+    def report(self, study="relapse", **progress):
+        (self.root / "studies" / study / "work" / PROGRESS).write_text(Progress(**progress).model_dump_json())
+
+
+class MemorySites(dict):
+    """The sites by name. ``now_s`` is their clock."""
+
+    def __init__(self, folder, dataset, slots):
+        super().__init__()
+        self.folder = folder
+        self.broker = MemoryBroker()
+        self.now_s = int(time.time())
+        self.numbers = itertools.count()
+        self.federation = build_federation_file(
+            "oncology", "kafka:9092", [self.add(name, dataset, slots) for name in NAMES]
+        )
+
+    def add(self, name, dataset="", slots=2):
+        card = create_site(self.folder / name, name, f"{name}.example.org:7000", {"patients": "/patients"}, slots)
+        self[name] = MemorySite(self, name)
+        self[name].set_policy(dataset, slots)
+        return card
+
+    def build_proposal(self, name="relapse", **changes):
+        version = compute_digest(self["north"].overview.federation.newest)
+        return replace(build_proposal(name, **changes), version=version, deadline_s=self.now_s + 1000)
+
+    def propose(self, name="relapse", **changes):
+        """Let north propose a study, and return its digest."""
+        assert self["north"].ask(self.build_proposal(name, **changes)) == ""
+        return self["north"].overview.find_study(name).digest
+
+    def step(self):
+        """Let each site take one step, and wait until all have read what that has published."""
+        self._wait_for_links()
+        for site in self.values():
+            site.service.step(self.now_s)
+        self._wait_for_links()
+
+    def settle(self, after_s=0):
+        """Take enough steps for a proposal, its consents, its start, and the statuses that follow."""
+        self.now_s += after_s
+        for _ in range(6):
+            self.step()
+
+    def _wait_for_links(self):
+        def is_current(link, records):
+            board = link.board
+            has_all = board is not None and len(board.seen) + sum(board.ignored.values()) == records
+            return link.is_idle and has_all
+
+        def have_read():
+            if self.is_away:
+                return all(site.link.problem for site in self.values())
+            is_idle = all(site.link.is_idle for site in self.values())
+            records = self.broker.open("board").ends()[0]
+            return is_idle and all(is_current(site.link, records) and not site.link.problem for site in self.values())
+
+        wait_until(have_read)
+
+    is_away = False
+
+    def set_away(self, is_away):
+        self.is_away = is_away
+        self.broker.set_away(is_away)
+
+    @contextmanager
+    def stepping(self):
+        """Context manager: let the sites work by themselves, for commands that wait for their answers."""
+        stopping = threading.Event()
+
+        def work():
+            while not stopping.wait(0.02):
+                self.now_s = int(time.time())
+                self.step()
+
+        thread = threading.Thread(target=work, daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            stopping.set()
+            thread.join()
+
+
+@contextmanager
+def memory_sites(folder, dataset="", slots=2):
+    sites = MemorySites(folder, dataset, slots)
+    try:
+        for site in sites.values():
+            site.start()
+        sites.step()
+        yield sites
+    finally:
+        for site in sites.values():
+            site.stop()

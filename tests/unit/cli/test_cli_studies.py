@@ -1,0 +1,207 @@
+"""The commands ``site``, ``federation`` and ``study``, with sites whose board is in memory."""
+
+import json
+import random
+import re
+import shlex
+import stat
+from pathlib import Path
+
+import pytest
+
+from flobc.cli.main import main
+from flobc.studies.proposals import SCHEMA
+from tests.support.memory_sites import memory_sites
+from tests.support.studies import CODE
+from tests.support.waiting import wait_until
+
+EXAMPLE = (Path(__file__).parents[3] / "examples" / "numpy_task.py").read_text()
+TERMS = "--dataset patients --purpose Test --dir north"
+
+
+@pytest.fixture
+def flobc(capsys, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+    def run(command, code=0):
+        capsys.readouterr()
+        actual = main(shlex.split(command))
+        out, err = capsys.readouterr()
+        assert actual == code, out + err
+        if code == 2:
+            assert len([line for line in err.splitlines() if not line.startswith("warning")]) == 1, err
+        return out if "--json" in command else out + err
+
+    return run
+
+
+@pytest.fixture
+def sites(tmp_path):
+    with memory_sites(tmp_path) as sites, sites.stepping():
+        yield sites
+
+
+def show(flobc, sites, study, options=""):
+    wait_until(lambda: sites["south"].overview.find_study(study) is not None)
+    return flobc(f"study show {study} --dir south {options}")
+
+
+def approve(flobc, sites, study):
+    digest = re.search(r"--digest (\w+)", show(flobc, sites, study))[1]
+    return flobc(f"study approve {study} --digest {digest} --dir south")
+
+
+def write_table():
+    draw = random.Random(1).gauss
+    people = [(draw(60, 10), draw(80, 12)) for _ in range(200)]
+    rows = [f"{age:.1f},{weight:.1f},{'yes' if age + weight > 140 else 'no'}" for age, weight in people]
+    Path("table.csv").write_text("\n".join(["age,weight,relapse", *rows]) + "\n")
+
+
+def test_a_card_is_public_and_has_no_path(flobc, tmp_path):
+    write_table()
+    flobc("site init south --dataset patients=table.csv --address south.example.org:7000 --approve without-code")
+    assert "table.csv" not in Path("south/south.card").read_text()
+    assert stat.S_IMODE(Path("south/secrets.json").stat().st_mode) == 0o600
+    first = Path("south/south.card").read_text()
+    with Path("south/site.yaml").open("a") as policy:
+        policy.write("  genomes: {path: /genomes}\n")
+    flobc("site card south")
+    before, after = json.loads(first), json.loads(Path("south/south.card").read_text())
+    assert (after["key"], after["address"], after["datasets"]) == (
+        before["key"],
+        before["address"],
+        ["genomes", "patients"],
+    )
+
+
+@pytest.mark.parametrize(
+    ("command", "words"),
+    [
+        ("site init South", "is not a name"),
+        ("site init ../south", "is not a name"),
+        ("site init south --dataset patients", "lacks the name or the path"),
+        ("site init south --dataset patients=missing.csv", "There is no file or folder"),
+        ("site init south --dataset a=. --dataset a=.", "the same name"),
+        ("site init south --address south", "is not HOST:PORT"),
+        ("site run south --federation f.json --id " + "0" * 64, "create a site with"),
+        ("federation new f missing.card --kafka k:1", "Cannot read"),
+        ("study show", "No site has run here"),
+        ("study show --dir a --release b", "give one of them"),
+        ("study approve relapse --digest 4f0c", "32 or more"),
+        ("study propose a --dataset b --purpose c --trainers 3", "the sites that consent are the members"),
+    ],
+)
+def test_invalid_command_writes_nothing(flobc, tmp_path, command, words):
+    assert words in flobc(command, code=2)
+    assert not list(tmp_path.iterdir())
+
+
+def test_invalid_cards_and_ids(flobc):
+    for name in ("north", "south"):
+        flobc(f"site init {name}")
+    assert "listed twice" in flobc("federation new f north/north.card north/north.card --kafka k:1", code=2)
+    assert "is not HOST:PORT" in flobc("federation new f north/north.card --kafka http://k:1", code=2)
+    assert "is no card" in flobc("federation new f north/secrets.json --kafka k:1", code=2)
+    Path("forged.card").write_text(Path("south/south.card").read_text().replace('"south"', '"west"'))
+    assert "changed after it was signed" in flobc("federation new f forged.card --kafka k:1", code=2)
+    flobc("federation new f north/north.card south/south.card --kafka k:1")
+    assert "never overwritten" in flobc("federation new f north/north.card --kafka k:1", code=2)
+
+
+def test_a_steward_sees_the_label_the_columns_and_the_budget(flobc, sites):
+    write_table()
+    sites["south"].set_policy("epsilon: 8")
+    assert "--schema" in flobc(
+        f"study propose relapse --data table.csv --label relapse --dp-epsilon 3.25 {TERMS}", code=2
+    )
+    flobc("data describe table.csv --label relapse --out public.json")
+    flobc(f"study propose relapse --data table.csv --schema public.json --dp-epsilon 3.25 {TERMS}")
+    shown = show(flobc, sites, "relapse")
+    assert re.search(r"predicts +relapse\nreads +age, weight\n", shown)
+    assert "epsilon 3.25 at delta 1e-05; the data set is at 0, and 3.25 with this study; its budget is 8" in shown
+    assert f"{SCHEMA}:" in show(flobc, sites, "relapse", "--code")
+
+
+def test_a_steward_sees_new_code_and_then_its_differences(flobc, sites):
+    Path("code").mkdir()
+    Path("code/first_task.py").write_text(EXAMPLE)
+    flobc(f"study propose first code/first_task.py --learning-rate 0.037 --sizes north=900 {TERMS}")
+    shown = show(flobc, sites, "first")
+    code = json.loads(show(flobc, sites, "first", "--json"))["code"]
+    assert all(words in shown for words in (code, "learning_rate 0.037", "north 900", "class SoftmaxRegression:"))
+    assert "Without a terminal" in flobc("study approve first --dir south", code=2)
+    assert "another digest" in flobc(f"study approve first --digest {'0' * 32} --dir south", code=2)
+    assert approve(flobc, sites, "first") == "south consents to first.\n"
+
+    Path("code/first_task.py").write_text(EXAMPLE.replace("CLASSES = 3\n", "CLASSES = 3  # \u202e\x1b[2K\n"))
+    flobc(f"study propose second code/first_task.py --learning-rate 0.5 {TERMS}")
+    shown = show(flobc, sites, "second")
+    assert "learning_rate is 0.5, and was 0.037" in shown
+    assert "  -CLASSES = 3\n  +CLASSES = 3  # \\u202e\\x1b[2K\n" in shown
+    assert "def train" not in shown
+    assert "def train" in show(flobc, sites, "second", "--code")
+
+
+def test_reviewing_and_approving_runs_no_code(flobc, tmp_path):
+    """The proposal's code would end the process."""
+    with memory_sites(tmp_path) as sites:
+        sites.propose(files=CODE)
+        with sites.stepping():
+            assert "This code must not run" in show(flobc, sites, "relapse")
+            approve(flobc, sites, "relapse")
+
+
+@pytest.mark.parametrize(
+    ("options", "words"),
+    [
+        ("--dataset patient", "did you mean 'patients'"),
+        ("--sites north,nowhere", "nowhere is no member with the data set"),
+        ("--min-sites 5", "only 4 sites are invited"),
+        ("--min-validators 5", "the minimum of validators"),
+        ("--sizes nowhere=5", "only invited sites"),
+        ("--sizes north", "The size of north must be"),
+        ("--label relapse", "has no effect on the task"),
+        ("--majority-ratio 50%", "has no effect"),
+    ],
+)
+def test_invalid_proposal(flobc, sites, options, words):
+    assert words in flobc(f"study propose relapse synthetic {TERMS} {options}", code=2)
+    assert not sites["north"].overview.studies
+
+
+def test_an_answer_is_final_and_all_members_see_it(flobc, sites):
+    flobc(f"study propose relapse synthetic {TERMS}")
+    show(flobc, sites, "relapse")
+    assert "wait for its end" in flobc("study export relapse --out model --dir south", code=2)
+    flobc("study decline relapse --reason 'Not our field' --dir south")
+    assert "(declined: Not our field)" in flobc(f"study approve relapse --digest {'0' * 32} --dir south", code=2)
+    wait_until(lambda: "declined: Not our field" in flobc("study show relapse --dir west"))
+    assert re.search(r"relapse +north +patients +proposed +waiting", flobc("study show --dir west"))
+    flobc("study cancel relapse --reason Sorry --dir north")
+    assert "cancelled: Sorry" in flobc("study export relapse --out model --wait --dir north", code=2)
+
+
+def test_a_stopped_site_takes_only_a_refusal(flobc, tmp_path):
+    with memory_sites(tmp_path) as sites:
+        sites.propose()
+        sites["south"].service.stop()
+        assert "does not run" in flobc(f"study approve relapse --digest {'0' * 32} --dir south", code=2)
+        assert "does not run" in flobc("doctor --dir south", code=1)
+        assert "declines first when it starts" in flobc("study decline relapse --reason No --dir south")
+        sites["south"].start()
+        sites.settle()
+        assert sites["north"].get_answer(site="south") == "declined: No"
+
+
+def test_three_of_four_members_admit_a_fifth(flobc, sites):
+    """STUDY-2."""
+    key = json.loads(flobc("site init centre --json"))["key"]
+    shown = flobc("federation change --add centre/centre.card --dir north")
+    assert f"adds centre (key {key[:32]}" in shown
+    digest = re.search(r"change (\w{32})", shown)[1]
+    for name, members in (("east", 4), ("south", 5)):
+        wait_until(lambda name=name: sites[name].overview.changes)
+        assert len(json.loads(flobc(f"federation approve {digest} --dir {name} --json"))["members"]) == members
+    assert "nothing would change" in flobc("federation change --add centre/centre.card --dir south", code=2)
+    assert "has no member 'nowhere'" in flobc("federation change --remove nowhere --dir south", code=2)
