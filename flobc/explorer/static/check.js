@@ -47,7 +47,8 @@ function requirePasses(passes) {
   const signed = passes.flatMap((found, place) => found.map((row) => ({ ...row, number: String(place + 1) })));
   require(rows.length === signed.length, "this page shows another number of losses than the signed block");
   rows.forEach((row, place) => {
-    const [number, backstop, validator, ...losses] = [...row.cells].map((cell) => cell.textContent.trim());
+    const [number, backstop, , ...losses] = [...row.cells].map((cell) => cell.textContent.trim());
+    const validator = row.cells[2].querySelector("code").textContent;
     const found = signed[place];
     const same = number === found.number && backstop === found.backstop && found.validator.startsWith(validator)
       && found.losses.every((loss, index) => isLoss(losses[index], loss));
