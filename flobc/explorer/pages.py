@@ -222,8 +222,13 @@ class Pages:
     def _describe_standings(self, rows: Sequence[Row]) -> dict[str, Any]:
         core = self._explorer.follower.core
         absences = () if core is None else compute_attendance(self._explorer.configuration.params, core).absences
+        small = self._explorer.find_small_shares()
         standings = {
-            row["trainer"]: describe_standing(self._queries.list_recent_outcomes(row["trainer"]), row["probation"])
+            row["trainer"]: describe_standing(
+                self._queries.list_recent_outcomes(row["trainer"]),
+                row["probation"],
+                has_small_share=row["trainer"] in small,
+            )
             for row in rows
         }
         return {"standings": standings, "absences": {item.trainer: item for item in absences}}

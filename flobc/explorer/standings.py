@@ -27,18 +27,23 @@ class MemberStanding(NamedTuple):
     reason: str
 
 
-def describe_standing(outcomes: Sequence[str], probation: int) -> str:
+def describe_standing(outcomes: Sequence[str], probation: int, *, has_small_share: bool = False) -> str:
     """Return the standing of a trainer whose newest updates had these outcomes, with ``probation`` updates to go."""
     remark = f"; on probation for {show_count(probation, 'more update')}" if probation else ""
     if not outcomes:
         return f"no update yet{remark}"
     used = outcomes.count("accepted")
-    _, words = _rate(used, len(outcomes))
+    _, words = _rate(used, len(outcomes), has_small_share)
     return f"{words}: {used} of {show_count(len(outcomes), 'recent update')} used{remark}"
 
 
 def describe_member(
-    member: StudyMember, core: CoreState | None, absence: Absence | None, outcomes: Sequence[str]
+    member: StudyMember,
+    core: CoreState | None,
+    absence: Absence | None,
+    outcomes: Sequence[str],
+    *,
+    has_small_share: bool = False,
 ) -> MemberStanding:
     """Return the standing of a study's site, for readers who know nothing about the chain's rules."""
     if core is not None and member.trainer not in core.trainers:
@@ -53,13 +58,14 @@ def describe_member(
     if not outcomes:
         return MemberStanding("soft", "No update yet", "No round has had an update from it.")
     used = outcomes.count("accepted")
-    tone, words = _rate(used, len(outcomes))
+    tone, words = _rate(used, len(outcomes), has_small_share)
+    reason = f"{used} of its last {show_count(len(outcomes), 'update')} went into the model"
     return MemberStanding(
-        tone, words.capitalize(), f"{used} of its last {show_count(len(outcomes), 'update')} went into the model."
+        tone, words.capitalize(), f"{reason}, with a small weight." if has_small_share else f"{reason}."
     )
 
 
-def _rate(used: int, updates: int) -> tuple[str, str]:
+def _rate(used: int, updates: int, has_small_share: bool) -> tuple[str, str]:
     if 2 * used >= updates:
-        return "good", "contributing"
+        return ("bad", "contributing little") if has_small_share else ("good", "contributing")
     return "bad", "rarely contributing" if used else "not contributing"

@@ -283,6 +283,11 @@ class Explorer:
         wanted = [item for item in notices if parties is None or any(key in parties for key in item.parties)]
         return list_sentences(wanted, self.annotations)
 
+    def find_small_shares(self) -> set[bytes]:
+        """Return the trainers whose updates are used, but keep getting far less weight than their examples would."""
+        notices = read_notices(self.configuration.params, self.index)
+        return {key for item in notices if item.kind == "small_share" for key in item.parties}
+
     def _describe_overview(self) -> dict[str, Any]:
         queries = self.queries
         blocks = queries.list_blocks(count=LATEST).rows
@@ -309,9 +314,19 @@ class Explorer:
         core = self.follower.core
         attendance = () if core is None else compute_attendance(self.configuration.params, core).absences
         absences = {item.trainer: item for item in attendance}
+        small = self.find_small_shares()
         outcomes = self.queries.list_recent_outcomes
         return [
-            (item, describe_member(item, core, absences.get(item.trainer), outcomes(item.trainer)))
+            (
+                item,
+                describe_member(
+                    item,
+                    core,
+                    absences.get(item.trainer),
+                    outcomes(item.trainer),
+                    has_small_share=item.trainer in small,
+                ),
+            )
             for item in study.members
         ]
 

@@ -130,4 +130,5 @@ def test_a_standing_says_whether_updates_are_used() -> None:
     assert describe_standing(["low score", "left out"], 0) == "not contributing: 0 of 2 recent updates used"
     assert describe_standing(["accepted", "fault", "fault"], 0).startswith("rarely contributing: 1 of 3")
     assert describe_standing(["accepted"], 0).startswith("contributing")
+    assert describe_standing(["accepted"], 0, has_small_share=True).startswith("contributing little")
     assert describe_standing([], 1) == "no update yet; on probation for 1 more update"

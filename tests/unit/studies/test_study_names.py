@@ -186,3 +186,4 @@ def test_a_member_that_is_absent_or_rejected_is_not_contributing(cause):
     member = StudyMember("east", bytes(32), None)
     assert describe_member(member, None, Absence(member.trainer, cause, 4), ["accepted"]).words == "Absent"
     assert describe_member(member, None, None, ["low score"] * 3).words == "Not contributing"
+    assert describe_member(member, None, None, ["accepted"], has_small_share=True).words == "Contributing little"
