@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -145,7 +146,7 @@ class StudyNodes:
             try:
                 run.folder.take_result(run.study, self._directory.public / RESULTS / name)
             except FlobcError as error:
-                if isinstance(error.__cause__, OSError):  # the disk is full, and the next step tries again
+                if getattr(error.__cause__, "errno", None) in (errno.ENOSPC, errno.EDQUOT):  # the next step tries again
                     raise
                 run.failure = str(error)
                 return settle(state, Status(proposed.id, "failed", "its model does not verify"), None)

@@ -133,8 +133,9 @@ class Supervisor:
     def _needs_torch(self) -> bool:
         """Return whether the trainer and the export should share one import of torch. A wrong guess only costs time."""
         proposal = self._study.proposed.proposal
+        task = proposal.genesis.task
         is_named = any(b"torch" in source for source in proposal.files.values())
-        return has_extra("torch") and (is_named or proposal.genesis.task.startswith(f"{PREFIX}:"))
+        return has_extra("torch") and (is_named or not (proposal.files or task.startswith("synthetic")))
 
     def _find_data(self, role: str) -> Path:
         """Return a node's data directory. A task without code names the data set, and any other gets its folder."""

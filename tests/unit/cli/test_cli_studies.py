@@ -109,6 +109,7 @@ def test_invalid_cards_and_ids(flobc):
     assert "never overwritten" in flobc("federation new f north/north.card --kafka k:1", code=2)
 
 
+@pytest.mark.slow
 def test_a_steward_sees_the_label_the_columns_and_the_budget(flobc, sites):
     write_table()
     sites["south"].set_policy("epsilon: 8")

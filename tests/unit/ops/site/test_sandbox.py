@@ -58,7 +58,7 @@ def read_files(sandbox, *folders):
 
 def test_a_study_sees_one_file_under_the_name_of_its_data_set(tmp_path):
     datasets = {"patients": write(tmp_path / "data" / "2026.csv"), "genomes": write(tmp_path / "data" / "genomes.csv")}
-    assert read_files(build_sandbox(tmp_path / "south", datasets), "/study", tmp_path) == {
+    assert read_files(build_sandbox(tmp_path / "south", datasets), "/study/data", "/study/input", tmp_path) == {
         "/study/data/train/patients/patients.csv": "2026.csv",
         "/study/input/trainer.key": "relapse",
     }

@@ -262,7 +262,7 @@ def test_a_site_with_a_fault_says_so_and_consents_only_after_its_repair(standing
     digest = standing.propose()
     assert site.get_answer() == "waiting"
     assert site.ask(Approve(digest))
-    assert {"policy": "line 3", "data": "/patients is missing"}[fault] in site.overview.problems[0]
+    assert {"policy": "site.yaml:3", "data": "/patients is missing"}[fault] in site.overview.problems[0]
     site.set_policy(STANDING)
     site.runner.missing.clear()
     standing.settle()
@@ -319,8 +319,11 @@ def test_a_member_joins_with_the_first_file_and_survives_a_new_board(standing):
     assert standing["south"].overview.changes[0].approvers == ("east", "north")
     standing["south"].ask(version)
     assert "is no member" in standing["west"].overview.problems[0]
+    standing.set_away(True)
+    standing.step()
     standing.broker.delete("board")
-    standing.settle(after_s=60)
+    standing.set_away(False)
+    standing.settle()
     standing.propose(sites=("centre", "east", "north", "south"))
     assert sorted(list_running(standing)) == ["centre", "east", "north", "south"]
 
