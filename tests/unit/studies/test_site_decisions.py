@@ -6,7 +6,7 @@ import pytest
 
 from flobc.errors import DataError, UsageError
 from flobc.privacy.accountant import compute_noise
-from flobc.protocol.params import PrivacyParams
+from flobc.protocol.params import PrivacyParams, get_sizes
 from flobc.studies.board import build_board, conclude_proposal
 from flobc.studies.members import (
     approve_version,
@@ -140,3 +140,22 @@ def test_a_board_cannot_bring_back_a_removed_member():
     sites.publish(sign("north", start))
     assert not sites.propose(build_proposal("next")).consents
     assert not list_running(sites.states["south"])
+
+
+def test_agreed_sizes_need_a_steward_and_enter_the_genesis():
+    """STUDY-6, STUDY-9."""
+    sites = Sites("approve: [{code: none}]")
+    assert not sites.propose(build_proposal("unseen", sizes={"north": 900})).consents
+    sites.propose(build_proposal(sizes={"north": 900, "west": 5}), NAMES[:3])
+    started = sites.conclude().started
+    assert get_sizes(started.genesis.params) == {started.consents["north"].trainer: 900}
+
+
+def test_invalid_second_study_of_one_name():
+    """STUDY-8: the name is that of the study's folder, and another board could show it again."""
+    sites = Sites("approve: [{code: none}]")
+    sites.propose(build_proposal())
+    sites.conclude()
+    sites.board = build_board(FEDERATION)
+    statuses = sites.propose(build_proposal(rounds=11)).statuses
+    assert {status.reason for status in statuses.values()} == {"the site has already taken part in a study relapse"}
